@@ -155,6 +155,8 @@ class SprawlError(Exception):
         self.location: Final = location
         self.retry_after_s: Final = retry_after_s
         self.members: Final[Mapping[str, object]] = members or {}
+        self.may_be_done = False
+        """Whether an earlier try of the same request had no answer: it may have been done then, whatever this one says."""
 
     @property
     def code(self) -> str:
@@ -179,7 +181,7 @@ class SprawlError(Exception):
     @property
     def outcome(self) -> Outcome:
         """``none``: certainly not stored; ``unknown``: it may have been."""
-        return self.record.outcome
+        return "unknown" if self.may_be_done else self.record.outcome
 
     @property
     def problem(self) -> dict[str, object]:

@@ -51,7 +51,7 @@ class Part:
 
     __slots__ = ("batch", "partition", "records", "result", "trace")
 
-    def __init__(self, batch: "Batch", records: list[Record], partition: int | None) -> None:
+    def __init__(self, batch: "Batch", records: list[Record], partition: int) -> None:
         self.batch: Final = batch
         self.partition: Final = partition
         self.records: Final = records
@@ -93,9 +93,10 @@ class Batch(Collected):
         return next((r for r in results if isinstance(r, SprawlError)), None)
 
     def divide(self, partition_of: Callable[[bytes | None], int] | None) -> list[Part]:
-        """Makes the parts: one of everything, or one per partition that ``partition_of`` names."""
+        """Makes the parts: one per partition that ``partition_of`` names, or one of everything for the only one."""
         if partition_of is None:
-            self.parts = [Part(self, self.records, None)]
+            # By its number: more may come, and what is on its way has to stay before what follows.
+            self.parts = [Part(self, self.records, 0)]
         else:
             found: dict[int, Part] = {}
             numbers: dict[int, int] = {}

@@ -12,7 +12,7 @@ CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 20.0
 # Seconds for a call with all its retries, when the caller does not say.
 CALL_TIMEOUT_S: Final = 30.0
-# Tries of one call, the first included; then the last error is raised.
+# Tries of one call, the first included, each with all nodes that are not reached or not able; then the last error is raised.
 TRIES_MAX: Final = 8
 # Milliseconds before the second try, doubled from try to try, and their ceiling.
 BACKOFF_MS: Final = 50

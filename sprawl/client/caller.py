@@ -3,7 +3,8 @@
 In: requests that may be repeated without harm. Out: an answer below 400, or the error of the last
 try. Invariants: a request is tried again only after a retryable error; a node that is not reached
 or not able is left for the next one at once, and waiting starts when all were tried; the deadline
-of the call holds for all its tries together.
+of the call holds for all its tries together; once a try had no answer, no error of a later one says
+that nothing was done.
 """
 
 import asyncio
@@ -67,6 +68,7 @@ class Caller:
         if pool is self._pools[self._at]:
             self._at = (self._at + 1) % len(self._pools)
         elif pool not in self._pools:
+            pool.drop_idle()
             self._leaders.leave()
 
     async def call(
@@ -105,27 +107,34 @@ class Caller:
         answer_timeout_s = answer_timeout_s or self.answer_timeout_s
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + retry.timeout_s
-        tries = 0
+        tries = hops = 0
         is_unknown = False
         while True:
-            pool, to = to or self.pool, None
+            try:
+                pool, to = to or self.pool, None
+            except Closed as error:
+                # While it waited for the next try.
+                error.may_be_done = is_unknown
+                raise
             left_s = min(self.wait_s(pool, answer_timeout_s), deadline_s - loop.time())
-            tries += 1
             try:
                 answer = await once(pool, max(0.001, left_s))
                 if answer.status >= 400:
                     raise error_of(answer)
             except SprawlError as error:
+                error.may_be_done = error.may_be_done or is_unknown
                 is_unknown = is_unknown or error.outcome == "unknown"
-                is_hop = is_hop_error(error)
-                if is_hop:
+                hops += 1
+                if is_hop_error(error):
                     self.leave(pool)
+                else:
+                    hops = 0
+                wait_s = 0.0
+                if hops % len(self._pools) == 0:
+                    tries += 1
+                    wait_s = retry.wait_s(tries, error, self.rng)
                 if self._is_closed or not error.retryable or tries >= retry.tries_max:
                     raise
-                rounds, place = divmod(tries, len(self._pools))
-                wait_s = 0.0
-                if not is_hop or place == 0:
-                    wait_s = retry.wait_s(max(rounds, 1), error, self.rng)
                 if loop.time() + wait_s >= deadline_s:
                     raise
                 await asyncio.sleep(wait_s)

@@ -106,7 +106,7 @@ class Client:
         )
         if partition is None and not fits_headers(outgoing):
             count = await self._partitions.count(topic)
-            partition = _partition_of(outgoing, count) if count > 1 else None
+            partition = _partition_of(outgoing, count)
         request = publish_request(
             topic, outgoing, durability=durability, partition=partition, if_match=if_match
         )

@@ -18,6 +18,7 @@ stored. Source: the idempotent producer of Apache Kafka.
 
 import asyncio
 from collections import deque
+from copy import copy
 from typing import Final
 from urllib.parse import quote
 
@@ -48,15 +49,22 @@ class _Sent:
         self.future: asyncio.Future[Response] | None = None
         self.is_unknown = False
 
+    def settle(self, error: SprawlError) -> None:
+        """Ends it with an error of its own: of other parts other things are known."""
+        own, sent = copy(error), self.future
+        has_answer = sent is None or (sent.done() and not sent.cancelled() and not sent.exception())
+        own.may_be_done = self.is_unknown or not has_answer
+        self.part.settle(own)
+
 
 class Lane:
-    """The batches of one topic's partition (None: the only one, or the node's choice)."""
+    """The batches of one topic's partition."""
 
     def __init__(
         self,
         caller: Caller,
         topic: str,
-        partition: int | None,
+        partition: int,
         *,
         durability: str | None,
         codec: int,
@@ -67,8 +75,7 @@ class Lane:
         self._partition = partition
         self._codec = codec
         self._turns = turns
-        query = "" if partition is None else f"?partition={partition}"
-        self._target = f"/v1/topics/{quote(topic, safe='')}/messages{query}"
+        self._target = f"/v1/topics/{quote(topic, safe='')}/messages?partition={partition}"
         headers = [("Content-Type", "application/x-sprawl-batch")]
         if durability is not None:
             headers.append(("Sprawl-Durability", durability))
@@ -91,7 +98,7 @@ class Lane:
     def fail(self, error: SprawlError) -> None:
         """Ends everything queued."""
         while self._queue:
-            self._queue.popleft().part.settle(error)
+            self._queue.popleft().settle(error)
 
     async def run(self) -> None:
         """Sends until nothing is queued."""
@@ -121,8 +128,7 @@ class Lane:
         return None
 
     def _pool(self) -> Pool:
-        # A node chooses among several partitions; of the only one it is the first.
-        return self._caller.pool_for(self._topic, self._partition or 0)
+        return self._caller.pool_for(self._topic, self._partition)
 
     def _refused(self, error: SprawlError, pool: Pool | None) -> SprawlError:
         if isinstance(error, Closed):
@@ -190,7 +196,7 @@ class Lane:
         await self._drain()
         if not (is_numbered and is_safe):
             self._queue.popleft()
-            head.part.settle(error)
+            head.settle(error)
         self._take_identity()
 
     async def _drain(self) -> None:
@@ -234,7 +240,7 @@ class Lane:
         kept: deque[_Sent] = deque()
         for sent in self._queue:
             if sent is head or sent.is_unknown or sent.since_s < before_s:
-                sent.part.settle(error)
+                sent.settle(error)
             else:
                 kept.append(sent)
         self._queue = kept

@@ -12,6 +12,7 @@ import msgspec
 from sprawl.client import bounds
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request
+from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer, NotFound
 
 _TOPICS_KEPT_MAX = 10_000
@@ -38,14 +39,14 @@ class Partitions:
             return None
         return seen[0]
 
-    async def count(self, topic: str) -> int:
+    async def count(self, topic: str, retry: Retry | None = None) -> int:
         """The count; 1 for a topic that does not exist yet. Raises SprawlError."""
         known = self.known(topic)
         if known is not None:
             return known
         try:
             response = await self._caller.call(
-                Request("GET", f"/v1/topics/{quote(topic, safe='')}")
+                Request("GET", f"/v1/topics/{quote(topic, safe='')}"), retry=retry
             )
         except NotFound:
             return 1

@@ -78,6 +78,11 @@ class Pool:
         """One more connection. Raises ConnectionFailed."""
         return await connect(self.address)
 
+    def drop_idle(self) -> None:
+        """Closes the connections that nobody uses: the node may not be there any more."""
+        while self._idle:
+            self._idle.pop().close()
+
     def close(self) -> None:
         """Closes every connection; what is unanswered fails with ``connection_lost``."""
         self._is_closed = True

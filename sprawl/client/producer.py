@@ -9,6 +9,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Coroutine, Mapping
+from dataclasses import replace
 from types import TracebackType
 from typing import Final, Literal, Self
 
@@ -101,7 +102,7 @@ class Producer(Collector[Batch]):
         self._durability = durability
         self._codec = CODECS[compression]
         self._closed: dict[str, deque[Batch]] = {}
-        self._lanes: dict[tuple[str, int | None], Lane] = {}
+        self._lanes: dict[tuple[str, int], Lane] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._turns = asyncio.Semaphore(_BUSY_LANES_MAX)
         self._timer: asyncio.TimerHandle | None = None
@@ -273,9 +274,12 @@ class Producer(Collector[Batch]):
     # --- sending ---
 
     async def _resolve(self, topic: str) -> None:
-        """Asks for the partition count, then hands on what waited for it."""
+        """Asks for the partition count, for as long as a batch is tried, then hands on what waited for it."""
+        retry = replace(
+            self._caller.retry, tries_max=1_000_000, timeout_s=bounds.PRODUCER_TIMEOUT_S
+        )
         try:
-            count = await self._partitions.count(topic)
+            count = await self._partitions.count(topic, retry)
         except SprawlError as error:
             for batch in self._closed.pop(topic):
                 batch.fail(error)
@@ -298,7 +302,7 @@ class Producer(Collector[Batch]):
             if is_idle:
                 self._start(lane.run(), f"lane of {batch.topic}")
 
-    def _lane(self, topic: str, partition: int | None) -> Lane:
+    def _lane(self, topic: str, partition: int) -> Lane:
         lane = self._lanes.get((topic, partition))
         if lane is None:
             if len(self._lanes) >= limits.PARTITIONS_MAX * 8:

@@ -14,7 +14,7 @@ from sprawl.errors import SprawlError
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """How a call is repeated: at most ``tries_max`` tries inside ``timeout_s``."""
+    """How a call is repeated inside ``timeout_s``: at most ``tries_max`` times, at each of which all nodes are asked until one is able."""
 
     tries_max: int = bounds.TRIES_MAX
     timeout_s: float = bounds.CALL_TIMEOUT_S

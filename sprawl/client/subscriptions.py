@@ -12,7 +12,7 @@ import msgspec
 
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request, Response
-from sprawl.errors import BadAnswer
+from sprawl.errors import BadAnswer, NotFound
 
 
 class SubscriptionOptions(TypedDict, total=False):
@@ -178,7 +178,12 @@ class Subscriptions:
 
     async def delete(self, name: str) -> None:
         """Deletes the subscription, not its topics. Raises NotFound."""
-        await self._call(Request("DELETE", path_of(name)))
+        try:
+            await self._call(Request("DELETE", path_of(name)))
+        except NotFound as error:
+            # Else an earlier try did it, and its answer was lost.
+            if error.outcome == "none":
+                raise
 
     async def seek(
         self, name: str, from_: str | Mapping[tuple[str, int], int]

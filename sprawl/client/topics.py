@@ -12,7 +12,7 @@ import msgspec
 
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request, Response
-from sprawl.errors import BadAnswer
+from sprawl.errors import BadAnswer, NotFound
 
 
 class PartitionDetails(msgspec.Struct, frozen=True):
@@ -125,7 +125,12 @@ class Topics:
 
     async def delete(self, name: str) -> None:
         """Deletes the topic; ``undelete`` brings it back for a while. Raises NotFound."""
-        await self._call(Request("DELETE", _path(name)))
+        try:
+            await self._call(Request("DELETE", _path(name)))
+        except NotFound as error:
+            # Else an earlier try did it, and its answer was lost.
+            if error.outcome == "none":
+                raise
 
     async def undelete(self, name: str) -> TopicDetails:
         """Brings a deleted topic back. Raises NotFound once its time is over."""

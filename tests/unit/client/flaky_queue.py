@@ -57,6 +57,9 @@ class FlakyQueue:
             self.config = CONFIG | members
         if self.config is None:
             return None
+        if method == "DELETE":
+            self.config = None
+            return {}
         if verb == "pull":
             return {"messages": await self._pull(members["max"], members["wait_s"], is_gone)}
         if verb:

@@ -223,3 +223,26 @@ async def test_a_closed_client_says_so(node: FlakyServer) -> None:
 def test_what_is_no_url_is_refused(url: str) -> None:
     with pytest.raises(errors.InvalidRequest):
         Client(url)
+
+
+async def test_what_an_earlier_try_may_have_stored_is_never_called_refused(
+    node: FlakyServer,
+) -> None:
+    node.script.extend(["drop-after", *(problem(503, "no_leader") for _ in range(9))])
+    async with Client(node.url, tries_max=3) as client:
+        with pytest.raises(errors.Unavailable) as caught:
+            await client.publish("t", b"one")
+        assert caught.value.outcome == "unknown"
+        with pytest.raises(errors.Unavailable) as caught:
+            await client.publish("t", b"two")
+    assert caught.value.outcome == "none"
+    assert node.values("t") == [b"one"]
+
+
+async def test_many_nodes_are_no_reason_to_give_up_sooner(node: FlakyServer) -> None:
+    async with FlakyServer().serve() as other, FlakyServer().serve() as third:
+        for one in (node, other, third):
+            one.script.extend(problem(503, "no_leader") for _ in range(2))
+        async with Client([node.url, other.url, third.url], tries_max=3) as client:
+            await client.publish("t", b"one")
+        assert len(node.asked + other.asked + third.asked) == 7

@@ -302,3 +302,10 @@ async def test_without_explicit_acks_nothing_is_taken_ahead(
         async with await anext(jobs):
             pass
     assert (queue.pulled, queue.said) == ([1, 1, 1], [])
+
+
+async def test_a_deletion_whose_answer_was_lost_is_one(queue: FlakyQueue, client: Client) -> None:
+    queue.script[""].append("drop-after")
+    await client.subscriptions().delete("q")
+    with pytest.raises(errors.NotFound):
+        await client.subscriptions().delete("q")
