@@ -13,8 +13,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  restart: on-failure
-  stop_grace_period: 15s
+  restart: unless-stopped
+  stop_grace_period: 30s
 
 x-environment: &environment
   SPRAWL_HTTP_PORT: "8080"
@@ -81,7 +81,7 @@ services:
     # Reached from this host alone, for its password is known.
     ports: ["127.0.0.1:19000:9000", "127.0.0.1:19001:9001"]
     volumes: ["objects:/data"]
-    restart: on-failure
+    restart: unless-stopped
 
 volumes:
   data1:

@@ -70,7 +70,8 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 15
+      # A node hands over what it leads, answers what is open, and closes its log: 20 seconds at the most, and the pause before.
+      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -112,13 +113,21 @@ spec:
                 sprawl-2.sprawl.sprawl.svc.cluster.local:7946"
             - { name: SPRAWL_DATA_DIR, value: /data }
             - { name: SPRAWL_CLUSTER_SECRET_FILE, value: /secret/cluster }
+          lifecycle:
+            # The services have to hear that it goes, before it takes no more connections.
+            preStop: { exec: { command: [sleep, "5"] } }
+          startupProbe:
+            # A start reads the index of the whole log: minutes, where that is hundreds of gigabytes.
+            httpGet: { path: /metrics, port: health }
+            periodSeconds: 5
+            failureThreshold: 720
           readinessProbe:
             httpGet: { path: /ready, port: health }
             periodSeconds: 2
             timeoutSeconds: 3
           livenessProbe:
-            httpGet: { path: /status, port: http }
-            initialDelaySeconds: 10
+            # Of this port: clients may use up the connections of the other one.
+            httpGet: { path: /metrics, port: health }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6

@@ -34,7 +34,8 @@ def check_local(peer: str, headers: Mapping[str, str]) -> None:
     """Raises unless the client is on this host and asked for this host."""
     if not is_loopback(peer):
         raise NotAllowed(
-            f"answered to clients on this host only, not to {peer or 'an unknown peer'}"
+            f"answered to clients on this host only, not to {peer or 'an unknown peer'}: in a container "
+            "use docker exec or kubectl exec"
         )
     name = _hostname(headers.get("host", ""))
     if name != "localhost" and not is_loopback(name):

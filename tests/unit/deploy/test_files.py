@@ -118,7 +118,7 @@ def test_the_services_lead_to_the_pods() -> None:
     probes = [container[f"{name}Probe"]["httpGet"] for name in ("readiness", "liveness")]
     assert [(probe["path"], ports[probe["port"]]) for probe in probes] == [
         ("/ready", 8081),
-        ("/status", 8080),
+        ("/metrics", 8081),
     ]
 
 
