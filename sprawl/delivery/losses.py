@@ -144,7 +144,9 @@ class Losses:
             known = before.get(place) or Pace(one.end, now_ns, mean_per_s)
             pace = self._paces.setdefault(place, known)
             pace.look(one.end, now_ns)
-            per_s, size = max(pace.per_s, mean_per_s), one.bytes / max(one.backlog, 1)
+            per_s = max(pace.per_s, mean_per_s)
+            # Of equal messages in one compressed batch many share a byte.
+            size = max(one.bytes / max(one.backlog, 1), 1.0)
             if kept.count_max:
                 yield lost_by_room(count, kept.count_max, per_s, "count", now_ns)
             if kept.bytes_max:

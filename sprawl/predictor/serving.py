@@ -42,6 +42,9 @@ class Served:
             middle, lower, upper = self._session.run(OUTPUTS, {INPUT: newest})
         except Exception as error:  # errors of onnxruntime have no class in common
             raise ModelDamaged(f"the model does not run: {error}") from error
+        if not np.isfinite([middle, lower, upper]).all():
+            # There is no logarithm of a silence.
+            raise ModelDamaged("the model was not learnt from such values")
         return middle, lower, upper
 
 

@@ -6,6 +6,7 @@ from typing import Final, Literal, NamedTuple
 
 import pytest
 
+from sprawl._native import encode_batch
 from sprawl.clock import SECOND_NS
 from sprawl.predictor.loss import Loss
 from tests.unit.delivery.test_delivery import Desk
@@ -151,3 +152,22 @@ def test_offsets_that_a_crash_skipped_are_no_messages() -> None:
     assert (standing.end > 1 << 24, standing.behind, standing.backlog) == (True, 100, 100)
     assert live.loss is not None
     assert live.loss.share == 100 / 10_000
+
+
+def test_messages_of_which_many_share_a_byte_are_looked_at_like_others() -> None:
+    desk, count = Desk(), 10_000
+    desk.engine.topic_put("jobs", {"retention": {"bytes": 100_000}})
+    batch = encode_batch([(None, b"x", None, 0)] * count, codec=4)
+    assert len(batch) < count
+    head = (
+        "POST /v1/topics/jobs/messages HTTP/1.1\r\nHost: n\r\n"
+        f"Content-Type: application/x-sprawl-batch\r\nContent-Length: {len(batch)}\r\n\r\n"
+    )
+    desk.engine.connection(1, True, "", 0).receive(head.encode() + batch, desk.now_ns)
+    desk.put("work")
+    desk.all.seek("work", [("jobs", 0, count - 1)])
+    assert desk.all.get("work").native.standings(0, 1)[0].bytes == 0
+    for _ in range(100):
+        desk.now_ns += SECOND_NS
+        desk.tick()
+    assert not desk.all.losses.near_count

@@ -259,3 +259,15 @@ def test_a_model_that_cannot_be_written_leaves_the_one_before(tmp_path: Path) ->
     with pytest.raises(DiskFull):
         save(path, b"second")
     assert path.read_bytes() == b"first"
+
+
+def test_a_model_that_never_saw_a_silence_has_no_answer_to_one() -> None:
+    series = 1_000 + np.random.default_rng(1).normal(0, 10, 400)
+    whole = choose(series, 60)
+    model = fitted(Rung("ridge", cycles=1, lags=24, offset=0.0), series, 60)
+    one = type(whole)((model,), whole.below, whole.above, 0, 0, 0, 0)
+    served = Served(written(one, (0, np.inf), {}))
+    assert np.isfinite(served.forecast(series)[0]).all()
+    series[-1] = 0
+    with pytest.raises(ModelDamaged, match="was not learnt from such values"):
+        served.forecast(series)
