@@ -41,7 +41,7 @@ class SegmentWork:
         self._objects: Final = objects
         self._clock = SystemClock()
         self._lock = threading.Lock()
-        self._kept: Mapping[str, bytes] = {}
+        self._kept: Mapping[str, tuple[bytes, str]] = {}
 
     def handlers(self) -> Mapping[str, Handler]:
         """What each name does."""
@@ -79,39 +79,38 @@ class SegmentWork:
             kept[SUBSCRIPTIONS_KEY] = bytes(body[states_end:window_at])
             # The last of all: whoever reads the bucket alone sees by it that the build is whole.
             kept[topics_key(first)] = bytes(body[topics_end:states_end])
+        sums = {key: hashlib.sha256(data).hexdigest() for key, data in kept.items()}
         with self._lock:
-            self._kept = kept
+            self._kept = {key: (data, sums[key]) for key, data in kept.items()}
         members = {
             "covers": covers,
-            "objects": [
-                (key, len(data), hashlib.sha256(data).hexdigest()) for key, data in kept.items()
-            ],
+            "objects": [(key, len(data), sums[key]) for key, data in kept.items()],
             "manifests": [len(data) for data in manifests],
         }
         return Answer(members, b"".join(manifests))
 
     def put(self, call: Call) -> Answer:
-        """``prefix``, ``key``: stores an object of the build."""
-        prefix, key, data = self._object(call)
+        """``prefix``, ``key``, ``sha256``: stores an object of the build; ObjectNotFound where it is another one there."""
+        prefix, key, data, _ = self._object(call)
         self._objects.store.put(prefix + key, data, deadline_of(call, self._clock))
         return Answer()
 
     def check(self, call: Call) -> Answer:
-        """``prefix``, ``key``; the answer says whether what is there ``is_equal``."""
-        prefix, key, data = self._object(call)
+        """As ``put``; the answer says whether what is there ``is_equal``."""
+        prefix, key, data, sha256 = self._object(call)
         try:
             stored = self._objects.store.get(prefix + key, deadline_of(call, self._clock))
         except ObjectNotFound:
             return Answer({"is_equal": False})
-        is_equal = len(stored) == len(data) and (
-            hashlib.sha256(stored).digest() == hashlib.sha256(data).digest()
-        )
+        is_equal = len(stored) == len(data) and hashlib.sha256(stored).hexdigest() == sha256
         return Answer({"is_equal": is_equal})
 
-    def _object(self, call: Call) -> tuple[str, str, bytes]:
+    def _object(self, call: Call) -> tuple[str, str, bytes, str]:
         key = msgspec.convert(call.members["key"], str)
+        wanted = msgspec.convert(call.members.get("sha256", ""), str)
         with self._lock:
-            data = self._kept.get(key)
-        if data is None:
+            data, sha256 = self._kept.get(key, (None, ""))
+        # A window that is built again may leave out what is over by then, under the same name.
+        if data is None or wanted not in ("", sha256):
             raise ObjectNotFound(f"{key} is of no build that the worker has")
-        return msgspec.convert(call.members["prefix"], str), key, data
+        return msgspec.convert(call.members["prefix"], str), key, data, sha256

@@ -198,6 +198,10 @@ class Others(Protocol):
         """A batch that cannot be read here; empty where nobody can read it."""
 
 
+class _BuiltOtherwise(LogDamaged):
+    """The worker has another build of a window than the one whose manifests are to be recorded."""
+
+
 @dataclass(frozen=True, slots=True)
 class _Build:
     """What the worker made of a window, under which leadership."""
@@ -709,7 +713,8 @@ class CloudTier:
             try:
                 event = await self._perform(effect)
             except SprawlError as error:
-                event = plan.Failed(f"{_step_name(effect)}: {error.detail}")
+                is_void = isinstance(error, _BuiltOtherwise)
+                event = plan.Failed(f"{_step_name(effect)}: {error.detail}", is_void=is_void)
             self._mover.receive(event, self._now_ns())
             self._show_state()
 
@@ -961,7 +966,7 @@ class CloudTier:
         return body, sizes
 
     async def _put(self, window: LocalWindow, built: BuiltObject) -> None:
-        members = {"prefix": self._prefix, "key": built.key}
+        members = self._object_of(built)
         try:
             await self._remote.call("segments.put", members, timeout_s=_timeout_s(built))
         except ObjectNotFound:
@@ -972,12 +977,15 @@ class CloudTier:
     async def _rebuild(self, window: LocalWindow, built: BuiltObject) -> None:
         again = await self._built(window)
         assert self._build is not None, "what is put was built"
-        is_as_of_now = built.key.startswith((TOPICS_PREFIX, SUBSCRIPTIONS_KEY))
-        if built not in again.objects and not is_as_of_now:
-            raise LogDamaged(f"{built.key} became another when it was built again")
+        if built not in again.objects and not _is_as_of_now(built):
+            raise _BuiltOtherwise(f"{built.key} became another when it was built again")
+
+    def _object_of(self, built: BuiltObject) -> dict[str, str]:
+        sha256 = "" if _is_as_of_now(built) else built.sha256.hex()
+        return {"prefix": self._prefix, "key": built.key, "sha256": sha256}
 
     async def _is_equal(self, built: BuiltObject) -> bool:
-        members = {"prefix": self._prefix, "key": built.key}
+        members = self._object_of(built)
         try:
             answer = await self._remote.call("segments.check", members, timeout_s=_timeout_s(built))
         except ObjectNotFound:
@@ -1240,6 +1248,11 @@ def _by_slot(names: Sequence[bytes]) -> list[tuple[int, list[bytes]]]:
         key = name.removeprefix(COLD_STATE)
         keys.setdefault(int.from_bytes(key[:2], "big"), []).append(key)
     return list(keys.items())
+
+
+def _is_as_of_now(built: BuiltObject) -> bool:
+    """Whether an object tells of topics or subscriptions as they were when it was built, and not of the window."""
+    return built.key.startswith((TOPICS_PREFIX, SUBSCRIPTIONS_KEY))
 
 
 def _step_name(effect: plan.Effect) -> str:

@@ -218,6 +218,8 @@ class Failed:
     """The effect under way failed; whether it took place is not known."""
 
     reason: str
+    is_void: bool = False
+    """What was built is not there any more: the window is built again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,7 +354,7 @@ class Mover:
                 # A move that goes on failing may lack the room that unfinished uploads take. Not one of which a part may
                 # be recorded: the rest of it, built again, would be in the bucket twice.
                 is_late = now_ns >= self._uploads_ns and not isinstance(effect, Record)
-                if isinstance(effect, List | ListUploads | Delete) or is_late:
+                if isinstance(effect, List | ListUploads | Delete) or is_late or event.is_void:
                     del self._steps[:]
                 if isinstance(effect, List | Delete):
                     # What nobody names may be messages that are there twice: not only in an hour.
