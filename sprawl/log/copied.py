@@ -77,6 +77,7 @@ class LogCopy:
         """Takes the next entries; synced on return. Raises DiskFull."""
         kept = [one for one in entries if database != "state" or one[0] not in _OWN_STATES]
         with self._lock:
+            self._store.keep_room()
             self._store.put_entries(database, kept)
 
     def finish(

@@ -171,14 +171,16 @@ class Keeping:
         self._looked_lsn: int | None = None
         # What was last said of the bound.
         self._said = "ok"
-        # How much was used when the log on disk ended where, by the last look.
+        # What its file system had room for, by the last look.
+        self._room_bytes = 1
+        # How much was used when the log on disk ended where, by the same.
         self.used_bytes, self._stored_lsn = self._measure()
         self._room(*self._shares())
 
     @property
     def bytes_max(self) -> int:
-        """The bound: the one that was set, else what the map can hold."""
-        return self._bytes_max or self._store.map_bytes
+        """The bound: the one that was set, else what the file system has room for."""
+        return self._bytes_max or self._room_bytes
 
     async def step(self, *, looks_at_all: bool = False) -> int:
         """One round; gives how many windows it dropped.
@@ -432,11 +434,10 @@ class Keeping:
         Until the next look the engine itself refuses what comes to 95 %.
         """
         percent = await self._percent()
-        if not self._bytes_max and percent >= MAP_GROW_PERCENT:
+        if 100 * self.used_bytes >= MAP_GROW_PERCENT * self._store.map_bytes:
             done = asyncio.get_running_loop().create_future()
             self._committer.do(self._store.grow_map, lambda: _resolve(done, None))
             await done
-            percent = await self._percent()
         if percent >= DISK_CLEAN_PERCENT and self._has_grown():
             # Nothing is dropped or refused for want of room that cleaning gives.
             async with self._mending():
@@ -476,6 +477,7 @@ class Keeping:
     def _measure(self) -> tuple[int, int]:
         # In this order: what is put meanwhile counts twice until the next look, not never.
         end_lsn = log_end(self._store, self._windows.all)
+        self._room_bytes = max(1, self._store.room_bytes())
         return self._store.used_bytes(), end_lsn
 
     def _end_lsn(self) -> int:

@@ -17,6 +17,7 @@ import contextlib
 import errno
 import os
 import resource
+import shutil
 import struct
 import threading
 import zlib
@@ -47,6 +48,7 @@ from sprawl.limits import (
     LOG_READERS_MAX,
     LOG_REOPEN_TIMEOUT_S,
     LOG_STRETCH_BYTES,
+    MAP_GROW_PERCENT,
     MIB,
 )
 from sprawl.log import datafile
@@ -249,6 +251,9 @@ class LogStore:
         except OSError as error:
             raise _refused(self.path, error.strerror or str(error)) from error
         try:
+            # The map has grown with the log, and a start after a crash has to write.
+            while self._is_map_short():
+                self._map_bytes *= 2
             self._readers.place()
             self._open()
             self._require_format()
@@ -295,6 +300,16 @@ class LogStore:
         """Doubles the map; on the writing thread, as ``reopen``."""
         self._map_bytes *= 2
         self.reopen()
+
+    def keep_room(self) -> None:
+        """Doubles the map where the log has taken most of it; on the writing thread, as ``reopen``."""
+        if self._is_map_short():
+            self.grow_map()
+
+    def _is_map_short(self) -> bool:
+        data = self.path / DATA_NAME
+        size = data.stat().st_size if data.exists() else 0
+        return 100 * size >= MAP_GROW_PERCENT * self._map_bytes
 
     def __enter__(self) -> Self:
         return self
@@ -603,6 +618,10 @@ class LogStore:
     def file_bytes(self) -> int:
         """Length of the data file."""
         return (self.path / DATA_NAME).stat().st_size
+
+    def room_bytes(self) -> int:
+        """Bytes that the data file may have before its file system is full."""
+        return self.file_bytes() + shutil.disk_usage(self.path).free
 
     def fill_ratio(self) -> float:
         """Used bytes per byte of the bound; without a bound, per byte the file could have."""

@@ -453,3 +453,13 @@ def test_a_replica_is_not_mended_by_what_is_damaged_as_well(tmp_path: Path) -> N
         await house.tier.stop()
 
     asyncio.run(live())
+
+
+def test_a_copy_has_room_for_as_much_as_comes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sprawl.log.store.LOG_MAP_BYTES_MIN", 1 << 20)
+    copy = LogCopy(tmp_path, 1, SystemClock())
+    for number in range(60):
+        copy.put("log", [(number.to_bytes(8, "big"), bytes(100_000))])
+    copy.remove()

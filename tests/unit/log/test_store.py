@@ -846,6 +846,12 @@ def test_a_map_that_grows_under_readers_changes_no_byte(
         assert not wrong, wrong[:3]
         assert refused == 4 and len(reads) == 2 and min(reads) > 10
         assert lsn > 5 * MIB
+        while 100 * lsn < 90 * store.map_bytes:
+            store.put_commit(pieces(lsn, FULL_PIECE))
+            lsn += FULL_PIECE
     with opened(tmp_path) as store:
+        # As after a crash, when the journal has something.
+        store.put_commit(pieces(lsn, *[FULL_PIECE] * 5))
+        lsn += 5 * FULL_PIECE
         found = b"".join(part.data for part in store.iter_log(0) if isinstance(part, Stretch))
         assert found == log_bytes(0, lsn)
