@@ -524,6 +524,9 @@ class Replicas:
     def unsettled(self) -> list[int]:
         """Slots that this node leads, and of which something is not committed that it found when it began."""
 
+    def give_up_answers(self, slots: Sequence[int]) -> None:
+        """Nobody leads these slots: answers of this node that wait for them are void, see ``void_mark``."""
+
     def void_mark(self) -> int | None:
         """The oldest tick of which something was cut: nobody may get an answer of it, or of a later one."""
 

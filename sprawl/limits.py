@@ -102,6 +102,8 @@ FETCH_WAIT_S_MAX: Final = 300
 COLD_BODY_BYTES_MAX: Final = 1 * MIB
 # Bytes of incomplete requests that the node holds for all connections; what comes above it is 429.
 BUFFERED_BYTES_MAX: Final = 64 * MIB
+# Bytes of requests that other nodes have not answered, of all connections; above it further ones with a body are 429.
+FORWARDED_BYTES_MAX: Final = 128 * MIB
 # Bytes of answers of all connections that wait for the disk; above it publishes are 429, and a
 # connection that has such answers is asked for no more requests until they have left.
 HELD_ANSWERS_BYTES_MAX: Final = 64 * MIB
@@ -202,6 +204,7 @@ SHARED: Final = (
     "FETCH_WAIT_S_MAX",
     "COLD_BODY_BYTES_MAX",
     "BUFFERED_BYTES_MAX",
+    "FORWARDED_BYTES_MAX",
     "HELD_ANSWERS_BYTES_MAX",
     "RATED_ADDRESSES_MAX",
     "UNSENT_BYTES_MAX",
@@ -776,6 +779,10 @@ REPLICA_GONE_TICKS: Final = 600
 REPLICA_APART_TICKS: Final = 5
 # The same after which others do the work of that node.
 REPLICA_LOST_TICKS: Final = 15
+# Seconds for which a disk syncs nothing of what waits for it before other nodes lead what this one leads.
+DISK_STUCK_S: Final = 5.0
+# Looks for which two holders have no link to one another before one node leads all: longer than it takes to know that one is gone.
+REPLICA_TORN_TICKS: Final = 50
 # Looks for which a slot without a leader waits for replicas that do not answer, where most of the others may have lost what they had
 # in memory: those may still have it.
 REPLICA_DOUBT_TICKS: Final = 50

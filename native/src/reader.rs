@@ -83,7 +83,7 @@ impl Reader {
         let Some((slice, messages)) = waiting.reader.lease(&mut inner.edge.log, LEASE_BYTES, now_ns) else {
             return Ok(None);
         };
-        *pulled = Pulled { messages, more: true, ended: false };
+        *pulled = Pulled { messages, more: true, ..Pulled::default() };
         inner.edge.stats.delivered_messages += messages;
         inner.edge.stats.bytes_out += slice.len() as u64;
         drop(inner);

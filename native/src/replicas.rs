@@ -159,6 +159,10 @@ impl Replicas {
         self.engine.get().lock().edge.log.takes_quorum = is_taken;
     }
 
+    fn give_up_answers(&self, slots: Vec<u16>) {
+        self.engine.get().lock().edge.log.give_up_answers(&slots);
+    }
+
     fn void_mark(&self) -> Option<u64> {
         self.engine.get().lock().edge.log.void_mark()
     }

@@ -26,6 +26,9 @@ _NEWEST: Final = (1 << 63) - 1
 
 _OURS: Final = re.compile(r"([a-z2-7]{13})-(0|[1-9][0-9]{0,3})-(0|[1-9][0-9]{0,18})", re.ASCII)
 
+# Each look may go through all windows.
+_WAITS_S: Final = (0.02, 0.08, 0.4)
+
 
 @dataclass(frozen=True, slots=True)
 class FoundMessage:
@@ -43,6 +46,18 @@ async def find_message(engine: Engine, disk: DiskWaits, message_id: str) -> Foun
 
     Raises Unavailable when it lies on a disk that cannot be read.
     """
+    for wait_s in _WAITS_S:
+        try:
+            return await _find(engine, disk, message_id)
+        except NotFound:
+            if engine.leads_all:
+                raise
+        # Another leader may have answered its publisher, and not have told this node yet.
+        await asyncio.sleep(wait_s)
+    return await _find(engine, disk, message_id)
+
+
+async def _find(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
     found = None
     if (ours := _OURS.fullmatch(message_id)) is not None:
         place = (ours[1], int(ours[2]), int(ours[3]))

@@ -19,7 +19,7 @@ from sprawl.broker.publish_away import publish_away
 from sprawl.client.http import Connection
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.live import Live
-from sprawl.errors import Expired, InvalidRequest, NotFound, TooLarge
+from sprawl.errors import REGISTRY, Expired, InvalidRequest, NotFound, TooLarge, Unavailable
 from sprawl.limits import RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
 
 _log: Final = logging.getLogger("sprawl.delivery")
@@ -49,7 +49,7 @@ async def store_dead(
 
     ``connect`` opens a connection to this node, for letters that others store. What cannot be stored
     stays dead, with a line that says why. Raises Unavailable when a record lies on a disk that cannot
-    be read now, or nobody answers for the topic.
+    be read now, or the topic takes nothing now.
     """
     is_refused = False
     for topic_id, partition, offset, attempts, is_terminated in dead:
@@ -94,6 +94,10 @@ async def store_dead(
                 receipt, mark = {"code": error.code, "detail": error.detail}, 0
         # A restart may know less of the attempts: the letter that is there already tells it better.
         is_stored = "code" not in receipt or receipt["code"] == "idempotency_conflict"
+        if not is_stored and REGISTRY[receipt["code"]].retryable:
+            raise Unavailable(
+                f"topic {live.config.dead_letter} takes no letters now: {receipt['detail']}"
+            )
         if not is_stored:
             if not is_refused:
                 # One line tells of all; what is wrong with this one need not be with the next.

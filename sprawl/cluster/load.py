@@ -41,7 +41,7 @@ class Load(Struct, frozen=True, array_like=True):
 
     ``clock_ahead_s`` is how far the node's time is ahead of that of whoever asked, ``round_trip_s`` how long
     the answer took: both are found by who asked. ``is_in_sync``: it has all that is committed of what it holds, and goes on answering.
-    ``appended_per_s`` and ``appended_bytes_per_s`` are of all slots that the node leads, ``slots`` the
+    ``is_stuck``: its disk takes nothing, its log is about to be another one, or its clock is wrong, so it shall not lead. ``appended_per_s`` and ``appended_bytes_per_s`` are of all slots that the node leads, ``slots`` the
     busiest of them, a bounded number.
     """
 
@@ -61,6 +61,7 @@ class Load(Struct, frozen=True, array_like=True):
     slots: tuple[SlotLoad, ...] = ()
     is_in_sync: bool = False
     round_trip_s: Figure = 0.0
+    is_stuck: bool = False
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Load)

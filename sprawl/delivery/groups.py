@@ -1,25 +1,35 @@
 """Consumer groups as the original has them: members that divide partitions, and the offsets they commit.
 
 In: what requests want, the records that a start found. Out: groups with assignments, committed offsets. Invariants: changed content
-raises the generation, the same content changes nothing; a commit names its generation, never goes back and never lies
-ahead of what could be read; a reset, which names none, may be any offset. Members read topics themselves, or share the
-subscription of their group.
+raises the generation, and so does a topic that gets more partitions, the same content changes nothing; a commit names its generation, never goes back and never lies
+ahead of what could be read; a reset, which names none, may be any offset; what was committed in a topic does not count in a later one of
+its name. Members read topics themselves, or share the subscription of their group.
 """
 
 import re
+import struct
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final, Literal
+from dataclasses import dataclass, replace
+from itertools import islice
+from operator import gt
+from typing import Any, Final, Literal, Protocol
 
 import orjson
 import xxhash
 
+from sprawl._native import topic_id_parse
 from sprawl.delivery.records import Records
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
 from sprawl.limits import GROUP_OFFSETS_MAX, GROUPS_MAX
 
 _GROUP: Final = b"g"
+# In records of their own: earlier versions read those of groups and offsets, and pass over these.
+_COUNTS: Final = b"c"
 _OFFSET: Final = b"o"
+_TOPIC: Final = b"i"
+_OF_TOPIC: Final = struct.Struct(">Qq")
+_NO_TOPIC: Final = _OF_TOPIC.pack(0, -1)
+_TIDIED_COUNT: Final = 8
 
 Place = tuple[str, str, int]
 """Group, topic, partition."""
@@ -65,24 +75,47 @@ class Committed:
 
     offset: int
     at_ns: int
+    topic_id: int = 0
+    """0 where the topic did not exist, or an earlier version wrote it."""
+
+
+class Topics(Protocol):
+    """What groups ask of the engine."""
+
+    has_all: bool
+
+    def topic_get(self, name: str) -> Mapping[str, Any] | None:
+        """A topic by its name."""
+
+    def is_known(self, topic_id: int) -> bool:
+        """Whether there is a topic with this id, or was a moment ago."""
 
 
 class Groups:
     """All groups of a node, and what any group committed."""
 
     def __init__(
-        self, found: Mapping[bytes, bytes], records: Records, *, now_ns: Callable[[], int]
+        self,
+        found: Mapping[bytes, bytes],
+        records: Records,
+        topics: Topics,
+        *,
+        now_ns: Callable[[], int],
     ) -> None:
         """Takes up what a start found."""
         self._records = records
+        self._topics = topics
         self._now_ns = now_ns
         self._groups: dict[str, Group] = {}
+        # How many partitions their topics had when members were last told who reads what.
+        self._counts: dict[str, tuple[int, ...]] = {}
         self._offsets: dict[Place, Committed] = {}
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
         """Has these groups and no others: another node had them until now, or has from now on."""
         self._groups.clear()
+        self._counts.clear()
         self._offsets.clear()
         for key, value in found.items():
             if key[:1] == _GROUP:
@@ -90,9 +123,15 @@ class Groups:
                 topics, named = tuple(members.pop("topics")), tuple(members.pop("members"))
                 group = Group(topics=topics, members=named, **members)
                 self._groups[group.name] = group
+                counts = tuple(orjson.loads(found.get(_COUNTS + key[1:], b"[]")))
+                if len(counts) == len(group.topics):
+                    self._counts[group.name] = counts
             elif key[:1] == _OFFSET:
                 name, topic, partition, offset, at_ns = orjson.loads(value)
-                self._offsets[name, topic, partition] = Committed(offset, at_ns)
+                topic_id, known_ns = _OF_TOPIC.unpack(found.get(_TOPIC + key[1:], _NO_TOPIC))
+                # An earlier version writes offsets alone, also in a later topic.
+                topic_id = topic_id if known_ns == at_ns else 0
+                self._offsets[name, topic, partition] = Committed(offset, at_ns, topic_id)
 
     def __iter__(self) -> Iterator[Group]:
         return iter(self._groups.values())
@@ -102,7 +141,25 @@ class Groups:
         group = self._groups.get(name)
         if group is None:
             raise NotFound(f"consumer group {name[:64]!r} does not exist", code="group_not_found")
+        counts, known = self._counted(group.topics), self._counts.get(name)
+        if known is None or any(map(gt, counts, known)):
+            # Others read what from now on, and members have to hear of that.
+            generation = group.generation + (known is not None)
+            group = replace(group, generation=generation)
+            self._keep(group, tuple(map(max, counts, known or counts)))
         return group
+
+    def _counted(self, topics: Sequence[str]) -> tuple[int, ...]:
+        found = map(self._topics.topic_get, topics)
+        # One that is yet to come begins with one.
+        return tuple(1 if topic is None else len(topic["partitions"]) for topic in found)
+
+    def _keep(self, group: Group, counts: tuple[int, ...]) -> None:
+        key = _group_key(group.name)
+        self._records.write_all(
+            [(key, orjson.dumps(group)), (_COUNTS + key[1:], orjson.dumps(counts))]
+        )
+        self._groups[group.name], self._counts[group.name] = group, counts
 
     def put(
         self, name: str, topics: Sequence[str], members: Sequence[str], metadata: object
@@ -120,22 +177,30 @@ class Groups:
                 metadata=metadata,
                 generation=1 if known is None else known.generation + 1,
             )
-            self._records.write(_group_key(name), orjson.dumps(group))
-            self._groups[name] = group
+            self._keep(group, self._counted(topics))
         return "created" if known is None else "replaced"
 
     def delete(self, name: str) -> None:
-        """Ends a group and forgets what it committed. Raises NotFound."""
-        self.get(name)
-        del self._groups[name]
-        self._records.write(_group_key(name), None)
-        for place in [place for place in self._offsets if place[0] == name]:
-            del self._offsets[place]
-            self._records.write(_offset_key(place), None)
+        """Ends a group and forgets what it committed. Raises NotFound where there is neither."""
+        places = [place for place in self._offsets if place[0] == name]
+        if not places:
+            self.get(name)
+        for place in places:
+            self._forget(place)
+        # Last: where the log ends before it, a repeated request finds the group, and not offsets of nobody.
+        if self._groups.pop(name, None) is not None:
+            key = _group_key(name)
+            self._counts.pop(name, None)
+            self._records.write_all([(_COUNTS + key[1:], None), (key, None)])
+
+    def _forget(self, place: Place) -> None:
+        key = _offset_key(place)
+        self._records.write_all([(_TOPIC + key[1:], None), (key, None)])
+        del self._offsets[place]
 
     def committed(self, place: Place) -> Committed:
         """What a group committed in a partition; raises NotFound."""
-        found = self._offsets.get(place)
+        found = self._find(place)
         if found is None:
             name, topic, partition = place
             raise NotFound(
@@ -148,17 +213,46 @@ class Groups:
         """Topic, partition and offset of all that a group committed in some topics."""
         return [
             (topic, partition, committed.offset)
-            for (name, topic, partition), committed in self._offsets.items()
+            for name, topic, partition in self._offsets
             if name == group and topic in topics
+            if (committed := self._find((name, topic, partition))) is not None
         ]
+
+    def _find(self, place: Place) -> Committed | None:
+        """What was committed there, unless that was in an earlier topic of this name."""
+        found = self._offsets.get(place)
+        if found is None or not found.topic_id:
+            return found
+        return found if self._topic_id(place[1]) in (0, found.topic_id) else None
+
+    def _topic_id(self, name: str) -> int:
+        known = self._topics.topic_get(name)
+        return 0 if known is None else topic_id_parse(known["topic_id"]) or 0
+
+    def _tidy(self) -> None:
+        """Looks at a few of the oldest for each new one: what was committed in topics that are gone for good goes."""
+        for place in tuple(islice(self._offsets, _TIDIED_COUNT)):
+            committed = self._offsets[place]
+            if committed.topic_id and not self._topics.is_known(committed.topic_id):
+                self._forget(place)
+            else:
+                # Behind all others.
+                self._offsets[place] = self._offsets.pop(place)
 
     def reset(self, place: Place, offset: int) -> Committed:
         """The group goes on there, wherever it was. Raises RateLimited at the bound."""
-        if place not in self._offsets and len(self._offsets) >= GROUP_OFFSETS_MAX:
-            raise RateLimited(f"{GROUP_OFFSETS_MAX} offsets are committed; delete a group first")
-        committed = Committed(offset, self._now_ns())
+        if place not in self._offsets:
+            if self._topics.has_all:
+                self._tidy()
+            if len(self._offsets) >= GROUP_OFFSETS_MAX:
+                raise RateLimited(
+                    f"{GROUP_OFFSETS_MAX} offsets are committed; delete a group first"
+                )
+        committed = Committed(offset, self._now_ns(), self._topic_id(place[1]))
+        key = _offset_key(place)
+        of_topic = _OF_TOPIC.pack(committed.topic_id, committed.at_ns)
         value = orjson.dumps([*place, committed.offset, committed.at_ns])
-        self._records.write(_offset_key(place), value)
+        self._records.write_all([(_TOPIC + key[1:], of_topic), (key, value)])
         self._offsets[place] = committed
         return committed
 
@@ -180,7 +274,7 @@ class Groups:
                 code="offset_out_of_range",
                 location="/offset",
             )
-        known = self._offsets.get(place)
+        known = self._find(place)
         return known if known is not None and known.offset >= offset else self.reset(place, offset)
 
 

@@ -7,7 +7,9 @@ their first byte, and in length from those of the log's other topics. Source: do
 |---|---|
 | ``s``, subscription u64 | JSON: its name and configuration, and whether it is paused |
 | ``g``, XXH3-64 of a consumer group's name | JSON: the group |
+| ``c``, the same | JSON: how many partitions its topics had |
 | ``o``, XXH3-128 of group, topic and partition | JSON: what the group committed there |
+| ``i``, the same | id of that topic u64, and when the record before was written i64 |
 | ``p``, subscription u64, topic u64, partition u16 | its progress there, written and read by compiled code |
 | ``k``, 0 u16 | the keys that sign ack ids, ``ack_keys`` |
 """
@@ -51,8 +53,12 @@ class Records:
 
     def write(self, key: bytes, value: bytes | None) -> None:
         """Appends a record; None: forgotten."""
+        self.write_all([(key, value)])
+
+    def write_all(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Appends some small records in one batch: all last, or none."""
         if self.has_disk:
-            self._engine.record_subscriptions(_SLOT, [(key, value)], self._now_ns())
+            self._engine.record_subscriptions(_SLOT, records, self._now_ns())
 
 
 @dataclass(slots=True)

@@ -64,6 +64,8 @@ _TICKS_PER_S: Final = 10
 _BACKLOGS_MAX: Final = PULL_PARTITIONS_MAX // _TICKS_PER_S
 # Subscriptions that a call looks at; then others have their turn.
 _LOOKS_MAX: Final = 32
+# Of a subscription: messages that were given back with one, and are neither acked nor dead.
+_REASONS_MAX: Final = 10_000
 _CONSUMERS_MAX: Final = (1 << 32) - 1
 
 _log: Final = logging.getLogger("sprawl.delivery")
@@ -122,15 +124,17 @@ class Subscriptions:
         self.is_draining = False
         self._keys = AckKeys.first()
         self._seal = AckSeal(self._keys.signing_last())
-        self._take_up(found)
+        for _ in self._take_up(found):
+            pass
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> set[str]:
-        """Has these subscriptions and no others: another node had them until now. Gives the names of all that came or went."""
-        names = self.give_up()
-        self._take_up(found)
-        if self._watcher is not None:
-            self.attach(self._watcher)
-        return names | set(self._by_name)
+    def take_over(self, found: Mapping[bytes, bytes]) -> Iterator[str]:
+        """Has these subscriptions and no others: another node had them until now.
+
+        Gives the names of all that go or come, each when that is done: one whose pattern has many topics takes some milliseconds, and
+        others may have their turns between. Nobody is served before the last.
+        """
+        yield from self.give_up()
+        yield from self._take_up(found)
 
     def give_up(self) -> set[str]:
         """Has no subscriptions any more, and gives their names: another node has them from now on.
@@ -140,15 +144,16 @@ class Subscriptions:
         # Who settled something in this tick is answered once the next node has it, too.
         self._write()
         self._is_elsewhere = True
+        self._known_ns = _NEVER_NS
         names = set(self._by_name)
-        for live in tuple(self):
+        # The last name goes first, so that no others have to move up.
+        for live in reversed(self._by_name.copy().values()):
             self._let_go(live)
             live.move()
         return names
 
-    def _take_up(self, found: Mapping[bytes, bytes]) -> None:
+    def _take_up(self, found: Mapping[bytes, bytes]) -> Iterator[str]:
         keys, stored = read_records(found)
-        self._is_elsewhere = False
         self._use(keys or AckKeys.first())
         for number, of in sorted(stored.items(), key=lambda item: item[1].name):
             live = self._live(number, of.name, of.config)
@@ -156,6 +161,10 @@ class Subscriptions:
             for (topic_id, partition), state in of.progress.items():
                 live.native.restore(topic_id, partition, state)
             self._hold(live)
+            if self._watcher is not None:
+                live.attach(self._watcher)
+            yield live.name
+        self._is_elsewhere = False
         self._known_ns = self._now_ns() + EARLY_KEPT_S * SECOND_NS
 
     def attach(self, watcher: Watcher) -> None:
@@ -247,14 +256,17 @@ class Subscriptions:
             live = self._live(secrets.randbits(64), name, config)
             self._seek(live, config.start)
         self._renew_keys()
-        self._write_config(live)
+        record = self._record(live)
         if known is not None:
             # What was said in this tick is not written yet, and the next one takes it up as if it were.
             write_progress([known.native], True, self._now_ns())
-            if config.hold_retention and not known.config.hold_retention:
-                # Replicas did not keep what they were told of it.
-                live.native.write_anew()
         write_progress([live.native], True, self._now_ns())
+        # Behind its places: a log that ends between them has no subscription that begins anew.
+        self._records.write(*record)
+        if config.hold_retention:
+            # Replicas keep only what they are told of a subscription that they know.
+            live.native.write_anew()
+            write_progress([live.native], True, self._now_ns())
         if known is not None:
             known.replace()
             self._let_go(known)
@@ -267,7 +279,7 @@ class Subscriptions:
         """Gives nothing until it is resumed; what is in flight stays so. Raises NotFound."""
         live = self.get(name)
         live.is_paused = is_paused
-        self._write_config(live)
+        self._records.write(*self._record(live))
         live.settled()
 
     def seek(self, name: str, start: str | Offsets) -> None:
@@ -287,8 +299,9 @@ class Subscriptions:
         live = self.get(name)
         self._let_go(live)
         live.delete()
-        live.native.forget(self._now_ns())
+        # It ends with this record: a log that ends behind it has places of nobody, and never a subscription that begins anew.
         self._records.write(config_key(live.number), None)
+        live.native.forget(self._now_ns())
 
     def ask(
         self,
@@ -376,6 +389,9 @@ class Subscriptions:
                     live.reasons.pop(place, None)
             elif reason:
                 live.reasons.update(dict.fromkeys(places, reason))
+                for place in tuple(islice(live.reasons, max(0, len(live.reasons) - _REASONS_MAX))):
+                    # Its message may have ended by itself; else its dead letter has no reason, as after a crash.
+                    del live.reasons[place]
         # Whatever it says of these: leases that were over have ended now, and others may have their messages.
         live.settled()
         has_settled = verb != "extend" and "ok" in outcome
@@ -600,9 +616,8 @@ class Subscriptions:
             location = "/from" if isinstance(start, str) else "/offsets"
             raise InvalidRequest(error.detail, code=error.code, location=location) from error
 
-    def _write_config(self, live: Live) -> None:
-        record = config_record(live.number, live.name, live.config, is_paused=live.is_paused)
-        self._records.write(*record)
+    def _record(self, live: Live) -> tuple[bytes, bytes]:
+        return config_record(live.number, live.name, live.config, is_paused=live.is_paused)
 
     def _write_soon(self, live: Live) -> "asyncio.Future[None]":
         """Done once what was settled in this tick is in the log, for all who settled something."""

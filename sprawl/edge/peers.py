@@ -20,6 +20,9 @@ class Peers(Protocol):
     async def topics(self) -> tuple[int, Sequence[str]]:
         """How many topics the cluster has, and names of them, up to ``topic_names_listed_max``."""
 
+    async def let_go(self) -> None:
+        """Has memory of all other nodes let go of what it has now; raises Unavailable where one does not answer."""
+
     async def loads(self) -> Mapping[str, Load]:
         """What each member has to do now, by its id; without those that do not answer soon."""
 

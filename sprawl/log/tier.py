@@ -21,6 +21,7 @@ from sprawl.errors import Conflict, DiskFailed, LogDamaged, SprawlError, StartEr
 from sprawl.limits import (
     COPY_ANSWER_S,
     DISK_READERS_COUNT,
+    DISK_STUCK_S,
     LOWS_TAKEN_MAX,
     MEND_TIMEOUT_S,
     RETIRE_RANGES_MAX,
@@ -247,6 +248,8 @@ class DiskTier:
         # What $sys.subscriptions held at the start, by key.
         self.subscriptions: Final = subscriptions
         self.is_full = False
+        # What was synced when it was last asked whether anything is, and since when that is so.
+        self._seen_lsn, self._seen_s = -1, 0.0
         self._start = start
         self._engine = engine
         self._clock = clock
@@ -727,6 +730,17 @@ class DiskTier:
         self._seal(self._window_bytes)
         if end_lsn >= self.keeping.look_lsn:
             self._look_at_bound()
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether the disk takes nothing: it is full, or has synced nothing for some seconds of what waits for it.
+
+        To be asked every few seconds: it knows how long that lasts by when it was asked.
+        """
+        now_s, synced_lsn = self._loop.time(), self._durable_lsn
+        if synced_lsn != self._seen_lsn or self._engine.head_lsn() <= synced_lsn:
+            self._seen_lsn, self._seen_s = synced_lsn, now_s
+        return self.is_full or now_s - self._seen_s >= DISK_STUCK_S
 
     def _on_full(self, is_full: bool) -> None:
         self.is_full = is_full

@@ -26,6 +26,8 @@ from sprawl.log.lending import Lending
 _CLAIM: Final = re.compile(rb"[0-9a-f]{64}")
 # The same of a log that is volatile; older versions take it for a bucket, and stay away.
 _VOLATILE: Final = b"volatile"
+# What takes long pauses after so many seconds.
+_TURN_S: Final = 0.005
 
 
 class Disk(Protocol):
@@ -45,6 +47,13 @@ class Disk(Protocol):
 
     async def note_shared(self, *, is_shared: bool) -> None:
         """Notes whether these have all that was answered."""
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether it takes nothing."""
+
+    async def let_go(self) -> None:
+        """Lets memory go of everything that it has now."""
 
     def seal_committed(self) -> None:
         """Seals a window once other nodes have committed enough for one."""
@@ -190,6 +199,15 @@ class HeldLog:
         return self._engine.head_lsn()
 
     @property
+    def is_stuck(self) -> bool:
+        """Whether its disk takes nothing."""
+        return self._disk.is_stuck
+
+    async def let_go(self) -> None:
+        """Lets memory go of everything that it has now."""
+        await self._disk.let_go()
+
+    @property
     def is_empty(self) -> bool:
         """Whether nothing was ever in it."""
         return self.head_lsn == 0
@@ -271,7 +289,14 @@ class HeldLog:
         }
         known = {key: value for key, value in found.items() if value is not None}
         self._groups.take_over(known)
-        self._follow(self._delivery.take_over(known))
+        loop = asyncio.get_running_loop()
+        names, pause_s = set[str](), loop.time() + _TURN_S
+        for name in self._delivery.take_over(known):
+            names.add(name)
+            if loop.time() >= pause_s:
+                await asyncio.sleep(0)
+                pause_s = loop.time() + _TURN_S
+        self._follow(names)
         self._holders.end()
         if self._cloud is not None:
             # No epoch ever falls, and that of slot 0 is above the one at which any home before led it.

@@ -254,7 +254,7 @@ def build_rooms(
         clock.use_log(add_lapse, engine.lapses, engine.newest_ns)
         records = Records(engine, has_disk=False, now_ns=view.now_ns)
         delivery = Subscriptions(engine, {}, records, now_ns=view.now_ns)
-        groups = Groups({}, records, now_ns=view.now_ns)
+        groups = Groups({}, records, engine, now_ns=view.now_ns)
         records_held = partial(user_records, engine, delivery, groups)
         predictor = _predictor(settings, view, tasks, directory, engine)
         slots = None if predictor is None else predictor.slots
@@ -323,7 +323,7 @@ def build_rooms(
     # Those of a replica are loaded by who leads.
     found = {} if disk.is_replica else disk.subscriptions
     delivery = Subscriptions(engine, found, records, now_ns=view.now_ns)
-    groups = Groups(found, records, now_ns=view.now_ns)
+    groups = Groups(found, records, engine, now_ns=view.now_ns)
     records_held = partial(user_records, engine, delivery, groups)
     pushing = new_pushing(delivery)
     held = HeldLog(
@@ -550,6 +550,11 @@ class _Joining:
             slots=rates.slots,
             is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
         )
+
+    async def let_go(self) -> None:
+        """Has memory of all other nodes let go of what it has now."""
+        if self._cluster is not None:
+            await self._cluster.let_go()
 
     async def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: which slots would get another leader, or do."""

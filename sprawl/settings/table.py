@@ -130,7 +130,7 @@ class Settings:
     disk_max_size: int = _option(
         1_073_741_824,
         "integer",
-        "local log, then the oldest go to the cloud; if given, at 95 %: 507, or discard=old drops",
+        "local log, then the oldest go to the cloud; at 95 %, of it or the disk: 507",
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
         unit="bytes",
         low=0,
@@ -232,7 +232,7 @@ class Settings:
     publish_rate_per_address: int = _option(
         0,
         "integer",
-        "messages a second that one client address publishes, then 429; 0 for no bound",
+        "messages a second that this node takes of an address, then 429; 0 for no bound",
         "SPRAWL_PUBLISH_RATE_PER_ADDRESS",
         low=0,
         high=limits.PUBLISH_RATE_MAX,
@@ -240,7 +240,7 @@ class Settings:
     publish_rate_per_topic: int = _option(
         0,
         "integer",
-        "messages a second that one topic takes, then 429; 0 for no bound",
+        "messages a second that this node takes for a topic, then 429; 0 for no bound",
         "SPRAWL_PUBLISH_RATE_PER_TOPIC",
         low=0,
         high=limits.PUBLISH_RATE_MAX,

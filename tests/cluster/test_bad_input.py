@@ -36,7 +36,10 @@ def test_seeds_that_are_not_there_are_named_and_asked_again(nodes: Nodes) -> Non
     first = nodes.make("one")
     seeds = (f"{NOWHERE}:7946", f"127.0.0.1:{first.bind_port}")
     second = nodes.make("two", SPRAWL_CLUSTER_SEEDS=",".join(seeds), **BRIEFLY)
+    second.program = "lonely"
     second.start("/health")
+    # As the original says it, but for the number.
+    until(lambda: is_logged(second, "Warning: No other nodes discovered after 1 seconds"))
     for seed in seeds:
         until(lambda seed=seed: f"seed {seed}: " in why_not_ready(second))
         until(lambda seed=seed: is_logged(second, f"Seed {seed} has no cluster for this node yet"))

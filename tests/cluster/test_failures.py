@@ -198,3 +198,20 @@ def test_when_two_of_five_die_at_once_all_topics_go_on_with_the_leader_that_is_l
         return all(publish(first, topic, "after").is_success for topic in topics)
 
     until(takes_all, 120)
+
+
+def test_who_was_away_when_a_member_came_does_not_call_it_removed(nodes: Nodes) -> None:
+    first = nodes.start("one")
+    second, third = nodes.start("two", first), nodes.start("three", first)
+    assert third.stop() == 0
+    fourth = nodes.start("four", first)
+    assert len(ask(first, "/v1/cluster")["members"]) == 4
+    for node in (first, second, fourth):
+        node.kill()
+    for node in (third, fourth):
+        node.start("/health")
+    # It says so when nobody has taken it in again, and nobody has said that it is none.
+    until(lambda: "Nobody leads the cluster: waiting for" in fourth.log.read_text())
+    first.start("/health")
+    second.start()
+    until(fourth.is_ready)

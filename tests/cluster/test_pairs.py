@@ -334,3 +334,13 @@ def test_who_lost_its_log_does_not_go_on_alone(pair: Pair) -> None:
     # Who leads has just started, too.
     until(lambda: httpx.get(f"{node.url}/v1/topics/t/messages", timeout=60).status_code == 200)
     assert payloads(node, "t") == ["here it is damaged"]
+
+
+def test_memory_of_both_lets_go_of_what_is_to_move(pair: Pair) -> None:
+    for number in range(5):
+        assert publish(pair[1], "t", str(number)).status_code == 201
+    asked = {"topic": "t", "tier": "disk"}
+    assert httpx.post(f"{pair[1].url}/store/tiers", json=asked, timeout=60).status_code == 200
+    for node in pair:
+        shown = httpx.get(f"{node.url}/store", timeout=60).json()
+        assert (shown["memory"]["messages"], shown["disk"]["messages"]) == (0, 5)

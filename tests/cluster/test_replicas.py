@@ -507,7 +507,8 @@ def test_a_restart_keeps_what_retention_kept(three: list[NodeProcess]) -> None:
     for node in three:
         node.spawn()
     until(lambda: all(node.is_ready() for node in three))
-    assert [payloads(node, "t") for node in three] == [publisher.sent[-3:]] * 3
+    # Whoever leads now may not have got to the last one before it stopped.
+    until(lambda: [payloads(node, "t") for node in three] == [publisher.sent[-3:]] * 3)
     offset = publish(three[0], "t", "next").json()["offset"]
     assert offset == len(publisher.sent)
 

@@ -49,6 +49,21 @@ def test_members_of_a_group_divide_the_partitions(start: Start) -> None:
         assert (status, refused["code"]) == (400, "invalid_member")
 
 
+def test_more_partitions_are_a_new_generation(start: Start) -> None:
+    node = start()
+    group = {"group_id": "g", "topic": "jobs", "members": ["a", "b"]}
+    assert _call(node, "POST", "/consumer-groups", group)[1]["generation"] == 1
+    publish(node, "jobs", 1)
+    assert _call(node, "GET", "/consumer-groups/g")[1]["generation"] == 1
+    put(node, "jobs", partitions=3)
+    late = {"group_id": "g", "topic": "jobs", "generation": 1, "offset": 1}
+    assert _call(node, "POST", "/offsets", late)[1]["code"] == "stale_generation"
+    node.kill()
+    node.start()
+    told = _call(node, "GET", "/consumer-groups/g")[1]
+    assert (told["generation"], len(told["assignments"]["a"])) == (2, 2)
+
+
 def test_consumers_of_a_group_share_its_messages_from_what_it_committed(start: Start) -> None:
     node = start()
     publish(node, "jobs", 4)
@@ -99,3 +114,26 @@ def test_a_commit_never_goes_back_and_never_ahead_and_a_reset_may(start: Start) 
     # Also for what does not exist yet.
     status, answer = _call(node, "PUT", "/offsets/later/new", {"offset": 3, "partition": 2})
     assert (status, answer["partition"], answer["committed_offset"]) == (200, 2, 3)
+
+
+def test_what_was_committed_does_not_count_in_a_later_topic_of_the_name(start: Start) -> None:
+    node = start()
+    publish(node, "jobs", 5)
+    group = {"group_id": "g", "topic": "jobs", "members": ["a"]}
+    generation = _call(node, "POST", "/consumer-groups", group)[1]["generation"]
+    committed = {"group_id": "g", "topic": "jobs", "generation": generation}
+    assert _call(node, "POST", "/offsets", committed | {"offset": 5})[0] == 200
+    assert httpx.delete(f"{node.url}/v1/topics/jobs", timeout=WAIT_S).is_success
+    publish(node, "jobs", 3)
+    assert _call(node, "GET", "/offsets/jobs/g")[0] == 404
+    node.kill()
+    node.start()
+    assert _call(node, "GET", "/offsets/jobs/g")[0] == 404
+    # Else it would seem to come late.
+    status, found = _call(node, "POST", "/offsets", committed | {"offset": 2})
+    assert (status, found["committed_offset"]) == (200, 2)
+    # Also what no group is there for can go.
+    alone = {"group_id": "alone", "topic": "jobs", "offset": 1}
+    assert _call(node, "POST", "/offsets", alone)[0] == 200
+    assert _call(node, "DELETE", "/consumer-groups/alone")[0] == 200
+    assert _call(node, "DELETE", "/consumer-groups/alone")[0] == 404

@@ -100,6 +100,16 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
+    # The same, and it leads all the same.
+    "ahead and sure": [
+        "-c",
+        (
+            "import time; from sprawl.clock import SystemClock; "
+            "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000); "
+            "from sprawl.cluster.membership import cluster; cluster.CLOCK_STEP_S_MAX = 1e9; "
+            "from sprawl.cli.node import main; raise SystemExit(main())"
+        ),
+    ],
     # What it says by gossip is lost, once it knows two others.
     "muted": [
         "-c",
@@ -111,6 +121,14 @@ _PROGRAMS: Final = {
     ],
     # Learns one by one what was agreed on before it came.
     "plodding": ["-m", "tests.cluster.plodding"],
+    # Says after a moment, not after half a minute, that it has found nobody.
+    "lonely": [
+        "-c",
+        (
+            "from sprawl.cluster.membership import cluster; cluster._LONELY_S = 1; "
+            "from sprawl.cli.node import main; raise SystemExit(main())"
+        ),
+    ],
     # Speaks to other nodes in a version that this one does not know.
     "later": [
         "-c",

@@ -15,7 +15,16 @@ from typing import Final
 import pytest
 
 from tests.faults.cluster import Cluster
-from tests.faults.faults import Kill9, Partition, Pause, PowerCut, Removal, Shape
+from tests.faults.faults import (
+    DiskFull,
+    HangingDisk,
+    Kill9,
+    Partition,
+    Pause,
+    PowerCut,
+    Removal,
+    Shape,
+)
 from tests.faults.node import NodeProcess
 from tests.faults.planted import REPLICAS_BUGS
 from tests.faults.scene import FORM, per_form
@@ -140,6 +149,32 @@ def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> 
             cluster.start_all()
         cluster.wait_for(_ACKS)
         cluster.judge("P2", "power failure of three nodes within 200 ms", count)
+
+
+@pytest.mark.D1
+@pytest.mark.D2
+@pytest.mark.needs("power-cut")
+@pytest.mark.parametrize("kind", [DiskFull, HangingDisk], ids=["full", "hangs"])
+def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
+    tmp_path: Path, seed: int, kind: type[DiskFull | HangingDisk]
+) -> None:
+    with ExitStack() as stack:
+        volumes = {
+            name: stack.enter_context(Volume(tmp_path / f"disk-{name}", 64 << 20))
+            for name in ("one", "two", "three")
+        }
+        directories = [volume.path / "data" for volume in volumes.values()]
+        cluster = stack.enter_context(Cluster(tmp_path, directories, seed))
+        cluster.begin()
+        count = per_form(1, 1, 20)
+        for _ in range(count):
+            cluster.wait_for(_ACKS)
+            leader = cluster.home()
+            with kind(cluster.history).active(volumes[leader.name]):
+                cluster.wait_for(_ACKS, cluster.others(leader))
+        cluster.wait_for(_ACKS)
+        row, what = ("D1", "is full") if kind is DiskFull else ("D2", "hangs")
+        cluster.judge(f"{row}-leader", f"the disk of whoever leads {what}", count)
 
 
 @pytest.mark.N5

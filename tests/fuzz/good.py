@@ -134,11 +134,11 @@ def _control() -> dict[str, Mapping[str, bytes]]:
 
 
 def _others() -> dict[str, Mapping[str, bytes]]:
-    busy = load.Load(
+    stuck = load.Load(
         9.5, 12.5, 80_000_000, 40.0, 3, 10, 20, 1, 1_700_000_000_000_000_000,
-        slots=(load.SlotLoad(7, 1.5, 3.0),), is_in_sync=True,
+        slots=(load.SlotLoad(7, 1.5, 3.0),), is_in_sync=True, is_stuck=True,
     )  # fmt: skip
-    question = introduction.Question(introduction.VERSION, MEMBER, joins=True, is_volatile=True)
+    question = introduction.Question(introduction.VERSION, MEMBER, is_member=True)
     answer = introduction.Answer(
         introduction.VERSION, "c1", ("10.0.0.1:7946",), members=(MEMBER,), voters=("node-a",)
     )
@@ -147,8 +147,8 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     records = [(1, client), (2, b"GET / HTTP/1.1\r\n\r\n"), (3, b"\0\1\0\0"), (4, bytes(8))]
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
-        "load": {"busy": load.encode(busy)},
-        "question": {"joins-without-disk": introduction.encode(question)},
+        "load": {"stuck": load.encode(stuck)},
+        "question": {"was-a-member": introduction.encode(question)},
         "answer": {"known": introduction.encode(answer)},
         "stands": {"two": encode_stands([Stand(7, 3, 2, 9), Stand(8, 3, 0, 0, is_doubtful=True)])},
         "gifts": {"two": encode_gifts("node-b", [(7, 3), (4_095, 9)])},

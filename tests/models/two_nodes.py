@@ -76,7 +76,7 @@ class Node:
             pushing=Pushing(
                 delivery, Reach(), spawn=self.tasks.start, now_ns=self.view.now_ns, rng=Random(1)
             ),
-            groups=Groups({}, records, now_ns=self.view.now_ns),
+            groups=Groups({}, records, self.engine, now_ns=self.view.now_ns),
             connected=self._connected,
             caps=self.caps,
         )

@@ -161,3 +161,9 @@ def _window(first_lsn: int, end_lsn: int, pairs: Any) -> Window:
     for key, value in pairs:
         sections.setdefault(key[8], []).append(bytes(value))
     return Window(first_lsn, end_lsn, sections)
+
+
+def offsets_of(envelope: bytes | bytearray, value: bytes) -> list[int]:
+    """Where the messages with this value lie that an envelope has."""
+    records = decode_batches(bytes(envelope[_ENVELOPE.size :]))
+    return [offset for offset, _, _, found, *_ in records if found == value]

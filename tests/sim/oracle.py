@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication.failover import Vacancy
+from tests.sim.disk import offsets_of
 
 if TYPE_CHECKING:
     from tests.sim.host import Host, Waiting
@@ -184,7 +185,7 @@ class Oracle:
         assert any(2 * len(having & seats) > len(seats) for seats in (replicas, before)), (
             f"{message} is answered by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
         )
-        assert waiting.epoch >= message.seen_epoch, (
+        assert waiting.epoch >= message.seen_epoch or self._is_repeated(waiting), (
             f"{message} is answered at epoch {waiting.epoch}, after one at {message.seen_epoch}"
         )
         self.newest[slot] = max(self.newest[slot], waiting.epoch)
@@ -192,11 +193,16 @@ class Oracle:
     def look_at_promise(self, waiting: "Waiting") -> None:
         """Something is answered at `quorum`."""
         slot, message = waiting.message.slot, waiting.message
-        assert waiting.epoch >= message.seen_epoch, (
+        assert waiting.epoch >= message.seen_epoch or self._is_repeated(waiting), (
             f"{message} is answered at epoch {waiting.epoch}, after one at {message.seen_epoch}"
         )
         self._promised[slot].append(waiting)
         self.newest[slot] = max(self.newest[slot], waiting.epoch)
+
+    def _is_repeated(self, waiting: "Waiting") -> bool:
+        """Whether a message was committed before it was published once more: also who does not lead any more may say where it is."""
+        value = waiting.message.value.encode()
+        return any(value in envelope for envelope in self.committed[waiting.message.slot])
 
     def _look_at_promises(self, host: "Host", slot: int, epoch: int) -> None:
         """A new leader has what was answered at `quorum`, and it is committed by now, or most who had it had lost their memory."""
@@ -216,8 +222,10 @@ class Oracle:
         """Whether a leader has a message, on its disk or shown from memory."""
         message, now_ns = waiting.message, host.world.now_ns
         value = message.value.encode()
-        if any(value in envelope for envelope in host.disk.slots[message.slot]):
-            return True
+        having = [each for each in host.disk.slots[message.slot] if value in each]
+        if having:
+            # What only an earlier try stored, whose answer never came, is another one.
+            return any(waiting.offset == at for each in having for at in offsets_of(each, value))
         info = host.engine.topic_get(message.topic)
         if info is None or info["partitions"][0]["high_offset"] <= waiting.offset:
             return False

@@ -16,6 +16,7 @@ SEEDS_COUNT: Final = 12
 # In the slower time of simulated clusters. Whoever had asked before waits for an answer in vain, and has no timeout here.
 _NOTICED_S: Final = 12
 _SERVED_S: Final = 15
+_TOGETHER_S: Final = 30
 
 
 def bridge(names: list[str]) -> list[tuple[str, str]]:
@@ -40,6 +41,15 @@ def _is_given(five: "World", answered: list["Message"]) -> bool:
         return False
     known = {value for messages in home.disk.messages().values() for value in messages}
     return {one.value for one in answered if one.offset is not None} <= known
+
+
+def _hear_each_other(five: "World", cuts: list[tuple[str, str]]) -> bool:
+    """Whether all who lead have links to each other: who reads what another one leads has to hear of it."""
+    home = five.home()
+    if home is None:
+        return False
+    leaders = {group.leader for group in home.replicator._places.groups}
+    return not any(leaders.issuperset(cut) for cut in cuts)
 
 
 SHAPES: Final = {"bridge": bridge, "pair": pair, "last link": last_link}
@@ -80,6 +90,9 @@ def _life(seed: int, shape: str) -> None:
         ), f"{cuts}: {five._open()}"
         assert five.play_until(lambda: _is_given(five, asked), _SERVED_S), (
             f"{cuts}: the home lacks what was answered"
+        )
+        assert five.play_until(lambda: _hear_each_other(five, cuts), _TOGETHER_S), (
+            f"{cuts}: two lead that have no link"
         )
         five.heal_all()
         five.check_end()

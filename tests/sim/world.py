@@ -154,6 +154,7 @@ class World(Net):
         self.kills_count = 0
         """How many leaders end right after an answer at `quorum`."""
         replicator.REPLICA_COME_TICKS = 3  # type: ignore[attr-defined]
+        replicator.REPLICA_TORN_TICKS = 7  # type: ignore[attr-defined]
         # A look takes longer than a new connection.
         replicator.REPLICA_APART_TICKS = apart.REPLICA_APART_TICKS = 1  # type: ignore[attr-defined]
         apart.REPLICA_LOST_TICKS = 3  # type: ignore[attr-defined]
@@ -562,7 +563,8 @@ class World(Net):
         for message in self.messages:
             at = first[message.topic].get(message.value)
             if message.is_lost:
-                assert at is None, f"{message} was lost, and is at {at}"
+                # An earlier try may have come to another node, and be what is left.
+                assert at is None or message.may_be_stored, f"{message} was lost, and is at {at}"
             elif message.offset is not None:
                 assert at == message.offset, (
                     f"{message} was answered at {message.offset}, is at {at}"

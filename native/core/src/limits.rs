@@ -120,5 +120,7 @@ pub const FORWARD_HOPS_MAX: u8 = 3;
 pub const LEADER_WAIT_NS: i64 = 1_000_000_000;
 /// The same at most for reads that may wait for messages, and for streams: a machine that falls silent is missed after seconds.
 pub const LEADER_PAUSE_NS: i64 = 30_000_000_000;
+/// Bytes of requests that other nodes have not answered, of all connections; above it further ones with a body are refused.
+pub const FORWARDED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Requests of one connection that other nodes have not answered; further ones wait.
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;

@@ -6,7 +6,8 @@ use sprawl_core::edge::encode::write_frame;
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::ids::{slot_of, slot_of_topic_id, MessageId, Position};
 use sprawl_core::limits::{
-    FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS, SLOTS_COUNT, WRITE_BUFFER_BYTES_MAX,
+    FORWARDED_BYTES_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS, SLOTS_COUNT,
+    WRITE_BUFFER_BYTES_MAX,
 };
 use sprawl_core::log::replica::Duty;
 use sprawl_core::log::topics::Config;
@@ -975,4 +976,34 @@ fn a_damaged_batch_refuses_those_for_other_leaders_too() {
     assert_eq!(send(&batches), (true, String::new()));
     *batches.last_mut().unwrap() ^= 1;
     assert_eq!(send(&batches), (false, "400".into()));
+}
+
+#[test]
+fn a_leader_that_stands_still_is_given_only_so_much() {
+    let mut pair = Pair::new();
+    let body = "x".repeat(16 << 20);
+    let request = publish(&topic(1, 0), &body);
+    let count = FORWARDED_BYTES_MAX / request.len() + 1;
+    let mut clients: Vec<_> = (0..=count as u64).map(|id| Connection::new(10 + id, true)).collect();
+    let send = |a: &mut Edge, client: &mut Connection| {
+        let mut out = Vec::new();
+        a.receive(client, request.as_bytes(), NOW, &mut out);
+        (text(out), client.take_away().is_some())
+    };
+    for client in &mut clients[..count] {
+        assert_eq!(send(&mut pair.a, client), (String::new(), true));
+    }
+    let (answer, is_sent) = send(&mut pair.a, &mut clients[count]);
+    assert!(answer.starts_with("HTTP/1.1 429 ") && answer.contains("forwarded_bytes_max"), "{answer}");
+    assert!(!is_sent);
+    // One is answered, and one gives up.
+    let mut out = Vec::new();
+    let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
+    pair.a.answered(&mut clients[0], answer, NOW, &mut out);
+    assert_eq!(send(&mut pair.a, &mut clients[count]), (String::new(), true));
+    assert!(!send(&mut pair.a, &mut clients[0]).1);
+    for client in &mut clients[1..] {
+        pair.a.forget(client);
+    }
+    assert_eq!(send(&mut pair.a, &mut clients[0]), (String::new(), true));
 }

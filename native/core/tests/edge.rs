@@ -1142,3 +1142,24 @@ fn foreign_pages_cannot_publish() {
         assert_eq!(client.post("t", header, b"x").status, status, "{header}");
     }
 }
+
+#[test]
+fn small_answers_that_cost_much_leave_others_their_turns() {
+    let mut client = Client::new();
+    let large = "y".repeat(100_000);
+    let batch = batch_of(&texts(&["x", &large]), Codec::None);
+    let answer = client.post("t", "Content-Type: application/x-sprawl-batch\r\n", &batch);
+    assert_eq!(answer.status, 200, "{}", answer.head);
+    let request = b"GET /v1/topics/t/messages?limit=1&from=earliest HTTP/1.1\r\nHost: h\r\n\r\n";
+    let (mut out, mut step) = client.send(&request.repeat(100));
+    let mut turns = 1;
+    while matches!(step, Step::Full) {
+        turns += 1;
+        step = client.edge.resume(&mut client.connection, client.now_ns, &mut out);
+    }
+    let found = answers(&out);
+    assert!(found.len() == 100 && found.iter().all(|answer| answer.offsets() == [0]));
+    assert!(turns > 2);
+    let many = "&header.a=b".repeat(65);
+    assert_eq!(client.get(&format!("t/messages?from=earliest{many}")).status, 400);
+}

@@ -1919,8 +1919,8 @@ fn messages_that_are_over_stay_so_when_their_topic_gets_another_lifetime() {
 }
 
 /// While the third node is away, the first partition of a topic gets many messages, the topic another configuration, and its second
-/// partition ten messages: these come first when the node is back.
-fn configured_late(before: &Config, after: &Config) -> World {
+/// partition ten messages with keys: these come first when the node is back, so many seconds later.
+fn configured_late(before: &Config, after: &Config, away_s: i64) -> World {
     let mut world = World::new();
     tell(&mut world, 2, before);
     world.heal();
@@ -1936,14 +1936,51 @@ fn configured_late(before: &Config, after: &Config) -> World {
         pass(&mut world, &[0, 1]);
         world.nodes[..2].iter_mut().for_each(Node::seal);
     }
+    world.now_ns += away_s * SECOND;
     world.heal();
     world
 }
 
 #[test]
+fn nobody_remembers_keys_for_much_longer_than_their_window() {
+    let mut world = World::new();
+    tell(&mut world, 0, &Config { dedup_window_s: 5, ..Config::default() });
+    world.heal();
+    for key in 0..200_u8 {
+        world.now_ns += SECOND;
+        world.publish(0, 0, 1, Some(key % 100), None);
+        pass(&mut world, &[0, 1, 2]);
+    }
+    world.heal();
+    let counts = |world: &World| world.nodes.iter().map(|node| node.log.keys().len()).collect::<Vec<_>>();
+    // The third one has had all of it a moment ago.
+    assert!(counts(&world)[..2].iter().all(|count| (5..20).contains(count)), "{:?}", counts(&world));
+    world.now_ns += 100 * SECOND;
+    sweep(&mut world);
+    assert_eq!(counts(&world), [0; NODES]);
+}
+
+#[test]
+fn keys_are_remembered_for_the_window_that_their_leader_knew() {
+    let short = Config { partitions: 2, dedup_window_s: 5, ..Config::default() };
+    // It was away for longer than the window of before.
+    for away_s in [0, 100] {
+        let mut world = configured_late(&short, &Config { dedup_window_s: 1_000, ..short.clone() }, away_s);
+        sweep(&mut world);
+        world.now_ns += 100 * SECOND;
+        let known = |node: &mut Node| {
+            let known = |key| node.log.keys().find_anywhere(batch::key_hash(&[b'k', key]), world.now_ns);
+            (0..10_u8).filter(|key| known(*key).is_some()).count()
+        };
+        let counts = world.nodes.iter_mut().map(known).collect::<Vec<_>>();
+        assert_eq!(counts, [10; NODES], "away for {away_s} s");
+    }
+}
+
+#[test]
 fn retention_that_a_topic_had_before_takes_nothing() {
     let few = Config { partitions: 2, retention_count: 3, ..Config::default() };
-    let mut world = configured_late(&few, &Config { retention_count: 0, ..few.clone() });
+    let mut world = configured_late(&few, &Config { retention_count: 0, ..few.clone() }, 0);
     let spans = swept(&mut world, 1, 1);
     assert!(spans[0].2 >= 10 && spans == [spans[0]; NODES], "{spans:?}");
 }

@@ -101,7 +101,7 @@ def _duties(
     taken = _taken(loads, table)
     for at in sorted(holders):
         load = loads.get(names[at])
-        if load is None:
+        if load is None or load.is_stuck:
             continue
         fixed, movable = load.delivered_per_s * _DELIVERY_WORK + taken.get(at, 0.0), {}
         unnamed = work(load.appended_per_s, load.appended_bytes_per_s)

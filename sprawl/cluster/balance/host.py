@@ -70,7 +70,7 @@ class Balancing:
         loads, table = await self._loads(), self._table()
         if table is None or not self._spreading.may_spread:
             return Plan(
-                "one node has to lead all slots now, as with fewer than three that hold them, or while one of these gets a copy of the log"
+                "one node has to lead all slots now, as with fewer than three that hold them, while one of these gets a copy of the log, or two of them have no link to each other"
             )
         plan = self._balancer.ask(loads, table)
         if plan.moves and not is_dry:

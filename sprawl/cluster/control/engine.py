@@ -326,6 +326,9 @@ class Engine:
                 self._supporters.clear()
                 if isinstance(frame, Append):
                     frame = self._without_known(frame)
+                else:
+                    # Until the snapshot is in, the log ends with what nobody may have agreed on; the library would apply that.
+                    frame = structs.replace(frame, commit_index=0)
             case Appended():
                 answer = self._sound(node_id, frame)
                 if answer is None:
@@ -536,14 +539,16 @@ class Engine:
         """Who follows without a vote; the library calls them read-only."""
         raft, wanted = self._raft, {self._node(name) for name in names}
         there = raft._SyncObj__readonlyNodes  # noqa: SLF001
-        if there == wanted:
+        # Whose vote was taken back follows still, and the library would send it nothing.
+        dropped = there - raft._SyncObj__connectedNodes  # noqa: SLF001
+        if there == wanted and not dropped:
             return
         for node in sorted(there - wanted, key=str):
             if node in raft.otherNodes:
                 there.discard(node)
             else:
                 raft._SyncObj__onReadonlyNodeDisconnected(node)  # noqa: SLF001
-        for node in sorted(wanted - there, key=str):
+        for node in sorted(wanted & dropped | wanted - there, key=str):
             raft._SyncObj__onReadonlyNodeConnected(node)  # noqa: SLF001
 
 

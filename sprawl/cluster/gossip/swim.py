@@ -180,6 +180,9 @@ class Swim:
 
     def merge(self, updates: Iterable[Update], teller: str, now_ns: int) -> None:
         """What ``teller`` says, in a datagram or over a link."""
+        if not self._roster.news and self._roster.next_end_ns() is None:
+            # Nothing was due until now: what is new is no sign of a pause.
+            self._news_ns = max(self._news_ns, now_ns)
         for update in updates:
             self._roster.hear(update, teller, now_ns)
 

@@ -47,6 +47,9 @@ from sprawl.security import Certificates, KeyRing
 
 _log: Final = logging.getLogger("sprawl.links")
 
+# For so long a node that says hello, and does not prove that it is there, is left to make the link.
+_HELLO_S: Final = 1.0
+
 Address = tuple[str, int]
 MessageHandler = Callable[[str, bytes], None]
 RequestHandler = Callable[[str, bytes], bytes | Awaitable[bytes]]
@@ -269,14 +272,18 @@ class Links:
     def reach(self, connection: Connection) -> None:
         """Bounds strangers, and refuses those of other hosts when there is no secret."""
         if len(self._strangers) >= LINK_STRANGERS_MAX:
-            oldest = next(iter(self._strangers))
+            # Who has proved itself may wait until it is taken in.
+            unknown = (one for one in self._strangers if one.stage < Stage.PROVED)
+            oldest = next(unknown, None) or next(iter(self._strangers))
             oldest.close(ConnectionFailed("too many connections have not said who they are"))
         self._strangers[connection] = None
         if not self._is_open_to_all and not is_this_host(connection.host):
             raise refused(Refusal.NO_SECRET)
-        if connection.expected in self._answered or connection.expected in self._links:
+        peer = self._peers.get(connection.expected)
+        is_coming = connection.expected in self._answered and not (peer and self._is_late(peer))
+        if is_coming or connection.expected in self._links:
             raise refused(Refusal.DUPLICATE)
-        if peer := self._peers.get(connection.expected):
+        if peer:
             peer.dial = connection
 
     def admit(self, connection: Connection, peer: Hello) -> None:
@@ -319,6 +326,12 @@ class Links:
         if dial and dial.stage < Stage.UP and self._identity.node_id < node_id:
             raise refused(Refusal.DUPLICATE)
         self._answered[node_id] = connection
+        if peer and peer.hello_s is None:
+            peer.hello_s = self._loop.time()
+
+    def _is_late(self, peer: "_Peer") -> bool:
+        """Whether a node says hello and does not prove that it is there: somebody may repeat what it once said."""
+        return peer.hello_s is not None and self._loop.time() - peer.hello_s > _HELLO_S
 
     def proved(self, connection: Connection, peer: Hello) -> None:
         """Gives up our own dial for that of the peer; not before: its hello may be a recorded one."""
@@ -338,6 +351,7 @@ class Links:
         self._links[node_id] = connection
         if wanted := self._peers.get(node_id):
             wanted.up_s, wanted.is_vacant, wanted.rival_s = self._loop.time(), False, None
+            wanted.hello_s = None
         _log.info("Link to node %s is up", short_id(node_id), extra={"host": connection.host})
         self._on_up(connection.peer)
 
@@ -496,6 +510,8 @@ class _Peer:
         self.up_s = 0.0
         # Since when it has a link to another process with our id, and none to this one.
         self.rival_s: float | None = None
+        # Since when it says hello, without a link since then.
+        self.hello_s: float | None = None
         self.dial: Connection | None = None
         self.task: asyncio.Task[None] | None = None
 

@@ -78,7 +78,12 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
-from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, GOSSIP_SEEDS_MAX, SLOTS_COUNT
+from sprawl.limits import (
+    CLOCK_DIFFERENCE_S_MAX,
+    CLOCK_STEP_S_MAX,
+    GOSSIP_SEEDS_MAX,
+    SLOTS_COUNT,
+)
 from sprawl.log.place import sync_folder
 from sprawl.model import is_of_one_directory, short_id, start_of
 from sprawl.security import Certificates, KeyRing
@@ -93,6 +98,9 @@ _MISSED_NAME: Final = "missed"
 _ASK_TIMEOUT_S: Final = 2.0
 # Has a member give up what it leads; an older version answers with its topics.
 _DRAIN: Final = b"drain"
+# Has memory let go of what it has now; an older version does not, and answers with its topics.
+_LET_GO: Final = b"let go"
+_LET_GO_TIMEOUT_S: Final = 30.0
 # Who watches the load wants to see that a node hangs, not to hang with it.
 _LOAD_TIMEOUT_S: Final = 1.0
 # Between two looks at the clocks and the load of the others.
@@ -256,6 +264,10 @@ class Cluster:
         self._lost: Final[set[str]] = set()
         # To whom there is no link, though they live.
         self._apart: frozenset[str] = frozenset()
+        # Whether others had better lead, whose clocks agree.
+        self._is_clock_wrong = False
+        # Who cannot lead, as they say: their disks take nothing, for example.
+        self._stuck: frozenset[str] = frozenset()
         self._leader_id: str | None = None
         # Whether this node has another one lead the agreement, which is no loss of the majority.
         self._hands_over = False
@@ -437,15 +449,43 @@ class Cluster:
             return self._listed()
         if home is None:
             raise Unavailable("slot 0 has no leader", code="no_leader", retry_after_s=1)
-        data = await self._links.call(home, Channel.TABLE, b"", _ASK_TIMEOUT_S)
+        try:
+            data = await self._links.call(home, Channel.TABLE, b"", _ASK_TIMEOUT_S)
+        except (ConnectionFailed, Timeout, Unavailable) as error:
+            # It has gone this moment, or stands still.
+            if self._me.node_id in state.holders:
+                return self._listed()
+            detail = "the leader of slot 0 does not answer"
+            raise Unavailable(detail, code="no_leader", retry_after_s=1) from error
         try:
             return msgspec.msgpack.decode(data, type=tuple[int, list[str]])
         except ValueError as error:
             raise LinkBroken("the home told something else than its topics") from error
 
+    async def let_go(self) -> None:
+        """Has memory of all others that hold the log let go of what it has now; raises Unavailable where one does not answer."""
+        if self._links is None:
+            return
+        others = self._state.holders.intersection(self._links.node_ids)
+        answers = await asyncio.gather(*map(self._have_let_go, others), return_exceptions=True)
+        for error in filter(None, answers):
+            if not isinstance(error, SprawlError):
+                raise error
+            detail = f"another node did not move its copy: {error.detail}"
+            raise Unavailable(detail, retry_after_s=1) from error
+
+    async def _have_let_go(self, node_id: str) -> None:
+        assert self._links is not None, "who is asked has a link"
+        await self._links.call(node_id, Channel.TABLE, _LET_GO, _LET_GO_TIMEOUT_S)
+
+    async def _let_go(self) -> bytes:
+        if self._log is not None:
+            await self._log.let_go()
+        return b""
+
     async def loads(self) -> Mapping[str, Load]:
         """What each member has to do now, as it says itself; without those that do not answer."""
-        links, loads = self._links, {self._me.node_id: self._load()}
+        links, loads = self._links, {self._me.node_id: self._told_load()}
         if links is None:
             return loads
         asked: dict[asyncio.Future[bytes], str] = {}
@@ -483,12 +523,24 @@ class Cluster:
             if node_id in members and members[node_id].state == "active"
         }
 
+    def _told_load(self) -> Load:
+        is_stuck = self._replication is not None and self._replication.is_stuck
+        is_stuck = is_stuck or self._is_clock_wrong
+        return structs.replace(self._load(), is_stuck=is_stuck)
+
     async def _watch_others(self) -> None:
         """Looks at what the others say of themselves, again and again."""
         while True:
             await asyncio.sleep(_LOOK_S)
             loads = await self.loads()
             self._compare_clocks(loads)
+            self._is_clock_wrong = self._is_far_from_most(loads)
+            stuck = {node_id for node_id, load in loads.items() if load.is_stuck}
+            # Who does not answer is as it was.
+            stuck |= self._stuck - loads.keys()
+            if stuck != self._stuck:
+                self._stuck = frozenset(stuck)
+                self._changed(self._state)
             if (table := self._state.table) is not None:
                 self._latencies.learn(loads, table)
                 self._route_reads()
@@ -552,6 +604,12 @@ class Cluster:
             if node_id in linked and node_id in members and members[node_id].state == "active"
         ]
         self._engine.expect_answers(nodes)
+
+    def _is_far_from_most(self, loads: Mapping[str, Load]) -> bool:
+        """Whether the time of this node is another than that of most others: once it leads, all would go on from it."""
+        others = [load for node_id, load in loads.items() if node_id != self._me.node_id]
+        far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others)
+        return len(others) > 1 and 2 * far_count > len(others)
 
     def _compare_clocks(self, loads: Mapping[str, Load]) -> None:
         """Says whose time differs: timestamps and lifetimes go by that of whoever leads."""
@@ -844,10 +902,12 @@ class Cluster:
         forget_cluster(self._place.directory)
         folder = self._place.directory / _FOLDER_NAME
         folder.mkdir(mode=0o700)
-        with (folder / _ANSWER_NAME).open("wb") as file:
+        fresh = folder / f"{_ANSWER_NAME}.new"
+        with fresh.open("wb") as file:
             file.write(encode(answer))
             file.flush()
             os.fsync(file.fileno())
+        fresh.replace(folder / _ANSWER_NAME)
         sync_folder(folder)
         sync_folder(self._place.directory)
 
@@ -966,7 +1026,7 @@ class Cluster:
 
     async def _is_removed(self, links: Links) -> bool:
         """Whether a member says so: a node that was removed is not told."""
-        question = encode(Question(VERSION, self._me))
+        question = encode(Question(VERSION, self._me, is_member=True))
         for member in self._state.members.values():
             if member.node_id == self._me.node_id:
                 continue
@@ -1021,6 +1081,8 @@ class Cluster:
             )
             _log.info("Node %s %s", short_id(member.node_id), what)
             self._unheard.add(member.node_id)
+        elif member.state == "left":
+            self._unheard.add(member.node_id)
         elif member.state == "alive" and member.node_id in self._unheard:
             self._unheard.remove(member.node_id)
             _log.info("Node %s answers gossip again", short_id(member.node_id))
@@ -1052,7 +1114,7 @@ class Cluster:
             heard = self._liveness()
             gone = {node_id for node_id, state in heard.items() if state in ("dead", "left")}
             # Known long before gossip has given up a process that was killed.
-            self._replication.learn(state, gone | links.vacant, self._words())
+            self._replication.learn(state, gone | links.vacant, self._words(), self._stuck)
             self._find_relays()
         elif state.table is not None and state.table_epoch != self._table_epoch:
             self._table_epoch = state.table_epoch
@@ -1074,9 +1136,14 @@ class Cluster:
         """What gossip believes of each; but who has a link lives, whatever became of its datagrams."""
         heard = self._gossip.members() if self._gossip else ()
         linked = self._links.node_ids if self._links else ()
+        # Gossip forgets the dead after a day, and they are still members.
+        forgotten = self._unheard.difference(linked, (m.node_id for m in heard))
         return {
-            m.node_id: "alive" if m.state == "dead" and m.node_id in linked else m.state
-            for m in heard
+            **dict.fromkeys(forgotten, "dead"),
+            **{
+                m.node_id: "alive" if m.state == "dead" and m.node_id in linked else m.state
+                for m in heard
+            },
         }
 
     def _judge_quorum(self, state: ClusterState) -> None:
@@ -1261,11 +1328,13 @@ class Cluster:
         return None
 
     def _tell(self, _: str, question: bytes) -> bytes | Awaitable[bytes]:
-        """The load of this node, nothing once it is drained, or, to an empty question, the topics that it knows."""
+        """The load of this node, nothing once it is drained or memory has let go, or, to an empty question, the topics that it knows."""
         if question == _DRAIN:
             return self._drain()
+        if question == _LET_GO:
+            return self._let_go()
         if question == QUESTION:
-            return encode_load(self._load())
+            return encode_load(self._told_load())
         return msgspec.msgpack.encode(self._listed())
 
     def _agree(self, node_id: str, body: bytes) -> None:
@@ -1309,13 +1378,21 @@ class Cluster:
             return encode(Answer(VERSION, "", seeds, has_records, (self._me,), found))
         if question.joins:
             return self._take_in(question.member, is_volatile=question.is_volatile)
-        return self._known()
+        return self._known_by_now() if question.is_member else self._known()
 
     async def _introduce_soon(self, node_id: str, body: bytes) -> bytes:
         """The answer of a node that asks nobody itself: it has a cluster in a moment."""
         await self._has_served.wait()
         answer = self._introduce(node_id, body)
         return answer if isinstance(answer, bytes) else await answer
+
+    async def _known_by_now(self) -> bytes:
+        """For a node that may have been removed: it may as well have come while this one was away."""
+        assert self._control is not None, "who serves takes part in the agreement"
+        if self._state.leader_id is None:
+            raise Unavailable("nobody leads the cluster", code="no_leader", retry_after_s=1)
+        await self._control.propose(Look())
+        return self._known()
 
     async def _take_in(self, member: Member, *, is_volatile: bool) -> bytes:
         assert self._control is not None, "who serves takes part in the agreement"

@@ -23,13 +23,15 @@ _Seed = Annotated[str, Meta(max_length=SETTING_BYTES_MAX)]
 class Question(Struct, frozen=True, array_like=True):
     """Who asks; with ``joins`` it wants to be taken in, else to know what there is.
 
-    ``is_volatile``: it has no disk tier, so whatever it held may be gone.
+    ``is_volatile``: it has no disk tier, so whatever it held may be gone. ``is_member``: it has been one, and only what is agreed on
+    by now says whether it still is; older versions answer by what they knew when they stopped.
     """
 
     version: _Version
     member: Member
     joins: bool = False
     is_volatile: bool = False
+    is_member: bool = False
 
 
 class Answer(Struct, frozen=True, array_like=True):

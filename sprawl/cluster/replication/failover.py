@@ -61,6 +61,11 @@ class Failover:
             if vacancy and vacancy.epoch == stand.epoch and node_id in vacancy.replicas:
                 self._heard.setdefault(stand.slot, {})[node_id] = stand
 
+    def forget(self, node_id: str) -> None:
+        """What a node said holds as long as its link: it may come back with less."""
+        for heard in self._heard.values():
+            heard.pop(node_id, None)
+
     def take(
         self,
         awaited: Collection[str] = (),

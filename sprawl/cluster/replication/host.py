@@ -7,6 +7,7 @@ only once its log has noted it. Source: docs/design/replication.md.
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
@@ -147,6 +148,13 @@ class HeldLog(Protocol):
     def heard(self, woken: list[int]) -> None:
         """There may be more to read, to commit and to answer."""
 
+    @property
+    def is_stuck(self) -> bool:
+        """Whether its disk takes nothing."""
+
+    async def let_go(self) -> None:
+        """Lets memory go of everything that it has now."""
+
     def turn_away(self) -> None:
         """Whoever waits for an answer is told that its outcome is unknown."""
 
@@ -273,8 +281,9 @@ class Replication:
         state: ClusterState,
         dead: Collection[str],
         words: Mapping[str, frozenset[str] | None] | None = None,
+        stuck: Collection[str] = (),
     ) -> None:
-        """The newest of what was agreed on, who is believed to be gone, and to whom living nodes say that they have no link."""
+        """The newest of what was agreed on, who is believed to be gone, to whom living nodes say that they have no link, and whose disks are stuck."""
         self._state = state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         if state.table is not None:
@@ -286,7 +295,7 @@ class Replication:
                 if self._loading is not None:
                     self._forget_holders()
             self._replicator.learn(
-                state.table, state.leader_id, dead, self._draining(), state.voters, words
+                state.table, state.leader_id, dead, self._draining(), state.voters, words, stuck
             )
             if self._loading is not None and not self._replicator.has_all:
                 self._forget_holders()
@@ -302,6 +311,11 @@ class Replication:
         gives = self._replicator.leave()
         self._changed()
         return gives
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether this node can lead nothing now: its disk takes nothing, or its log is about to be another one."""
+        return self._held.is_stuck or self._replicator.is_out
 
     @property
     def has_partner(self) -> bool:
@@ -739,6 +753,9 @@ class Replication:
             _log.warning("No copy of the log of node %s: %s", short_id(node_id), error)
             if isinstance(error, LogDamaged):
                 self._renew_at_s = self._loop.time() + COPY_MEND_S
+                if len(self._replicator.holders) == 2:
+                    # Neither log can mend the other one, and publishes wait for each try: not again before the next start.
+                    self._mend_at_s = math.inf
             if self._held.is_replica and not self._held.is_lost:
                 self._replicator.step_forward()
             if isinstance(error, Unavailable):

@@ -44,6 +44,7 @@ from sprawl.limits import (
     REPLICA_RUNS_COUNT,
     REPLICA_STEP_SLOTS,
     REPLICA_STEP_TICKS,
+    REPLICA_TORN_TICKS,
     REPLICAS_WANTED_COUNT,
     SLOTS_COUNT,
 )
@@ -160,6 +161,8 @@ class Replicator:
         self._draining: frozenset[str] = frozenset()
         self._voters: frozenset[str] = frozenset()
         self._words: Mapping[str, frozenset[str] | None] = {}
+        # They lead nothing that others can.
+        self._stuck: frozenset[str] = frozenset()
         self._apart = Apart()
         self._told_apart: frozenset[str] | None = None
         self._numbers: dict[str, int] = {}
@@ -204,6 +207,8 @@ class Replicator:
         self._gift: _Gift | None = None
         # Looks for which all slots have to stay together.
         self._joint_ticks = 0
+        # Looks for which two living holders have had no link to one another.
+        self._torn_ticks = 0
         self._holds = is_back
         self._told: set[str] = set()
 
@@ -253,6 +258,11 @@ class Replicator:
         return self.has_all and not (self._is_back or self._is_out or self._log.doubtful())
 
     @property
+    def is_out(self) -> bool:
+        """Whether it takes no part, since its log was lost or is about to be another one."""
+        return self._is_out
+
+    @property
     def is_together(self) -> bool:
         """Whether one node leads all slots."""
         return self._places.is_together
@@ -277,11 +287,13 @@ class Replicator:
         draining: Collection[str] = (),
         voters: Collection[str] = (),
         words: Mapping[str, frozenset[str] | None] | None = None,
+        stuck: Collection[str] = (),
     ) -> None:
         """The newest table, who leads the agreement, who is believed to be gone, who is about to stop, and who votes.
 
-        ``words``: to which others living nodes have no link; None where one does not say.
+        ``words``: to which others living nodes have no link; None where one does not say. ``stuck``: whose disks take nothing.
         """
+        self._stuck = frozenset(stuck)
         self._agreed_by, self._dead = agreed_by, frozenset(dead)
         self._voters, self._words = frozenset(voters), words or {}
         self._draining = frozenset(draining)
@@ -371,7 +383,7 @@ class Replicator:
         places = self._places
         if self._me not in places.replaceable:
             return False
-        heirs = self._linked.keys() & places.holders - self._dead - self._draining
+        heirs = self._able()
         gift = self._gift
         if heirs:
             # By what it has it would lead again: where messages come all the time, others have less at any moment.
@@ -389,9 +401,14 @@ class Replicator:
         """While this node drains: who can lead in its place, and is not draining, too."""
         if self._me not in self._draining or self._withdraws:
             return set()
-        able = self._linked.keys() & self._places.holders - self._dead - self._draining
         # Who has no link to some would lose it again.
-        return {name for name in able if self._late.get(name) == 0 and not self._word(name)}
+        return {name for name in self._able() if self._late.get(name) == 0 and not self._word(name)}
+
+    def _able(self) -> set[str]:
+        """Who could lead what this node gives away."""
+        return (
+            self._linked.keys() & self._places.holders - self._dead - self._draining - self._stuck
+        )
 
     def _spare(self) -> None:
         """Gives away what this node leads although it drains: by what it had, nobody else could at that moment."""
@@ -488,6 +505,7 @@ class Replicator:
     def down(self, node_id: str) -> None:
         """There is none any more."""
         self._wants.pop(node_id, None)
+        self._failover.forget(node_id)
         if (peer := self._linked.pop(node_id, None)) is not None and self._holds:
             self._log.lose_peer(peer)
         if node_id in self._askers:
@@ -518,9 +536,7 @@ class Replicator:
         woken, asks, is_full, faults = heard
         if is_full:
             self._ticks = 0
-        if self._log.void_mark() is not None:
-            self._host.turn_away()
-            self._log.pass_void()
+        self._turn_away()
         self._host.shown(woken)
         for slot, why in faults:
             # It is asked for again, and again refused where nothing changes.
@@ -529,6 +545,12 @@ class Replicator:
                 _log.warning("node %s, slot %d: %s", short_id(node_id), slot, why)
         if asks:
             self._ask(node_id)
+
+    def _turn_away(self) -> None:
+        """Nobody waits any more for an answer that nobody will know."""
+        if self._log.void_mark() is not None:
+            self._host.turn_away()
+            self._log.pass_void()
 
     def stored(self, node_id: str, want: Want, found: tuple[bytes, int] | None) -> None:
         """What was read for a peer; None where the log has let go of it."""
@@ -587,10 +609,15 @@ class Replicator:
                 self._ask(node_id)
             self._tell_committed(node_id, peer)
         self.look_around()
+        self._mind_cuts()
         self._fill()
         self._miss_absent()
         self._watch()
         self._joint_ticks = max(0, self._joint_ticks - 1)
+        if self._places.vacancies and self._vacant_ticks % REPLICA_COME_TICKS == 0:
+            # They may get no leader for long, and all later answers would wait with those.
+            self._log.give_up_answers(list(self._places.vacancies))
+            self._turn_away()
         if self._gift is not None:
             self._gift.ticks += 1
             # The table says what came of it, if anything did; else it is asked again.
@@ -626,6 +653,22 @@ class Replicator:
             if better is not None:
                 self._give({0: self._places.led[0]}, better)
 
+    def _mind_cuts(self) -> None:
+        """Has the home lead all while two holders have no link to one another: neither could show what the other one takes."""
+        places = self._places
+        there = places.holders - self._dead
+        is_torn = any(self._word(name) & there for name in there)
+        self._torn_ticks = self._torn_ticks + 1 if is_torn else 0
+        if self._torn_ticks < REPLICA_TORN_TICKS:
+            return
+        if self._role == "serves":
+            self.join()
+        elif places.led and places.home in self._apart.known:
+            # It cannot be asked for them: who has a link to the home can.
+            between = {name for name in self._able() if places.home not in self._word(name)}
+            if between:
+                self._give(places.led, self._nearest(between))
+
     def _cut_off(self) -> set[str]:
         """Who cannot do what it leads: this node has no link to it, or it has none to most replicas of a slot."""
         if not self._apart.known and not any(self._words.values()):
@@ -636,6 +679,15 @@ class Replicator:
             *self._apart.lost,
             *(name for name, seats in led if self._is_better_led(name, seats)),
         }
+
+    def _held_up(self) -> set[str]:
+        """Who leads slots that take nothing, since its disk does not, and that others can lead."""
+        led = ((group.leader, group.replicas) for group in self._places.groups if group.leader)
+        return {name for name, seats in led if name in self._stuck and self._can_do_without(seats)}
+
+    def _can_do_without(self, replicas: Collection[str]) -> bool:
+        """Whether most replicas live and have a disk that takes something."""
+        return 2 * len(set(replicas) - self._stuck - self._dead) > len(replicas)
 
     def _is_better_led(self, leader: str, replicas: Collection[str]) -> bool:
         """Whether a leader has no links to most replicas of a slot, and the others could do without it: they may be gone with their links."""
@@ -654,6 +706,13 @@ class Replicator:
     def _hear(self, node_id: str, stands: Iterable[Stand]) -> None:
         """A replica says how it stands in slots without a leader. Of one that cannot lead a slot that is no matter: it would be chosen for what it has."""
         vacancies = self._places.vacancies
+        if node_id in self._stuck:
+            stands = [
+                stand
+                for stand in stands
+                if stand.slot in vacancies
+                and not self._can_do_without(vacancies[stand.slot].replicas)
+            ]
         if self._word(node_id):
             stands = [
                 stand
@@ -860,7 +919,8 @@ class Replicator:
         table = self._table
         if table is None:
             return
-        if self._is_back and self._may_begin:
+        # Who is out may have been chosen by what it had before.
+        if (self._is_back and self._may_begin) or (self._is_out and self._places.led):
             if not self._proposed_count:
                 self._begin_failover(self._me)
             return
@@ -909,8 +969,12 @@ class Replicator:
         # Slots without a majority may stay without a leader for long: others do not wait for them.
         if self._proposed_count:
             return
-        for node_id in sorted((self._dead | self._cut_off()) & self._places.replaceable):
+        held_up = self._held_up()
+        lost = self._dead | self._cut_off() | held_up
+        for node_id in sorted(lost & self._places.replaceable):
             what = "is gone" if node_id in self._dead else "has no link to most others"
+            if node_id in held_up:
+                what = "says that its disk takes nothing, or that its clock is wrong"
             _log.warning("Node %s %s: others lead its slots", short_id(node_id), what)
             self._begin_failover(node_id)
 
@@ -955,7 +1019,8 @@ class Replicator:
         peer = self._linked.get(gift.to)
         # Nobody waits for a node that has much to catch up on.
         is_near = peer is not None and self._log.behind(peer) <= REPLICA_BEHIND_MAX
-        if self._table is None or self._gift or self._is_back or not is_near or not gift.plans:
+        is_away = self._is_back or self._is_out
+        if self._table is None or self._gift or is_away or not is_near or not gift.plans:
             return
         self._gift = gift
         self._take_duties()

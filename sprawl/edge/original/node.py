@@ -3,18 +3,20 @@
 In: calls. Out: the node, and its cluster as it knows it.
 """
 
+from collections.abc import Sequence
 from hashlib import sha256
+from itertools import chain, islice
 
 from starlette.responses import Response
 
 from sprawl._native import slot_of
-from sprawl.broker.find_topic import listed_topics
-from sprawl.cluster.sight import ClusterSight
+from sprawl.broker.find_topic import all_topics, listed_topics
+from sprawl.cluster.sight import ClusterSight, SlotSight
 from sprawl.edge.call import Call
 from sprawl.edge.formats import go_duration, json_response, rfc3339
 from sprawl.edge.query import flag
 from sprawl.errors import error_for
-from sprawl.limits import SLOTS_COUNT
+from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import SystemSample
 
 WARNING_PERCENT = 90.0
@@ -82,7 +84,9 @@ async def dht(call: Call) -> Response:
     peers = call.context.peers
     count, names = listed_topics(call.engine) if peers is None else await peers.topics()
     slots = cluster.slots()
-    held = {name: slots[slot_of(name, 0)].replicas for name in names}
+    known = islice(all_topics(call.engine), TOPIC_NAMES_LISTED_MAX)
+    partitions = {topic["name"]: topic["partitions"] for topic in known}
+    held = {name: _nodes_of(name, partitions.get(name, 1), slots) for name in names}
     hashed = {sha256(name.encode()).hexdigest(): nodes for name, nodes in held.items()}
     members: dict[str, object] = {
         "node_id": view.node_id,
@@ -108,6 +112,12 @@ async def dht(call: Call) -> Response:
             for member in cluster.members
         ]
     return json_response(members)
+
+
+def _nodes_of(topic: str, count: int, slots: Sequence[SlotSight]) -> list[str]:
+    """Who holds any of so many partitions of a topic."""
+    held = (slots[slot_of(topic, at)].replicas for at in range(count))
+    return list(dict.fromkeys(chain.from_iterable(held)))
 
 
 def _status_word(sample: SystemSample) -> str:

@@ -82,6 +82,8 @@ async def set_tier(call: Call) -> Response:
         raise missing("Tier is required")
     try:
         await move_topic(call.engine, call.context.tier, call.context.cloud, topic, tier)
+        if tier != "memory" and call.context.peers is not None:
+            await call.context.peers.let_go()
     except (InvalidRequest, NotAvailable, Unavailable) as error:
         if error.code not in ("invalid_member", "not_available", "unavailable"):
             raise

@@ -153,7 +153,7 @@ class Node:
         records = self.replicas.unsealed_subscriptions()
         assert records is not None, "all is committed"
         known = {key: value for key, value in dict(records).items() if value is not None}
-        self.all.take_over(known)
+        list(self.all.take_over(known))
         self.holders.end()
 
 

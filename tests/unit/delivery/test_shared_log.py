@@ -4,12 +4,13 @@ import asyncio
 import json
 import struct
 from functools import partial
+from itertools import accumulate
 from types import SimpleNamespace
 from typing import cast
 
 import pytest
 
-from sprawl._native import topic_id_text
+from sprawl._native import decode_envelopes, topic_id_text
 from sprawl.broker.reach import AHEAD, reach
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import subscription_of
@@ -18,7 +19,7 @@ from sprawl.edge.call import Call
 from sprawl.edge.original.groups import go_on, hear_of
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import EARLY_KEPT_S
-from tests.unit.delivery.shared_log import Node, SharedLog, elsewhere
+from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, elsewhere
 
 WAIT_S = 60
 JOBS = elsewhere("jobs")
@@ -540,3 +541,41 @@ async def test_an_ack_that_cannot_be_written_is_not_answered_ok() -> None:
     log.agree({}, home="c")
     with pytest.raises(Unavailable):
         await judging
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+async def test_a_log_that_ends_anywhere_has_no_subscription_that_begins_anew(
+    *, is_held: bool
+) -> None:
+    log = SharedLog({})
+    home = log.nodes["a"]
+    home.publish("one", "x", "y")
+    log.talk()
+    before = len(home.disk)
+    home.subscribe("new", "*", start="latest", hold_retention=is_held)
+    home.subscribe("used", "*", hold_retention=is_held)
+    log.talk()
+    home.subscribe("used", "*", "other", hold_retention=is_held)
+    await home.ack("used", *home.take("used"))
+    log.talk()
+    after = len(home.disk)
+    home.all.delete("used")
+    log.talk()
+    whole = home.disk
+    envelopes, taken = decode_envelopes(whole[before:])
+    assert taken == len(whole) - before
+    head = (taken - sum(len(envelope[-1]) for envelope in envelopes)) // len(envelopes)
+    ends = list(accumulate((head + len(envelope[-1]) for envelope in envelopes), initial=before))
+    found = set[str]()
+    for end in ends:
+        for name in NAMES:
+            log.nodes[name].disk = whole[:end]
+            log.start_again(name)
+        log.agree({})
+        log.talk()
+        again = log.nodes["a"]
+        again.load()
+        found |= {live.name for live in again.all}
+        assert "new" not in again.all or not again.take("new")
+        assert end < after or "used" not in again.all or not again.take("used")
+    assert found == {"new", "used"}

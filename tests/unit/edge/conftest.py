@@ -101,7 +101,7 @@ def context(
         pushing=Pushing(
             delivery, Reach(), spawn=Tasks(print).start, now_ns=view.now_ns, rng=Random(1)
         ),
-        groups=Groups({}, Unwritten(), now_ns=view.now_ns),
+        groups=Groups({}, Unwritten(), engine, now_ns=view.now_ns),
         disk=disk,
         document=openapi_bytes("0.1.0"),
     )

@@ -292,9 +292,9 @@ async def test_keys_of_ack_ids_outlive_a_crash_and_go_to_who_leads_next(
     after = Queue(again)
     await after.ack(open_ids[::2])
     # Another node led meanwhile.
-    after.all.take_over({})
+    list(after.all.take_over({}))
     await again.tier.seal_until_now()
-    after.all.take_over(await again.tier.subscriptions_sealed())
+    list(after.all.take_over(await again.tier.subscriptions_sealed()))
     await after.ack(open_ids[1::2])
     assert await again.tier.stop()
 

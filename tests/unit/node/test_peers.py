@@ -9,7 +9,12 @@ import pytest
 
 from sprawl.errors import SettingsError, StartError
 from sprawl.node import peers
-from sprawl.node.peers import advertised_host, cluster_secrets, secret_warnings
+from sprawl.node.peers import (
+    advertised_host,
+    cluster_certificates,
+    cluster_secrets,
+    secret_warnings,
+)
 from sprawl.security.here import own_addresses
 from sprawl.settings import load, parse_flags
 from tests.faults.command import run
@@ -58,6 +63,13 @@ def test_a_file_is_warned_of_that_every_user_may_read(tmp_path: Path) -> None:
     secret.chmod(0o440)
     key.chmod(0o600)
     assert warnings(**named) == ()
+
+
+def test_certificates_need_a_secret_as_well(tmp_path: Path) -> None:
+    with pytest.raises(SettingsError, match="clusterTlsDir needs a cluster secret as well"):
+        cluster_certificates(
+            load(parse_flags([]), {"SPRAWL_CLUSTER_TLS_DIR": str(tmp_path)}).settings
+        )
 
 
 def test_a_secret_is_warned_of_that_may_be_guessed() -> None:

@@ -118,6 +118,9 @@ class TwinCluster:
     async def loads(self) -> Mapping[str, Load]:
         return {}
 
+    async def let_go(self) -> None:
+        raise NotImplementedError
+
     async def remove(self, node_id: str) -> None:
         raise NotImplementedError
 

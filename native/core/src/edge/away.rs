@@ -21,8 +21,8 @@ use crate::http::{head, Framing, Head, Known, Method};
 use crate::ids;
 use crate::json::publish::parse_alias;
 use crate::limits::{
-    FORWARDED_REQUESTS_MAX, FORWARD_HOPS_MAX, HEADERS_COUNT_MAX, HEAD_BYTES_MAX, LEADER_PAUSE_NS,
-    LEADER_WAIT_NS,
+    FORWARDED_BYTES_MAX, FORWARDED_REQUESTS_MAX, FORWARD_HOPS_MAX, HEADERS_COUNT_MAX, HEAD_BYTES_MAX,
+    LEADER_PAUSE_NS, LEADER_WAIT_NS,
 };
 use crate::log::Place;
 use crate::problem::{Code, Outcome, Problem};
@@ -38,6 +38,8 @@ pub(super) struct Away {
     open: VecDeque<Sent>,
     /// Bytes given since no request was open.
     given: u64,
+    /// Those of whole requests whose answers are not whole.
+    open_bytes: u64,
     /// Those that the driver has not taken.
     untaken: Vec<u8>,
     answer: Answer,
@@ -49,6 +51,8 @@ pub(super) struct Away {
 pub(super) struct Sent {
     /// Where it ends among the bytes given.
     pub end: u64,
+    /// Its bytes, where it is whole.
+    length: u64,
     /// Its own bytes if it may be asked twice.
     again: Option<Box<[u8]>>,
     since_ns: i64,
@@ -259,6 +263,11 @@ impl Away {
         (!self.open.is_empty()).then_some(self.member)
     }
 
+    /// Bytes of whole requests whose answers are not whole.
+    pub const fn open_bytes(&self) -> u64 {
+        self.open_bytes
+    }
+
     /// Whether reads are asked again, of which nobody knows why they were not answered.
     pub const fn has_retried(&self) -> bool {
         self.has_retried
@@ -290,6 +299,7 @@ impl Away {
             table_epoch,
             open: VecDeque::new(),
             given: 0,
+            open_bytes: 0,
             untaken: Vec::new(),
             answer: Answer::new(),
             has_retried: false,
@@ -311,7 +321,7 @@ impl Away {
             if passed == Passed::More {
                 continue;
             }
-            self.open.pop_front();
+            self.open_bytes -= self.open.pop_front().map_or(0, |sent| sent.length);
             self.has_retried = false;
             if passed == Passed::Last {
                 return Some(true);
@@ -368,6 +378,13 @@ enum Placed<'a> {
 /// Whether the client takes what a follower shows, which may be a moment behind.
 fn asks_follower(head: &Head<'_>) -> bool {
     head.query.split('&').any(|pair| pair == "read=follower")
+}
+
+fn no_room() -> Problem {
+    let detail = format!(
+        "requests in flight to other nodes would exceed forwarded_bytes_max {FORWARDED_BYTES_MAX}; nothing was stored"
+    );
+    Problem::of_bytes("bodies", FORWARDED_BYTES_MAX, detail)
 }
 
 fn no_leader(detail: &str) -> Problem {
@@ -618,7 +635,11 @@ impl Edge {
         if may_wait && self.await_topic(connection, head, hot, body, now_ns) {
             return Some(Served::Starved);
         }
-        let place = self.place_of(connection, head, hot, body);
+        let mut place = self.place_of(connection, head, hot, body);
+        let leaves = matches!(place, Ok(Placed::Member(_) | Placed::Several(..)));
+        if leaves && !body.is_empty() && self.forwarded.is_used_up() {
+            place = Err(no_room());
+        }
         if let Some(served) = self.join_row(connection, head, hot, body, consumed, &place, now_ns) {
             return Some(served);
         }
@@ -636,8 +657,9 @@ impl Edge {
                 }
                 other => other.err()?,
             };
-            // What came in chunks cannot be looked at again.
+            // What came in chunks cannot be looked at again, and a body for which there is no room is not to wait in memory.
             if head.framing != Framing::Chunked
+                && problem.code != Code::TooManyRequests
                 && self.await_leader(connection, again::patience_ns(head, body), now_ns)
             {
                 return Some(Served::Starved);
@@ -665,13 +687,15 @@ impl Edge {
         if away.open.is_empty() {
             away.given = 0;
         }
-        away.given += request.len() as u64;
+        let length = request.len() as u64;
+        away.given += length;
+        away.open_bytes += length;
         // A pull stores nothing; what the lost node gave for it comes again.
         let is_read = matches!(head.method, Method::Get | Method::Head) || again::is_pull(head);
         let again = is_read.then(|| request.into());
         let id = &self.log.slots().members()[usize::from(member)];
         let asked = if asks_follower(head) { self.choosing.ask(id, head) } else { None };
-        let sent = Sent { end: away.given, asked, since_ns: now_ns, ..sent(head, again) };
+        let sent = Sent { end: away.given, length, asked, since_ns: now_ns, ..sent(head, again) };
         self.stats.forwarded_publishes += u64::from(sent.is_publish);
         away.open.push_back(sent);
         if head.upgrade_websocket {
@@ -844,6 +868,7 @@ impl Edge {
     }
 
     fn go_on_here(&mut self, connection: &mut Connection, now_ns: i64, out: &mut Vec<u8>) -> Step {
+        self.count_forwarded(connection);
         if connection.is_blocked && !connection.is_away() {
             connection.is_blocked = false;
             return self.receive(connection, &[], now_ns, out);
@@ -995,6 +1020,7 @@ fn sent(head: &Head<'_>, again: Option<Box<[u8]>>) -> Sent {
     let is_publish = matches!(super::route(head), Some(Hot::Publish(_) | Hot::Alias));
     Sent {
         end: 0,
+        length: 0,
         again,
         since_ns: 0,
         connection: head.connection(),

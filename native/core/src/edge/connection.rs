@@ -122,6 +122,8 @@ pub enum Step {
     Close,
 }
 
+/// Bytes of batches that the reads of one call go through, those of the last one apart.
+const LOOKED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of a stream of lines that are answered before the answers are weighed: a line of two bytes can cost a
 /// problem of some hundred.
 const LINES_PIECE_BYTES: usize = 1_024;
@@ -203,6 +205,10 @@ pub struct Connection {
     pub(super) away: Option<Box<Away>>,
     /// Publishes of the same read for several nodes, until all of them are there.
     pub(super) row: Option<Box<Split>>,
+    /// Bytes of a publish that several leaders have.
+    split_bytes: u64,
+    /// Bytes of its requests that other nodes have not answered, as they are counted.
+    forwarded_bytes: u64,
     pub(super) buffer: Vec<u8>,
     /// Bytes that `buffer` must hold before parsing makes sense.
     pub(super) needed: usize,
@@ -242,6 +248,8 @@ impl Connection {
             hops: 0,
             away: None,
             row: None,
+            split_bytes: 0,
+            forwarded_bytes: 0,
             buffer: Vec::new(),
             needed: 0,
             has_continued: false,
@@ -369,6 +377,10 @@ impl Edge {
         if self.bodies.left() < 0 && connection.held() > before.max(SMALL_BODY_BYTES) {
             step = self.shed(connection, now_ns, out).unwrap_or(step);
         }
+        if let Step::Split(split) = &step {
+            connection.split_bytes = split.length();
+        }
+        self.count_forwarded(connection);
         if connection.holds() {
             let before = connection.held.len();
             connection.keep(out, mark);
@@ -435,7 +447,16 @@ impl Edge {
             connection.needed = 0;
         }
         connection.is_full = false;
+        connection.split_bytes = 0;
+        self.count_forwarded(connection);
         self.receive(connection, &[], now_ns, out)
+    }
+
+    /// Counts what other nodes are yet to answer of a connection.
+    pub(super) fn count_forwarded(&mut self, connection: &mut Connection) {
+        let bytes = connection.away.as_ref().map_or(0, |away| away.open_bytes()) + connection.split_bytes;
+        self.forwarded.spend(bytes);
+        self.forwarded.give_back(std::mem::replace(&mut connection.forwarded_bytes, bytes));
     }
 
     /// Gives back what a closed connection held, its answers too.
@@ -452,6 +473,8 @@ impl Edge {
         self.bodies.give_back(connection.held() as u64);
         connection.buffer = Vec::new();
         connection.state = State::Closed;
+        connection.split_bytes = 0;
+        self.count_forwarded(connection);
     }
 
     /// Bytes that came after a request that upgraded the connection.
@@ -503,9 +526,14 @@ impl Edge {
         connection.needed = 0;
         let mut at = 0;
         let mut step = Step::More;
+        self.looked = 0;
         while at < input.len() {
             let is_behind = self.answers.is_used_up() && connection.holds();
-            if is_behind || out.len() + connection.held.len() >= WRITE_BUFFER_BYTES_MAX {
+            // Small answers may have cost much: others have their turns before the next one.
+            if is_behind
+                || self.looked >= LOOKED_BYTES_MAX
+                || out.len() + connection.held.len() >= WRITE_BUFFER_BYTES_MAX
+            {
                 connection.is_full = true;
                 step = Step::Full;
                 break;
@@ -1022,7 +1050,7 @@ fn check_lines_count(body: &[u8]) -> Result<(), Problem> {
     if body.len() < 2 * LINES_COUNT_MAX {
         return Ok(());
     }
-    let count = body.split(|byte| *byte == b'\n').count();
+    let count = body.strip_suffix(b"\n").unwrap_or(body).split(|byte| *byte == b'\n').count();
     if count <= LINES_COUNT_MAX {
         return Ok(());
     }

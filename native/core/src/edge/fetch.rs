@@ -5,7 +5,7 @@ use super::reader::{check_count, is_pattern, place, Filter, Place, Reader};
 use super::time::{parse_duration, parse_rfc3339};
 use crate::cursor;
 use crate::http::query;
-use crate::limits::{FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX};
+use crate::limits::{FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, RECORD_HEADERS_COUNT_MAX};
 use crate::log::topics::name_hash;
 use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};
@@ -123,6 +123,11 @@ impl Fetch {
                 "last_event_id" => resume = Some(value.to_owned()),
                 _ => match name.strip_prefix("header.") {
                     Some(header) if !header.is_empty() => {
+                        if fetch.filter.headers.len() == RECORD_HEADERS_COUNT_MAX {
+                            let detail =
+                                format!("a read filters by {RECORD_HEADERS_COUNT_MAX} headers at most");
+                            return Err(Problem::new(Code::InvalidParameter, detail));
+                        }
                         fetch.filter.headers.push((header.as_bytes().to_vec(), value.as_bytes().to_vec()));
                     }
                     _ => {

@@ -46,7 +46,9 @@ pub enum Progress {
 use crate::credit::Credit;
 use crate::http::response::{self, Refusal};
 use crate::http::{Head, Known, Method};
-use crate::limits::{BUFFERED_BYTES_MAX, HELD_ANSWERS_BYTES_MAX, READ_LOOK_S_MAX, UNSENT_BYTES_MAX};
+use crate::limits::{
+    BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_ANSWERS_BYTES_MAX, READ_LOOK_S_MAX, UNSENT_BYTES_MAX,
+};
 use crate::log::durable::both;
 use crate::log::Log;
 use crate::problem::{Code, Outcome, Problem};
@@ -115,6 +117,10 @@ pub struct Edge {
     inflated: Vec<u8>,
     /// Bytes of incomplete requests.
     bodies: Credit,
+    /// Bytes of requests that other nodes have not answered.
+    forwarded: Credit,
+    /// Bytes of batches that reads have gone through in this call.
+    looked: usize,
     /// Bytes of answers that wait for the disk.
     answers: Credit,
     /// The mark that the answer written last waits for; 0 when it does not wait.
@@ -155,6 +161,8 @@ impl Edge {
             scratch: Vec::new(),
             inflated: Vec::new(),
             bodies: Credit::of(BUFFERED_BYTES_MAX as u64),
+            forwarded: Credit::of(FORWARDED_BYTES_MAX as u64),
+            looked: 0,
             answers: Credit::of(HELD_ANSWERS_BYTES_MAX as u64),
             hold: 0,
         }
@@ -356,6 +364,7 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Pulled {
         let pulled = reader.pull(&mut self.log, &mut self.clock, bytes_max, messages_max, now_ns, out);
+        self.looked += pulled.looked;
         self.stats.delivered_messages += pulled.messages;
         pulled
     }

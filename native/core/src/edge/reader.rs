@@ -115,6 +115,8 @@ pub struct Pulled {
     pub more: bool,
     /// The topic is gone: nothing will follow.
     pub ended: bool,
+    /// Bytes of batches that were gone through, inflated ones as they are inflated.
+    pub looked: usize,
 }
 
 /// A cursor with a form.
@@ -404,6 +406,7 @@ impl Reader {
         if let Some(left) = &mut self.left {
             *left -= pulled.messages;
         }
+        pulled.looked = looked;
         pulled.ended = (self.ended && !pulled.more) || self.left == Some(0);
         pulled
     }

@@ -250,6 +250,11 @@ impl Split {
         self.results.push(Vec::new());
     }
 
+    /// Bytes of the requests for all of them.
+    pub(super) fn length(&self) -> u64 {
+        self.shares.iter().map(|share| share.length as u64).sum()
+    }
+
     /// Messages, or requests of a row.
     pub(super) fn len(&self) -> usize {
         self.results.len()

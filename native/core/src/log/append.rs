@@ -228,7 +228,11 @@ impl Log {
         self.check_place(handle)?;
         let new_keys = keyed.keys().filter(|key| self.keys.find(**key, handle, now_ns).is_none()).count();
         self.keys.reserve_many(new_keys, now_ns)?;
-        self.admit(topic, handle, bytes, largest as u64, options.expect)?;
+        // One that is stored already is answered as it was, whatever came behind it.
+        let is_repeat = new_keys == 0 && records.iter().all(|record| record.idempotency_key.is_some());
+        if !is_repeat {
+            self.admit(topic, handle, bytes, largest as u64, options.expect)?;
+        }
         let options = Options { expect: None, ..*options };
         records.iter().map(|record| self.publish_one(topic, record, &options, now_ns, true)).collect()
     }
@@ -358,17 +362,17 @@ impl Log {
     /// Goes on from the time of an envelope that another node appended. What lies between was skipped: the wrong clock of one node has no
     /// other one remove anything.
     pub(super) fn catch_up(&mut self, append_ns: i64) {
-        self.note_difference(self.last_ns, append_ns);
+        if let Some(noted_ns) = self.difference(self.last_ns, append_ns) {
+            self.add_lapse(noted_ns, append_ns);
+        }
         self.advance(append_ns);
     }
 
-    /// Two nodes whose clocks differ clearly have a lapse of as much.
-    pub(super) fn note_difference(&mut self, start_ns: i64, end_ns: i64) {
+    /// Two nodes whose clocks differ clearly have a lapse of as much; this is where what is not noted of it begins.
+    pub(super) fn difference(&self, start_ns: i64, end_ns: i64) -> Option<i64> {
         let noted_ns = self.lapses.spans().last().map_or(start_ns, |(_, end_ns)| start_ns.max(*end_ns));
         // Often it grows with each batch, and all that is remembered is looked through for it.
-        if end_ns.saturating_sub(noted_ns) >= seconds(CLOCK_STEP_S_MAX) {
-            self.add_lapse(noted_ns, end_ns);
-        }
+        (end_ns.saturating_sub(noted_ns) >= seconds(CLOCK_STEP_S_MAX)).then_some(noted_ns)
     }
 
     fn choose(&self, topic: u32, record: &NewRecord<'_>, options: &Options) -> Result<u32, Problem> {

@@ -5,6 +5,7 @@ use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet, HashTable};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 
 /// So many keys more than a publish brings are forgotten with it once their window is over: one that comes after a pause
 /// does not wait until all of them are.
@@ -38,15 +39,20 @@ pub struct Keys {
     /// End of window, key and partition; topics differ in their windows, so insertion order is not enough.
     by_end: BinaryHeap<Reverse<(i64, u128, u32)>>,
     count_max: usize,
+    /// Nobody else knows it: clients choose keys, and could choose many that lie in one place.
+    seed: u64,
 }
 
-#[allow(clippy::cast_possible_truncation)] // the low half of a hash is a hash
-fn table_hash(key: u128) -> u64 {
-    key as u64
+/// Where a key lies in its table. Both halves count, and what they are multiplied with is not known outside.
+#[allow(clippy::cast_possible_truncation)] // the halves of a product
+fn table_hash(seed: u64, key: u128) -> u64 {
+    let product = u128::from(key as u64 ^ seed) * u128::from((key >> 64) as u64 ^ seed.rotate_left(32));
+    product as u64 ^ (product >> 64) as u64
 }
 
-fn table_of(key: u128) -> usize {
-    usize::from(key.to_be_bytes()[0])
+/// Which table has it, by other bits than those that a table goes by.
+fn table_of(hash: u64) -> usize {
+    usize::from(hash.to_be_bytes()[3])
 }
 
 impl Keys {
@@ -54,7 +60,7 @@ impl Keys {
     #[must_use]
     pub fn new(count_max: usize) -> Self {
         let tables = vec![HashTable::new(); TABLES_COUNT].into_boxed_slice();
-        Self { tables, count: 0, by_end: BinaryHeap::new(), count_max }
+        Self { tables, count: 0, by_end: BinaryHeap::new(), count_max, seed: RandomState::new().hash_one(0) }
     }
 
     /// Keys remembered.
@@ -73,14 +79,16 @@ impl Keys {
     #[must_use]
     pub fn find(&self, key: u128, part: u32, now_ns: i64) -> Option<Remembered> {
         let known = |e: &Remembered| e.key == key && e.part == part && e.until_ns > now_ns;
-        self.tables[table_of(key)].find(table_hash(key), known).copied()
+        let hash = table_hash(self.seed, key);
+        self.tables[table_of(hash)].find(hash, known).copied()
     }
 
     /// What was stored under this key in any partition.
     #[must_use]
     pub fn find_anywhere(&self, key: u128, now_ns: i64) -> Option<Remembered> {
         let known = |e: &Remembered| e.key == key && e.until_ns > now_ns;
-        self.tables[table_of(key)].find(table_hash(key), known).copied()
+        let hash = table_hash(self.seed, key);
+        self.tables[table_of(hash)].find(hash, known).copied()
     }
 
     /// Makes sure that a new key can be remembered.
@@ -98,7 +106,8 @@ impl Keys {
     pub fn reserve_many(&mut self, count: usize, now_ns: i64) -> Result<(), Problem> {
         let room = self.count_max.saturating_sub(count);
         self.expire(now_ns, (count + EXPIRED_MORE_COUNT).max(self.count.saturating_sub(room)));
-        if self.count + count <= self.count_max {
+        // Keys that another leader took may be more, and are no matter of a publish that has none.
+        if count == 0 || self.count + count <= self.count_max {
             return Ok(());
         }
         let bound = self.count_max;
@@ -111,7 +120,9 @@ impl Keys {
     /// Remembers a key for which [`Keys::reserve`] succeeded.
     pub fn insert(&mut self, entry: Remembered) {
         self.by_end.push(Reverse((entry.until_ns, entry.key, entry.part)));
-        self.tables[table_of(entry.key)].insert_unique(table_hash(entry.key), entry, |e| table_hash(e.key));
+        let seed = self.seed;
+        let hash = table_hash(seed, entry.key);
+        self.tables[table_of(hash)].insert_unique(hash, entry, |e| table_hash(seed, e.key));
         self.count += 1;
     }
 
@@ -123,7 +134,8 @@ impl Keys {
             return;
         }
         let same = |e: &Remembered| e.key == entry.key && e.part == entry.part;
-        match self.tables[table_of(entry.key)].find_mut(table_hash(entry.key), same) {
+        let hash = table_hash(self.seed, entry.key);
+        match self.tables[table_of(hash)].find_mut(hash, same) {
             Some(known) if known.offset >= entry.offset => {}
             Some(known) => {
                 *known = entry;
@@ -136,7 +148,8 @@ impl Keys {
     /// Forgets a key whose record was taken back.
     pub(super) fn remove(&mut self, key: u128, part: u32, offset: u64) {
         let same = |e: &Remembered| e.key == key && e.part == part && e.offset == offset;
-        if let Ok(slot) = self.tables[table_of(key)].find_entry(table_hash(key), same) {
+        let hash = table_hash(self.seed, key);
+        if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
             slot.remove();
             self.count -= 1;
         }
@@ -149,6 +162,19 @@ impl Keys {
             entry.until_ns = entry.until_ns.saturating_add((end_ns - start_ns).max(0));
         }
         self.by_end = self.tables.iter().flatten().map(|e| Reverse((e.until_ns, e.key, e.part))).collect();
+    }
+
+    /// Remembers the keys of some partitions for the windows that these have now, where a window that began with the key ends later than
+    /// what is known.
+    pub(super) fn extend(&mut self, windows_s: &HashMap<u32, u64>, until_ns: impl Fn(i64, u64) -> i64) {
+        for entry in self.tables.iter_mut().flatten() {
+            let Some(&window_s) = windows_s.get(&entry.part) else { continue };
+            let later_ns = until_ns(entry.append_ms, window_s);
+            if later_ns > entry.until_ns {
+                entry.until_ns = later_ns;
+                self.by_end.push(Reverse((later_ns, entry.key, entry.part)));
+            }
+        }
     }
 
     /// Forgets the keys of partitions that are gone.
@@ -164,8 +190,13 @@ impl Keys {
         self.count = self.tables.iter().map(HashTable::len).sum();
     }
 
+    /// Some keys are about to come that another node took: as many as are over go, and a few more. Nobody reserves room for those.
+    pub(super) fn make_way(&mut self, count: usize, now_ns: i64) {
+        self.expire(now_ns, count + EXPIRED_MORE_COUNT);
+    }
+
     /// Forgets keys whose window is over, at most `count_max`.
-    fn expire(&mut self, now_ns: i64, count_max: usize) {
+    pub(super) fn expire(&mut self, now_ns: i64, count_max: usize) {
         let mut count = 0;
         while let Some(&Reverse((until, key, part))) = self.by_end.peek() {
             if until > now_ns || count == count_max {
@@ -173,7 +204,8 @@ impl Keys {
             }
             self.by_end.pop();
             let same = |e: &Remembered| e.key == key && e.part == part && e.until_ns == until;
-            if let Ok(slot) = self.tables[table_of(key)].find_entry(table_hash(key), same) {
+            let hash = table_hash(self.seed, key);
+            if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
                 slot.remove();
                 self.count -= 1;
                 count += 1;

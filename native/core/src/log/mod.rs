@@ -46,6 +46,7 @@ use crate::route::{Route, RouteCache};
 use crate::slots::{SlotTable, NO_LEADER};
 use dedup::Keys;
 use durable::Disk;
+use hashbrown::HashMap;
 use partition::{Partition, NOT_PENDING};
 use shown::Shown;
 use std::collections::VecDeque;
@@ -164,6 +165,8 @@ pub struct Log {
     keyed: VecDeque<u64>,
     /// The longest time in seconds for which a topic had keys remembered since the start.
     dedup_window_s_max: u64,
+    /// Windows of partitions that became longer since the last look, by the word of another leader.
+    longer_windows: HashMap<u32, u64>,
     woken: Vec<u32>,
     shown: Shown,
     retained: Vec<u32>,
@@ -226,6 +229,7 @@ impl Log {
             keys: Keys::new(setup.dedup_keys_max),
             keyed: VecDeque::new(),
             dedup_window_s_max: Config::default().dedup_window_s,
+            longer_windows: HashMap::new(),
             woken: Vec::new(),
             shown: Shown::default(),
             retained: Vec::new(),

@@ -358,6 +358,12 @@ impl Log {
             _ => {}
         }
         let looked_at = known.map(|index| self.looked_at(index, record)).unwrap_or_default();
+        let window_s = record.config.dedup_window_s;
+        if let Some(index) = known.filter(|it| self.topics.get(*it).config().dedup_window_s < window_s) {
+            // Batches of other slots may have come before their topic's record: their leader remembers them for the new window.
+            self.longer_windows
+                .extend(self.topics.get(index).parts.as_slice().iter().map(|part| (*part, window_s)));
+        }
         self.restore_topic(record);
         self.look_again(looked_at);
         let index = self.topics.find_id(record.id).expect("it was just taken up");

@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 /// Partitions whose retention one call looks at, or those of one topic.
 const SWEPT_PARTS_MAX: usize = 4096;
+/// Idempotency keys that one call forgets: where nothing is published nobody else does.
+const KEYS_EXPIRED_MAX: usize = 4096;
 
 /// Replicas know a deleted topic for so many seconds longer than it can be brought back: their clocks differ, and word that it is back
 /// takes its time.
@@ -198,6 +200,15 @@ impl Log {
             disk.early_lows = Vec::new();
         }
         self.expire(now_ns);
+        if !self.longer_windows.is_empty() {
+            let windows_s = std::mem::take(&mut self.longer_windows);
+            let lapses = &self.lapses;
+            self.keys.extend(&windows_s, |append_ms, window_s| {
+                let append_ns = append_ms * 1_000_000;
+                lapses.kept_until(append_ns, append_ns + seconds(window_s))
+            });
+        }
+        self.keys.expire(now_ns, KEYS_EXPIRED_MAX);
         if self.lifetimes.is_late(now_ns) || self.lifetimes.is_behind(now_ns) {
             return true;
         }

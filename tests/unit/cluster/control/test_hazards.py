@@ -144,6 +144,23 @@ def test_a_vote_counts_once_however_often_it_comes(cluster: Cluster) -> None:
     assert cluster.leader()
 
 
+def test_who_gets_no_vote_after_all_is_sent_the_log_all_the_same(cluster: Cluster) -> None:
+    cluster.form("a", "b", "c", "d")
+    name = cluster.leader()
+    (other,) = set("abcd") - cluster.states[name].voters
+    raft = cluster.nodes[name]._engine._raft
+    # The entry that makes it a voter comes, and is cut off again before the next tick.
+    assert raft._SyncObj__doChangeCluster(["add", other])
+    assert raft._SyncObj__doChangeCluster(["add", other], reverse=True)
+    assert cluster.do(name, change_slots([SlotPlan(1, 1, "b", ("b", "c"))])).is_ok
+
+    def is_told() -> bool:
+        table = cluster.states[other].table
+        return table is not None and table.leader_id(1) == "b"
+
+    cluster.until(is_told)
+
+
 def test_a_vote_of_a_member_that_is_no_voter_does_not_count(cluster: Cluster) -> None:
     cluster.form("a", "b", "c", "d")
     voters = cluster.states["a"].voters

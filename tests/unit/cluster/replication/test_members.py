@@ -26,11 +26,16 @@ from tests.unit.cluster.replication.nodes import Node, World
 class Changing(World):
     """Its members come and go; it does all that is to be done, but for what is slow."""
 
+    stuck: frozenset[str] = frozenset()
+    """Whose disks take nothing."""
+
     def learn(self, name: str) -> None:
         state = self._machine.state
         names = [node or f"free place {at}" for at, node in enumerate(state.nodes)]
         table = SlotTable(names, state.slots, state.table_epoch)
-        self.nodes[name].replicator.learn(table, self.agreed_by, self.dead, self.draining)
+        self.nodes[name].replicator.learn(
+            table, self.agreed_by, self.dead, self.draining, stuck=self.stuck
+        )
 
     def remove(self, name: str) -> str:
         """What comes of it."""
@@ -45,6 +50,11 @@ class Changing(World):
         """Of how many slots each node is a replica."""
         state = self._machine.state
         return Counter(state.nodes[at] for entry in state.slots for at in entry[2])
+
+    def led_by(self) -> Counter[str]:
+        """How many slots each node leads."""
+        state = self._machine.state
+        return Counter(state.nodes[entry[0]] for entry in state.slots if entry[0] is not None)
 
     def replicas_of(self, topic: str) -> set[str]:
         """The replicas of a topic."""
@@ -403,6 +413,58 @@ def test_a_topic_that_lost_two_replicas_at_once_holds_up_no_answers(wide_world: 
     home.publish(other, "Y")
     world.pump("ade", 20)
     assert {(hit, "X"), (other, "Y")} <= world.answered.keys()
+
+
+def test_others_lead_what_a_node_led_whose_disk_takes_nothing(world: Changing) -> None:
+    led = {"a": SLOTS_COUNT}
+    # One disk for all: nobody can do better.
+    for stuck in ("abc", "ab"):
+        world.stuck = frozenset(stuck)
+        world.pump("abc", 10)
+        assert world.led_by() == led
+    world.agreed_by, world.stuck = "b", frozenset("a")
+    world.pump("abc", 20)
+    (home,) = world.led_by()
+    assert home != "a"
+    world.nodes[home].publish("one", "Z")
+    world.pump("abc", 10)
+    assert ("one", "Z") in world.answered
+    # It has room again, and is a replica like others.
+    world.stuck = frozenset()
+    world.pump("abc", 20)
+    assert world.led_by().keys() == {home}
+    world.end(home)
+    world.agreed_by = "a"
+    world.pump("abc".replace(home, ""), 60)
+    (heir,) = (name for name in "abc" if name != home and world.nodes[name].serves)
+    world.check_kept(heir)
+
+
+def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
+    wide_world: Changing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replicator, "REPLICA_COME_TICKS", 10)
+    world, old = wide_world, wide_world.nodes["a"]
+    topics = list(map(str, range(SLOTS_COUNT)))
+    hit = next(topic for topic in topics if world.replicas_of(topic) == set("abc"))
+    other = next(topic for topic in topics if world.replicas_of(topic) == set("ade"))
+    old.publish(hit, "X")
+    for name in "bc":
+        world.end(name)
+    world.agreed_by = "d"
+    # It led, and was away for a moment.
+    old.replicator._begin_failover("a")
+    world.pump("ade", 30)
+    state = world._machine.state
+    assert state.slots[slot_of(hit, 0)][0] is None
+    (home,) = (name for name in "ade" if world.nodes[name].serves)
+    world.nodes[home].replicator.move([slot_of(other, 0)], "a")
+    world.pump("ade", 10)
+    assert old.leads(other)
+    old.publish(other, "Y")
+    world.pump("ade", 10)
+    assert (other, "Y") in world.answered
+    assert (hit, "X") not in world.answered
 
 
 def test_a_new_home_gets_other_replicas_where_it_cannot_commit_what_it_found(

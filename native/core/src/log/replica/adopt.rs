@@ -17,11 +17,11 @@ use super::super::partition::Entry;
 use super::super::restore::internal_id;
 use super::super::retain::{base_offset, parsed};
 use super::super::{Log, TopicRecord};
-use super::{made, Held, Open, Role, Stream};
+use super::{made, Held, Open, Role, Stream, OPEN_BYTES_MAX};
 use crate::batch::{self, Builder, Header, Keyed, Record};
 use crate::disk::verify_all;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_CUT, KIND_TOPICS};
-use crate::limits::{KEY_BYTES_MAX, PARTITIONS_MAX, TOPIC_STATE_BYTES_MAX};
+use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX, PARTITIONS_MAX, TOPIC_STATE_BYTES_MAX};
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
 
@@ -62,7 +62,7 @@ impl Log {
                 self.note_cut(first_lsn);
             } else {
                 self.widen_for(&envelope);
-                self.adopt(&envelope, whole)?;
+                self.adopt(&envelope, whole, false)?;
             }
             rest = &rest[length..];
         }
@@ -118,12 +118,12 @@ impl Log {
         Err(Problem::new(Code::DiskBehind, detail))
     }
 
-    /// Appends a verified envelope with its bytes, and knows what it says.
-    pub(super) fn adopt(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
+    /// Appends a verified envelope with its bytes, and knows what it says; one that `is_new` was appended by its leader a moment ago.
+    pub(super) fn adopt(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
         // Before its records, which have times, too.
         self.catch_up(envelope.append_ns);
         if envelope.kind == KIND_BATCH {
-            self.adopt_batch(envelope, bytes)
+            self.adopt_batch(envelope, bytes, is_new)
         } else {
             self.adopt_states(envelope, bytes)
         }
@@ -144,7 +144,7 @@ impl Log {
         self.append_whole(bytes)
     }
 
-    fn adopt_batch(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
+    fn adopt_batch(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
         let Some(handle) = self.known_part(envelope.topic_id, envelope.partition) else {
             let (id, partition) = (envelope.topic_id, envelope.partition);
             let detail = format!("partition {partition} of topic id {id:#x} is not known yet");
@@ -183,7 +183,12 @@ impl Log {
         }
         let window_s = self.topics.get(topic).config().dedup_window_s;
         let append_ms = millis(envelope.append_ns);
-        let until_ns = self.lapses.kept_until(envelope.append_ns, envelope.append_ns + seconds(window_s));
+        let mut until_ns = self.lapses.kept_until(envelope.append_ns, envelope.append_ns + seconds(window_s));
+        if is_new || self.last_ns - envelope.append_ns < seconds(CLOCK_STEP_S_MAX) {
+            // By a clock that is ahead of the leader's it would be over too early, and the window may have become longer a moment ago.
+            until_ns = until_ns.max(self.last_ns + seconds(window_s));
+        }
+        self.keys.make_way(keys.len(), self.last_ns);
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);
             let known = Remembered { key, part: handle, content, offset, append_ms, until_ns };
@@ -528,7 +533,7 @@ impl Log {
     /// Appends once more what is open, when that is the smaller part of what it keeps in memory: behind one cut for each slot, and in
     /// the same order, since a batch follows the record of its topic. It is one tick, so a crash leaves all of it or nothing.
     pub(in crate::log) fn carry(&mut self) {
-        let bound = self.setup.memory_bytes_max as u64 / CARRY_SHARE;
+        let bound = (self.setup.memory_bytes_max as u64 / CARRY_SHARE).min(OPEN_BYTES_MAX);
         let head = self.ring.head_lsn();
         if self.disk.as_ref().is_none_or(|disk| head - disk.sealed_lsn() <= bound) {
             return;

@@ -316,9 +316,12 @@ impl Log {
             self.fits_replica(length)?;
             if is_new {
                 // Whose clock is behind appends what is old here at once.
-                self.note_difference(envelope.append_ns, self.last_ns);
+                if let Some(noted_ns) = self.difference(envelope.append_ns, self.last_ns) {
+                    // The time here has skipped nothing: what is remembered is so for no longer.
+                    self.lapses.add(noted_ns, self.last_ns);
+                }
             }
-            self.adopt(&envelope, &rest[..length])?;
+            self.adopt(&envelope, &rest[..length], is_new)?;
         }
         (*next, *rest) = (sequence + 1, &rest[length..]);
         Ok(())

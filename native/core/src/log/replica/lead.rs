@@ -59,7 +59,7 @@ impl Log {
         while out.len() < bytes_max {
             let Some(slot) = state.news.pop_front() else { break };
             let Some(stream) = replicas.streams[usize::from(slot)].as_deref_mut() else { continue };
-            let (epoch, committed) = (stream.epoch, stream.committed);
+            let (epoch, committed) = (stream.epoch, stream.told_committed());
             while stream.held.front().is_some_and(|held| held.lsn < memory_lsn) {
                 stream.held.pop_front();
             }
@@ -113,7 +113,7 @@ impl Log {
         let mut out = wire::begin(Kind::Committed);
         for slot in late {
             let Some(stream) = replicas.stream(slot) else { continue };
-            let (epoch, committed) = (stream.epoch, stream.committed);
+            let (epoch, committed) = (stream.epoch, stream.told_committed());
             let Some(follower) = stream.follower(peer) else { continue };
             follower.is_late = false;
             if follower.told < committed {
@@ -137,7 +137,7 @@ impl Log {
         let before = want.from.checked_sub(1).map_or(0, |before| self.ends.epoch_at(want.slot, before));
         let replicas = self.replicas.as_deref_mut()?;
         let stream = replicas.streams[usize::from(want.slot)].as_deref_mut()?;
-        let (epoch, committed) = (stream.epoch, stream.committed);
+        let (epoch, committed) = (stream.epoch, stream.told_committed());
         let follower = stream.follower(peer).filter(|follower| follower.next.is_none())?;
         let mut out = wire::begin(Kind::Runs);
         let head = out.len();

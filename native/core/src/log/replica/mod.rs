@@ -21,7 +21,7 @@ use super::ends::Ends;
 use super::retain::parsed;
 use super::Log;
 use crate::envelope::{KIND_CUT, SUBSCRIPTIONS_SLOT};
-use crate::limits::SLOTS_COUNT;
+use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
 use crate::problem::{Code, Problem};
 use adopt::Undo;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +29,8 @@ use ticks::Ticks;
 
 /// Publishes are refused above this share of the memory tier that waits for other nodes.
 const AWAITED_SHARE: u64 = 8;
+/// However large memory is: a window has to end behind what is open, and a range of the log that waits for that fits in one.
+const OPEN_BYTES_MAX: u64 = WINDOW_BYTES_MAX / 4;
 
 /// What this node is for some slots. Peers are numbers that their user gives to other nodes.
 #[derive(Clone, Copy, Debug)]
@@ -125,6 +127,8 @@ struct Stream {
     role: Role,
     /// The high watermark: the first sequence that is not committed, as far as this node knows.
     committed: u64,
+    /// Up to here it counts as committed since this node wrote it alone; others hear of that once it is synced.
+    alone: u64,
     synced: u64,
     /// Where the slot ended when this node began to lead or follow this epoch.
     begun: u64,
@@ -139,6 +143,15 @@ struct Stream {
 }
 
 impl Stream {
+    /// The high watermark for others: a power cut may take what only this node had, and had not synced.
+    fn told_committed(&self) -> u64 {
+        if self.synced < self.alone {
+            self.committed.min(self.synced)
+        } else {
+            self.committed
+        }
+    }
+
     /// Whether this node has all of it that is committed, as far as it was told.
     fn is_in_sync(&self) -> bool {
         match &self.role {
@@ -341,7 +354,14 @@ impl Replicas {
         while self.unsynced.front().is_some_and(|unsynced| unsynced.end_lsn <= end_lsn) {
             let Some(Unsynced { slot, next, .. }) = self.unsynced.pop_front() else { break };
             let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { continue };
+            let was_alone = stream.synced < stream.alone;
             stream.synced = stream.synced.max(next);
+            if let Role::Leading(followers) = &mut stream.role {
+                for follower in followers.iter_mut().filter(|follower| was_alone && !follower.is_late) {
+                    follower.is_late = true;
+                    self.peers.entry(follower.peer).or_default().late.push_back(slot);
+                }
+            }
             match &mut stream.role {
                 Role::Following(following) => note_took(&mut self.peers, slot, following),
                 Role::Leading(_) => self.advance(slot, ends, shown),
@@ -497,7 +517,7 @@ impl Log {
     pub(super) fn admit_to_slot(&self, handle: u32, size: usize) -> Result<(), Problem> {
         let Some(replicas) = self.replicas.as_deref() else { return Ok(()) };
         self.check_leads(self.part(handle).slot)?;
-        let bound = self.setup.memory_bytes_max as u64 / AWAITED_SHARE;
+        let bound = (self.setup.memory_bytes_max as u64 / AWAITED_SHARE).min(OPEN_BYTES_MAX);
         let awaited = replicas.awaited_bytes;
         if awaited > 0 && awaited + size as u64 > bound && self.is_replicated(self.part(handle).slot) {
             let detail = format!("{awaited} bytes wait for other nodes, their bound is {bound}");
@@ -761,6 +781,21 @@ impl Log {
         self.replicas.as_ref()?.void_ticks.iter().map(|(tick, _)| *tick).min()
     }
 
+    /// Gives up the answers that wait for envelopes of slots that this node led, and that nobody leads now: all later answers would wait
+    /// with them for as long as that lasts. Their outcome is not known. See [`Log::void_mark`].
+    pub fn give_up_answers(&mut self, slots: &[u16]) {
+        let Some(replicas) = self.replicas.as_deref_mut() else { return };
+        for slot in slots {
+            let Some(stream) = replicas.streams[usize::from(*slot)].as_deref_mut() else { continue };
+            if matches!(stream.role, Role::Leading(_)) {
+                continue;
+            }
+            for open in stream.open.iter_mut().filter(|open| open.tick != 0) {
+                replicas.void_ticks.push((std::mem::take(&mut open.tick), open.is_spread));
+            }
+        }
+    }
+
     /// Nobody waits any more for answers from [`Log::void_mark`] on.
     pub fn pass_void(&mut self) {
         let Some(replicas) = &mut self.replicas else { return };
@@ -802,6 +837,7 @@ impl Log {
                     epoch,
                     role: Role::Resting,
                     committed: self.ends.next(slot),
+                    alone: self.ends.next(slot),
                     synced: self.ends.next(slot),
                     begun: 0,
                     is_doubtful: false,
