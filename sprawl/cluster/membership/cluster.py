@@ -21,7 +21,7 @@ import msgspec
 from msgspec import structs
 
 from sprawl._native import SlotTable
-from sprawl.clock import SECOND_NS, Clock, rfc3339
+from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.alone import is_alone, note_alone, note_company
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
@@ -44,7 +44,7 @@ from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as Heard
 from sprawl.cluster.links import Channel, Identity, Links
 from sprawl.cluster.links.told import Told
-from sprawl.cluster.load import QUESTION, Load, load_of
+from sprawl.cluster.load import QUESTION, Load
 from sprawl.cluster.load import encode as encode_load
 from sprawl.cluster.membership.forming import Forming, JoinBy, Refuse, Serve
 from sprawl.cluster.membership.introduction import (
@@ -55,6 +55,7 @@ from sprawl.cluster.membership.introduction import (
     encode,
     question_of,
 )
+from sprawl.cluster.membership.lookout import Lookout
 from sprawl.cluster.membership.obstacles import Obstacles
 from sprawl.cluster.membership.quorum import (
     left_without,
@@ -62,6 +63,7 @@ from sprawl.cluster.membership.quorum import (
     missing_quorum,
     missing_voters,
 )
+from sprawl.cluster.membership.renewal import renew
 from sprawl.cluster.moves import Cloud, Moves
 from sprawl.cluster.replication import HeldLog, Replication
 from sprawl.cluster.replication.apart import decode_apart, encode_apart, relays
@@ -78,12 +80,7 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
-from sprawl.limits import (
-    CLOCK_DIFFERENCE_S_MAX,
-    CLOCK_STEP_S_MAX,
-    GOSSIP_SEEDS_MAX,
-    SLOTS_COUNT,
-)
+from sprawl.limits import GOSSIP_SEEDS_MAX, SLOTS_COUNT
 from sprawl.log.place import sync_folder
 from sprawl.model import is_of_one_directory, short_id, start_of
 from sprawl.security import Certificates, KeyRing
@@ -101,8 +98,6 @@ _DRAIN: Final = b"drain"
 # Has memory let go of what it has now; an older version does not, and answers with its topics.
 _LET_GO: Final = b"let go"
 _LET_GO_TIMEOUT_S: Final = 30.0
-# Who watches the load wants to see that a node hangs, not to hang with it.
-_LOAD_TIMEOUT_S: Final = 1.0
 # Between two looks at the clocks and the load of the others.
 _LOOK_S: Final = 2.0
 # A seed may have to load what a cluster needs first.
@@ -123,11 +118,6 @@ _WITHDRAW_AGAIN_S: Final = 0.1
 _DRAIN_S: Final = 10
 # Seconds for which others refuse a node whose id is in use before it ends: by then they have given up a process that is gone.
 _RIVAL_S: Final = 3.0
-_DAY_NS: Final = 86_400 * SECOND_NS
-_EXPIRED: Final = "%s expired at %s, and other nodes refuse it: replace it and tls.key, this node takes them up within seconds"
-_EXPIRES: Final = (
-    "%s expires at %s: replace it and tls.key before, this node takes them up within seconds"
-)
 
 
 class Routing(Protocol):
@@ -228,7 +218,6 @@ class Cluster:
         self._spawn: Final = spawn
         self._records: Final = records
         self._listed: Final = listed
-        self._load: Final = load
         self._show: Final = show
         self._failed: Final = failed
         self._log: Final = log
@@ -253,6 +242,12 @@ class Cluster:
         self._balancing: Balancing | None = None
         self._moves: Moves | None = None
         self._latencies: Final = Latencies(place.node_id)
+        self._lookout: Final = Lookout(
+            place.node_id,
+            load=load,
+            is_log_stuck=lambda: self._replication is not None and self._replication.is_stuck,
+            now_ns=now_ns,
+        )
         self._obstacles: Final = Obstacles()
         self._told: Final = Told()
         self._is_serving = False
@@ -264,10 +259,6 @@ class Cluster:
         self._lost: Final[set[str]] = set()
         # To whom there is no link, though they live.
         self._apart: frozenset[str] = frozenset()
-        # Whether others had better lead, whose clocks agree.
-        self._is_clock_wrong = False
-        # Who cannot lead, as they say: their disks take nothing, for example.
-        self._stuck: frozenset[str] = frozenset()
         self._leader_id: str | None = None
         # Whether this node has another one lead the agreement, which is no loss of the majority.
         self._hands_over = False
@@ -323,7 +314,7 @@ class Cluster:
             )
         await self._links.start(self._tcp)
         if self._certificates is not None:
-            self._spawn("cluster.certificates", self._renew(self._certificates))
+            self._spawn("cluster.certificates", renew(self._certificates, self._clock))
         is_new = not (self._place.directory / _FOLDER_NAME).exists()
         if is_new:
             # A cluster that it founds, or that takes it in, knows it by this start.
@@ -485,34 +476,9 @@ class Cluster:
 
     async def loads(self) -> Mapping[str, Load]:
         """What each member has to do now, as it says itself; without those that do not answer."""
-        links, loads = self._links, {self._me.node_id: self._told_load()}
-        if links is None:
-            return loads
-        asked: dict[asyncio.Future[bytes], str] = {}
-        began_ns = self._now_ns()
-        for node_id in links.node_ids:
-            # One that is gone this moment, or takes nothing more, does not answer either.
-            with suppress(ConnectionFailed, Unavailable):
-                answer = links.call(node_id, Channel.TABLE, QUESTION, _LOAD_TIMEOUT_S)
-                asked[answer] = node_id
-        left = set(asked)
-        try:
-            while left:
-                done, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
-                trip_ns = self._now_ns() - began_ns
-                for answer in done:
-                    with suppress(SprawlError):
-                        load = load_of(answer.result())
-                        ahead_ns = load.node_time_ns - began_ns - trip_ns // 2
-                        loads[asked[answer]] = structs.replace(
-                            load,
-                            clock_ahead_s=round(ahead_ns / SECOND_NS, 3),
-                            round_trip_s=round(trip_ns / SECOND_NS, 6),
-                        )
-        finally:
-            for answer in left:
-                answer.cancel()
-        return loads
+        if self._links is None:
+            return {self._me.node_id: self._lookout.own()}
+        return await self._lookout.ask(self._links)
 
     async def _loads_of_active(self) -> Mapping[str, Load]:
         """The same of those that take slots: who stops gives them away."""
@@ -523,53 +489,16 @@ class Cluster:
             if node_id in members and members[node_id].state == "active"
         }
 
-    def _told_load(self) -> Load:
-        is_stuck = self._replication is not None and self._replication.is_stuck
-        is_stuck = is_stuck or self._is_clock_wrong
-        return structs.replace(self._load(), is_stuck=is_stuck)
-
     async def _watch_others(self) -> None:
         """Looks at what the others say of themselves, again and again."""
         while True:
             await asyncio.sleep(_LOOK_S)
             loads = await self.loads()
-            self._compare_clocks(loads)
-            self._is_clock_wrong = self._is_far_from_most(loads)
-            stuck = {node_id for node_id, load in loads.items() if load.is_stuck}
-            # Who does not answer is as it was.
-            stuck |= self._stuck - loads.keys()
-            if stuck != self._stuck:
-                self._stuck = frozenset(stuck)
+            if self._lookout.learn(loads):
                 self._changed(self._state)
             if (table := self._state.table) is not None:
                 self._latencies.learn(loads, table)
                 self._route_reads()
-
-    async def _renew(self, certificates: Certificates) -> None:
-        """Takes up new ones by itself: they expire, and whoever renews them only replaces files."""
-        told = warned = ""
-        while True:
-            warned = self._tell_end(certificates, warned)
-            await asyncio.sleep(_LOOK_S)
-            try:
-                if certificates.renew():
-                    _log.info("cluster certificates read again")
-                told = ""
-            except StartError as error:
-                if error.detail != told:
-                    _log.error("%s; those from before stay", error.detail)
-                told = error.detail
-
-    def _tell_end(self, certificates: Certificates, told: str) -> str:
-        """Warns once a day of a certificate that has expired or will soon; ``told`` is what came of the last look."""
-        now_ns, end_ns = self._clock.now_ns(), certificates.end_ns
-        if not certificates.is_near_end(now_ns):
-            return ""
-        line = _EXPIRED if end_ns <= now_ns else _EXPIRES
-        found = f"{line} {end_ns} {now_ns // _DAY_NS}"
-        if found != told:
-            _log.warning(line, certificates.chain, rfc3339(end_ns))
-        return found
 
     def _route(self, table: SlotTable) -> None:
         """Has the engine route by a table, but to nobody who was just lost.
@@ -604,28 +533,6 @@ class Cluster:
             if node_id in linked and node_id in members and members[node_id].state == "active"
         ]
         self._engine.expect_answers(nodes)
-
-    def _is_far_from_most(self, loads: Mapping[str, Load]) -> bool:
-        """Whether the time of this node is another than that of most others: once it leads, all would go on from it."""
-        others = [load for node_id, load in loads.items() if node_id != self._me.node_id]
-        far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others)
-        return len(others) > 1 and 2 * far_count > len(others)
-
-    def _compare_clocks(self, loads: Mapping[str, Load]) -> None:
-        """Says whose time differs: timestamps and lifetimes go by that of whoever leads."""
-        now_s = asyncio.get_running_loop().time()
-        for node_id, load in loads.items():
-            ahead_s = load.clock_ahead_s
-            if abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX and self._told.is_news(
-                "clock", node_id, now_s
-            ):
-                _log.warning(
-                    "The clock of node %s is %.0f s %s that of this node: timestamps and lifetimes "
-                    "go by the node that leads; set the wrong one right",
-                    node_id,
-                    abs(ahead_s),
-                    "ahead of" if ahead_s > 0 else "behind",
-                )
 
     async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
         """Takes a member out for good; raises NotFound, Conflict and what proposing raises.
@@ -1114,7 +1021,7 @@ class Cluster:
             heard = self._liveness()
             gone = {node_id for node_id, state in heard.items() if state in ("dead", "left")}
             # Known long before gossip has given up a process that was killed.
-            self._replication.learn(state, gone | links.vacant, self._words(), self._stuck)
+            self._replication.learn(state, gone | links.vacant, self._words(), self._lookout.stuck)
             self._find_relays()
         elif state.table is not None and state.table_epoch != self._table_epoch:
             self._table_epoch = state.table_epoch
@@ -1334,7 +1241,7 @@ class Cluster:
         if question == _LET_GO:
             return self._let_go()
         if question == QUESTION:
-            return encode_load(self._told_load())
+            return encode_load(self._lookout.own())
         return msgspec.msgpack.encode(self._listed())
 
     def _agree(self, node_id: str, body: bytes) -> None:

@@ -1,0 +1,112 @@
+"""How the other nodes are, by what they answer over their links.
+
+In: links, the load of this node. Out: the load of each node that answers, with its round trip and how far its clock
+is ahead; who cannot lead. Invariant: who does not answer stays as able to lead as it was. Source: docs/design/leaders.md.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec import structs
+
+from sprawl.clock import SECOND_NS
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links.told import Told
+from sprawl.cluster.load import QUESTION, Load, load_of
+from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
+from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_STEP_S_MAX
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+# Who watches the load wants to see that a node hangs, not to hang with it.
+_TIMEOUT_S: Final = 1.0
+
+
+class Lookout:
+    """That of one node; ``is_log_stuck()`` says whether its log takes nothing, ``now_ns`` is node time."""
+
+    def __init__(
+        self,
+        node_id: str,
+        *,
+        load: Callable[[], Load],
+        is_log_stuck: Callable[[], bool],
+        now_ns: Callable[[], int],
+    ) -> None:
+        self.stuck: frozenset[str] = frozenset()
+        """Who cannot lead, as they said last: their disks take nothing, for example."""
+        self._me: Final = node_id
+        self._load: Final = load
+        self._is_log_stuck: Final = is_log_stuck
+        self._now_ns: Final = now_ns
+        self._told: Final = Told()
+        # Whether others had better lead, whose clocks agree.
+        self._is_clock_wrong = False
+
+    def own(self) -> Load:
+        """What this node answers."""
+        is_stuck = self._is_log_stuck() or self._is_clock_wrong
+        return structs.replace(self._load(), is_stuck=is_stuck)
+
+    async def ask(self, links: Links) -> dict[str, Load]:
+        """The load of this node, and of each that has a link and answers within a second."""
+        loads = {self._me: self.own()}
+        asked: dict[asyncio.Future[bytes], str] = {}
+        began_ns = self._now_ns()
+        for node_id in links.node_ids:
+            # One that is gone this moment, or takes nothing more, does not answer either.
+            with suppress(ConnectionFailed, Unavailable):
+                asked[links.call(node_id, Channel.TABLE, QUESTION, _TIMEOUT_S)] = node_id
+        left = set(asked)
+        try:
+            while left:
+                done, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
+                trip_ns = self._now_ns() - began_ns
+                for answer in done:
+                    with suppress(SprawlError):
+                        loads[asked[answer]] = _timed(load_of(answer.result()), began_ns, trip_ns)
+        finally:
+            for answer in left:
+                answer.cancel()
+        return loads
+
+    def learn(self, loads: Mapping[str, Load]) -> bool:
+        """Takes what ``ask`` gave; says whether ``stuck`` has changed."""
+        others = {node_id: load for node_id, load in loads.items() if node_id != self._me}
+        self._warn_of_clocks(others)
+        # Once it leads, all would go on from its time.
+        far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others.values())
+        self._is_clock_wrong = len(others) > 1 and 2 * far_count > len(others)
+        before = self.stuck
+        self.stuck = before.difference(loads).union(
+            node_id for node_id, load in loads.items() if load.is_stuck
+        )
+        return self.stuck != before
+
+    def _warn_of_clocks(self, others: Mapping[str, Load]) -> None:
+        """Says whose time differs: timestamps and lifetimes go by that of whoever leads."""
+        now_s = asyncio.get_running_loop().time()
+        for node_id, load in others.items():
+            ahead_s = load.clock_ahead_s
+            differs = abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX
+            if differs and self._told.is_news("clock", node_id, now_s):
+                _log.warning(
+                    "The clock of node %s is %.0f s %s that of this node: timestamps and lifetimes "
+                    "go by the node that leads; set the wrong one right",
+                    node_id,
+                    abs(ahead_s),
+                    "ahead of" if ahead_s > 0 else "behind",
+                )
+
+
+def _timed(load: Load, asked_ns: int, trip_ns: int) -> Load:
+    """With what only who asked can know."""
+    ahead_ns = load.node_time_ns - asked_ns - trip_ns // 2
+    return structs.replace(
+        load,
+        clock_ahead_s=round(ahead_ns / SECOND_NS, 3),
+        round_trip_s=round(trip_ns / SECOND_NS, 6),
+    )
