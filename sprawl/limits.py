@@ -763,7 +763,7 @@ BALANCE_REST_S: Final = 120.0
 BALANCE_ASKED_S: Final = 300.0
 # Slots that one step moves; each takes no publishes for a moment.
 BALANCE_SLOTS_MAX: Final = 256
-# Busiest slots of which a node tells the others: 4 KiB.
+# Busiest slots of which a node tells the others: with those that are forecast they fill one report.
 LOAD_SLOTS_MAX: Final = 256
 # Looks after which a follower says where its slots end, as long as it gets nothing of them: soon after
 # a change, which the leader may learn later, then once a second.
@@ -833,6 +833,10 @@ FORWARD_LINK_WAIT_S: Final = 1.0
 GOSSIP_DATAGRAM_BYTES_MAX: Final = 1_400
 # Bytes of a member's metadata: one record fits beside any message.
 GOSSIP_META_BYTES_MAX: Final = 512
+# Bytes of a report: one fits in a datagram, whoever made it and whoever passes it on.
+GOSSIP_REPORT_BYTES_MAX: Final = 1_000
+# Seconds for which a report holds: until the next but one is due, so that one may be lost.
+GOSSIP_REPORT_S: Final = 12.0
 # Datagrams of one sender by which one may be late; older ones count as replays.
 GOSSIP_REPLAY_WINDOW: Final = 1_024
 # Incarnations: the highest, and by how much one may be above the known one (136 years with one a second).

@@ -1,4 +1,4 @@
-"""What a node has to do now, as it tells it to the others.
+"""How a node is now, as it answers another one that asks.
 
 In: figures of a node. Out: ``Load``, and its bytes on a link. Invariant: later versions add members
 at the end, so each version reads what any other says.
@@ -41,8 +41,9 @@ class Load(Struct, frozen=True, array_like=True):
 
     ``clock_ahead_s`` is how far the node's time is ahead of that of whoever asked, ``round_trip_s`` how long
     the answer took: both are found by who asked. ``is_in_sync``: it has all that is committed of what it holds, and goes on answering.
-    ``is_stuck``: its disk takes nothing, its log is about to be another one, or its clock is wrong, so it shall not lead. ``appended_per_s`` and ``appended_bytes_per_s`` are of all slots that the node leads, ``slots`` the
-    busiest of them, a bounded number.
+    ``is_stuck``: its disk takes nothing, its log is about to be another one, or its clock is wrong, so it shall not lead.
+    ``appended_per_s`` and ``appended_bytes_per_s`` are of all slots that the node leads. ``slots`` are the busiest of them: only earlier
+    versions send these, who asks takes them from ``Rates``.
     """
 
     uptime_s: Figure

@@ -35,5 +35,5 @@ class Peers(Protocol):
     async def drain(self, node_id: str) -> None:
         """Has others lead what a member leads, until it starts again; raises as ``remove`` does."""
 
-    async def rebalance(self, *, is_dry: bool) -> Plan:
+    def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: which slots would get another leader, and why; without ``is_dry`` they do."""

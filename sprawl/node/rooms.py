@@ -16,6 +16,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
+from msgspec import structs
+
 from sprawl import limits
 from sprawl.broker.engine import Stats
 from sprawl.broker.find_topic import listed_topics
@@ -23,6 +25,7 @@ from sprawl.clock import Clock
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, Plan
 from sprawl.cluster.load import Load
+from sprawl.cluster.rates import Rates
 from sprawl.edge.peers import Peers
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.metrics.registry import SystemSample, counter
@@ -416,6 +419,7 @@ class _Joining:
             engine,
             view.clock,
             lambda: counter(engine.stats(), "messages_delivered"),
+            lambda: view.system().cpu_percent,
             forecasts,
         )
         is_replica = held is not None and held.is_replica
@@ -431,7 +435,7 @@ class _Joining:
     def use(self, listener: "Listening") -> None:
         """The port whose requests others answer, and that answers for others."""
         self._listener = listener
-        self._tasks.start("cluster.meter", self._meter.run())
+        self._tasks.start("cluster.meter", self._meter.run(self._report))
         if self._settings.cluster_secret_file:
             self._tasks.start("cluster.secrets", self._renew_secrets())
 
@@ -475,6 +479,10 @@ class _Joining:
             is_insecure=settings.insecure,
         )
         return self._cluster
+
+    def _report(self, rates: Rates) -> None:
+        if self._cluster is not None:
+            self._cluster.report(rates)
 
     def _begin_log(self, why: str) -> None:
         from sprawl.log.volatile import begin_volatile
@@ -529,7 +537,9 @@ class _Joining:
     async def loads(self) -> Mapping[str, Load]:
         """What each member has to do."""
         if self._cluster is None:
-            return {self._view.node_id: self._load()}
+            return {
+                self._view.node_id: structs.replace(self._load(), slots=self._meter.rates.slots)
+            }
         return await self._cluster.loads()
 
     def _load(self) -> Load:
@@ -544,10 +554,9 @@ class _Joining:
             messages_delivered=counter(stats, "messages_delivered"),
             requests_forwarded=counter(stats, "forwarded_requests"),
             node_time_ns=self._view.now_ns(),
-            appended_per_s=rates.appended,
-            appended_bytes_per_s=rates.appended_bytes,
-            delivered_per_s=rates.delivered,
-            slots=rates.slots,
+            appended_per_s=rates.appended_per_s,
+            appended_bytes_per_s=rates.appended_bytes_per_s,
+            delivered_per_s=rates.delivered_per_s,
             is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
         )
 
@@ -556,13 +565,13 @@ class _Joining:
         if self._cluster is not None:
             await self._cluster.let_go()
 
-    async def rebalance(self, *, is_dry: bool) -> Plan:
+    def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: which slots would get another leader, or do."""
         if self._cluster is None:
             if not self.is_alone:
                 raise Unavailable("this node is in no cluster yet", retry_after_s=1)
             return Plan("this node is alone")
-        return await self._cluster.rebalance(is_dry=is_dry)
+        return self._cluster.rebalance(is_dry=is_dry)
 
     async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
         """Takes a member out for good."""

@@ -27,6 +27,7 @@ from sprawl.cluster.gossip.messages import (
     News,
     Ping,
     Reach,
+    Report,
     Tell,
     Update,
     encoded,
@@ -40,6 +41,7 @@ from sprawl.cluster.links.hello import Refusal
 from sprawl.cluster.links.hello import refusal as link_refusal
 from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.membership import introduction
+from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication.gifts import encode_gifts
 from sprawl.cluster.replication.stands import Stand, encode_stands
 from tests.fuzz.targets import (
@@ -66,14 +68,15 @@ _MESSAGES: Final[tuple[Message, ...]] = (
     Ack(2),
     Nack(3),
     Reach(4, "node-c", 2, ("10.0.0.3", 7946)),
-    News(),
+    News(Report("node-b", 3, 9, b"report")),
     Ask("node-a"),
     Tell("node-d"),
 )
 
 
 def _named(parts: Iterable[object], data: Iterable[bytes]) -> dict[str, bytes]:
-    names = (type(part).__name__.lower() for part in parts)
+    # The first news had no report.
+    names = (type(part).__name__.lower().replace("news", "report") for part in parts)
     return dict(zip(names, data, strict=True))
 
 
@@ -86,7 +89,7 @@ def _gossip() -> dict[str, Mapping[str, bytes]]:
         "gossip_datagram": _named(_MESSAGES, sealed)
         | {"refusal": refusal(own, Reason.OTHER_CLUSTER)},
         "gossip_body": _named(_MESSAGES, map(encoded, said)),
-        "gossip_state": {"state": encoded_state("c1", _UPDATES)},
+        "gossip_state": {"state-2": encoded_state("c1", _UPDATES)},
     }
 
 
@@ -148,6 +151,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
         "load": {"stuck": load.encode(stuck)},
+        "rates": {"busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots))},
         "question": {"was-a-member": introduction.encode(question)},
         "answer": {"known": introduction.encode(answer)},
         "stands": {"two": encode_stands([Stand(7, 3, 2, 9), Stand(8, 3, 0, 0, is_doubtful=True)])},

@@ -44,6 +44,7 @@ from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.load import load_of
 from sprawl.cluster.membership.introduction import answer_of, question_of
 from sprawl.cluster.moves import Moves
+from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.copying import Database, Entries, answer
 from sprawl.cluster.replication.gifts import decode_gifts
 from sprawl.cluster.replication.stands import decode_stands
@@ -348,6 +349,7 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "command": command,
     "snapshot": snapshot,
     "load": lambda data: _is_read(load_of, LinkBroken, data),
+    "rates": lambda data: decode_rates(data) is not None,
     "question": lambda data: _is_read(question_of, LinkBroken, data),
     "answer": lambda data: _is_read(answer_of, LinkBroken, data),
     "stands": lambda data: _is_read(decode_stands, ValueError, data),

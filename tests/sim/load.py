@@ -8,7 +8,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from sprawl.cluster.balance import Move
-from sprawl.cluster.load import Load, SlotLoad
+from sprawl.cluster.load import SlotLoad
+from sprawl.cluster.rates import Rates
 
 if TYPE_CHECKING:
     from tests.sim.host import Host
@@ -36,17 +37,5 @@ def moves(rng: Random, home: "Host", slots: Sequence[int]) -> tuple[Move, ...]:
     return plan.moves
 
 
-def _load(cpu_percent: float, slots: list[SlotLoad]) -> Load:
-    return Load(
-        uptime_s=1,
-        cpu_percent=cpu_percent,
-        memory_bytes=0,
-        disk_percent=0,
-        connections=0,
-        messages_received=0,
-        messages_delivered=0,
-        requests_forwarded=0,
-        node_time_ns=0,
-        appended_per_s=sum(slot.work for slot in slots),
-        slots=tuple(slots),
-    )
+def _load(cpu_percent: float, slots: list[SlotLoad]) -> Rates:
+    return Rates(cpu_percent, sum(slot.work for slot in slots), slots=tuple(slots))

@@ -1,6 +1,6 @@
 """When something is moved: not for little, not at once, not again and again.
 
-In: what each node says of itself, the slot table, the time. Out: one ``Plan`` for each look. Invariants:
+In: what each node reports, the slot table, the time. Out: one ``Plan`` for each look. Invariants:
 slot 0 is never moved, since its leader is the home; nothing is moved while there is little to do; what
 was moved stays for a while.
 """
@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance.planning import Duty, Plan, excess, moves
-from sprawl.cluster.load import Load, work
+from sprawl.cluster.load import work
+from sprawl.cluster.rates import Rates
 from sprawl.limits import (
     BALANCE_ASKED_S,
     BALANCE_EXCESS_BEGIN,
@@ -42,7 +43,7 @@ class Balancer:
         self._rests: dict[int, int] = {}
         self._goes_on_until_ns = 0
 
-    def look(self, loads: Mapping[str, Load], table: "SlotTable", now_ns: int) -> Plan:
+    def look(self, loads: Mapping[str, Rates], table: "SlotTable", now_ns: int) -> Plan:
         """The next step, which the caller takes at once; without moves when nothing is to be done now."""
         self._rests = {slot: until for slot, until in self._rests.items() if until > now_ns}
         is_moving = self._step_ns is not None
@@ -72,7 +73,7 @@ class Balancer:
         """Nothing can be moved: what was seen until now says nothing of the time after it."""
         self._since_ns = self._step_ns = None
 
-    def ask(self, loads: Mapping[str, Load], table: "SlotTable") -> Plan:
+    def ask(self, loads: Mapping[str, Rates], table: "SlotTable") -> Plan:
         """The first step, however little there is to do, and however short a time ago something was moved."""
         return _plan(_duties(loads, table, ()), BALANCE_EXCESS_END)
 
@@ -89,7 +90,7 @@ class Balancer:
 
 
 def _duties(
-    loads: Mapping[str, Load], table: "SlotTable", rests: Container[int]
+    loads: Mapping[str, Rates], table: "SlotTable", rests: Container[int]
 ) -> dict[str, Duty]:
     """What each holder has to do that says so; slots that rest are not to be moved.
 
@@ -101,7 +102,7 @@ def _duties(
     taken = _taken(loads, table)
     for at in sorted(holders):
         load = loads.get(names[at])
-        if load is None or load.is_stuck:
+        if load is None:
             continue
         fixed, movable = load.delivered_per_s * _DELIVERY_WORK + taken.get(at, 0.0), {}
         unnamed = work(load.appended_per_s, load.appended_bytes_per_s)
@@ -119,7 +120,7 @@ def _duties(
     return duties
 
 
-def _taken(loads: Mapping[str, Load], table: "SlotTable") -> dict[int, float]:
+def _taken(loads: Mapping[str, Rates], table: "SlotTable") -> dict[int, float]:
     """By member the work of slots that it was given, and that only who gave them away has counted yet."""
     told = {told.slot: max(told.work, told.peak) for load in loads.values() for told in load.slots}
     for node_id, load in loads.items():

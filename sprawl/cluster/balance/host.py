@@ -1,18 +1,18 @@
-"""Balancing as the home does it: asks, decides, has slots moved.
+"""Balancing as the home does it: looks, decides, has slots moved.
 
-In: what the nodes say, the slot table. Out: calls of ``Spreading.move``. Invariant: nothing is moved while
+In: what the nodes report by gossip, the slot table. Out: calls of ``Spreading.move``. Invariant: nothing is moved while
 one node has to lead all slots.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
 from sprawl.clock import Clock
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.balance.planning import Plan
-from sprawl.cluster.load import Load
+from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_LOOK_S
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class Balancing:
         self,
         spreading: Spreading,
         *,
-        loads: Callable[[], Awaitable[Mapping[str, Load]]],
+        loads: Callable[[], Mapping[str, Rates]],
         table: Callable[[], "SlotTable | None"],
         clock: Clock,
     ) -> None:
@@ -53,21 +53,19 @@ class Balancing:
         """Looks every few seconds until it is cancelled."""
         while True:
             await asyncio.sleep(BALANCE_LOOK_S)
-            await self.look()
+            self.look()
 
-    async def look(self) -> None:
+    def look(self) -> None:
         """Takes the next step, if there is one."""
-        loads = await self._loads() if self._spreading.may_spread else {}
         table = self._table()
-        # The answers took a moment: another node may be the home by now.
         if table is not None and self._spreading.may_spread:
-            self._move(self._balancer.look(loads, table, self._clock.monotonic_ns()))
+            self._move(self._balancer.look(self._loads(), table, self._clock.monotonic_ns()))
         else:
             self._balancer.pause()
 
-    async def rebalance(self, *, is_dry: bool) -> Plan:
+    def rebalance(self, *, is_dry: bool) -> Plan:
         """The first step of what can be moved now; without ``is_dry`` it is taken, and others follow."""
-        loads, table = await self._loads(), self._table()
+        loads, table = self._loads(), self._table()
         if table is None or not self._spreading.may_spread:
             return Plan(
                 "one node has to lead all slots now, as with fewer than three that hold them, while one of these gets a copy of the log, or two of them have no link to each other"

@@ -6,10 +6,11 @@ whoever asks gets the same, and costs nothing.
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.load import SlotLoad, work
+from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_LOOK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
 
 Slots = list[tuple[int, int, int]]
@@ -34,15 +35,6 @@ class Forecasting(Protocol):
         """What there is to do a second, by slot."""
 
 
-class Rates(NamedTuple):
-    """Of a second; ``appended`` is what came to all slots that the node leads, ``slots`` the busiest of them."""
-
-    appended: float = 0.0
-    appended_bytes: float = 0.0
-    delivered: float = 0.0
-    slots: tuple[SlotLoad, ...] = ()
-
-
 class Meter:
     """The meter of one node; ``delivered`` counts its deliveries since its start."""
 
@@ -51,21 +43,24 @@ class Meter:
         log: Appending,
         clock: Clock,
         delivered: Callable[[], int],
+        cpu_percent: Callable[[], float],
         forecasts: Forecasting | None = None,
     ) -> None:
         self.rates = Rates()
         self._log: Final = log
         self._clock: Final = clock
         self._delivered: Final = delivered
+        self._cpu_percent: Final = cpu_percent
         self._forecasts: Final = forecasts
         self._looked_ns = clock.monotonic_ns()
         self._delivered_count = 0
 
-    async def run(self) -> None:
-        """Measures until it is cancelled."""
+    async def run(self, measured: Callable[[Rates], None]) -> None:
+        """Measures, and tells of it at once, until it is cancelled."""
         while True:
             await asyncio.sleep(BALANCE_LOOK_S)
             self.look()
+            measured(self.rates)
 
     def look(self) -> None:
         """Measures what was done since the last look."""
@@ -80,6 +75,7 @@ class Meter:
             self._forecasts.add(rates | others)
             peaks = self._forecasts.peaks
         self.rates = Rates(
+            self._cpu_percent(),
             round(messages / seconds, 1),
             round(size / seconds, 1),
             round((delivered - self._delivered_count) / seconds, 1),

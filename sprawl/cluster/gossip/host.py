@@ -6,6 +6,7 @@ nothing here blocks the loop, and nothing runs after ``stop``. Source: docs/desi
 """
 
 import asyncio
+import itertools
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
@@ -15,7 +16,7 @@ from typing import Any, Final
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.gossip.complaints import REFUSED, REFUSES, Complaints
 from sprawl.cluster.gossip.member import Address, Member
-from sprawl.cluster.gossip.messages import Update, decoded_state, encoded_state, is_host
+from sprawl.cluster.gossip.messages import Report, Update, decoded_state, encoded_state, is_host
 from sprawl.cluster.gossip.pace import LAN, LOCAL, Pace
 from sprawl.cluster.gossip.seal import (
     Boot,
@@ -34,6 +35,7 @@ from sprawl.limits import (
     GOSSIP_META_BYTES_MAX,
     GOSSIP_READS_MAX,
     GOSSIP_REFUSALS_PER_S_MAX,
+    GOSSIP_REPORT_BYTES_MAX,
     GOSSIP_SEEDS_MAX,
 )
 from sprawl.security import Here, KeyRing
@@ -108,6 +110,7 @@ class Gossip:
             now_ns=clock.monotonic_ns(),
         )
         self._has_pace: Final = pace is not None
+        self._report_numbers: Final = itertools.count()
         self._refused_s = (0, 0)
         self._timer: asyncio.TimerHandle | None = None
         self._has_left: asyncio.Event = asyncio.Event()
@@ -172,6 +175,20 @@ class Gossip:
         _check_meta(meta)
         self._swim.set_meta(meta)
         self._arm()
+
+    def report(self, body: bytes) -> None:
+        """Tells the others how this node is now, once; ValueError above ``gossip_report_bytes_max``."""
+        if len(body) > GOSSIP_REPORT_BYTES_MAX:
+            raise ValueError(
+                f"a report of {len(body)} bytes exceeds gossip_report_bytes_max {GOSSIP_REPORT_BYTES_MAX}"
+            )
+        boot_counter, number = self._sealer.boot.counter, next(self._report_numbers)
+        self._swim.report(Report(self.me.node_id, boot_counter, number, body))
+        self._perform()
+
+    def reports(self) -> dict[str, bytes]:
+        """The newest report of each other member that has made one within ``gossip_report_s``."""
+        return self._swim.reports(self._clock.monotonic_ns())
 
     def set_keys(self, keys: KeyRing) -> None:
         """Goes on with another key ring, without a gap."""

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.cluster.gossip.member import Address, Incarnation, Member, NodeId
-from sprawl.limits import GOSSIP_ACCUSERS_MAX, GOSSIP_DATAGRAM_BYTES_MAX
+from sprawl.limits import GOSSIP_ACCUSERS_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_REPORT_BYTES_MAX
 
 SEAL_BYTES: Final = 47
 """What sealing adds to a body, beside the sender's id."""
@@ -56,8 +56,24 @@ class Reach(Struct, frozen=True, array_like=True, tag=3):
     address: Address
 
 
+class Report(Struct, frozen=True, array_like=True):
+    """What a member says of itself for the moment; ``number`` counts its reports within one boot."""
+
+    node_id: NodeId
+    boot_counter: Annotated[int, Meta(ge=0)]
+    number: Number
+    body: Annotated[bytes, Meta(max_length=GOSSIP_REPORT_BYTES_MAX)]
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """The report with the higher one is the newer one."""
+        return self.boot_counter, self.number
+
+
 class News(Struct, frozen=True, array_like=True, tag=4):
-    """Nothing but updates."""
+    """Asks for nothing: updates, and a report, which earlier versions pass over."""
+
+    report: Report | None = None
 
 
 class Ask(Struct, frozen=True, array_like=True, tag=5):

@@ -8,7 +8,7 @@ datagram as long as the answer. Source: Das, Gupta, Motivala, "SWIM", 2002; docs
 
 import itertools
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -23,6 +23,7 @@ from sprawl.cluster.gossip.messages import (
     News,
     Ping,
     Reach,
+    Report,
     Tell,
     Update,
     room_beside,
@@ -30,6 +31,7 @@ from sprawl.cluster.gossip.messages import (
 )
 from sprawl.cluster.gossip.pace import Pace
 from sprawl.cluster.gossip.probes import Probe, Pull, Relay
+from sprawl.cluster.gossip.reports import Reports, fanout_count
 from sprawl.cluster.gossip.roster import Roster
 from sprawl.cluster.gossip.suspicion import Health
 from sprawl.limits import (
@@ -83,6 +85,7 @@ class Swim:
         self._rng: Final = rng
         self._health: Final = Health()
         self._roster: Final = Roster(me, pace, self._health, self.counts)
+        self._reports: Final = Reports()
         self._effects = Effects()
         self._numbers: Final = itertools.count(rng.getrandbits(32))
         self._probes: dict[int, Probe] = {}
@@ -148,6 +151,14 @@ class Swim:
     def set_meta(self, meta: bytes) -> None:
         """Tells others something else of this node from now on."""
         self._roster.set_meta(meta)
+
+    def report(self, report: Report) -> None:
+        """Sends a report of this node on its way to all others."""
+        self._pass_on(report, ())
+
+    def reports(self, now_ns: int) -> dict[str, bytes]:
+        """The newest report of each other member that has made one lately."""
+        return self._reports.bodies(now_ns)
 
     def forget(self, node_id: str) -> None:
         """No longer knows a member that is dead or has left, and tries to reach it no more."""
@@ -275,8 +286,14 @@ class Swim:
                 self._on_ask(after, source)
             case Tell(until):
                 self._on_tell(until, datagram.updates, source, now_ns)
-            case News():
-                pass
+            case News(report):
+                if report is not None:
+                    self._on_report(report, datagram.sender, now_ns)
+
+    def _on_report(self, report: Report, teller: str, now_ns: int) -> None:
+        member = self._roster.get(report.node_id)
+        if member is not None and member is not self.me and self._reports.hear(report, now_ns):
+            self._pass_on(report, (teller, report.node_id))
 
     def _on_ping(self, ping: Ping, sender: str, source: Address) -> None:
         if ping.target != self.me.node_id:
@@ -470,6 +487,7 @@ class Swim:
     def _exchange(self, now_ns: int) -> None:
         self._exchange_ns = now_ns + self._pace.exchange_interval_ns
         self._roster.forget_old(now_ns)
+        self._reports.forget_old(now_ns)
         present = self._roster.present()
         if present:
             self._effects.exchanges.append(self._rng.choice(present))
@@ -487,6 +505,13 @@ class Swim:
                 self._send(member.address, News())
 
     # --- Datagrams. ---
+
+    def _pass_on(self, report: Report, knowing: Container[str]) -> None:
+        present = self._roster.present()
+        others = [member for member in present if member.node_id not in knowing]
+        count = min(len(others), fanout_count(len(present) + 1))
+        for member in self._rng.sample(others, count):
+            self._send(member.address, News(report))
 
     def _what_is_wrong(self, node_id: str) -> list[Update]:
         """What a member must hear first, so that it can refute."""

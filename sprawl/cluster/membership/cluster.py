@@ -65,6 +65,7 @@ from sprawl.cluster.membership.quorum import (
 )
 from sprawl.cluster.membership.renewal import renew
 from sprawl.cluster.moves import Cloud, Moves
+from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import HeldLog, Replication
 from sprawl.cluster.replication.apart import decode_apart, encode_apart, relays
 from sprawl.cluster.sight import ClusterSight, Liveness, MemberSight
@@ -245,6 +246,7 @@ class Cluster:
         self._lookout: Final = Lookout(
             place.node_id,
             load=load,
+            reports=lambda: self._gossip.reports() if self._gossip else {},
             is_log_stuck=lambda: self._replication is not None and self._replication.is_stuck,
             now_ns=now_ns,
         )
@@ -308,7 +310,7 @@ class Cluster:
             )
             self._balancing = Balancing(
                 self._replication,
-                loads=self._loads_of_active,
+                loads=self._rates_of_active,
                 table=lambda: self._state.table,
                 clock=self._clock,
             )
@@ -480,12 +482,18 @@ class Cluster:
             return {self._me.node_id: self._lookout.own()}
         return await self._lookout.ask(self._links)
 
-    async def _loads_of_active(self) -> Mapping[str, Load]:
-        """The same of those that take slots: who stops gives them away."""
-        members, loads = self._state.members, await self.loads()
+    def report(self, rates: Rates) -> None:
+        """This node has measured what it has to do; if it holds slots, gossip tells the others."""
+        self._lookout.own_rates = rates
+        if self._gossip is not None and self._me.node_id in self._state.holders:
+            self._gossip.report(encode_rates(rates))
+
+    def _rates_of_active(self) -> Mapping[str, Rates]:
+        """What those have to do that take slots: who stops gives them away."""
+        members = self._state.members
         return {
-            node_id: load
-            for node_id, load in loads.items()
+            node_id: rates
+            for node_id, rates in self._lookout.rates_of_able().items()
             if node_id in members and members[node_id].state == "active"
         }
 
@@ -624,11 +632,11 @@ class Cluster:
         detail = f"{name} still leads: no other node has all of that yet"
         raise Unavailable(detail, retry_after_s=_DRAIN_S)
 
-    async def rebalance(self, *, is_dry: bool) -> Plan:
+    def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: what would be moved, or is from now on."""
         if self._balancing is None:
             raise Unavailable("this node holds no slots", code="no_leader", retry_after_s=1)
-        return await self._balancing.rebalance(is_dry=is_dry)
+        return self._balancing.rebalance(is_dry=is_dry)
 
     # --- Coming to a cluster. ---
 

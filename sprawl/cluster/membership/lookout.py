@@ -1,7 +1,8 @@
-"""How the other nodes are, by what they answer over their links.
+"""How the other nodes are, by what they answer over their links and report by gossip.
 
-In: links, the load of this node. Out: the load of each node that answers, with its round trip and how far its clock
-is ahead; who cannot lead. Invariant: who does not answer stays as able to lead as it was. Source: docs/design/leaders.md.
+In: links, reports, the load of this node. Out: the load of each node that answers, with its round trip and how far its clock
+is ahead; who cannot lead; the rates of those that can. Invariant: who does not answer stays as able to lead as it was, and is
+given nothing. Source: docs/design/leaders.md.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.told import Told
 from sprawl.cluster.load import QUESTION, Load, load_of
+from sprawl.cluster.rates import Rates, decode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
 from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_STEP_S_MAX
 
@@ -26,19 +28,24 @@ _TIMEOUT_S: Final = 1.0
 
 
 class Lookout:
-    """That of one node; ``is_log_stuck()`` says whether its log takes nothing, ``now_ns`` is node time."""
+    """That of one node; ``is_log_stuck()`` says whether its log takes nothing, ``reports()`` are those of gossip, ``now_ns`` is node time."""
 
     def __init__(
         self,
         node_id: str,
         *,
         load: Callable[[], Load],
+        reports: Callable[[], Mapping[str, bytes]],
         is_log_stuck: Callable[[], bool],
         now_ns: Callable[[], int],
     ) -> None:
         self.stuck: frozenset[str] = frozenset()
         """Who cannot lead, as they said last: their disks take nothing, for example."""
+        self.own_rates = Rates()
+        """What this node has measured last."""
         self._me: Final = node_id
+        self._reports: Final = reports
+        self._answering = frozenset({node_id})
         self._load: Final = load
         self._is_log_stuck: Final = is_log_stuck
         self._now_ns: Final = now_ns
@@ -71,7 +78,21 @@ class Lookout:
         finally:
             for answer in left:
                 answer.cancel()
+        for node_id, rates in self._rates().items():
+            if node_id in loads:
+                loads[node_id] = structs.replace(loads[node_id], slots=rates.slots)
         return loads
+
+    def rates_of_able(self) -> dict[str, Rates]:
+        """Those of this node and of the others, without who cannot lead or did not answer the last time."""
+        able = self._answering - self.stuck
+        return {name: rates for name, rates in self._rates().items() if name in able}
+
+    def _rates(self) -> dict[str, Rates]:
+        reported = ((node_id, decode_rates(body)) for node_id, body in self._reports().items())
+        return {name: rates for name, rates in reported if rates is not None} | {
+            self._me: self.own_rates
+        }
 
     def learn(self, loads: Mapping[str, Load]) -> bool:
         """Takes what ``ask`` gave; says whether ``stuck`` has changed."""
@@ -80,6 +101,7 @@ class Lookout:
         # Once it leads, all would go on from its time.
         far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others.values())
         self._is_clock_wrong = len(others) > 1 and 2 * far_count > len(others)
+        self._answering = frozenset(loads)
         before = self.stuck
         self.stuck = before.difference(loads).union(
             node_id for node_id, load in loads.items() if load.is_stuck

@@ -130,7 +130,7 @@ async def drain(call: Call) -> Response:
 async def rebalance(call: Call) -> Response:
     """Which slots get another leader, so that no node has much more to do than others."""
     is_dry = flag(call.query, "dry_run")
-    plan = await _peers(call).rebalance(is_dry=is_dry)
+    plan = _peers(call).rebalance(is_dry=is_dry)
     return json_response(
         {
             "dry_run": is_dry,

@@ -127,7 +127,7 @@ class TwinCluster:
     async def drain(self, node_id: str) -> None:
         raise NotImplementedError
 
-    async def rebalance(self, *, is_dry: bool) -> Plan:
+    def rebalance(self, *, is_dry: bool) -> Plan:
         raise NotImplementedError
 
 

@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer, Plan
-from sprawl.cluster.load import Load, SlotLoad
+from sprawl.cluster.load import SlotLoad
+from sprawl.cluster.rates import Rates, decode_rates, encode_rates
 from sprawl.limits import BALANCE_LOOK_S, LOAD_SLOTS_MAX, SLOTS_COUNT
 
 NODES = ("a", "b", "c")
@@ -77,24 +78,16 @@ class World:
             self.look()
         return excesses
 
-    def loads(self) -> dict[str, Load]:
-        """What the nodes say."""
+    def loads(self) -> dict[str, Rates]:
+        """What the nodes report, as it arrives."""
         now, soon = self._work(self.time_s), self._peaks(self.time_s)
         loads = {}
         for at, name in enumerate(self.nodes):
             led = {slot: work for slot, work in now.items() if self.leaders[slot] == at}
             told = sorted(led, key=lambda slot: -led[slot])[:LOAD_SLOTS_MAX]
             told += [slot for slot in soon if self.leaders[slot] == at and slot not in led]
-            loads[name] = Load(
-                uptime_s=self.time_s,
+            rates = Rates(
                 cpu_percent=self._cpu.get(name, 10.0),
-                memory_bytes=0,
-                disk_percent=0.0,
-                connections=0,
-                messages_received=0,
-                messages_delivered=0,
-                requests_forwarded=0,
-                node_time_ns=0,
                 appended_per_s=sum(led.values()),
                 delivered_per_s=self._delivered if self.leaders[0] == at else 0.0,
                 slots=tuple(
@@ -102,6 +95,9 @@ class World:
                     for slot in told
                 ),
             )
+            arrived = decode_rates(encode_rates(rates))
+            assert arrived is not None
+            loads[name] = arrived
         return loads
 
     def apply(self, plan: Plan) -> None:

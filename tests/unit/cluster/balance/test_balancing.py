@@ -1,7 +1,7 @@
-"""The home asks the nodes, and has slots moved; what a node has to do is measured where it is done."""
+"""The home looks at what the nodes report, and has slots moved; what a node has to do is measured where it is done."""
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 
 import pytest
 
@@ -27,30 +27,26 @@ class Moving:
 def _balancing(moving: Moving, work: float) -> Balancing:
     slots = dict.fromkeys(range(1, 31), work)
     world = World(lambda _: slots)
-
-    async def loads() -> Mapping[str, Load]:
-        return world.loads()
-
-    return Balancing(moving, loads=loads, table=lambda: world.table, clock=ManualClock())
+    return Balancing(moving, loads=world.loads, table=lambda: world.table, clock=ManualClock())
 
 
-async def test_who_asks_gets_the_step_and_it_is_taken_unless_it_is_dry() -> None:
+def test_who_asks_gets_the_step_and_it_is_taken_unless_it_is_dry() -> None:
     moving = Moving(may_spread=True)
     balancing = _balancing(moving, 3)
-    await balancing.look()
-    plan = await balancing.rebalance(is_dry=True)
+    balancing.look()
+    plan = balancing.rebalance(is_dry=True)
     assert plan.reason == "a has 200% more to do than the mean"
     (move,) = plan.moves
     assert (move.source, len(move.slots), moving.moved) == ("a", 10, [])
-    assert (await balancing.rebalance(is_dry=False)).moves == (move,)
+    assert balancing.rebalance(is_dry=False).moves == (move,)
     assert moving.moved == [(move.slots, move.target)]
 
 
-async def test_nothing_is_moved_while_one_node_has_to_lead_all() -> None:
+def test_nothing_is_moved_while_one_node_has_to_lead_all() -> None:
     moving = Moving(may_spread=False)
     balancing = _balancing(moving, 10_000)
-    await balancing.look()
-    plan = await balancing.rebalance(is_dry=False)
+    balancing.look()
+    plan = balancing.rebalance(is_dry=False)
     assert (plan.moves, moving.moved) == ((), [])
     assert plan.reason.startswith("one node has to lead all slots")
 
@@ -65,7 +61,7 @@ def test_a_node_measures_what_it_appends_and_delivers_in_a_second() -> None:
         node_id="N1",
     )
     clock, delivered = ManualClock(), 0
-    meter = Meter(engine, clock, lambda: delivered)
+    meter = Meter(engine, clock, lambda: delivered, lambda: 7.5)
     for topic, count in (("busy", 40), ("calm", 10)):
         for _ in range(count):
             engine.publish_json(topic, b'{"payload":"%s"}' % (b"x" * 1_024), 0)
@@ -73,13 +69,13 @@ def test_a_node_measures_what_it_appends_and_delivers_in_a_second() -> None:
     clock.advance(5 * SECOND_NS)
     delivered = 100
     meter.look()
-    appended, size, delivered_per_s, slots = meter.rates
-    assert (appended, delivered_per_s) == (10, 20)
+    cpu_percent, appended, size, delivered_per_s, slots = meter.rates
+    assert (cpu_percent, appended, delivered_per_s) == (7.5, 10, 20)
     assert 10 * 1_024 < size < 10 * 1_200
     assert [round(slot.work) for slot in slots] == [16, 4]
     clock.advance(5 * SECOND_NS)
     meter.look()
-    assert meter.rates == (0, 0, 0, ())
+    assert meter.rates == (7.5, 0, 0, 0, ())
 
 
 def test_what_a_node_says_is_read_by_others_and_nothing_else_is() -> None:

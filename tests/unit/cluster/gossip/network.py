@@ -14,7 +14,7 @@ import xxhash
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip import LAN, Address, Member, Pace, State, Swim
-from sprawl.cluster.gossip.messages import SEAL_BYTES, decoded, encoded
+from sprawl.cluster.gossip.messages import SEAL_BYTES, Report, decoded, encoded
 from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX
 
 MS = 1_000_000
@@ -103,6 +103,10 @@ class Network:
 
     def kill(self, name: str) -> None:
         self.nodes[name].is_up = False
+
+    def report(self, name: str, number: int, body: bytes, boot_counter: int = 1) -> None:
+        self.nodes[name].swim.report(Report(name, boot_counter, number, body))
+        self._perform(name, self.nodes[name])
 
     def slow(self, name: str, late_ms: tuple[float, float]) -> None:
         """From now on the node runs for a moment, then stands still for so long."""

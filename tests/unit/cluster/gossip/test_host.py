@@ -307,3 +307,15 @@ async def test_the_pace_is_that_of_one_machine_while_all_are_on_it(nodes: Nodes)
     assert first._swim.pace is LAN
     await third.leave()
     await until(lambda: first._swim.pace is LOCAL)
+
+
+async def test_the_others_hear_the_newest_report(nodes: Nodes) -> None:
+    first = nodes.start("a")
+    second = nodes.start("b", seed(first))
+    await until(lambda: alive(first) == alive(second) == ["a", "b"])
+    for body in (b"idle", bytes(1_000)):
+        first.report(body)
+        await until(lambda body=body: second.reports() == {"a": body})
+    assert first.reports() == {}
+    with pytest.raises(ValueError, match="1001 bytes exceeds gossip_report_bytes_max 1000"):
+        first.report(bytes(1_001))
