@@ -13,10 +13,11 @@ stored. Source: the idempotent producer of Apache Kafka.
 | lost connection, timeout, 5xx, 429 | all unanswered are sent again as they were, after a pause |
 | ``sequence_gap`` | certainly not stored: the rest goes out under a new identity |
 | ``sequence_too_old``, ``producer_fenced`` | the same, unless an earlier try had no answer: then it fails, outcome unknown |
-| anything else | it fails; the rest goes out under a new identity |
+| anything else | it fails, and so does what an earlier try may have stored; the rest goes out under a new identity |
 """
 
 import asyncio
+import math
 from collections import deque
 from copy import copy
 from typing import Final
@@ -194,10 +195,10 @@ class Lane:
         if error.retryable or error.outcome == "unknown":
             raise error
         await self._drain()
-        if not (is_numbered and is_safe):
-            self._queue.popleft()
-            head.settle(error)
-        self._take_identity()
+        if is_numbered and is_safe:
+            self._take_identity()
+        else:
+            self._give_up(error)
 
     async def _drain(self) -> None:
         """Awaits what is in flight behind the head: refused by its sequence, so not stored."""
@@ -234,7 +235,7 @@ class Lane:
         if not is_hop_error(error) or self._failures % len(self._caller.addresses) == 0:
             await asyncio.sleep(retry.wait_s(self._failures, error, self._caller.rng))
 
-    def _give_up(self, error: SprawlError, before_s: float) -> None:
+    def _give_up(self, error: SprawlError, before_s: float = -math.inf) -> None:
         """Fails the head, what is too old, and what may have been stored; renumbers the rest."""
         head = self._queue[0]
         kept: deque[_Sent] = deque()

@@ -56,7 +56,7 @@ class FlakyServer:
 
     ``script`` holds, for the next publishes and reads: an ``Answer`` to send instead of working;
     ``"drop"`` (close before working); ``"drop-after"`` (work, then close without the answer);
-    ``"hang"`` (work never, answer never); ``None`` (behave).
+    ``"mute"`` (work, and go on without the answer); ``"hang"`` (work never, answer never); ``None`` (behave).
     """
 
     def __init__(self) -> None:
@@ -147,6 +147,8 @@ class FlakyServer:
         if told == "drop-after":
             writer.transport.abort()
             return False
+        if told == "mute":
+            return True
         lines = [f"HTTP/1.1 {answer.status} Told", f"Content-Length: {len(answer.body)}"]
         lines += [f"{name}: {value}" for name, value in answer.headers.items()]
         writer.write("\r\n".join(lines).encode() + b"\r\n\r\n" + answer.body)

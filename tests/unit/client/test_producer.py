@@ -36,6 +36,20 @@ async def test_each_message_is_stored_once_and_in_order_whatever_fails(
     assert [delivery.result().offset for delivery in deliveries] == list(range(len(MANY)))
 
 
+async def test_what_may_be_stored_behind_a_refused_batch_is_not_sent_as_new(
+    node: FlakyServer, client: Client
+) -> None:
+    node.script.extend([None, "mute", "drop-after", problem(413, "too_large")])
+    async with client.producer(max_batch_bytes=2_000) as producer:
+        deliveries = [producer.publish_nowait("t", value) for value in MANY]
+        with pytest.raises(errors.TooLarge):
+            await producer.flush()
+    stored = node.values("t")
+    assert len(stored) == len(set(stored))
+    failed = [delivery.exception() for delivery in deliveries if delivery.exception()]
+    assert {error.outcome for error in failed} == {"unknown"}
+
+
 async def test_a_refused_batch_fails_alone(node: FlakyServer, client: Client) -> None:
     node.script.extend([None, problem(413, "too_large")])
     async with client.producer(max_batch_bytes=2_000) as producer:
