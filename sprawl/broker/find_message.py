@@ -41,23 +41,23 @@ class FoundMessage:
     stored: StoredMessage
 
 
+async def await_message(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
+    """As ``find_message``, for whoever may have the receipt of another leader: word of it has half a second to come."""
+    for wait_s in _WAITS_S:
+        try:
+            return await find_message(engine, disk, message_id)
+        except NotFound:
+            if engine.leads_all:
+                raise
+        await asyncio.sleep(wait_s)
+    return await find_message(engine, disk, message_id)
+
+
 async def find_message(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
     """The message; NotFound when there is none of this id, Expired when it is gone by age.
 
     Raises Unavailable when it lies on a disk that cannot be read.
     """
-    for wait_s in _WAITS_S:
-        try:
-            return await _find(engine, disk, message_id)
-        except NotFound:
-            if engine.leads_all:
-                raise
-        # Another leader may have answered its publisher, and not have told this node yet.
-        await asyncio.sleep(wait_s)
-    return await _find(engine, disk, message_id)
-
-
-async def _find(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
     found = None
     if (ours := _OURS.fullmatch(message_id)) is not None:
         place = (ours[1], int(ours[2]), int(ours[3]))

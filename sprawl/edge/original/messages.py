@@ -5,7 +5,7 @@ In: a call. Out: the message in the original's shape.
 
 from starlette.responses import Response
 
-from sprawl.broker.find_message import find_message
+from sprawl.broker.find_message import await_message
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 
@@ -13,7 +13,7 @@ from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 async def get(call: Call) -> Response:
     """One message; takes our id and one that its publisher gave."""
     asked = call.path["id"]
-    found = await find_message(call.engine, call.context.disk, asked)
+    found = await await_message(call.engine, call.context.disk, asked)
     stored = found.stored
     return json_response(
         {

@@ -8,7 +8,7 @@ from base64 import b64encode
 import orjson
 from starlette.responses import Response
 
-from sprawl.broker.find_message import FoundMessage, find_message
+from sprawl.broker.find_message import FoundMessage, await_message
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 from sprawl.edge.query import choice
@@ -17,7 +17,7 @@ from sprawl.edge.query import choice
 async def get(call: Call) -> Response:
     """``GET /v1/messages/{id}``."""
     form = choice(call.query, "value", "text", ("text", "base64", "json"))
-    found = await find_message(call.engine, call.context.disk, call.path["id"])
+    found = await await_message(call.engine, call.context.disk, call.path["id"])
     return json_response(_members(found, form))
 
 
