@@ -149,6 +149,8 @@ class Keeping:
     ) -> None:
         self.dropped_windows = 0
         self.cleaned_windows = 0
+        self.is_out_of_room = False
+        """Whether all topics are refused for want of room in the file system. A bound that was set is that of other nodes, too."""
         self._store = store
         # As people know it.
         self._tier = "memory" if store.is_volatile else "disk"
@@ -448,7 +450,9 @@ class Keeping:
             can_discard = True
             percent = await self._percent()
         refuse_lsn, drop_lsn = self._shares()
-        if percent >= DISK_REFUSE_PERCENT:
+        is_refusing = percent >= DISK_REFUSE_PERCENT
+        self.is_out_of_room = is_refusing and not can_discard and not self._bytes_max
+        if is_refusing:
             self._room(0, drop_lsn if can_discard else 0)
             self._say("refusing", percent)
             return

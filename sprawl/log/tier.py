@@ -733,14 +733,15 @@ class DiskTier:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether the disk takes nothing: it is full, or has synced nothing for some seconds of what waits for it.
+        """Whether the disk takes nothing: it is full or nearly so, or has synced nothing for some seconds of what waits for it.
 
         To be asked every few seconds: it knows how long that lasts by when it was asked.
         """
         now_s, synced_lsn = self._loop.time(), self._durable_lsn
         if synced_lsn != self._seen_lsn or self._engine.head_lsn() <= synced_lsn:
             self._seen_lsn, self._seen_s = synced_lsn, now_s
-        return self.is_full or now_s - self._seen_s >= DISK_STUCK_S
+        is_full = self.is_full or self.keeping.is_out_of_room
+        return is_full or now_s - self._seen_s >= DISK_STUCK_S
 
     def _on_full(self, is_full: bool) -> None:
         self.is_full = is_full

@@ -63,12 +63,19 @@ class Apart:
 
     def __init__(self) -> None:
         self._looks: dict[str, int] = {}
+        # Who has a link, and was heard of since it has.
+        self._linked: frozenset[str] = frozenset()
 
     def look(
         self, living: Collection[str], linked: Collection[str], there: Collection[str]
     ) -> None:
-        """So it is now. Who was missed while it lived is missed as long as it may be ``there``: it may be suspected now and then."""
-        missing = (self._looks.keys() & there | set(living)).difference(linked)
+        """So it is now. Who was missed while it lived, or had a link until now, is missed as long as it may be ``there``.
+
+        It may be suspected now and then, and a suspicion can last longer than publishes should wait.
+        """
+        known = self._linked.union(self._looks).intersection(there)
+        missing = known.union(living).difference(linked)
+        self._linked = self._linked.union(living).intersection(linked)
         self._looks = {name: self._looks.get(name, 0) + 1 for name in missing}
 
     @property

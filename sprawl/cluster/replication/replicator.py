@@ -36,6 +36,7 @@ from sprawl.limits import (
     REPLICA_AWAY_TICKS,
     REPLICA_BEHIND_MAX,
     REPLICA_COME_TICKS,
+    REPLICA_DOUBT_TICKS,
     REPLICA_GIVE_TICKS,
     REPLICA_GONE_TICKS,
     REPLICA_JOINT_TICKS,
@@ -640,16 +641,16 @@ class Replicator:
             self._host.tell_apart(apart)
         if not apart or self._looks % REPLICA_APART_TICKS:
             return
-        able = self._linked.keys() - self._draining
         if self._agreed_by == self._me:
             # Who does not hear of the agreement can do nothing.
-            better = self._apart.better(self._words, able & self._voters, self._voters)
+            able = self._voters.intersection(self._linked) - self._draining
+            better = self._apart.better(self._words, able, self._voters)
             if better is not None:
                 self._host.hand_over(better)
         leaders = {group.leader for group in self._places.groups}
         if self._role == "serves" and apart & leaders:
             # The home has to hear of what others take.
-            better = self._apart.better(self._words, able & self._places.holders, leaders)
+            better = self._apart.better(self._words, self._able(), leaders)
             if better is not None:
                 self._give({0: self._places.led[0]}, better)
 
@@ -677,8 +678,14 @@ class Replicator:
         led = ((group.leader, group.replicas) for group in self._places.groups if group.leader)
         return {
             *self._apart.lost,
+            *filter(self._is_missed_by_all, self._apart.known),
             *(name for name, seats in led if self._is_better_led(name, seats)),
         }
+
+    def _is_missed_by_all(self, node_id: str) -> bool:
+        """Whether the other holders have no link to it either: then nobody need be waited for who could lead the agreement with it."""
+        others = self._places.holders.intersection(self._linked)
+        return bool(others) and all(node_id in self._word(other) for other in others)
 
     def _held_up(self) -> set[str]:
         """Who leads slots that take nothing, since its disk does not, and that others can lead."""
@@ -686,8 +693,9 @@ class Replicator:
         return {name for name, seats in led if name in self._stuck and self._can_do_without(seats)}
 
     def _can_do_without(self, replicas: Collection[str]) -> bool:
-        """Whether most replicas live and have a disk that takes something."""
-        return 2 * len(set(replicas) - self._stuck - self._dead) > len(replicas)
+        """Whether most replicas live, have a disk that takes something, and links to each other."""
+        sound = set(replicas) - self._stuck - self._dead
+        return 2 * sum(not self._word(name) & sound for name in sound) > len(replicas)
 
     def _is_better_led(self, leader: str, replicas: Collection[str]) -> bool:
         """Whether a leader has no links to most replicas of a slot, and the others could do without it: they may be gone with their links."""
@@ -706,7 +714,8 @@ class Replicator:
     def _hear(self, node_id: str, stands: Iterable[Stand]) -> None:
         """A replica says how it stands in slots without a leader. Of one that cannot lead a slot that is no matter: it would be chosen for what it has."""
         vacancies = self._places.vacancies
-        if node_id in self._stuck:
+        # Not for ever: the others may need its word, as when one of them has lost its memory.
+        if node_id in self._stuck and self._vacant_ticks < REPLICA_DOUBT_TICKS:
             stands = [
                 stand
                 for stand in stands

@@ -49,12 +49,13 @@ class Holder:
         is_back: bool,
         seed: int,
         disk_lsn: int = 0,
+        memory_bytes: int = 16 << 20,
     ) -> None:
         self.name = name
         self._now_ns = now_ns
         self.engine = Engine(
-            memory_bytes_max=16 << 20,
-            chunk_bytes=1 << 16,
+            memory_bytes_max=memory_bytes,
+            chunk_bytes=min(1 << 16, memory_bytes // 16),
             dedup_keys_max=1_000,
             topics_max=100,
             seed=seed,

@@ -64,3 +64,14 @@ def test_what_another_version_says_besides_is_passed_over_and_garbage_says_nothi
         b"\x91\x91\xa1\xff",
     ):
         assert decode_apart(told) is None
+
+
+def test_who_is_suspected_already_when_its_link_ends_is_missed_too() -> None:
+    apart = Apart()
+    apart.look(living="ab", linked="ab", there="abc")
+    apart.look(living="a", linked="ab", there="abc")
+    for _ in range(REPLICA_APART_TICKS):
+        apart.look(living="a", linked="a", there="abc")
+    assert apart.known == {"b"}
+    apart.look(living="a", linked="a", there="ac")
+    assert not apart.known
