@@ -19,6 +19,7 @@ from tests.sim.runner import Report, run, told
 
 # Most are found by one of the first twenty seeds, the rarest by one of some hundred.
 BUG_SEEDS_MAX = 2_000
+LONG_SEEDS_MIN = 20_000
 
 
 def _note(folder: Path, report: Report, took_s: float, command: str, lines_percent: float) -> None:
@@ -38,6 +39,8 @@ def _note(folder: Path, report: Report, took_s: float, command: str, lines_perce
         "failed": len(report.failures),
         "seconds": round(took_s),
     }
+    if report.seeds >= LONG_SEEDS_MIN:
+        row, title = f"{row}-long", "the same in one long run"
     if lines_percent:
         row, title = f"{row}-lines", "lines of the cluster's cores that simulated lives run"
         figures = {"seeds": report.seeds, "percent": round(lines_percent, 1)}

@@ -461,7 +461,7 @@ class Cloud:
             catalogue=shelf.catalogue,
             age_s=1,
             local_bytes_max=1 << 30,
-            now_ns=lambda: host.world.now_ns,
+            now_ns=host.node_ns,
             run=_unread,
             look=_unread,
             stands=host.log.stands,

@@ -34,12 +34,13 @@ CORES: Final = {
         "news",
         "pace",
         "probes",
+        "reports",
         "roster",
         "suspicion",
         "swim",
     ),
     "membership": ("quorum",),
-    "replication": ("failover", "gifts", "places", "replicator", "seats", "stands"),
+    "replication": ("apart", "failover", "gifts", "places", "replicator", "seats", "stands"),
 }
 
 

@@ -36,6 +36,9 @@ class Disk:
         self.windows: list[Window] = []
         self.unclean: dict[int, int] = {}
         """Where the log ended when a process did not end in order, before other nodes held it; and how often."""
+        self.newest_ns = 0
+        self.lapses: list[tuple[int, int]] = []
+        """The newest node time that is noted, and spans of it in which nothing ran."""
         self.boot_count = 0
         self.is_replica = False
         """Whether it is noted that other nodes hold this log, too."""
@@ -97,7 +100,11 @@ class Disk:
         return self.sealed_lsn
 
     def restore(self, engine: Engine, now_ns: int) -> None:
-        """Tells an engine that starts what the windows hold."""
+        """Tells an engine that starts what the windows hold, and how much time has passed."""
+        if 0 < self.newest_ns < now_ns:
+            self.lapses.append((self.newest_ns, now_ns))
+        for lapse in self.lapses:
+            engine.add_lapse(*lapse)
         for window in self.windows:
             for value in window.sections.get(_SNAPSHOT, ()):
                 engine.restore_topics(value)
@@ -167,3 +174,10 @@ def offsets_of(envelope: bytes | bytearray, value: bytes) -> list[int]:
     """Where the messages with this value lie that an envelope has."""
     records = decode_batches(bytes(envelope[_ENVELOPE.size :]))
     return [offset for offset, _, _, found, *_ in records if found == value]
+
+
+def values_of(envelope: bytes) -> list[bytes]:
+    """Those of the messages that an envelope has; none for records of the log's own."""
+    if _ENVELOPE.unpack_from(envelope)[2] != _BATCH:
+        return []
+    return [value or b"" for _, _, _, value, *_ in decode_batches(envelope[_ENVELOPE.size :])]

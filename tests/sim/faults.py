@@ -145,6 +145,13 @@ def _slow_down(world: "World", host: "Host") -> None:
     world.later(world.rng.uniform(1, 6), setattr, host, "disk_ns", (MS // 10, 3 * MS))
 
 
+def _stick(world: "World") -> None:
+    """D1, T1: a node says that it cannot lead."""
+    name = _victim(world)
+    world.set_stuck(name, True)
+    world.later(world.rng.uniform(1, 12), world.set_stuck, name, False)
+
+
 def _slow_net(world: "World") -> None:
     """Messages take long, and overtake those of other connections."""
     before, world.delay_ms = world.delay_ms, (5, 200)
@@ -326,6 +333,7 @@ FAULTS: Final = GRAVE | {
     "datagrams": _lose_datagrams,
     "stand still": _stand_still,
     "slow disk": _slow_disk,
+    "stuck": _stick,
     "slow net": _slow_net,
     "hand over": _hand_over,
     "remove": _remove,

@@ -91,6 +91,9 @@ class Host(Holder):
         """What a sync takes, at least and at most."""
         self.window_bytes = world.window_bytes
         self.balancer: Final = Balancer()
+        wrong_ns = round(rng.uniform(-1, 1) * world.clock_s * SECOND_NS)
+        self._ahead_ns = max(wrong_ns, disk.newest_ns - world.now_ns)
+        self._stuck = frozenset(world.stuck)
         self._gone: set[str] = set()
         self._proposals: dict[bytes, Callable[[Outcome | None], None]] = {}
         self._is_flushing = False
@@ -99,11 +102,12 @@ class Host(Holder):
         disk_lsn = disk.begin()
         super().__init__(
             name,
-            lambda: world.now_ns,
+            self.node_ns,
             bytes(disk.log[disk_lsn:]),
             is_back=disk.is_replica,
             seed=rng.getrandbits(63),
             disk_lsn=disk_lsn,
+            memory_bytes=world.memory_bytes,
         )
         folder = world.folder / name
         folder.mkdir(exist_ok=True)
@@ -119,6 +123,10 @@ class Host(Holder):
         if world.bucket is not None and disk.shelf is not None:
             self.cloud = Cloud(self, world.bucket, disk.shelf)
         world.oracle.watch(self)
+
+    def node_ns(self) -> int:
+        """The time of its log; gossip and the agreement go by a clock that nobody sets."""
+        return self.world.now_ns + self._ahead_ns
 
     def start(self, *, is_back: bool) -> None:
         """Begins all that comes again and again."""
@@ -252,10 +260,16 @@ class Host(Holder):
                 draining,
                 self.state.voters,
                 words,
+                self._stuck,
             )
             self.turn()
 
     heard_of = learn
+
+    def look_out(self) -> None:
+        """Hears who cannot lead."""
+        self._stuck = frozenset(self.world.stuck)
+        self.learn()
 
     def _judge_quorum(self) -> None:
         before, self._leader_id = self._leader_id, self.state.leader_id
@@ -323,7 +337,7 @@ class Host(Holder):
         self.world.oracle.look_at_routes(self)
 
     def restore(self) -> None:
-        self.disk.restore(self.engine, self.world.now_ns)
+        self.disk.restore(self.engine, self.node_ns())
 
     def read(self, node_id: str, want: Want) -> None:
         self.world.at(self, self.world.rng.randint(*self.disk_ns), self._stored, node_id, want)
@@ -353,7 +367,13 @@ class Host(Holder):
         while self.waiting:
             self.world.unknown(self.waiting.popleft().message)
 
+    def _keep_time(self) -> None:
+        """Goes on from the time of a node that is ahead, and notes where it stands."""
+        self._ahead_ns = max(self._ahead_ns, self.engine.newest_ns() - self.world.now_ns)
+        self.disk.newest_ns, self.disk.lapses = self.node_ns(), self.engine.lapses()
+
     def _tick(self) -> None:
+        self._keep_time()
         if self.replicator.is_on:
             self.replicator.tick()
             self.turn()
@@ -397,7 +417,7 @@ class Host(Holder):
             # It lets go of whole chunks alone.
             self.engine.end_chunk()
         end_lsn = self.engine.head_lsn()
-        while self.engine.age_out(self.world.now_ns - MEMORY_NS, end_lsn):
+        while self.engine.age_out(self.node_ns() - MEMORY_NS, end_lsn):
             pass
 
     def seal(self, bytes_min: int) -> None:
@@ -406,7 +426,9 @@ class Host(Holder):
 
     def turn(self) -> None:
         """What was appended goes to the disk, what there is to say is said, what may be answered is."""
-        self.engine.end_tick(self.world.now_ns)
+        self.engine.end_tick(self.node_ns())
+        if self.world.memory_bytes < COMMIT_BYTES:
+            self.seal(self.world.memory_bytes // 8)
         self._commit()
         if self.replicator.is_on and not self._is_flushing:
             self._is_flushing = self.replicator.flush()
@@ -447,7 +469,7 @@ class Host(Holder):
         if message.key:
             line["idempotency_key"] = message.key
         data, mark = self.engine.publish_json(
-            message.topic, orjson.dumps(line), self.world.now_ns, None
+            message.topic, orjson.dumps(line), self.node_ns(), None
         )
         answer = orjson.loads(data)
         if "offset" not in answer:

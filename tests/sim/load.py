@@ -1,15 +1,15 @@
 """What simulated nodes have to do, and what the balancer has moved for it.
 
-In: the home, slots. Out: moves. What there is to do is drawn: a simulation has far too few messages for anybody to be busy.
+In: a world, slots. Out: reports by gossip, then moves. What there is to do is drawn: a simulation has far too few messages for anybody
+to be busy.
 """
 
 from collections.abc import Sequence
-from random import Random
 from typing import TYPE_CHECKING, Final
 
-from sprawl.cluster.balance import Move
 from sprawl.cluster.load import SlotLoad
-from sprawl.cluster.rates import Rates
+from sprawl.cluster.rates import Rates, decode_rates, encode_rates
+from tests.unit.cluster.gossip.network import MS
 
 if TYPE_CHECKING:
     from tests.sim.host import Host
@@ -18,24 +18,37 @@ if TYPE_CHECKING:
 _WORK_MAX: Final = 40_000
 
 
-def moves(rng: Random, home: "Host", slots: Sequence[int]) -> tuple[Move, ...]:
-    """What the balancer of the home does with this work: of itself, or as somebody asks it to."""
-    table, now_ns = home.state.table, home.world.now_ns
+def balance(home: "Host", slots: Sequence[int]) -> None:
+    """All nodes report work in these slots, and the home looks at what it has heard a moment later."""
+    world, table = home.world, home.state.table
     assert table is not None, "who may spread has one"
-    told: dict[str, list[SlotLoad]] = {name: [] for name in table.members}
+    rng = world.rng
+    told: dict[str, list[SlotLoad]] = {name: [] for name in (*table.members, *world.hosts)}
     for slot in slots:
         # Who led a slot a moment ago may tell of it, too.
         leader = table.leader_id(slot) if rng.random() < 0.9 else rng.choice(table.members)
         if leader is not None:
             told[leader].append(SlotLoad(slot, rng.uniform(0, _WORK_MAX)))
-    loads = {name: _load(rng.uniform(0, 100), work) for name, work in told.items()}
-    if rng.random() < 0.3:
-        return home.balancer.look(loads, table, now_ns).moves
-    plan = home.balancer.ask(loads, table)
-    if plan.moves:
-        home.balancer.begin(plan, now_ns)
-    return plan.moves
+    for name, host in world.hosts.items():
+        appended = sum(slot.work for slot in told[name])
+        rates = Rates(rng.uniform(0, 100), appended, slots=tuple(told[name]))
+        world.report(name, world.now_ns, encode_rates(rates), host.disk.boot_count)
+        if host is home:
+            world.at(home, 20 * MS, _move, home, rates)
 
 
-def _load(cpu_percent: float, slots: list[SlotLoad]) -> Rates:
-    return Rates(cpu_percent, sum(slot.work for slot in slots), slots=tuple(slots))
+def _move(home: "Host", own: Rates) -> None:
+    """What the balancer does: of itself, or as somebody asks it to."""
+    world, table = home.world, home.state.table
+    if table is None or not home.replicator.may_spread:
+        return
+    reports = world.nodes[home.name].swim.reports(world.now_ns)
+    loads = {name: rates for name, body in reports.items() if (rates := decode_rates(body))}
+    loads[home.name] = own
+    if world.rng.random() < 0.3:
+        plan = home.balancer.look(loads, table, world.now_ns)
+    elif (plan := home.balancer.ask(loads, table)).moves:
+        home.balancer.begin(plan, world.now_ns)
+    for move in plan.moves:
+        home.replicator.move(move.slots, move.target)
+    home.turn()

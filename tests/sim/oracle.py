@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication.failover import Vacancy
-from tests.sim.disk import offsets_of
+from tests.sim.disk import offsets_of, values_of
 
 if TYPE_CHECKING:
     from tests.sim.host import Host, Waiting
@@ -34,6 +34,7 @@ class Oracle:
         """Who took writes for which slot and epoch."""
         self.committed: list[list[bytes]] = [[] for _ in range(slots_count)]
         """What was below a high watermark anywhere."""
+        self._values: set[bytes] = set()
         self.newest: dict[int, int] = defaultdict(int)
         """The newest epoch of each slot in which something was answered."""
         self._promised: dict[int, list[Waiting]] = defaultdict(list)
@@ -124,15 +125,20 @@ class Oracle:
     # --- Logs. ---
 
     def look_at_cuts(self, host: "Host", cuts: list[tuple[int, int]]) -> None:
-        """What was committed is not cut."""
+        """What was committed is not cut, unless it is appended once more by the same commit."""
         for slot, sequence in cuts:
             kept = self._checked[host.name][slot]
-            assert sequence >= kept, (
+            assert host.disk.slots[slot][sequence:kept] == self.committed[slot][sequence:kept], (
                 f"{host.name} cuts slot {slot} at {sequence}, committed up to {kept}"
             )
 
     def look(self, host: "Host") -> None:
-        """High watermarks rise, and all below them is the same everywhere."""
+        """Memory is within its bound, high watermarks rise, and all below them is the same everywhere."""
+        held_bytes = host.engine.head_lsn() - host.engine.tail_lsn()
+        # What a leader sends, or is appended once more, may lie above it until it is sealed.
+        assert held_bytes <= self._world.memory_bytes * 5 // 4, (
+            f"{host.name} holds {held_bytes} bytes"
+        )
         stands = host.log.stands()
         marks = tuple([stand[5] for stand in stands])
         before = self._marks.get(host, marks)
@@ -158,10 +164,17 @@ class Oracle:
         for sequence in range(checked[slot], end):
             if sequence == len(committed):
                 committed.append(held[sequence])
+                self._look_at_values(held[sequence])
             assert committed[sequence] == held[sequence], (
                 f"slot {slot} has two envelopes with sequence {sequence}, the other one on {name}"
             )
         checked[slot] = max(checked[slot], end)
+
+    def _look_at_values(self, envelope: bytes) -> None:
+        """No message is committed twice, however often it was published."""
+        for value in values_of(envelope):
+            assert value not in self._values, f"{value.decode()} is stored twice"
+            self._values.add(value)
 
     # --- Answers. ---
 
@@ -220,7 +233,7 @@ class Oracle:
     @staticmethod
     def _has(host: "Host", waiting: "Waiting") -> bool:
         """Whether a leader has a message, on its disk or shown from memory."""
-        message, now_ns = waiting.message, host.world.now_ns
+        message, now_ns = waiting.message, host.node_ns()
         value = message.value.encode()
         having = [each for each in host.disk.slots[message.slot] if value in each]
         if having:

@@ -52,10 +52,14 @@ def _hear_each_other(five: "World", cuts: list[tuple[str, str]]) -> bool:
     return not any(leaders.issuperset(cut) for cut in cuts)
 
 
+def _home_epoch(five: "World") -> int:
+    return max(host.table.epoch(0) for host in five.hosts.values() if host.table is not None)
+
+
 SHAPES: Final = {"bridge": bridge, "pair": pair, "last link": last_link}
 
 
-def _life(seed: int, shape: str) -> None:
+def _life(seed: int, shape: str, has_stuck: bool) -> None:
     from tests.sim import cloud, world
 
     def life(five: world.World) -> None:
@@ -81,6 +85,8 @@ def _life(seed: int, shape: str) -> None:
             names.remove(home.name)
             names.insert(0, home.name)
         cuts = SHAPES[shape](names)
+        if has_stuck:
+            five.set_stuck(names[-1 - seed // 2 % 5], True)
         five.block(way for cut in cuts for way in permutations(cut))
         five.play(_NOTICED_S)
         five.burst(20)
@@ -88,12 +94,19 @@ def _life(seed: int, shape: str) -> None:
         assert five.play_until(
             lambda: all(one.offset is not None or five._is_left(one) for one in asked), _SERVED_S
         ), f"{cuts}: {five._open()}"
-        assert five.play_until(lambda: _is_given(five, asked), _SERVED_S), (
-            f"{cuts}: the home lacks what was answered"
-        )
-        assert five.play_until(lambda: _hear_each_other(five, cuts), _TOGETHER_S), (
-            f"{cuts}: two lead that have no link"
-        )
+        if has_stuck:
+            # The only one that hears all may be who cannot lead.
+            five.play(_TOGETHER_S)
+            epoch = _home_epoch(five)
+            five.play(_SERVED_S)
+            assert _home_epoch(five) == epoch, f"{cuts}: the home changes again and again"
+        else:
+            assert five.play_until(lambda: _is_given(five, asked), _SERVED_S), (
+                f"{cuts}: the home lacks what was answered"
+            )
+            assert five.play_until(lambda: _hear_each_other(five, cuts), _TOGETHER_S), (
+                f"{cuts}: two lead that have no link"
+            )
         five.heal_all()
         five.check_end()
 
@@ -102,8 +115,11 @@ def _life(seed: int, shape: str) -> None:
 
 
 @pytest.mark.parametrize("shape", list(SHAPES))
-def test_slots_with_a_majority_are_served_whoever_has_no_link_to_whom(shape: str) -> None:
+@pytest.mark.parametrize("has_stuck", [False, True], ids=["all can lead", "one cannot"])
+def test_slots_with_a_majority_are_served_whoever_has_no_link_to_whom(
+    shape: str, has_stuck: bool
+) -> None:
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, context, initializer=begin) as pool:
-        for life in [pool.submit(_life, seed, shape) for seed in range(SEEDS_COUNT)]:
+        for life in [pool.submit(_life, seed, shape, has_stuck) for seed in range(SEEDS_COUNT)]:
             life.result()

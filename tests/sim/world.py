@@ -49,6 +49,7 @@ END_S: Final = 30
 HEALED_S: Final = 40
 # Then all has moved to the cloud.
 MOVED_S: Final = 60
+_DEDUP_WINDOW_S: Final = 600
 _EPOCH_NS: Final = 1_700_000_000 * SECOND_NS
 # Slower than the product: who notices a second later that somebody is gone has as much to get wrong, at a third of the cost.
 PACE: Final = Pace(
@@ -128,6 +129,8 @@ class World(Net):
         """Those of them whose process has ended for good."""
         self.left_alone = ""
         """Who was told to go on without the other one of two."""
+        self.stuck: set[str] = set()
+        """Who says that it cannot lead."""
         self.timing: Final = TIMING
         self.bucket: Final = (
             Bucket(self.rng, lambda: self.now_ns) if self.rng.random() < cloud.share else None
@@ -142,6 +145,11 @@ class World(Net):
         self.faults: list[str] = []
         # In every other life memory has all of it.
         self.window_bytes: Final = self.rng.choice((1 << 40, 2_000)) if not self.bucket else 2_000
+        # In every fourth one each process has a time of its own.
+        self.clock_s: Final = self.rng.choice((*9 * (0,), 2, 250, 86_400))
+        """By how much the time of a process is off at most."""
+        # In every eighth one memory has room for a part of it only.
+        self.memory_bytes: Final = self.rng.choice((*7 * (16 << 20,), 16 << 10))
         # Soon enough for so short a life.
         mover.JANITOR_LATE_S, mover.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
         # In every fifth one the agreement makes snapshots of itself, and sends them to who was away.
@@ -150,7 +158,7 @@ class World(Net):
         replicator.REPLICA_GONE_TICKS = self.rng.choice((5, 360))  # type: ignore[attr-defined]
         replicator.REPLICA_STEP_TICKS = 3  # type: ignore[attr-defined]
         # As long as in the product.
-        failover.REPLICA_DOUBT_TICKS = 7  # type: ignore[attr-defined]
+        failover.REPLICA_DOUBT_TICKS = replicator.REPLICA_DOUBT_TICKS = 7  # type: ignore[attr-defined]
         self.kills_count = 0
         """How many leaders end right after an answer at `quorum`."""
         replicator.REPLICA_COME_TICKS = 3  # type: ignore[attr-defined]
@@ -234,6 +242,12 @@ class World(Net):
     def restart(self, name: str) -> None:
         if name not in self.hosts and name not in self.gone and name not in self.awaited:
             self.start(name)
+
+    def set_stuck(self, name: str, is_stuck: bool) -> None:
+        """A node says that it cannot lead, or can again; each hears of it when it asks next."""
+        (self.stuck.add if is_stuck else self.stuck.discard)(name)
+        for host in self.hosts.values():
+            self.at(host, self.rng.randrange(2 * SECOND_NS), host.look_out)
 
     def lose_log(self, name: str) -> None:
         """A process ends, and starts again with an empty log: as with the copy of one that has nothing yet."""
@@ -347,8 +361,7 @@ class World(Net):
             if self.rng.random() < 0.8:
                 home.replicator.move(moved, self.rng.choice(self.names))
             else:
-                for move in load.moves(self.rng, home, moved):
-                    home.replicator.move(move.slots, move.target)
+                load.balance(home, moved)
             home.turn()
 
     def home(self) -> Host | None:
@@ -362,7 +375,9 @@ class World(Net):
         for _ in range(number):
             topic, slot = self.rng.choice(_topics())
             value = str(next(self._values))
-            key = f"k{value}" if self.rng.random() < 0.6 else ""
+            # Who is ahead by more than the window for duplicates may not know a key again (docs/design/time.md).
+            is_keyed = self.rng.random() < 0.6 and 2 * self.clock_s < _DEDUP_WINDOW_S
+            key = f"k{value}" if is_keyed else ""
             found.append(Message(topic, slot, f"<{value}>", key))
         self.messages += found
         return found
@@ -489,6 +504,8 @@ class World(Net):
         self.heal()
         self.loss = self.duplicates = 0.0
         self.kills_count = 0
+        for name in sorted(self.stuck):
+            self.set_stuck(name, False)
         if self.bucket is not None:
             self.bucket.trouble = 0
         for name in self.names:
