@@ -27,6 +27,7 @@ fi
 files=(tests/faults/test_{damage,compaction,clock,crashes}.py)
 clusters=(tests/faults/test_{cluster,five_nodes,network}.py)
 status=0
+began=$SECONDS
 faults files -m fault "${files[@]}" >build/faults/files.log 2>&1 &
 first=$!
 faults clusters -m fault "${clusters[@]}" >build/faults/clusters.log 2>&1 &
@@ -37,4 +38,5 @@ wait "$first" || status=$?
 wait "$second" || status=$?
 cat build/faults/files.log build/faults/clusters.log
 say_lacking build/faults/*.log
+"$VENV/bin/python" -m tests.faults.gate "$((SECONDS - began))" "$status"
 exit "$status"

@@ -178,6 +178,9 @@ def _sort_out(records: Iterable[Record], report: Report) -> _Input:
                 record.reached = record.level
             if outcome == "ok":
                 history.answered.append(record)
+                if record.tries > 1:
+                    report.figures["acknowledged when sent again"] += 1
+                    report.figures["of these stored before"] += record.duplicate
             history.nodes.add(record.node)
         elif kind is Poll:
             record.seen = [entries.setdefault(entry, entry) for entry in record.seen]

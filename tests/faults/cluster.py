@@ -99,7 +99,8 @@ class Cluster:
         """Starts the nodes; on return each holds every slot, and the clients are at work."""
         self.start_all()
         chosen = Plan(
-            **{"level": LEVEL, "producers": 2, "pace_s": _PACE_S, "answer_s": _ANSWER_S, **plan}
+            **{"level": LEVEL, "producers": 2, "pace_s": _PACE_S, "answer_s": _ANSWER_S, **plan},
+            repeats=True,
         )
         for number, node in enumerate(self.nodes):
             self._workloads[node.name] = Workload(
@@ -144,8 +145,11 @@ class Cluster:
         for workload, goal in zip(workloads, goals, strict=True):
             workload.wait_until(lambda: workload.acked_count >= goal, _PATIENCE_S)  # noqa: B023 # it has run before the next
 
-    def wait_until_refused(self, node: NodeProcess) -> float:
-        """Returns once the node refuses what is published to a topic that has no part in the history: seconds until it did."""
+    def wait_until_refused(self, node: NodeProcess, *, is_alone: bool = False) -> float:
+        """Returns once the node refuses what is published to a topic that has no part in the history: seconds until it did.
+
+        One that ``is_alone`` has no majority for any slot, and may acknowledge none of it.
+        """
         url = f"{node.url}/v1/topics/{ASIDE}/messages"
         began_s = time.monotonic()
         asked_s = 0.0
@@ -154,10 +158,12 @@ class Cluster:
 
             def is_refused() -> bool:
                 try:
-                    return http.post(url, content=b"").status_code == 503
+                    answer = http.post(url, content=b"")
                 except httpx.TimeoutException:
                     # It was taken, and waits for others.
                     return False
+                assert not (is_alone and answer.is_success), f"{node.name} is alone: {answer.text}"
+                return answer.status_code == 503
 
             def ask() -> bool:
                 nonlocal asked_s
@@ -167,7 +173,10 @@ class Cluster:
                 return any(answer.done() and answer.result() for answer in asked)
 
             self.wait_until(ask)
-            return time.monotonic() - began_s
+            refused_s = time.monotonic() - began_s
+        for answer in asked:
+            answer.result()
+        return refused_s
 
     def start_all(self, nodes: Sequence[NodeProcess] = ()) -> None:
         """Starts those that do not run; on return all are ready, which none is without a majority, and replicas."""
@@ -213,11 +222,12 @@ class Cluster:
                 return False
         return True
 
-    def judge(self, row: str, title: str, count: int, **more: object) -> None:
+    def judge(self, row: str, title: str, count: int, **more: object) -> Report:
         """Fails unless the history is good, and notes what it counted."""
         report = self.verdict()
         assert report.is_good, report.lines()
         self.note(row, title, report, times=count, **more, lost=0)
+        return report
 
     def note(self, row: str, title: str, report: Report, **figures: object) -> None:
         """Writes what a row of the matrix counted."""
@@ -225,6 +235,8 @@ class Cluster:
             row, title = f"{row}-slots", f"{title}, while slots change their leaders"
         named = {name.replace("_", " "): figure for name, figure in figures.items()}
         named["acknowledged"] = report.figures[f"acknowledged at {LEVEL}"]
+        for name in ("acknowledged when sent again", "of these stored before"):
+            named[name] = report.figures[name]
         named["longest gap s"] = round(report.longest_gap_s, 1)
         note_result(row, title, self.seed, named)
 

@@ -9,7 +9,7 @@ Events, absent members are unknown or do not apply:
 
     {t_inv, t_ret, proc, op, topic, partition, slot, producer, seq, msg_id, hash, level, reached,
      outcome, offset, epoch, node, status, ttl_s, key, seen, gaps, group, generation, assignment, final,
-     up_to_date, ranges, subscription, lease_s, results}
+     tries, duplicate, up_to_date, ranges, subscription, lease_s, results}
     {t, fault, target, phase}
 
 ``op`` is pub, poll, commit, committed, seek, sub, admin, audit (``ranges`` holds what the files held of
@@ -17,6 +17,7 @@ a partition at ``t_inv``, at ``level``), or of a subscription give, ack, settled
 ``results`` is ``[[offset, "ok" | "stale" | "unknown"], …]``, what became of each ack. ``seen`` is ``[[offset, msg_id, hash, attempt], …]``,
 ``gaps`` is ``[[first, end, reason], …]``, ``assignment`` counts the times a reader began anew,
 ``final`` marks the last read of all, ``up_to_date`` that it came to the end of the partition.
+``tries`` counts how often a publish was sent, ``duplicate`` says that its receipt was that of an earlier try.
 ``phase`` is start, done (it has happened: a process that it ended is dead) or stop.
 """
 
@@ -118,6 +119,8 @@ class Publish(msgspec.Struct, gc=False):
     slot: int = -1
     node: str = ""
     key: str = ""
+    tries: int = 1
+    duplicate: bool = False
 
 
 class Poll(msgspec.Struct, gc=False):

@@ -4,17 +4,19 @@ Each is a real node in a network namespace of its own. Every test runs with one 
 all the time.
 """
 
+import itertools
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import httpx
 import pytest
 
-from tests.faults.cluster import Cluster
+from tests.faults.cluster import ASIDE, Cluster
 from tests.faults.faults import (
     DiskFull,
     HangingDisk,
@@ -36,6 +38,7 @@ _SHAPES: Final[tuple[Shape, ...]] = ("silence", "refusal", "mute", "deaf")
 # Acknowledged by each node that can, between two steps of a fault.
 _ACKS: Final = 20
 _STAGGER_S: Final = 0.2
+_REFUSES_S: Final = 2
 
 
 def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
@@ -45,17 +48,21 @@ def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
     # Each node in turn; twelve are each node in every way.
     cuts = list(zip(cluster.nodes * len(shapes), shapes * len(cluster.nodes), strict=True))
     cuts = cuts[:nodes_count] * rounds
-    slowest_s = 0.0
+    refused_s = []
     for node, shape in cuts:
         cluster.wait_for(_ACKS)
         others = cluster.others(node)
         cut = Partition(cluster.history, shape, [cluster.spaces[other.name] for other in others])
         with cut.active(cluster.spaces[node.name]):
-            slowest_s = max(slowest_s, cluster.wait_until_refused(node))
+            refused_s.append(cluster.wait_until_refused(node, is_alone=True))
             cluster.wait_for(_ACKS, others)
+            # Whatever it led, others lead under a later epoch by now.
+            cluster.wait_until_refused(node, is_alone=True)
     cluster.wait_for(_ACKS)
     title = "one node of three cut off from the others"
-    cluster.judge("N1", title, len(cuts), refuses_after_s=round(slowest_s, 1))
+    cluster.judge("N1", title, len(cuts), refuses_after_s=round(max(refused_s), 2))
+    # The shorter forms share the machine with other runs, which may hold up a node at any time.
+    assert (max if FORM == "long" else min)(refused_s) <= _REFUSES_S, refused_s
 
 
 @pytest.mark.N1
@@ -69,7 +76,7 @@ def test_whoever_is_cut_off_is_not_missed(cluster: Cluster) -> None:
 def test_a_planted_bug_of_replicas_is_found(tmp_path: Path, seed: int, bug: str) -> None:
     directories = [tmp_path / name for name in ("one", "two", "three")]
     # Messages are lost, or nothing is answered any more once the replicas differ.
-    says = r"lost-|inconsistent|overstated|not in \d+ s"
+    says = r"lost-|inconsistent|overstated|is alone|not in \d+ s"
     with (
         Cluster(tmp_path, directories, seed, "planted", bug) as cluster,
         pytest.raises(AssertionError, match=says),
@@ -120,35 +127,112 @@ def at_once(cluster: Cluster, do: Callable[[NodeProcess], None]) -> None:
         list(threads.map(do, cluster.nodes))
 
 
-@pytest.mark.P2
-@pytest.mark.P3
-@pytest.mark.needs("power-cut")
-def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> None:
+@contextmanager
+def on_volumes(
+    folder: Path, seed: int, program: str = "sprawl"
+) -> Iterator[tuple[Cluster, dict[str, Volume]]]:
+    """Three nodes with a file system each."""
     with ExitStack() as stack:
         volumes = {
-            name: stack.enter_context(Volume(tmp_path / f"disk-{name}", 64 << 20))
+            name: stack.enter_context(Volume(folder / f"disk-{name}", 64 << 20))
             for name in ("one", "two", "three")
         }
         directories = [volume.path / "data" for volume in volumes.values()]
-        cluster = stack.enter_context(Cluster(tmp_path, directories, seed, program))
+        yield stack.enter_context(Cluster(folder, directories, seed, program)), volumes
+
+
+def cut_all_power(cluster: Cluster, volumes: Mapping[str, Volume]) -> None:
+    """Of one node after another, within a moment."""
+
+    def cut_power(node: NodeProcess) -> None:
+        # Not a wait: the moment at which this one's power fails.
+        time.sleep(cluster.draw.uniform(0, _STAGGER_S))
+        PowerCut(cluster.history, volumes[node.name]).start(node)
+
+    at_once(cluster, cut_power)
+
+
+def publish_at_quorum(node: NodeProcess, name: str, answered: list[str]) -> None:
+    """Publishes to a topic that has no part in the history, until the node is gone."""
+    url, asked = f"{node.url}/v1/topics/{ASIDE}/messages", {"Sprawl-Durability": "quorum"}
+    with httpx.Client(headers=asked, timeout=60) as http, suppress(httpx.TransportError):
+        for payload in (f"{name}-{number}" for number in itertools.count()):
+            answer = http.post(url, content=payload)
+            if answer.headers.get("Sprawl-Durability") == "quorum":
+                answered.append(payload)
+
+
+def read_aside(cluster: Cluster) -> set[str]:
+    """The payloads of that topic."""
+    found, place = set[str](), "earliest"
+    with httpx.Client(timeout=60) as http:
+        while True:
+            url = f"{cluster.home().url}/v1/topics/{ASIDE}/messages?from={place}&limit=1000"
+            if (answer := http.get(url)).status_code != 503:
+                page = answer.json()
+                found.update(message["payload"] for message in page["messages"])
+                if page["up_to_date"]:
+                    return found
+                place = f"cursor:{page['cursor']}"
+
+
+@pytest.mark.P2
+@pytest.mark.needs("power-cut")
+def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> None:
+    """What was answered at `quorum` may be lost by that, and is counted."""
+    with on_volumes(tmp_path, seed, program) as (cluster, volumes), ThreadPoolExecutor() as threads:
         cluster.begin()
-
-        def cut_power(node: NodeProcess) -> None:
-            # Not a wait: the moment at which this one's power fails.
-            time.sleep(cluster.draw.uniform(0, _STAGGER_S))
-            PowerCut(cluster.history, volumes[node.name]).start(node)
-
-        count = per_form(1, 1, 50)
-        for _ in range(count):
-            cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
-            at_once(cluster, cut_power)
+        count, hasty = per_form(1, 1, 50), list[str]()
+        for number in range(count):
+            goal = len(hasty) + _ACKS
+            client = threads.submit(publish_at_quorum, cluster.home(), str(number), hasty)
+            try:
+                cluster.wait_until(lambda goal=goal: len(hasty) >= goal)
+                cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
+            finally:
+                cut_all_power(cluster, volumes)
+            client.result()
             # Two of them go on before the third one has said what it has.
             last = cluster.draw.choice(cluster.nodes)
             cluster.start_all(cluster.others(last))
             cluster.wait_for(_ACKS, cluster.others(last))
             cluster.start_all()
         cluster.wait_for(_ACKS)
-        cluster.judge("P2", "power failure of three nodes within 200 ms", count)
+        figures = {"at quorum": len(hasty), "of these gone": len(set(hasty) - read_aside(cluster))}
+        cluster.judge("P2", "power failure of three nodes within 200 ms", count, **figures)
+
+
+@pytest.mark.P3
+@pytest.mark.needs("power-cut")
+@pytest.mark.skipif(FORM != "long", reason="make faults")
+def test_pauses_choose_who_goes_on_after_a_power_failure(
+    tmp_path: Path, seed: int, program: str
+) -> None:
+    """Who led stands still as it comes back, then one of those that went on without it."""
+    with on_volumes(tmp_path, seed, program) as (cluster, volumes):
+        cluster.begin()
+        count = 25
+        for _ in range(count):
+            cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
+            leader = cluster.home()
+            others = cluster.others(leader)
+            cut_all_power(cluster, volumes)
+            for node in others:
+                node.spawn()
+            leader.start("/metrics")
+            # Not a wait: the moment of its pause, before the first election or within it.
+            time.sleep(cluster.draw.uniform(0, 1))
+            first, second = Pause(cluster.history), Pause(cluster.history)
+            with first.active(leader):
+                cluster.wait_for(_ACKS, others)
+                late = cluster.draw.choice(others)
+                with second.active(late):
+                    first.stop()
+                    cluster.wait_for(_ACKS, cluster.others(late))
+        cluster.wait_for(_ACKS)
+        cluster.judge(
+            "P3", "power failure of three nodes, and pauses that choose who goes on", count
+        )
 
 
 @pytest.mark.D1
@@ -158,13 +242,7 @@ def test_all_nodes_lose_their_power(tmp_path: Path, seed: int, program: str) -> 
 def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
     tmp_path: Path, seed: int, kind: type[DiskFull | HangingDisk]
 ) -> None:
-    with ExitStack() as stack:
-        volumes = {
-            name: stack.enter_context(Volume(tmp_path / f"disk-{name}", 64 << 20))
-            for name in ("one", "two", "three")
-        }
-        directories = [volume.path / "data" for volume in volumes.values()]
-        cluster = stack.enter_context(Cluster(tmp_path, directories, seed))
+    with on_volumes(tmp_path, seed) as (cluster, volumes):
         cluster.begin()
         count = per_form(1, 1, 20)
         for _ in range(count):
@@ -175,6 +253,21 @@ def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
         cluster.wait_for(_ACKS)
         row, what = ("D1", "is full") if kind is DiskFull else ("D2", "hangs")
         cluster.judge(f"{row}-leader", f"the disk of whoever leads {what}", count)
+
+
+@pytest.mark.D1
+@pytest.mark.needs("power-cut")
+def test_others_lead_when_the_disk_of_the_leader_fills_by_and_by(tmp_path: Path, seed: int) -> None:
+    """It refuses at 95 %, so none of its writes ever fails."""
+    with Volume(tmp_path / "disk-one", 64 << 20) as volume:
+        directories = [volume.path / "data", tmp_path / "two", tmp_path / "three"]
+        with Cluster(tmp_path, directories, seed) as cluster:
+            cluster.begin(body_bytes=8_192)
+            leader = cluster.nodes[0]
+            with DiskFull(cluster.history, leave_bytes=12 << 20).active(volume):
+                cluster.wait_until(lambda: cluster.home() is not leader)
+                cluster.wait_for(_ACKS)
+            cluster.judge("D1-filling", "the disk of whoever leads fills by and by", 1)
 
 
 @pytest.mark.N5

@@ -105,7 +105,7 @@ def one_way(cluster: Cluster) -> None:
     others = cluster.others(home)
     with cut(cluster, [(home, others)], cluster.draw.choice(["mute", "deaf"])):
         cluster.wait_for(_ACKS, others)
-        cluster.wait_until_refused(home)
+        cluster.wait_until_refused(home, is_alone=True)
 
 
 def flap(cluster: Cluster) -> None:

@@ -33,7 +33,9 @@ def test_nodes_change_their_version_one_after_another(
         rounds = per_form(1, 1, 20)
         _go_and_come_back(cluster, change, rounds)
         title = "three nodes get another version one after another, and go back"
-        cluster.judge(f"N6-{old}", title, 6 * rounds)
+        report = cluster.judge(f"N6-{old}", title, 6 * rounds)
+    # The shorter forms share the machine with other runs.
+    assert FORM != "long" or report.longest_gap_s <= 1
 
 
 @pytest.mark.N6

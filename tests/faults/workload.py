@@ -3,7 +3,8 @@
 In: a port, a history, a level. Out: a history that the checker can judge. Every client is a thread
 with one raw connection: a producer has one request in flight, of one message or of ``batch_count`` that
 are answered one by one, and takes no answer for an answer but one that is whole; a reader polls one partition by offsets. Both go on through deaths of the node
-until they are told to stop; nothing is ever published twice under one id.
+until they are told to stop. Nothing is published twice under one id, but by producers that repeat: these give idempotency keys, and
+send again what had no answer. All tries of a message are one event, from the first try to the last.
 """
 
 import json
@@ -12,6 +13,7 @@ import re
 import threading
 import time
 from base64 import b64decode
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from types import TracebackType
@@ -26,6 +28,8 @@ ANSWER_S: Final = 60
 _READ_COUNT: Final = 1_000
 # A client that finds nobody asks again after this time; no outcome depends on it.
 _RETRY_S: Final = 0.02
+# So long after its first try a publish is sent again: well inside the window for duplicates.
+_REPEAT_NS: Final = 120_000_000_000
 ID_HEADER: Final = "id"
 # Of a group that nobody changes.
 _GENERATION: Final = 1
@@ -36,7 +40,8 @@ _EARLIEST: Final = re.compile(r"the earliest is (\d+)")
 class Plan:
     """Who does what: ``topics`` with ``partitions`` each, ``producers``, a reader a partition.
 
-    With a ``group`` the first reader of each partition commits there what it has read.
+    With a ``group`` the first reader of each partition commits there what it has read. With ``repeats`` every other
+    producer, from the first on, sends again what had no answer.
     """
 
     level: str = "disk"
@@ -50,12 +55,36 @@ class Plan:
     ttl_share: float = 0.0
     ttl_s: int = 3_600
     pace_s: float = 0.0
+    repeats: bool = False
     # A client that has no answer for so long connects anew; what it asked for is unknown.
     answer_s: float = ANSWER_S
 
     def all_partitions(self) -> list[tuple[str, int]]:
         """Every (topic, partition)."""
         return [(f"faults-{t}", p) for t in range(self.topics) for p in range(self.partitions)]
+
+
+@dataclass(slots=True)
+class _Publish:
+    """A request with what is known of it: ``asked`` of all its messages, ``messages`` of each."""
+
+    request: bytes
+    asked: Event
+    messages: list[Event]
+    tries_count: int = 0
+
+    @property
+    def is_unknown(self) -> bool:
+        return any(message["outcome"] == "unknown" for message in self.messages)
+
+    def learn(self, receipts: list[Event]) -> None:
+        """What a try was told; a refusal says nothing of those before."""
+        for message, receipt in zip(self.messages, receipts, strict=True):
+            assert receipt["status"] != 409, f"{message['msg_id']} is not known again by its key"
+            if not self.tries_count or receipt["outcome"] == "ok" != message["outcome"]:
+                message.update(receipt)
+        self.tries_count += 1
+        self.asked |= {"t_ret": now(), "tries": self.tries_count}
 
 
 class Workload:
@@ -179,54 +208,74 @@ class Workload:
     def _produce(self, number: int) -> None:
         plan = self.plan
         draw = random.Random(f"{self._seed}-{number}")
-        partitions = plan.all_partitions()
-        proc = f"producer-{self._seed}-{number}"
-        seq = 0
+        repeats = plan.repeats and number % 2 == 0
+        seq, unknown = 0, deque[_Publish]()
         with _Client(self._place, plan.answer_s) as client:
             while not self._stop.is_set():
-                topic, partition = draw.choice(partitions)
-                msg_ids = [f"m{self._seed}-{number}-{seq + at}" for at in range(plan.batch_count)]
-                bodies = [_body(msg_id, plan.body_bytes, draw) for msg_id in msg_ids]
-                ttl_s = plan.ttl_s if draw.random() < plan.ttl_share else 0
-                if plan.batch_count == 1:
-                    request = publish_request(
-                        topic, partition, msg_ids[0], bodies[0], plan.level, ttl_s
-                    )
-                else:
-                    request = batch_request(topic, partition, msg_ids, bodies, plan.level, ttl_s)
                 if not client.connect():
                     # Nobody listens, so nothing was attempted.
                     self._stop.wait(_RETRY_S)
                     continue
-                asked: Event = {
-                    "proc": proc,
-                    "op": "pub",
-                    "topic": topic,
-                    "partition": partition,
-                    "producer": proc,
-                    "level": plan.level,
-                    "node": self._url,
-                    "t_inv": now(),
-                }
-                if ttl_s:
-                    asked["ttl_s"] = ttl_s
-                answer = client.exchange(request)
-                asked["t_ret"] = now()
-                receipts = _receipts(answer, plan.batch_count)
-                messages = zip(msg_ids, bodies, receipts, strict=True)
-                self._history.write_all(
-                    asked
-                    | {"seq": seq + at, "msg_id": msg_id, "hash": content_hash(body)}
-                    | receipt
-                    for at, (msg_id, body, receipt) in enumerate(messages)
-                )
+                # New ones go between: the slot of an old one may take nothing for long.
+                if unknown and draw.random() < 0.5:
+                    publish = unknown.popleft()
+                else:
+                    publish = self._new_publish(number, seq, draw, is_keyed=repeats)
+                    seq += plan.batch_count
+                if publish.tries_count and now() > publish.asked["t_inv"] + _REPEAT_NS:
+                    self._write(number, publish)
+                    continue
+                receipts = _receipts(client.exchange(publish.request), plan.batch_count)
+                publish.learn(receipts)
                 for receipt in receipts:
                     status = receipt["status"]
                     self._statuses[status] = self._statuses.get(status, 0) + 1
-                    self._acked[number] += receipt["outcome"] == "ok"
-                seq += plan.batch_count
+                if repeats and publish.is_unknown:
+                    unknown.append(publish)
+                else:
+                    self._write(number, publish)
                 if receipts[0]["outcome"] == "fail" or plan.pace_s:
                     self._stop.wait(plan.pace_s or _RETRY_S)
+        for publish in unknown:
+            self._write(number, publish)
+
+    def _new_publish(
+        self, number: int, seq: int, draw: random.Random, *, is_keyed: bool
+    ) -> _Publish:
+        """The next one of a producer, about to be sent."""
+        plan, proc = self.plan, f"producer-{self._seed}-{number}"
+        topic, partition = draw.choice(plan.all_partitions())
+        msg_ids = [f"m{self._seed}-{number}-{seq + at}" for at in range(plan.batch_count)]
+        bodies = [_body(msg_id, plan.body_bytes, draw) for msg_id in msg_ids]
+        ttl_s = plan.ttl_s if draw.random() < plan.ttl_share else 0
+        if plan.batch_count == 1:
+            request = publish_request(
+                topic, partition, msg_ids[0], bodies[0], plan.level, ttl_s, is_keyed=is_keyed
+            )
+        else:
+            request = batch_request(
+                topic, partition, msg_ids, bodies, plan.level, ttl_s, is_keyed=is_keyed
+            )
+        messages: list[Event] = [
+            {"seq": seq + at, "msg_id": msg_id, "hash": content_hash(body)}
+            for at, (msg_id, body) in enumerate(zip(msg_ids, bodies, strict=True))
+        ]
+        asked: Event = {
+            "proc": proc,
+            "op": "pub",
+            "topic": topic,
+            "partition": partition,
+            "producer": proc,
+            "level": plan.level,
+            "node": self._url,
+            "t_inv": now(),
+        }
+        return _Publish(request, asked | ({"ttl_s": ttl_s} if ttl_s else {}), messages)
+
+    def _write(self, number: int, publish: _Publish) -> None:
+        """Nothing more will be known of it."""
+        self._history.write_all(publish.asked | message for message in publish.messages)
+        self._acked[number] += sum(message["outcome"] == "ok" for message in publish.messages)
 
     def _read(self, number: int) -> None:
         partitions = self.plan.all_partitions()
@@ -309,9 +358,16 @@ class _Client:
 
 
 def publish_request(
-    topic: str, partition: int, msg_id: str, body: bytes, level: str, ttl_s: int = 0
+    topic: str,
+    partition: int,
+    msg_id: str,
+    body: bytes,
+    level: str,
+    ttl_s: int = 0,
+    *,
+    is_keyed: bool = False,
 ) -> bytes:
-    """The bytes of one publish; the id travels in a header of the record."""
+    """The bytes of one publish; the id travels in a header of the record, and may be its idempotency key."""
     lines = [
         f"POST /v1/topics/{topic}/messages HTTP/1.1",
         "Host: localhost",
@@ -323,16 +379,26 @@ def publish_request(
     ]
     if ttl_s:
         lines.append(f"Sprawl-TTL: {ttl_s}")
+    if is_keyed:
+        lines.append(f"Idempotency-Key: {msg_id}")
     return "\r\n".join([*lines, "", ""]).encode() + body
 
 
 def batch_request(
-    topic: str, partition: int, msg_ids: list[str], bodies: list[bytes], level: str, ttl_s: int = 0
+    topic: str,
+    partition: int,
+    msg_ids: list[str],
+    bodies: list[bytes],
+    level: str,
+    ttl_s: int = 0,
+    *,
+    is_keyed: bool = False,
 ) -> bytes:
     """The bytes of one publish of several messages."""
     messages = [
         {"payload": body.decode(), "headers": {ID_HEADER: msg_id}}
         | ({"ttl_s": ttl_s} if ttl_s else {})
+        | ({"idempotency_key": msg_id} if is_keyed else {})
         for msg_id, body in zip(msg_ids, bodies, strict=True)
     ]
     content = json.dumps({"messages": messages}).encode()
@@ -369,6 +435,8 @@ def receipt_of(status: int, found: dict[str, Any]) -> Event:
         return {"outcome": outcome_of(found["status"]), "status": found["status"]}
     reached = found["durability"]["reached"]
     event: Event = {"outcome": "ok", "status": status, "message": found["id"]}
+    if found.get("duplicate"):
+        event["duplicate"] = True
     return event | {"offset": found["offset"], "reached": reached}
 
 
