@@ -6,6 +6,7 @@ as a share of what the first takes in the same seconds), ``cluster-ten`` (ten no
 each knows all and takes publishes), ``cluster-ten-memory`` (of the largest of them then, with
 whatever processes it has started),
 ``third-node`` (from its start until each slot has three replicas that are in sync),
+``cluster-subscribe`` (from the answer of one node until another one knows a subscription, and gives its message),
 ``fourth-node-join``, ``fourth-node-copy`` and ``fourth-node-balance`` (``bench.fourth``). Each writes
 ``perf/results/<date>-<figure>.json`` as ``bench.disk`` does. The leader runs on core 0; the second
 node shares core 1 with the load, which is another machine in earnest.
@@ -27,6 +28,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import cycle, permutations
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -170,6 +172,39 @@ def third(folder: Path) -> dict[str, float]:
     return {"value": took - began, "after_ready_s": took - ready}
 
 
+def subscribe(folder: Path) -> dict[str, float]:
+    """The longest times on three nodes, over all ways to give each a part, while topics have leaders of their own."""
+    known_s, given_s = [], []
+    with failover.three(folder) as nodes:
+
+        def is_spread() -> bool:
+            for topic in fourth.TOPICS:
+                fourth.put(nodes["one"].port, topic, b"work", "")
+            failover.ask(nodes["one"].port, "POST", "/v1/cluster:rebalance")
+            return len({row["leader"] for row in failover.slots(nodes["one"])} - {None}) == 3
+
+        failover.until(is_spread)
+        for topic, three in zip(fourth.TOPICS, cycle(permutations(nodes.values()))):
+            found = hand_on(topic, *(node.port for node in three))
+            known_s.append(found[0])
+            given_s.append(found[1])
+    return {"value": max(*known_s, *given_s), "known_s": max(known_s), "given_s": max(given_s)}
+
+
+def hand_on(topic: str, first: int, second: int, third: int) -> tuple[float, float]:
+    """Seconds until the second node knows what was subscribed at the first, and gives what was published at the third."""
+    path = f"/v1/subscriptions/{topic}"
+    made = json.dumps({"topics": [topic]})
+    failover.until(lambda: failover.ask(first, "PUT", path, made)[0] in {200, 201})
+    made_s = time.perf_counter()
+    failover.until(lambda: failover.ask(second, "GET", path)[0] == 200)
+    known_s = time.perf_counter() - made_s
+    fourth.put(third, topic, b"handed on", topic)
+    published_s = time.perf_counter()
+    failover.until(lambda: b"handed on" in failover.ask(second, "POST", f"{path}:pull", "{}")[1])
+    return known_s, time.perf_counter() - published_s
+
+
 def route_hits(port: int) -> float:
     """Which share of the routes that a node needed it found in its cache."""
     _, data = failover.ask(port, "GET", "/metrics")
@@ -247,6 +282,11 @@ FIGURES: dict[str, Figure] = {
         "s",
         third,
     ),
+    "cluster-subscribe": (
+        "subscribe on one node of three, publish on another one, read on the third",
+        "s",
+        subscribe,
+    ),
     "forward-publish": (
         "single publishes to two nodes on 64 connections, to the one that does not lead",
         "× to the leader",
@@ -260,7 +300,7 @@ FIGURES: dict[str, Figure] = {
     "fourth-node-join": ("p99 of publishes while a fourth node comes", "× before", fourth.join),
     "fourth-node-copy": ("the same, and it has 256 MiB to copy", "× before", fourth.copy),
     "fourth-node-balance": (
-        "the busiest of four nodes, once they have shared the work of 48 topics",
+        "the busiest of four nodes, once they have shared 30,000 messages a second by themselves",
         "above the mean",
         fourth.balance,
     ),

@@ -2,11 +2,11 @@
 
 Three nodes on this machine hold every slot.
 
-``failover``: one client publishes through those that live, message after message, and tries again until each is answered.
-``KILLS`` times the leader is killed (SIGKILL) in the middle of that, and started again. Out: the p99 and the median of the
-time from the kill to the next acknowledged publish, in seconds.
+``failover``: ``CLIENTS`` clients publish, message after message; one that is not answered tries the next node.
+``KILLS`` times the leader is killed (SIGKILL) in the middle of that, and started again. Out: the longest time that any publish took with
+its tries, which of so few kills is the p99; and the median from a kill until a new publish is acknowledged, in seconds.
 
-``planned-restart``: ``CLIENTS`` clients publish, message after message; one that is not answered tries the next node. Each
+``planned-restart``: beside the same clients each
 node in turn is stopped in order (SIGTERM) and started again, ``TURNS`` times. Out: the longest time in which a client had
 no answer, in seconds, and how many messages one more try was not enough for.
 
@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from itertools import count
+from itertools import count, cycle
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -34,8 +34,8 @@ from bench.peers.process import Server, free_port
 KILLS = 30
 NAMES = ("one", "two", "three")
 TOPIC = "/v1/topics/t/messages"
-# Messages between two kills.
-BETWEEN = 50
+PROBE = "/v1/topics/probe/messages"
+BETWEEN_S = 0.5
 TRY_S = 0.5
 CLIENTS = 3
 TURNS = 5
@@ -140,46 +140,6 @@ def three(folder: Path) -> Iterator[dict[str, Node]]:
         yield nodes
 
 
-def failover(folder: Path) -> dict[str, float]:
-    """One run of ``KILLS`` kills."""
-    numbers, gaps = count(), []
-    acknowledged: list[str] = []
-    with three(folder) as nodes:
-
-        def publish(to: list[Node]) -> None:
-            number = str(next(numbers))
-            for attempt in count():
-                port = to[attempt % len(to)].port
-                if ask(port, "POST", TOPIC, number, f"k{number}")[0] in {200, 201}:
-                    acknowledged.append(number)
-                    return
-                time.sleep(0.01)
-
-        for _ in range(KILLS):
-            leader = nodes[slots(nodes["one"])[0]["leader"]]
-            others = [node for node in nodes.values() if node is not leader]
-            for _ in range(BETWEEN):
-                publish(others)
-            leader.kill()
-            killed_s = time.monotonic()
-            publish(others)
-            gaps.append(time.monotonic() - killed_s)
-            leader.reap()
-            leader.start()
-            until(lambda: all(is_whole(node) for node in nodes.values()))
-        found = read(nodes["two"], len(acknowledged))
-    if found != acknowledged:
-        missing = len(set(acknowledged) - set(found))
-        raise SystemExit(f"bench: {missing} of {len(acknowledged)} acknowledged are missing")
-    return {
-        # Of so few the p99 is the longest.
-        "value": max(gaps),
-        "median_s": median(gaps),
-        "kills": len(gaps),
-        "acknowledged": len(acknowledged),
-    }
-
-
 class Client:
     """Publishes message after message until it is told to end; ``acknowledged`` has the time that each took, and its tries."""
 
@@ -202,6 +162,9 @@ class Client:
             while not self._publish(payload):
                 self._at += 1
                 tries += 1
+                if tries > len(self._nodes):
+                    # Nobody takes it now.
+                    time.sleep(0.01)
             self.acknowledged[payload] = time.monotonic() - began_s, tries
 
     def _publish(self, payload: str) -> bool:
@@ -209,26 +172,62 @@ class Client:
         return ask(port, "POST", TOPIC, payload, payload, PATIENT_S)[0] in {200, 201}
 
 
-def planned_restart(folder: Path) -> dict[str, float]:
-    """One run of ``TURNS`` restarts of each node."""
+@contextmanager
+def loaded(folder: Path) -> Iterator[tuple[dict[str, Node], dict[str, tuple[float, int]]]]:
+    """Three nodes with clients, and what these were acknowledged by the end; then all of that has to be there, once."""
     with three(folder) as nodes, ThreadPoolExecutor(CLIENTS) as threads:
         clients = [Client(list(nodes.values()), name) for name in range(CLIENTS)]
         running = [threads.submit(client.run) for client in clients]
+        taken: dict[str, tuple[float, int]] = {}
         try:
-            for node in TURNS * list(nodes.values()):
-                node.stop()
-                node.start()
-                until(lambda: all(is_whole(one) for one in nodes.values()))
+            yield nodes, taken
         finally:
             for client in clients:
                 client.is_over.set()
-        for ended in running:
+        for client, ended in zip(clients, running, strict=True):
             ended.result()
-        taken = {key: value for client in clients for key, value in client.acknowledged.items()}
+            taken |= client.acknowledged
         found = read(nodes["two"], len(taken))
     if sorted(found) != sorted(taken):
         missing = len(taken.keys() - set(found))
         raise SystemExit(f"bench: {missing} of {len(taken)} acknowledged are missing")
+
+
+def failover(folder: Path) -> dict[str, float]:
+    """One run of ``KILLS`` kills."""
+    gaps = []
+    with loaded(folder) as (nodes, taken):
+        for number in range(KILLS):
+            leader = nodes[slots(nodes["one"])[0]["leader"]]
+            others = [node for node in nodes.values() if node is not leader]
+            # Not a wait: the clients are at work for so long.
+            time.sleep(BETWEEN_S)
+            killed_s = time.monotonic()
+            leader.kill()
+            for node in cycle(others):
+                if ask(node.port, "POST", PROBE, str(number))[0] == 201:
+                    break
+                time.sleep(0.01)
+            gaps.append(time.monotonic() - killed_s)
+            leader.reap()
+            leader.start()
+            until(lambda: all(is_whole(node) for node in nodes.values()))
+    return {
+        "value": max(*gaps, *(seconds for seconds, _ in taken.values())),
+        "median_s": median(gaps),
+        "kills": len(gaps),
+        "tried_again": sum(tries > 1 for _, tries in taken.values()),
+        "acknowledged": len(taken),
+    }
+
+
+def planned_restart(folder: Path) -> dict[str, float]:
+    """One run of ``TURNS`` restarts of each node."""
+    with loaded(folder) as (nodes, taken):
+        for node in TURNS * list(nodes.values()):
+            node.stop()
+            node.start()
+            until(lambda: all(is_whole(one) for one in nodes.values()))
     return {
         "value": max(seconds for seconds, _ in taken.values()),
         "tried_again": sum(tries > 1 for _, tries in taken.values()),

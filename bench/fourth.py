@@ -5,18 +5,21 @@ In: folders. Out: the figures ``fourth-node-join``, ``fourth-node-copy`` and ``f
 that fall into it. One that is missing at the end makes a run no figure. All four nodes and the clients share two cores.
 """
 
+import asyncio
 import json
 import random
 import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
+from statistics import fmean
 from threading import Event, Thread
 
 from bench.failover import Node, ask, slots, until
-from sprawl._native import slot_of
+from sprawl.client import Client as Caller
 
 TOPICS = tuple(f"t{number}" for number in range(48))
 CLIENTS = 8
@@ -26,7 +29,11 @@ WATCHED_S = 15
 # What a node that joins has to copy, in messages of 64 KiB of which nothing can be left out: 256 MiB.
 HELD = 4_096
 HELD_BYTES = 65_536
-BALANCED_S_MAX = 180
+# Messages a second that are worth sharing, and how long the nodes have for that and then to show that they are done.
+BUSY_RATE = 30_000
+BURST_S = 0.25
+BALANCED_S_MAX = 300
+CALM_S = 60
 # Steps of changing replicas follow each other sooner.
 STEP_S = 8
 
@@ -64,9 +71,9 @@ class Client(Thread):
 
 
 @contextmanager
-def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
-    """Three nodes under load, and a fourth that is not started; at the end all that was acknowledged has to be there."""
-    over, nodes = Event(), list[Node]()
+def four(folder: Path) -> Iterator[list[Node]]:
+    """Three nodes that hold all slots, and a fourth that is not started."""
+    nodes = list[Node]()
     with ExitStack() as stack:
         for name in ("one", "two", "three", "four"):
             seeds = ",".join(f"127.0.0.1:{node.cluster_port}" for node in nodes)
@@ -74,8 +81,23 @@ def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
             stack.callback(nodes[-1].stop)
             if name != "four":
                 nodes[-1].start()
-        *old, fourth = nodes
-        until(lambda: all(is_held(node, 3) for node in old))
+        until(lambda: all(is_held(node, 3) for node in nodes[:3]))
+        yield nodes
+
+
+def check_count(node: Node, sent: int) -> None:
+    """Ends the run unless the topics have as many messages as were acknowledged."""
+    paths = (f"/v1/topics/{topic}" for topic in TOPICS)
+    found = sum(json.loads(ask(node.port, "GET", path)[1])["messages"] for path in paths)
+    if found != sent:
+        raise SystemExit(f"bench: {sent} were acknowledged, and {found} are there")
+
+
+@contextmanager
+def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
+    """The same under load; at the end all that was acknowledged has to be there."""
+    over = Event()
+    with four(folder) as (*old, fourth):
         for number in range(held):
             put(old[0].port, "held", random.randbytes(HELD_BYTES), f"h{number}")
         clients = [Client(number, [node.port for node in old], over) for number in range(CLIENTS)]
@@ -87,11 +109,7 @@ def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
             over.set()
             for client in clients:
                 client.join()
-        sent = sum(len(client.took) for client in clients)
-        paths = (f"/v1/topics/{topic}" for topic in TOPICS)
-        found = sum(json.loads(ask(old[0].port, "GET", path)[1])["messages"] for path in paths)
-        if found != sent:
-            raise SystemExit(f"bench: {sent} were acknowledged, and {found} are there")
+        check_count(old[0], sum(len(client.took) for client in clients))
 
 
 def copies(node: Node) -> Counter[str]:
@@ -154,25 +172,55 @@ def join(folder: Path, held: int = 0) -> dict[str, float]:
     }
 
 
+async def keep_busy(nodes: list[Node], over: Event) -> int:
+    """Publishes ``BUSY_RATE`` messages a second, to the busiest topic five times as many as to the calmest; gives how many."""
+    weights = [1 + 4 * at / (len(TOPICS) - 1) for at in range(len(TOPICS))]
+    counts = [round(BUSY_RATE * BURST_S * weight / sum(weights)) for weight in weights]
+    urls, sent, due_s = [f"http://127.0.0.1:{node.port}" for node in nodes], 0, time.monotonic()
+    async with Caller(urls) as client, client.producer() as producer:
+        while not over.is_set():
+            for topic, messages in zip(TOPICS, counts, strict=True):
+                for _ in range(messages):
+                    await producer.publish(topic, b"a small message")
+            sent, due_s = sent + sum(counts), due_s + BURST_S
+            await asyncio.sleep(due_s - time.monotonic())
+    return sent
+
+
 def balance(folder: Path) -> dict[str, float]:
-    """By which share of the mean the busiest of four nodes is above it, once they have shared the work."""
-    with loaded(folder) as (fourth, _):
+    """By which share of the mean the busiest of four nodes is above it, once they have shared the work without being asked to.
+
+    That is by what each has counted, in the minute after the last change of the slot table.
+    """
+    over = Event()
+    with four(folder) as (*old, fourth), ThreadPoolExecutor(1) as threads:
         fourth.start()
         wait_for(fourth)
-        began_s = time.monotonic()
-        while excess(fourth) > 0.05 and time.monotonic() - began_s < BALANCED_S_MAX:
-            ask(fourth.port, "POST", "/v1/cluster:rebalance")
-            time.sleep(5)
-        return {"value": excess(fourth), "seconds": time.monotonic() - began_s}
+        busy = threads.submit(asyncio.run, keep_busy(old, over))
+        began_s = changed_s = time.monotonic()
+        table, looks = slots(fourth), list[list[float]]()
+        try:
+            while time.monotonic() - changed_s < CALM_S:
+                if time.monotonic() - began_s > BALANCED_S_MAX:
+                    raise SystemExit(f"bench: slots still move after {BALANCED_S_MAX} s")
+                time.sleep(5)
+                if (found := slots(fourth)) != table:
+                    table, changed_s, looks = found, time.monotonic(), []
+                else:
+                    looks.append(appended(fourth))
+        finally:
+            over.set()
+        check_count(old[0], busy.result())
+    # The first one may have been counted before the change.
+    rates = [fmean(of_one) for of_one in zip(*looks[1:], strict=True)]
+    return {
+        "value": max(rates) / fmean(rates) - 1,
+        "seconds": changed_s - began_s,
+        "rate": sum(rates),
+    }
 
 
-def excess(node: Node) -> float:
-    """The same now; all topics have as much to do."""
-    rows = slots(node)
-    leaders = Counter(
-        row["leader"]
-        for slot in (slot_of(topic, 0) for topic in TOPICS)
-        for row in rows
-        if row["start"] <= slot < row["end"]
-    )
-    return max(leaders.values()) / (len(TOPICS) / 4) - 1
+def appended(node: Node) -> list[float]:
+    """Messages a second that each member takes as a leader."""
+    members = json.loads(ask(node.port, "GET", "/v1/cluster?load=true", try_s=5)[1])["members"]
+    return [member["load"]["appended_per_s"] for member in members]
