@@ -35,7 +35,7 @@ BURST_S = 0.25
 BALANCED_S_MAX = 300
 CALM_S = 60
 # Steps of changing replicas follow each other sooner.
-STEP_S = 8
+STEP_S = 13
 
 
 def put(port: int, topic: str, body: bytes, key: str) -> None:

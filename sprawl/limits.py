@@ -794,8 +794,8 @@ REPLICA_COME_TICKS: Final = 50
 REPLICA_JOINT_TICKS: Final = 300
 # Slots of which one step changes the replicas, while each has enough of them: what is published to them takes a moment longer.
 REPLICA_STEP_SLOTS: Final = 1_024
-# Looks from any change of the slot table to the next of these steps: each has all nodes work through that table, and is to be seen by less
-# than one publish in a hundred.
+# Looks from any change of the slot table to the next of these steps, and half of those between two: each has all nodes work through that
+# table, and is to be seen by less than one publish in a hundred.
 REPLICA_STEP_TICKS: Final = 50
 # The longest pause before a node that did not get all of some slots is to count for them again: an hour.
 REPLICA_REST_TICKS_MAX: Final = 36_000

@@ -218,9 +218,13 @@ def change_slots(plans: Iterable[SlotPlan]) -> ChangeSlots:
     """One command for all of ``plans``. Raises KeyError for a leader that is no replica."""
     places: dict[str, int] = {}
     changes = []
+    last = shape = None
     for plan in plans:
-        replicas = tuple(places.setdefault(name, len(places)) for name in plan.replicas)
-        leader = None if plan.leader is None else places[plan.leader]
-        in_sync = sum(1 << i for i, name in enumerate(plan.replicas) if name in plan.in_sync)
-        changes.append(SlotChange(plan.slot, plan.epoch, leader, replicas, in_sync))
+        # Of a thousand slots most become what the one before does.
+        if (named := (plan.leader, plan.replicas, plan.in_sync)) != last or shape is None:
+            replicas = tuple(places.setdefault(name, len(places)) for name in plan.replicas)
+            leader = None if plan.leader is None else places[plan.leader]
+            in_sync = sum(1 << i for i, name in enumerate(plan.replicas) if name in plan.in_sync)
+            last, shape = named, (leader, replicas, in_sync)
+        changes.append(SlotChange(plan.slot, plan.epoch, *shape))
     return ChangeSlots(tuple(places), tuple(changes))

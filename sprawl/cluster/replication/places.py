@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Self
 
 from sprawl._native import SlotTable
+from sprawl.cluster.control.commands import SlotPlan
 from sprawl.cluster.replication.failover import Vacancy
 from sprawl.limits import REPLICAS_WANTED_COUNT
 
@@ -23,6 +24,11 @@ class Group(NamedTuple):
     epoch: int
     replicas: tuple[str, ...]
     in_sync: int
+
+    def plan(self, slot: int) -> SlotPlan:
+        """How one of these slots is now."""
+        in_sync = tuple(name for at, name in enumerate(self.replicas) if self.in_sync >> at & 1)
+        return SlotPlan(slot, self.epoch, self.leader, self.replicas, in_sync)
 
     @property
     def is_pair_in_sync(self) -> bool:

@@ -9,7 +9,7 @@ docs/design/leaders.md.
 """
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Final, Literal, NamedTuple, Protocol
@@ -182,6 +182,8 @@ class Replicator:
         # Who did not get all of some slots in time: the look before which it is to count for no more of them, and how many looks that was.
         self._rests: dict[str, tuple[int, int]] = {}
         self._looks = 0
+        # The look before which no further slots that have all their replicas get other ones.
+        self._step_look = 0
         # What this node leads and others than the present replicas shall hold, as of a table and of who can: whether all replicas
         # can, how one of these slots is, who shall hold it, and all that are the same. Those of which a replica is missing come first.
         self._misplaced: list[tuple[bool, Group, tuple[str, ...], list[int]]] = []
@@ -919,7 +921,7 @@ class Replicator:
         for group in self._places.groups:
             if group.leader == node_id:
                 order = (*(name for name in group.replicas if name != node_id), node_id)
-                known = [name for at, name in enumerate(group.replicas) if group.in_sync >> at & 1]
+                known = group.plan(0).in_sync
                 plans += [SlotPlan(slot, group.epoch, None, order, known) for slot in group.slots]
         self._propose(change_slots(plans))
 
@@ -1003,25 +1005,20 @@ class Replicator:
     def _give(self, slots: Mapping[int, int], to: str) -> None:
         """Takes nothing more for slots, so that another holder can have all of them and lead."""
         led = [slot for slot, epoch in slots.items() if self._places.led.get(slot) == epoch]
-        plans = {}
-        for slot, current in self._current(led).items():
+        plans: dict[int, SlotPlan] = {}
+        for current, same in self._current(led):
             plan = next_seats(current, to, {self._me})
             # Of equals the first replica leads.
             order = (to, *plan.replicas[:-1])
-            plans[slot] = SlotPlan(slot, plan.epoch, None, order, plan.in_sync)
+            plans |= _for_all(SlotPlan(plan.slot, plan.epoch, None, order, plan.in_sync), same)
         self._begin(_Gift(to, plans))
 
-    def _current(self, slots: Iterable[int]) -> dict[int, SlotPlan]:
-        """How slots are that this node leads."""
-        assert self._table is not None, "a node leads by its table"
-        entries, names = self._table.entries(), self._table.members
-        plans = {}
-        for slot in slots:
-            _, epoch, replicas, bits = entries[slot]
-            seats = [names[place] for place in replicas]
-            in_sync = [name for at, name in enumerate(seats) if bits >> at & 1]
-            plans[slot] = SlotPlan(slot, epoch, self._me, seats, in_sync)
-        return plans
+    def _current(self, slots: Iterable[int]) -> Iterator[tuple[SlotPlan, list[int]]]:
+        """How slots are: of each kind one, and all that are the same."""
+        asked = frozenset(slots)
+        for group in self._places.groups:
+            if same := sorted(group.slots & asked):
+                yield group.plan(same[0]), same
 
     def _begin(self, gift: _Gift) -> None:
         """Has another holder count for slots from now on, so that it has what is committed when it becomes their replica or leader."""
@@ -1057,7 +1054,10 @@ class Replicator:
         if not gift.paused:
             self._note_try(gift.to, is_done=not lacking)
         gift.is_proposed = True
-        self._propose(change_slots({**gift.plans, **self._current(lacking)}.values()))
+        plans = dict(gift.plans)
+        for current, same in self._current(lacking):
+            plans |= _for_all(current, same)
+        self._propose(change_slots(plans.values()))
 
     def _note_try(self, name: str, *, is_done: bool) -> None:
         """Has a node rest that did not get all of some slots, each time for longer: a try costs these an epoch."""
@@ -1136,15 +1136,18 @@ class Replicator:
             return
         is_whole, first, wanted, _ = self._misplaced[0]
         comes = next(name for name in wanted if name not in first.replicas)
-        if self._late[comes] or (is_whole and self._ticks < REPLICA_STEP_TICKS):
+        is_early = self._ticks < REPLICA_STEP_TICKS or self._looks < self._step_look
+        if self._late[comes] or (is_whole and is_early):
             return
-        seats: dict[int, tuple[str, ...]] = {}
+        if is_whole:
+            # A step holds publishes up for some 50 ms: so it meets one of two hundred.
+            self._step_look = self._looks + 2 * REPLICA_STEP_TICKS
+        count = REPLICA_STEP_SLOTS if is_whole else SLOTS_COUNT
+        plans: dict[int, SlotPlan] = {}
         for is_same, group, shall, slots in self._misplaced:
             if is_same == is_whole and comes in shall and comes not in group.replicas:
-                seats |= dict.fromkeys(slots, shall)
-        count = REPLICA_STEP_SLOTS if is_whole else SLOTS_COUNT
-        current = self._current(list(seats)[:count])
-        plans = {slot: next_seats(plan, comes, seats[slot]) for slot, plan in current.items()}
+                plan = next_seats(group.plan(slots[0]), comes, shall)
+                plans |= _for_all(plan, slots[: count - len(plans)])
         self._begin(_Gift(comes, plans))
 
     def _find_misplaced(self, there: tuple[str, ...]) -> None:
@@ -1164,3 +1167,9 @@ class Replicator:
                     found.setdefault(wanted[slot], []).append(slot)
             self._misplaced += [(is_whole, group, shall, slots) for shall, slots in found.items()]
         self._misplaced.sort(key=itemgetter(0))
+
+
+def _for_all(plan: SlotPlan, slots: Iterable[int]) -> dict[int, SlotPlan]:
+    """The same for each of these slots."""
+    shape = plan.epoch, plan.leader, plan.replicas, plan.in_sync
+    return {slot: SlotPlan(slot, *shape) for slot in slots}
