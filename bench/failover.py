@@ -29,7 +29,7 @@ from statistics import median
 from typing import Any
 
 from bench.disk import MIB, Figure, launch_at, take_figures
-from bench.peers.process import Server, free_port
+from bench.peers.process import CpuTime, Server, free_port
 
 KILLS = 30
 NAMES = ("one", "two", "three")
@@ -62,12 +62,10 @@ class Node:
         """Where others find it."""
         return (self._folder / "cluster-port").read_text()
 
-    @property
-    def cpu_s(self) -> float:
+    def cpu(self) -> CpuTime:
         """Processor time that it has used since its start, with its children."""
         assert self._server is not None, "a node that runs"
-        used = self._server.cpu()
-        return used.user_s + used.system_s
+        return self._server.cpu()
 
     def start(self) -> None:
         """Returns once it answers."""

@@ -8,6 +8,7 @@ Every server may use both cores; the load has core 1.
 
 ``cpu_us`` is what the three nodes and the load together need of a processor for one message, ``ceiling`` how many
 messages a second this machine has processors for by that: what the three nodes could take if nobody ever waited.
+``ceiling_ratio`` is the value then, ``kernel_us`` the part of ``cpu_us`` that the nodes spend in the kernel.
 """
 
 import os
@@ -66,6 +67,7 @@ def compare(folder: Path, level: str, options: str) -> dict[str, float]:
     path = PATH + level
     rates: dict[int, list[float]] = {}
     costs: list[float] = []
+    kernel_costs: list[float] = []
     with three(folder) as nodes, theirs(folder, options) as peer:
         node = nodes[slots(nodes["one"])[0]["leader"]].port
         # Whoever asks for `quorum` first gets more, until the cluster has agreed on it.
@@ -74,20 +76,27 @@ def compare(folder: Path, level: str, options: str) -> dict[str, float]:
         words = {node: (*OURS, path), peer: THEIRS}
         for at in range(ROUNDS):
             for port in (node, peer) if at % 2 else (peer, node):
-                used_s = sum(each.cpu_s for each in nodes.values())
+                before = [each.cpu() for each in nodes.values()]
                 report = run_load(load_command(words[port], f"127.0.0.1:{port}", LOAD_S))
                 check(report)
                 rates.setdefault(port, []).append(report["rate"])
                 if port == node:
-                    used_s = sum(each.cpu_s for each in nodes.values()) - used_s
+                    pairs = zip(nodes.values(), before, strict=True)
+                    used = [each.cpu().since(was) for each, was in pairs]
+                    kernel_s = sum(each.system_s for each in used)
+                    used_s = kernel_s + sum(each.user_s for each in used)
+                    kernel_costs.append(kernel_s * 1e6 / report["total"])
                     costs.append((used_s + report["generator_cpu_s"]) * 1e6 / report["total"])
         ours_rate, theirs_rate, cpu_us = median(rates[node]), median(rates[peer]), median(costs)
+    ceiling = (os.cpu_count() or 1) * 1e6 / cpu_us
     return {
         "value": ours_rate / theirs_rate,
         "sprawl": ours_rate,
         "jetstream": theirs_rate,
         "cpu_us": cpu_us,
-        "ceiling": (os.cpu_count() or 1) * 1e6 / cpu_us,
+        "kernel_us": median(kernel_costs),
+        "ceiling": ceiling,
+        "ceiling_ratio": ceiling / theirs_rate,
     }
 
 
