@@ -204,10 +204,11 @@ def balance(folder: Path) -> dict[str, float]:
                 if time.monotonic() - began_s > BALANCED_S_MAX:
                     raise SystemExit(f"bench: slots still move after {BALANCED_S_MAX} s")
                 time.sleep(5)
-                if (found := slots(fourth)) != table:
+                # Without an answer it is as it was.
+                if (found := slots(fourth) or table) != table:
                     table, changed_s, looks = found, time.monotonic(), []
-                else:
-                    looks.append(appended(fourth))
+                elif rates := appended(fourth):
+                    looks.append(rates)
         finally:
             over.set()
         check_count(old[0], busy.result())
@@ -221,6 +222,7 @@ def balance(folder: Path) -> dict[str, float]:
 
 
 def appended(node: Node) -> list[float]:
-    """Messages a second that each member takes as a leader."""
+    """Messages a second that each member takes as a leader; nothing when one of them does not say."""
     members = json.loads(ask(node.port, "GET", "/v1/cluster?load=true", try_s=5)[1])["members"]
-    return [member["load"]["appended_per_s"] for member in members]
+    loads = [member["load"] for member in members]
+    return [load["appended_per_s"] for load in loads] if all(loads) else []

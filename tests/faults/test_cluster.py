@@ -61,8 +61,8 @@ def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
     cluster.wait_for(_ACKS)
     title = "one node of three cut off from the others"
     cluster.judge("N1", title, len(cuts), refuses_after_s=round(max(refused_s), 2))
-    # The shorter forms share the machine with other runs, which may hold up a node at any time.
-    assert (max if FORM == "long" else min)(refused_s) <= _REFUSES_S, refused_s
+    # The shorter forms share the machine with other runs, which may hold up a node at any time: one cut alone says nothing.
+    assert FORM == "test" or (max if FORM == "long" else min)(refused_s) <= _REFUSES_S, refused_s
 
 
 @pytest.mark.N1
@@ -165,15 +165,19 @@ def publish_at_quorum(node: NodeProcess, name: str, answered: list[str]) -> None
 def read_aside(cluster: Cluster) -> set[str]:
     """The payloads of that topic."""
     found, place = set[str](), "earliest"
-    with httpx.Client(timeout=60) as http:
-        while True:
-            url = f"{cluster.home().url}/v1/topics/{ASIDE}/messages?from={place}&limit=1000"
-            if (answer := http.get(url)).status_code != 503:
-                page = answer.json()
-                found.update(message["payload"] for message in page["messages"])
-                if page["up_to_date"]:
-                    return found
-                place = f"cursor:{page['cursor']}"
+
+    def is_read() -> bool:
+        nonlocal place
+        url = f"{cluster.home().url}/v1/topics/{ASIDE}/messages?from={place}&limit=1000"
+        if (answer := httpx.get(url, timeout=60)).status_code == 503:
+            return False
+        page = answer.json()
+        found.update(message["payload"] for message in page["messages"])
+        place = f"cursor:{page['cursor']}"
+        return bool(page["up_to_date"])
+
+    cluster.wait_until(is_read)
+    return found
 
 
 @pytest.mark.P2

@@ -59,8 +59,10 @@ def _home_epoch(five: "World") -> int:
 SHAPES: Final = {"bridge": bridge, "pair": pair, "last link": last_link}
 
 
-def _life(seed: int, shape: str, has_stuck: bool) -> None:
+def _life(seed: int, shape: str, has_stuck: bool, everybody: str = "abcde") -> None:
     from tests.sim import cloud, world
+
+    is_five = len(everybody) == 5
 
     def life(five: world.World) -> None:
         five.awaited.clear()
@@ -75,8 +77,8 @@ def _life(seed: int, shape: str, has_stuck: bool) -> None:
         five.play(4)
         home = five.home()
         assert home is not None
-        names = five.rng.sample(five.names, 5)
-        if seed % 2:
+        names = five.rng.sample(five.names, len(everybody))
+        if seed % 2 and is_five:
             # Afterwards slots have several leaders.
             five.crash(home.name, has_power=True)
             five.later(3, five.restart, home.name)
@@ -84,9 +86,13 @@ def _life(seed: int, shape: str, has_stuck: bool) -> None:
         else:
             names.remove(home.name)
             names.insert(0, home.name)
+        if not is_five:
+            home.replicator.move([slot for _, slot in world._topics()[::2]], names[1])
+            five.play(4)
+            assert five.hosts[names[1]].replicator._places.led
         cuts = SHAPES[shape](names)
         if has_stuck:
-            five.set_stuck(names[-1 - seed // 2 % 5], True)
+            five.set_stuck(names[-1 - seed // 2 % 5 if is_five else -1], True)
         five.block(way for cut in cuts for way in permutations(cut))
         five.play(_NOTICED_S)
         five.burst(20)
@@ -95,12 +101,12 @@ def _life(seed: int, shape: str, has_stuck: bool) -> None:
             lambda: all(one.offset is not None or five._is_left(one) for one in asked), _SERVED_S
         ), f"{cuts}: {five._open()}"
         if has_stuck:
-            # The only one that hears all may be who cannot lead.
             five.play(_TOGETHER_S)
             epoch = _home_epoch(five)
             five.play(_SERVED_S)
             assert _home_epoch(five) == epoch, f"{cuts}: the home changes again and again"
-        else:
+        # Of five the only one that hears all may be who cannot lead, and is not needed for all slots.
+        if not (has_stuck and is_five):
             assert five.play_until(lambda: _is_given(five, asked), _SERVED_S), (
                 f"{cuts}: the home lacks what was answered"
             )
@@ -110,7 +116,7 @@ def _life(seed: int, shape: str, has_stuck: bool) -> None:
         five.heal_all()
         five.check_end()
 
-    world.clusters, cloud.share = ["abcde"], 0.0
+    world.clusters, cloud.share = [everybody], 0.0
     live(seed, life)
 
 
@@ -119,7 +125,15 @@ def _life(seed: int, shape: str, has_stuck: bool) -> None:
 def test_slots_with_a_majority_are_served_whoever_has_no_link_to_whom(
     shape: str, has_stuck: bool
 ) -> None:
+    _live_all(shape, has_stuck)
+
+
+def test_of_three_who_had_better_not_lead_does_between_two_that_have_no_link() -> None:
+    _live_all("pair", True, "abc")
+
+
+def _live_all(*given: object) -> None:
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, context, initializer=begin) as pool:
-        for life in [pool.submit(_life, seed, shape, has_stuck) for seed in range(SEEDS_COUNT)]:
+        for life in [pool.submit(_life, seed, *given) for seed in range(SEEDS_COUNT)]:
             life.result()

@@ -408,10 +408,11 @@ class Replicator:
         return {name for name in self._able() if self._late.get(name) == 0 and not self._word(name)}
 
     def _able(self) -> set[str]:
-        """Who could lead what this node gives away."""
-        return (
-            self._linked.keys() & self._places.holders - self._dead - self._draining - self._stuck
-        )
+        """Who could lead what this node gives away, and would not be deposed for being stuck."""
+        groups = self._places.groups if self._stuck else ()
+        spared = (group.replicas for group in groups if self._can_do_without(group.replicas))
+        deposed = self._stuck & frozenset[str]().union(*spared)
+        return self._linked.keys() & self._places.holders - self._dead - self._draining - deposed
 
     def _spare(self) -> None:
         """Gives away what this node leads although it drains: by what it had, nobody else could at that moment."""
@@ -643,13 +644,15 @@ class Replicator:
             self._host.tell_apart(apart)
         if not apart or self._looks % REPLICA_APART_TICKS:
             return
+        # Who is suspected may be gone: then others only have not said yet that they miss it, too.
+        living = self._words.keys()
         if self._agreed_by == self._me:
             # Who does not hear of the agreement can do nothing.
             able = self._voters.intersection(self._linked) - self._draining
-            better = self._apart.better(self._words, able, self._voters)
+            better = self._apart.better(self._words, able, living & self._voters)
             if better is not None:
                 self._host.hand_over(better)
-        leaders = {group.leader for group in self._places.groups}
+        leaders = living & {group.leader for group in self._places.groups}
         if self._role == "serves" and apart & leaders:
             # The home has to hear of what others take.
             better = self._apart.better(self._words, self._able(), leaders)
