@@ -33,6 +33,7 @@ from tests.faults.volume import Volume
 from tests.needs import monotone_clock
 
 _DETACH_S: Final = 60
+_STRACE_END_S: Final = 15
 _PAGE_BYTES: Final = 4_096
 _MEMBERS: Final = "cgroup.procs"
 
@@ -349,7 +350,12 @@ class _Traced(Fault[NodeProcess]):
             return
         if self._strace.poll() is None:
             self._strace.send_signal(signal.SIGINT)
-        self._strace.communicate(timeout=_DETACH_S)
+        try:
+            self._strace.communicate(timeout=_STRACE_END_S)
+        except subprocess.TimeoutExpired:
+            # Where the process is killed while strace lets go of it, that waits for the first thread, and this for the others that it holds.
+            self._strace.kill()
+            self._strace.communicate()
         self._strace = None
 
 
