@@ -44,6 +44,8 @@ class Disk:
         """Whether it is noted that other nodes hold this log, too."""
         self.slots: list[list[bytes]] = [[] for _ in range(slots_count)]
         """The envelopes that a start finds of each slot, by sequence."""
+        self._lsns: dict[tuple[int, int], int] = {}
+        """Where the last envelope of a slot and sequence lies: one that was appended once more has a void twin."""
         self.places: dict[tuple[int, int, int], tuple[int, int]] = {}
         """Slot and sequence by topic id, partition and offset; what was cut away may be named as well."""
         self.shelf: Shelf | None = None
@@ -55,6 +57,7 @@ class Disk:
 
     def write(self, data: bytes) -> list[tuple[int, int]]:
         """A commit is synced; gives what it cut: a slot, and the first sequence that is void."""
+        first_lsn = len(self.log)
         self.log += data
         cuts, at = [], 0
         while at < len(data):
@@ -69,6 +72,7 @@ class Disk:
                     f"sequence {sequence} of slot {slot} follows {len(held)}"
                 )
                 held.append(data[at : at + length])
+                self._lsns[slot, sequence] = first_lsn + at
                 if kind == _BATCH:
                     batch = at + _ENVELOPE.size
                     offset = int.from_bytes(data[batch : batch + 8])
@@ -137,7 +141,11 @@ class Disk:
         while at < end_lsn:
             head = _ENVELOPE.unpack_from(self.log, at)
             length, _, kind, slot, _, _, partition, _, sequence, topic_id, _, _, count, _ = head
-            if kind == _BATCH and self.has(slot, sequence, self.log[at : at + length]):
+            if (
+                kind == _BATCH
+                and sequence < len(self.slots[slot])
+                and self._lsns[slot, sequence] == at
+            ):
                 batch = at + _ENVELOPE.size
                 offset = int.from_bytes(self.log[batch : batch + 8])
                 found |= {(topic_id, partition, each) for each in range(offset, offset + count)}
