@@ -11,7 +11,9 @@ from typing import cast
 import pytest
 
 from sprawl._native import decode_envelopes, topic_id_text
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.reach import AHEAD, reach
+from sprawl.broker.store_dead import store_dead
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import subscription_of
 from sprawl.delivery.records import progress_place
@@ -127,6 +129,25 @@ async def test_what_was_given_up_needs_no_consumer_to_become_a_dead_letter() -> 
     # Those are looked through for dead letters.
     assert live in heir.all.active
     assert live.native.dead(9)
+
+
+async def test_dead_records_of_a_deleted_topic_hold_up_nothing() -> None:
+    log = SharedLog({JOBS: "b"})
+    home, leader, _ = log.nodes.values()
+    home.subscribe("work", "jobs")
+    leader.publish("jobs", "bad")
+    log.talk()
+    assert await home.all.judge("work", "term", [home.take("work")[0]["ack_id"]]) == ["ok"]
+    live = home.all.get("work")
+    dead = live.native.dead(9)
+    assert len(dead) == 1
+    assert leader.engine.topic_delete("jobs", log.now_ns)
+    log.talk()
+    storing = store_dead(home.engine, DiskWaits(), live, dead, log.now_ns, pytest.fail)
+    # It ends in its first step: the letters of all subscriptions are stored one after another.
+    with pytest.raises(StopIteration):
+        storing.send(None)
+    assert not live.native.dead(9)
 
 
 async def test_progress_in_a_topic_that_never_comes_is_forgotten() -> None:
