@@ -32,7 +32,8 @@ from tests.faults.spaces import RESET, Space
 from tests.faults.volume import Volume
 from tests.needs import monotone_clock
 
-_DETACH_S: Final = 60
+# Where another node is away, a removal is refused until others have taken its places: that begins a minute after its link has ended.
+_REMOVAL_S: Final = 180
 _STRACE_END_S: Final = 15
 _PAGE_BYTES: Final = 4_096
 _MEMBERS: Final = "cgroup.procs"
@@ -158,7 +159,7 @@ class Removal(Fault[NodeProcess]):
         url = f"http://127.0.0.1:{self._by.port}"
         command = [*self._by.run_by, sys.executable, "-m", "sprawl.cli.ctl", "cluster", "remove"]
         was_running = target.is_running()
-        end_s = time.monotonic() + _DETACH_S
+        end_s = time.monotonic() + _REMOVAL_S
         while target.is_running() == was_running:
             try:
                 run(*command, "--yes", f"--nodes={url}", target.node_id)
