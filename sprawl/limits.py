@@ -711,13 +711,16 @@ LINK_REQUESTS_MAX: Final = 4_096
 LINK_WRITE_BYTES_MAX: Final = 128 * KIB
 # Unsent bytes of a link, all in all, at which the peer counts as stalled and the link is closed.
 LINK_UNSENT_BYTES_MAX: Final = 96 * MIB
-# Seconds between two looks at a link; silence of one look asks for a sign of life.
+# Seconds between two looks at a link; each asks for a sign of life.
 LINK_LOOK_S: Final = 0.4
 # Looks in a row without a byte after which the peer counts as dead. Looks, not seconds: a node that
 # was itself stopped does not blame the others.
 LINK_SILENT_LOOKS_MAX: Final = 7
 # The same while there is reason to think that the peer is gone.
 LINK_DOUBTED_LOOKS_MAX: Final = 2
+# Looks in a row that may ask in vain before the peer counts as one that does not hear this node, whatever it sends:
+# 1.6 s after a cut at most, and a node without a majority has to refuse after 2 s.
+LINK_UNANSWERED_LOOKS_MAX: Final = 3
 # Seconds between two tries to connect; doubled each time.
 LINK_RETRY_S_MIN: Final = 0.05
 LINK_RETRY_S_MAX: Final = 2.0

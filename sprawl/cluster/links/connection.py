@@ -267,13 +267,17 @@ class Connection(asyncio.Protocol):
         if not self._is_flushing:
             self._flush_soon()
 
+    @property
+    def is_answering(self) -> bool:
+        """Whether the peer has answered one of the last looks."""
+        return self._link is not None and self._link.is_answering
+
     def look(self, *, in_doubt: bool) -> None:
-        """Asks a silent peer for a sign of life, and gives it up when there is none, ``in_doubt`` sooner."""
+        """Asks the peer for a sign of life, and gives it up when there is none, ``in_doubt`` sooner."""
         if self._link is None or self.stage is Stage.OVER:
             return
         if self._link.look(in_doubt=in_doubt):
-            if self._link.unsent_bytes:
-                self._flush()
+            self._flush()
         else:
             self.close(ConnectionFailed("the other node gives no sign of life", code=_LOST))
 

@@ -20,6 +20,7 @@ from sprawl.limits import (
     LINK_PART_BYTES,
     LINK_REQUESTS_MAX,
     LINK_SILENT_LOOKS_MAX,
+    LINK_UNANSWERED_LOOKS_MAX,
 )
 
 _RETURNED_SHARE: Final = 4
@@ -60,7 +61,7 @@ class Link:
         self.is_credited = False
         self._is_heard = True
         self._is_doubted = False
-        self._silent_looks = 0
+        self._silent_looks = self._unanswered_looks = 0
         for channel, granted in CREDIT.items():
             if channel <= channel_max:
                 self._urgent.add(frame_head(Kind.CREDIT, channel, granted, 0), b"")
@@ -69,6 +70,11 @@ class Link:
     def unsent_bytes(self) -> int:
         """Bytes that wait here."""
         return self._urgent.bytes + self._bulk.bytes
+
+    @property
+    def is_answering(self) -> bool:
+        """Whether the peer hears this node: what it sends by itself comes for seconds after it has ceased to."""
+        return self._unanswered_looks <= LINK_UNANSWERED_LOOKS_MAX
 
     def credit(self, channel: int) -> int:
         """Bytes that may be sent on the channel now; a last body may overdraw them."""
@@ -136,16 +142,17 @@ class Link:
         return self._sealer.seal(queue.take()) if queue.bytes else b""
 
     def look(self, *, in_doubt: bool) -> bool:
-        """Whether the peer still lives, asked in equal pauses; asks it for a sign when it is silent.
+        """Whether the peer still lives, asked in equal pauses; asks it for a sign each time.
 
         ``in_doubt`` it has less time to give one.
         """
+        self._unanswered_looks += 1
+        self._urgent.add(frame_head(Kind.PING, _CONTROL, 0, 0), b"")
         if self._is_heard:
             self._is_heard = self._is_doubted = False
             self._silent_looks = 0
             return True
         self._silent_looks += 1
-        self._urgent.add(frame_head(Kind.PING, _CONTROL, 0, 0), b"")
         in_doubt |= self._is_doubted
         return self._silent_looks < (LINK_DOUBTED_LOOKS_MAX if in_doubt else LINK_SILENT_LOOKS_MAX)
 
@@ -191,6 +198,8 @@ class Link:
                 raise LinkBroken(f"the peer grants {number} bytes on channel {channel}")
         elif kind == Kind.PING:
             self._urgent.add(frame_head(Kind.PONG, _CONTROL, number, 0), b"")
+        elif kind == Kind.PONG:
+            self._unanswered_looks = 0
 
     def _charge(self, channel: int, body: bytes) -> int:
         if self._charged[channel] >= CREDIT[channel]:

@@ -65,7 +65,8 @@ class Links:
     ``on_down(node_id)`` come in turns for each node; ``on_credit(node_id)`` says that a ``send``
     that was refused may be tried again; ``on_vacant(node_id)`` that a node became one of ``vacant``;
     ``on_rival(node_id, seconds)`` that for so long the node has refused this one, since it has a link
-    to another process with the same id; ``on_called(address)`` that a member of another cluster looks for one of its own here.
+    to another process with the same id; ``on_called(address)`` that a member of another cluster looks for one of its own here;
+    ``on_unanswering()`` that ``unanswering`` has changed.
     """
 
     def __init__(
@@ -85,6 +86,7 @@ class Links:
         on_vacant: Callable[[str], None] = lambda _: None,
         on_rival: Callable[[str, float], None] = lambda *_: None,
         on_called: Callable[[Address], None] = lambda _: None,
+        on_unanswering: Callable[[], None] = lambda: None,
     ) -> None:
         self.traffic_bytes = 0
         # There is reason to think that this node is cut off: whoever is silent is given up sooner.
@@ -103,6 +105,8 @@ class Links:
         self._on_vacant = on_vacant
         self._on_rival = on_rival
         self._on_called = on_called
+        self._on_unanswering = on_unanswering
+        self._unanswering: frozenset[str] = frozenset()
         self._loop = asyncio.get_running_loop()
         self._messages: dict[int, MessageHandler] = {}
         self._requests: dict[int, RequestHandler] = {}
@@ -130,6 +134,12 @@ class Links:
     def vacant(self) -> frozenset[str]:
         """Wanted nodes whose machine answered that nobody listens at their address: their process is gone."""
         return frozenset(node_id for node_id, peer in self._peers.items() if peer.is_vacant)
+
+    @property
+    def unanswering(self) -> frozenset[str]:
+        """Nodes that do not hear this one, by their link or, where that has ended since, by the last look at it."""
+        linked = {node_id for node_id, link in self._links.items() if not link.is_answering}
+        return self._unanswering.intersection(self._peers).difference(self._links) | linked
 
     def on_message(self, channel: Channel, handler: MessageHandler) -> None:
         """``handler(node_id, body)`` gets the messages of a channel, in order."""
@@ -487,6 +497,9 @@ class Links:
             await asyncio.sleep(LINK_LOOK_S)
             for connection in (*self._links.values(), *self._strangers):
                 connection.look(in_doubt=self.in_doubt)
+            if (unanswering := self.unanswering) != self._unanswering:
+                self._unanswering = unanswering
+                self._on_unanswering()
 
     def _tell(self, host: str, error: SprawlError) -> None:
         """Writes why there is no link, once in a while."""

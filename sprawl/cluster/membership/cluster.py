@@ -12,7 +12,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Protocol
@@ -58,6 +58,7 @@ from sprawl.cluster.membership.introduction import (
 from sprawl.cluster.membership.lookout import Lookout
 from sprawl.cluster.membership.obstacles import Obstacles
 from sprawl.cluster.membership.quorum import (
+    is_cut_off,
     left_without,
     missing_majority,
     missing_quorum,
@@ -1068,18 +1069,27 @@ class Cluster:
             self._links.in_doubt = state.leader_id is None
         if state.leader_id not in (None, state.node_id):
             self._hands_over = False
-        if state.leader_id is None and before and (before != state.node_id or self._hands_over):
+        may_elect = state.leader_id is None and not self._is_cut_off()
+        if may_elect and before and (before != state.node_id or self._hands_over):
             loop = asyncio.get_running_loop()
             self._refusing = loop.call_later(_ELECTION_S, self._refuse)
-        elif state.leader_id is not None or self._refusing is None:
+        elif not may_elect or self._refusing is None:
             if self._refusing is not None:
                 self._refusing.cancel()
             self._refuse()
 
+    def _is_cut_off(self) -> bool:
+        links = self._links
+        return links is not None and is_cut_off(self._state, links.node_ids, links.unanswering)
+
     def _refuse(self) -> None:
         self._refusing = None
         reached = self._links.node_ids if self._links else ()
-        self._engine.no_quorum = missing_quorum(self._state, reached)
+        if self._links is not None and self._is_cut_off():
+            answering = set(reached) - self._links.unanswering
+            self._engine.no_quorum = missing_quorum(replace(self._state, leader_id=None), answering)
+        else:
+            self._engine.no_quorum = missing_quorum(self._state, reached)
         # Of two nothing is acknowledged that one of them lacks. A start that the other one has not heard of knows nothing that is committed.
         is_sound = self._log is not None and not self._log.is_lost
         is_left = len(self._state.voters) == 2 and missing_voters(self._state, reached) != ""
@@ -1147,6 +1157,7 @@ class Cluster:
             on_vacant=lambda _: self._changed(self._state),
             on_rival=self._meet_rival,
             on_called=self._meet_caller,
+            on_unanswering=lambda: self._changed(self._state),
         )
         links.on_message(Channel.RAFT, self._agree)
         links.on_message(Channel.FORWARD, forwarding.receive)

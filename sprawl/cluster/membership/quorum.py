@@ -25,6 +25,17 @@ def missing_quorum(state: ClusterState, reached: Collection[str]) -> str | None:
     )
 
 
+def is_cut_off(state: ClusterState, linked: Collection[str], unanswering: Collection[str]) -> bool:
+    """Whether neither the leader nor a majority hears this node, though it may hear them and know who leads.
+
+    Links that have just ended say nothing here: the agreement judges those, and has a moment for an election.
+    """
+    answering = {state.node_id, *linked}.difference(unanswering)
+    if state.leader_id in answering or state.voters.isdisjoint(unanswering):
+        return False
+    return not _is_majority(state.voters & answering, state.voters)
+
+
 def missing_majority(state: ClusterState, reached: Collection[str]) -> str:
     """Why nobody can be elected, and what can be done; empty while somebody leads, or can be."""
     missing = sorted(state.voters - {state.node_id, *reached})

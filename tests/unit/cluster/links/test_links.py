@@ -339,6 +339,21 @@ async def test_a_peer_that_fell_silent_is_given_up(make: Make) -> None:
         await until(lambda: one.links.node_ids and two.links.node_ids)
 
 
+async def test_who_did_not_answer_is_known_for_that_until_a_new_link(make: Make) -> None:
+    told: list[frozenset[str]] = []
+    one: Node = await make("one", on_unanswering=lambda: told.append(one.links.unanswering))
+    two = await make("two")
+    async with _relay(two.address) as (address, relay):
+        one.links.connect("two", address)
+        await until(lambda: one.links.node_ids and two.links.node_ids)
+        relay.clear()
+        await until(lambda: ("down", "two") in one.events)
+        assert told[-1] == one.links.unanswering == {"two"}
+        relay.set()
+        await until(lambda: not told[-1])
+        assert one.links.node_ids == ("two",)
+
+
 @contextlib.asynccontextmanager
 async def _relay(target: tuple[str, int]) -> AsyncIterator[tuple[tuple[str, int], asyncio.Event]]:
     """A way to the target that swallows everything while the event is not set."""

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.membership.quorum import left_without, missing_quorum
+from sprawl.cluster.membership.quorum import is_cut_off, left_without, missing_quorum
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.control.cluster import member
 
@@ -18,6 +18,24 @@ LED = ClusterState(
 
 def test_publishes_go_on_while_the_agreement_has_a_leader() -> None:
     assert missing_quorum(replace(LED, leader_id="b"), ()) is None
+
+
+def test_who_hears_the_leader_and_is_heard_by_nobody_is_cut_off() -> None:
+    assert is_cut_off(replace(LED, leader_id="b"), linked="bc", unanswering="bc")
+    assert is_cut_off(replace(LED, leader_id="b"), linked="b", unanswering="b")
+    assert is_cut_off(LED, linked="", unanswering="bc")
+
+
+def test_whom_the_leader_or_a_majority_hears_is_not_cut_off() -> None:
+    five = replace(LED, voters=frozenset("abcde"), leader_id="b")
+    assert not is_cut_off(five, linked="bcde", unanswering="cde")
+    assert not is_cut_off(five, linked="bcde", unanswering="bc")
+    assert is_cut_off(five, linked="bcde", unanswering="bcd")
+
+
+def test_a_link_that_has_ended_in_order_cuts_nobody_off() -> None:
+    two = replace(LED, voters=frozenset("ab"), leader_id="b")
+    assert not is_cut_off(two, linked="", unanswering="")
 
 
 def test_who_votes_alone_misses_nobody() -> None:
