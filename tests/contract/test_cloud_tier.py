@@ -94,7 +94,7 @@ def settings_of(endpoint: str, bucket: str, access: str = "", secret: str = "") 
 
 
 def to_cloud(node: NodeProcess, topic: str) -> None:
-    """Moves all that the topic holds to the cloud, and waits until it counts there."""
+    """Moves all that the topic holds to the cloud, and waits until it is read from there."""
     answer = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
     assert answer.json() == {"status": "success", "tier": "cloud", "topic": topic}
 
@@ -103,6 +103,8 @@ def to_cloud(node: NodeProcess, topic: str) -> None:
         return not any(h["memory"]["messages"] or h["disk"]["messages"] for h in held)
 
     until(f"{topic} lies in the cloud", is_there)
+    # Messages count as the cloud's some commits before their window goes, which is read until then.
+    until("the last window has gone", lambda: not tiers(node)["disk"]["bytes"])
 
 
 def require_refused_move(node: NodeProcess, topic: str, why: str = "") -> None:
