@@ -4,7 +4,7 @@ In: what was agreed on, and what gossip hears. Out: ``ClusterSight``. Invariant:
 start; until the node has a cluster it shows the node alone, without a leader unless it is one.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -62,27 +62,24 @@ class ClusterSight:
         """Number of the slot table."""
         return 1 if self.table is None else self.table.table_epoch
 
-    def slots(self, numbers: Iterable[int] = range(SLOTS_COUNT)) -> list[SlotSight]:
+    def slots(self, numbers: Collection[int] = range(SLOTS_COUNT)) -> list[SlotSight]:
         """All slots, or those that are asked for, in this order."""
         if self.table is None:
             alone = tuple(self.node_ids) if self.leader_id else ()
-            return [SlotSight(self.leader_id, self.table_epoch, alone, alone) for _ in numbers]
-        names, entries = self.table.members, self.table.entries()
+            return [SlotSight(self.leader_id, self.table_epoch, alone, alone)] * len(numbers)
+        names, asked = self.table.members, frozenset(numbers)
         # What was agreed on names a node until another one takes its place.
         gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}
-        return [
-            SlotSight(
-                None if leader is None else names[leader],
-                epoch,
-                tuple(names[at] for at in replicas),
-                tuple(
-                    names[at]
-                    for bit, at in enumerate(replicas)
-                    if in_sync >> bit & 1 and names[at] not in gone
-                ),
-            )
-            for leader, epoch, replicas, in_sync in map(entries.__getitem__, numbers)
-        ]
+        held: dict[int, SlotSight] = {}
+        # Equal slots at once: publishes wait meanwhile, and every client asks for all of them.
+        for (leader, epoch, places, in_sync), equal in self.table.groups():
+            if some := asked.intersection(equal):
+                replicas = tuple(names[at] for at in places)
+                synced = (name for bit, name in enumerate(replicas) if in_sync >> bit & 1)
+                living = tuple(name for name in synced if name not in gone)
+                slot = SlotSight(None if leader is None else names[leader], epoch, replicas, living)
+                held |= dict.fromkeys(some, slot)
+        return [held[number] for number in numbers]
 
     def count(self, liveness: Liveness) -> int:
         """How many members gossip believes to be so."""

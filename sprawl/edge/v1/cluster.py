@@ -55,9 +55,10 @@ def _peers(call: Call) -> Peers:
 
 
 def _members(cluster: ClusterSight, loads: Mapping[str, Load] | None) -> list[dict[str, object]]:
-    entries = cluster.slots()
-    leads = Counter(slot.leader for slot in entries)
-    replicas = Counter(chain.from_iterable(slot.replicas for slot in entries))
+    leads, replicas = Counter[str | None](), Counter[str]()
+    for slot, count in Counter(cluster.slots()).items():
+        leads[slot.leader] += count
+        replicas.update(dict.fromkeys(slot.replicas, count))
     members: list[dict[str, object]] = [
         {
             "node_id": member.node_id,

@@ -94,7 +94,7 @@ async def undelete(call: Call) -> Response:
 
 def _details(topic: TopicInfo, cluster: ClusterSight) -> dict[str, object]:
     partitions = topic["partitions"]
-    slots = cluster.slots(partition["slot"] for partition in partitions)
+    slots = cluster.slots([partition["slot"] for partition in partitions])
     return {
         "name": topic["name"],
         "topic_id": topic["topic_id"],
