@@ -8,6 +8,7 @@ only once its log has noted it. Source: docs/design/replication.md.
 import asyncio
 import logging
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
@@ -55,7 +56,8 @@ _REFUSED: Final = "it could not get a copy of the log yet, and tries again soon"
 _FAILED: Final = "it could not get a copy of the log, and tries again later"
 # Seconds after which a copy that failed may be begun again, for the first time; then twice as many each time.
 _COPY_AGAIN_S: Final = 5.0
-# After each read for a node that is far behind, so many times as long as it took, and seconds at most.
+# After each read for a node that is far behind, so many times as long as it took, and seconds at most; after a large
+# message from memory, that long.
 _REST_SHARE: Final = 4
 _REST_S_MAX: Final = 0.01
 # The same after which who fails to get one is asked to again: all slots have one leader for that.
@@ -217,6 +219,10 @@ class Replication:
         self._head_lsn = 0
         # Of the log in the last tenth of a second.
         self._grown_bytes = 0
+        # Spare nodes that have just got much, and get no envelopes for a moment.
+        self._resting: set[str] = set()
+        # How often each has since the last look.
+        self._rests = Counter[str]()
         # Copies that failed, one after the other, and what is said of the one that is under way, or waits for that.
         self._failed_count = 0
         self._copy_answer = _COPIES
@@ -249,7 +255,9 @@ class Replication:
             if self._replicator.is_on:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
                 self._grown_bytes = self._head_lsn - before
-                self._replicator.tick()
+                rests, self._rests = self._rests, Counter()
+                # What a calm log grows by makes one rest at most.
+                self._replicator.tick([name for name, count in rests.items() if count > 1])
                 is_led = self._replicator.home is not None and not self._is_home_lost
                 if self._loading is None and is_led and self._replicator.has_all:
                     self._loading = self._spawn("replication.holders", self._held.learn_holders())
@@ -362,10 +370,14 @@ class Replication:
 
     def credit(self, node_id: str, channel: Channel) -> int:
         """Bytes that may be sent now."""
+        if self._resting and channel == Channel.REPLICATION and node_id in self._resting:
+            return 0
         return self._links.credit(node_id, channel)
 
     def send(self, node_id: str, channel: Channel, body: bytes) -> bool:
         """Sends a message; False: it is lost."""
+        if 2 * len(body) >= REPLICA_RUNS_BYTES and channel == Channel.REPLICATION:
+            self._pace(node_id)
         return self._links.send(node_id, channel, body)
 
     def propose(self, command: Command) -> None:
@@ -443,17 +455,32 @@ class Replication:
             _log.warning("slot %d is read later for node %s: %s", want[0], short_id(node_id), error)
             self._replicator.unread(node_id, want)
             return
-        await self._rest(self._loop.time() - began_s)
+        if self._is_calm:
+            await asyncio.sleep(min(_REST_SHARE * (self._loop.time() - began_s), _REST_S_MAX))
         self._replicator.stored(node_id, want, found)
-        self._changed()
+        # It has had its rest.
+        self._end_rest(node_id)
 
-    async def _rest(self, took_s: float) -> None:
-        """Lets clients go first that publish a little: they would wait for a node that has much to catch up on.
+    @property
+    def _is_calm(self) -> bool:
+        """Whether clients publish a little, and go first: they would wait for a node that has much to catch up on.
 
         Where they publish more it has to hurry, or it would never get there.
         """
-        if 0 < self._grown_bytes < REPLICA_RUNS_BYTES:
-            await asyncio.sleep(min(_REST_SHARE * took_s, _REST_S_MAX))
+        return 0 < self._grown_bytes < REPLICA_RUNS_BYTES
+
+    def _pace(self, node_id: str) -> None:
+        """Has a node that nobody waits for rest after a large message: else it gets all that memory has at once."""
+        # A volatile log drops what the node is about to need.
+        may_rest = self._is_calm and not self._held.is_volatile and node_id not in self._resting
+        if may_rest and self._replicator.is_spare(node_id):
+            self._resting.add(node_id)
+            self._rests[node_id] += 1
+            self._loop.call_later(_REST_S_MAX, self._end_rest, node_id)
+
+    def _end_rest(self, node_id: str) -> None:
+        self._resting.discard(node_id)
+        self._changed()
 
     def _end_loading(self) -> None:
         if self._loading is not None:

@@ -250,6 +250,12 @@ class Replicator:
         """Whether a node is a replica of any slot: then something may have been answered by its word."""
         return node_id in self._places.holders
 
+    def is_spare(self, node_id: str) -> bool:
+        """Whether nobody waits for a node: it is no replica of any slot, and enough are, who all keep up."""
+        holders = self._places.holders
+        is_whole = len(holders) >= REPLICAS_WANTED_COUNT and not any(map(self._late.get, holders))
+        return is_whole and node_id not in holders
+
     @property
     def home(self) -> str | None:
         """Another node that leads slot 0, as far as this one knows all that was agreed on before its start."""
@@ -602,8 +608,11 @@ class Replicator:
         self._end_gift()
         return is_more
 
-    def tick(self) -> None:
-        """Ten times a second: says again what may be lost, and looks whether something is to change."""
+    def tick(self, paced: Collection[str] = ()) -> None:
+        """Ten times a second: says again what may be lost, and looks whether something is to change.
+
+        ``paced``: spare nodes that catch up, and were made to rest again and again since the last look.
+        """
         self._looks += 1
         self._ticks += 1
         self._vacant_ticks += 1
@@ -629,7 +638,7 @@ class Replicator:
             self._end_gift()
         if self._role != "loads" and not self._is_back and not self._is_out:
             self._spare()
-            self._change_seats()
+            self._change_seats(paced)
             self._confirm_pairs()
         if self._places.is_scant or self._joint_ticks:
             self._gather(asks=asks)
@@ -1116,7 +1125,7 @@ class Replicator:
             late[name] = 0 if keeps_up and not rests else since + 1
         self._late, self._confirming = late, set()
 
-    def _change_seats(self) -> None:
+    def _change_seats(self, paced: Collection[str]) -> None:
         """Has those count for the slots that this node leads that shall: one more at a time, few slots of it, and rarely.
 
         Where a replica is missing, another one takes its place at once, for all of them.
@@ -1140,7 +1149,8 @@ class Replicator:
         is_whole, first, wanted, _ = self._misplaced[0]
         comes = next(name for name in wanted if name not in first.replicas)
         is_early = self._ticks < REPLICA_STEP_TICKS or self._looks < self._step_look
-        if self._late[comes] or (is_whole and is_early):
+        # Few envelopes that it lacks may be large ones: as a replica it would get them all at once.
+        if self._late[comes] or (is_whole and (is_early or comes in paced)):
             return
         if is_whole:
             # A step holds publishes up for some 50 ms: so it meets one of two hundred.

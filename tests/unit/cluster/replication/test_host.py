@@ -22,7 +22,7 @@ from sprawl.cluster.control.machine import Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication import Replication, host
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.limits import SLOTS_COUNT
+from sprawl.limits import REPLICA_RUNS_BYTES, SLOTS_COUNT
 from tests.unit.cluster.links.nodes import Node, spawn, until
 
 
@@ -129,6 +129,37 @@ async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
         running.cancel()
         for node in nodes:
             await node.links.stop()
+
+
+@pytest.mark.parametrize(
+    ("peer", "grown_bytes", "sent_bytes", "rests"),
+    [
+        ("d", 1_000, REPLICA_RUNS_BYTES, True),
+        pytest.param("b", 1_000, REPLICA_RUNS_BYTES, False, id="a replica"),
+        pytest.param("d", 1_000, 1_000, False, id="it has caught up"),
+        pytest.param("d", 0, REPLICA_RUNS_BYTES, False, id="nobody publishes"),
+        pytest.param("d", REPLICA_RUNS_BYTES, REPLICA_RUNS_BYTES, False, id="it has to hurry"),
+    ],
+)
+async def test_a_spare_node_that_catches_up_lets_clients_go_first(
+    peer: str, grown_bytes: int, sent_bytes: int, rests: bool
+) -> None:
+    home, other = [await Node(name).start() for name in ("a", peer)]
+    try:
+        other.links.on_message(Channel.REPLICATION, Mock())
+        home.connect(other)
+        await until(lambda: peer in home.links.node_ids)
+        replication = replication_of(home, is_replica=True, holds_retention=False, heard=Mock())
+        table = SlotTable(list("abcd"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
+        replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
+        replication._grown_bytes = grown_bytes
+        assert replication.send(peer, Channel.REPLICATION, bytes(sent_bytes))
+        assert (replication.credit(peer, Channel.REPLICATION) == 0) == rests
+        assert replication.credit(peer, Channel.ACKS) > 0
+        await until(lambda: replication.credit(peer, Channel.REPLICATION) > 0)
+    finally:
+        await home.links.stop()
+        await other.links.stop()
 
 
 async def test_who_cannot_get_a_copy_of_the_log_keeps_nobody_out(

@@ -3,6 +3,7 @@
 import itertools
 from collections import Counter
 from collections.abc import Collection
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -211,6 +212,23 @@ def test_a_fourth_holder_gets_its_share_of_the_copies_and_who_is_gone_loses_them
     (heir,) = (name for name in "cd" if world.nodes[name].serves)
     assert ("one", "X") in world.answered
     world.check_kept(heir)
+
+
+def test_who_is_paced_gets_no_places_until_somebody_waits_for_it(
+    new_world: Changing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replicator, "REPLICA_GONE_TICKS", 10)
+    world, leader = new_world, new_world.nodes["a"].replicator
+    assert not leader.is_spare("d"), "too few hold the slots"
+    monkeypatch.setattr(leader, "tick", partial(leader.tick, ["d"]))
+    grow(world)
+    assert world.copies().keys() == set("abc")
+    assert [name for name in "bcd" if leader.is_spare(name)] == ["d"]
+    world.end("b")
+    world.pump("acd", 2)
+    assert not leader.is_spare("d"), "a replica is missing"
+    world.pump("acd", 40)
+    assert world.copies().keys() == set("acd")
 
 
 def test_what_a_holder_lacks_is_kept_for_it_where_it_does_not_count(new_world: Changing) -> None:
