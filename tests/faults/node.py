@@ -8,6 +8,7 @@ it; with ``planted`` the node has one of the defects of ``planted.py``.
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -18,9 +19,11 @@ from typing import Final, Self
 
 import httpx
 
+from sprawl.log.readers import TABLE_NAME
 from tests.ports import free_port
 
 READY_S: Final = 60
+_TABLES: Final = f"*/{TABLE_NAME}"
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _PROGRAMS: Final = {
     "sprawl": ["-c", "from sprawl.cli.node import main; raise SystemExit(main())"],
@@ -194,6 +197,8 @@ class NodeProcess:
         self._health_port = free_port()
         self._process: subprocess.Popen[bytes] | None = None
         self.ready_s: float = 0
+        # What its lives had in the machine's memory: a killed one leaves that to the next start.
+        self._tables: set[Path] = set()
 
     @property
     def pid(self) -> int:
@@ -223,10 +228,14 @@ class NodeProcess:
             if process.poll() is not None:
                 break
             try:
+                # A client for each try would take a tenth of what the start does.
+                socket.create_connection((self.address, self.port), timeout=10).close()
                 if httpx.get(f"{self.url}{path}", timeout=10).status_code == 200:
                     self.ready_s = time.monotonic() - begin
+                    links = self.directory.glob(_TABLES)
+                    self._tables |= {link.readlink() for link in links if link.is_symlink()}
                     return
-            except httpx.TransportError:
+            except (OSError, httpx.TransportError):
                 # Not listening yet; the process is watched, so this ends.
                 time.sleep(0.02)
         status = process.poll()
@@ -283,9 +292,11 @@ class NodeProcess:
         return self._process.wait(timeout_s)
 
     def close(self) -> None:
-        """Ends it, if it runs."""
+        """Ends it, if it runs, and removes what it left outside of its directory."""
         if self.is_running():
             self.kill()
+        for table in self._tables:
+            table.unlink(missing_ok=True)
 
     def __enter__(self) -> Self:
         return self
