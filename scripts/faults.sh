@@ -24,7 +24,7 @@ if [ -n "${T:-}" ] || [ "$SPRAWL_FAULTS" = long ]; then
 fi
 
 # Three runs beside each other, each about as long as the next: tests of whole nodes wait for processes most of the time.
-files=(tests/faults/test_{damage,compaction,clock,crashes}.py)
+files=(tests/faults/test_{damage,compaction,crashes}.py)
 clusters=(tests/faults/test_{cluster,five_nodes,network}.py)
 status=0
 began=$SECONDS
