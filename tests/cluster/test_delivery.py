@@ -121,6 +121,8 @@ def test_what_was_said_of_messages_holds_when_the_home_is_killed(nodes: Nodes) -
     (second,) = pull(two, 1)
     assert (second["payload"], second["attempt"]) == ("again", 2)
     judge(two, "nack", second)
+    # The verdict is answered before its dead letter is stored, which makes the topic.
+    until(lambda: httpx.get(f"{three.url}/v1/topics/jobs.dead/messages", timeout=60).is_success)
     until(lambda: payloads(three, "jobs.dead") == ["dead"])
     home.kill()
     until(lambda: time.monotonic() > ends_s)
