@@ -29,7 +29,7 @@ from tempfile import TemporaryDirectory
 
 from bench.disk import Figure, batches, launch_at, take_figures
 from bench.peers.measure import load_command, run_load
-from bench.peers.process import Server, free_port, on_core
+from bench.peers.process import Server, on_core
 from bench.peers.systems import ROOT
 from sprawl._native import SegmentManifest, encode_batch
 from sprawl.clock import SystemClock
@@ -44,6 +44,7 @@ from sprawl.log.cloud.layout import MANIFESTS_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import parse_place
 from sprawl.log.cloud.work import open_store
+from tests.ports import free_port
 
 MIB = 1 << 20
 MESSAGE_BYTES = 128

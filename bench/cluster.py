@@ -36,8 +36,9 @@ from typing import NamedTuple
 from bench import failover, fourth
 from bench.disk import MIB, Figure, launch_at, take_figures
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
-from bench.peers.process import Launch, Server, free_port, memory_bytes
+from bench.peers.process import Launch, Server, memory_bytes
 from bench.peers.rows import BATCH, WINDOW
+from tests.ports import free_port
 
 NODES = 10
 FORM_S_MAX = 120.0

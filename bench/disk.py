@@ -30,8 +30,9 @@ from bench.ceiling.commits import ceiling
 from bench.ceiling.halts import halts
 from bench.peers.machine import describe
 from bench.peers.measure import build_load, load_command, run_load
-from bench.peers.process import Launch, Server, free_port, on_core
+from bench.peers.process import Launch, Server, on_core
 from bench.peers.systems import ROOT, sprawl_binary, sprawl_disk
+from tests.ports import free_port
 
 RESULTS = ROOT / "perf" / "results"
 MIB = 1 << 20

@@ -29,7 +29,8 @@ from statistics import median
 from typing import Any
 
 from bench.disk import MIB, Figure, launch_at, take_figures
-from bench.peers.process import CpuTime, Server, free_port
+from bench.peers.process import CpuTime, Server
+from tests.ports import free_port
 
 KILLS = 30
 NAMES = ("one", "two", "three")

@@ -28,7 +28,7 @@ import numpy as np
 
 from bench.disk import Figure, take_figures
 from bench.peers.measure import check, load_command, run_load
-from bench.peers.process import Server, free_port, memory_bytes
+from bench.peers.process import Server, memory_bytes
 from bench.peers.systems import sprawl, sprawl_binary
 from sprawl.limits import PREDICTOR_MINUTES_COUNT
 from sprawl.predictor.keeping import SAMPLES, put
@@ -38,6 +38,7 @@ from sprawl.predictor.samples import MINUTE, Samples
 from sprawl.predictor.training import trained
 from sprawl.predictor.work import PredictorWork
 from sprawl.worker.work import Call
+from tests.ports import free_port
 
 MIB = 1 << 20
 POINTS = 10_000

@@ -22,8 +22,9 @@ from statistics import median
 from bench.disk import Figure, take_figures
 from bench.failover import NAMES, ask, slots, three, until
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, binary_of, check, load_command, run_load
-from bench.peers.process import Launch, Server, answers_200, free_port
+from bench.peers.process import Launch, Server, answers_200
 from bench.peers.systems import SYSTEMS, create_stream
+from tests.ports import free_port
 
 PUBLISHERS = 64
 ROUNDS = 5

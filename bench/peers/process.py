@@ -6,7 +6,6 @@ mapped files, LMDB's among them, are the kernel's to take.
 """
 
 import os
-import random
 import resource
 import signal
 import socket
@@ -15,9 +14,8 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from itertools import cycle, islice
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -51,20 +49,6 @@ class CpuTime:
 
     def since(self, before: "CpuTime") -> "CpuTime":
         return CpuTime(self.user_s - before.user_s, self.system_s - before.system_s)
-
-
-# Below those of the tests, and those that the kernel gives to connections: one of these could take it before its server starts.
-_PORTS = range(10_000, 12_000)
-_next_ports = cycle(random.sample(_PORTS, len(_PORTS)))
-
-
-def free_port() -> int:
-    """A TCP port of 127.0.0.1 that nobody listens on now."""
-    for port in islice(_next_ports, len(_PORTS)):
-        with socket.socket() as probe, suppress(OSError):
-            probe.bind(("", port))
-            return port
-    raise SystemExit(f"bench: no port from {_PORTS.start} to {_PORTS.stop} is free")
 
 
 def accepts(port: int) -> bool:
