@@ -639,6 +639,13 @@ COMPACT_WAIT_S: Final = 30.0
 # Seconds between two tries of a step that failed; doubled each time.
 CLOUD_RETRY_S_MIN: Final = 1
 CLOUD_RETRY_S_MAX: Final = 60
+# Seconds for which a move may wait for a slot or a home that changes before the tier is degraded, and between two tries.
+CLOUD_PASSING_S: Final = 10
+CLOUD_PASSING_AGAIN_S: Final = 0.2
+# Windows of which a node tells the leaders of their slots at once that they are to move.
+CLOUD_HURRIED_WINDOWS_MAX: Final = 8
+# Seconds between two windows that a replica seals, while its disk needs room, to learn what others have moved.
+CLOUD_LEARN_S: Final = 5
 # Times in a row that an object may read back different before the step counts as failed.
 CLOUD_DIFFERS_MAX: Final = 3
 # Seconds between two looks at what no manifest names, and the age at which it is removed.

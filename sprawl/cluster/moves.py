@@ -1,21 +1,21 @@
-"""What the cloud tier of the home needs of other nodes.
+"""What the cloud tier of a node needs of other nodes.
 
-In: links, the agreed slot table, the cloud tier of this node. Out: records of ``$sys.manifest`` in slots
-that others lead, batches that cannot be read here. Invariants: who does not lead slot 0 has nothing
-recorded, nor does anybody under an older epoch of a slot; what is answered a majority has. Source:
+In: links, the agreed slot table, the cloud tier of this node. Out: who uploads which slots, grants of the home, records
+of ``$sys.manifest`` in slots that others lead, batches that cannot be read here. Invariants: who does not lead slot 0 has
+nothing recorded, nor does anybody under an older epoch of a slot; what is answered a majority has. Source:
 docs/design/cloud.md, Several nodes.
 """
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Final, Protocol
+from typing import Annotated, Final, Protocol, TypeVar
 
 import msgspec
 from msgspec import Meta
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import Epoch, SlotNumber
+from sprawl.cluster.control.commands import FEATURE_UPLOADS, Epoch, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_ASK_TIMEOUT_S, SLOTS_COUNT
@@ -23,6 +23,11 @@ from sprawl.model import short_id
 
 Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values; without a value a key is taken back."""
+
+BySlot = Mapping[int, int]
+"""Slots, each with an epoch or with a slot sequence."""
+
+T = TypeVar("T")
 
 
 class Cloud(Protocol):
@@ -36,6 +41,18 @@ class Cloud(Protocol):
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """The batch that begins at an offset; empty where it is not there any more, or damaged."""
+
+    async def grant(self, node_id: str, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
+        """As the home: lets a node move slots up to sequences; the number of the grant, and their covers."""
+
+    async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
+        """As the home: notes the objects that a node is about to put; False when its grant has ended."""
+
+    async def commit(self, node_id: str, number: int) -> bool:
+        """As the home: records what a node has put and read back; False when its grant has ended."""
+
+    async def hurry(self, lasts: BySlot) -> str:
+        """Has those of some slots that this node leads move up to sequences; why moves fail here, or nothing."""
 
 
 _Number = Annotated[int, Meta(ge=0)]
@@ -56,16 +73,32 @@ class _Read(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=3):
     offset: _Number
 
 
-_Question = _Record | _Ends | _Read
+class _Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=4):
+    slots: list[tuple[SlotNumber, Epoch, _Number]]
+
+
+class _Announce(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=5):
+    number: _Number
+    keys: list[str]
+
+
+class _Commit(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=6):
+    number: _Number
+
+
+class _Hurry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=7):
+    lasts: dict[SlotNumber, _Number]
+
+
+_Question = _Record | _Ends | _Read | _Grant | _Announce | _Commit | _Hurry
 _decoder: Final = msgspec.msgpack.Decoder(_Question)
-_ends_decoder: Final = msgspec.msgpack.Decoder(dict[int, int])
 
 
-def _ends_of(body: bytes) -> dict[int, int]:
+def _answer_of(body: bytes, kind: type[T]) -> T:
     try:
-        return _ends_decoder.decode(body)
+        return msgspec.msgpack.decode(body, type=kind)
     except msgspec.MsgspecError as error:
-        raise LinkBroken(f"an answer about slots: {error}") from error
+        raise LinkBroken(f"an answer about a move to the cloud: {error}") from error
 
 
 class Moves:
@@ -74,15 +107,66 @@ class Moves:
     def __init__(
         self, node_id: str, links: Links, state: Callable[[], ClusterState], cloud: Cloud | None
     ) -> None:
-        self._me: Final = node_id
+        self.node_id: Final = node_id
         self._links: Final = links
         self._state: Final = state
         self._cloud: Final = cloud
+        self._seen: ClusterState | None = None
+        self._uploads: dict[str, dict[int, int]] = {}
         links.on_request(Channel.CLOUD, self._answer)
 
     def is_elsewhere(self, slot: int) -> bool:
         """Whether this node does not lead a slot."""
-        return self._table().leader_id(slot) != self._me
+        return self._table().leader_id(slot) != self.node_id
+
+    def home(self) -> tuple[str | None, int]:
+        """Who leads slot 0, and under which epoch."""
+        table = self._table()
+        return table.leader_id(0), table.epoch(0)
+
+    def uploads(self, node_id: str) -> BySlot:
+        """The slots that a node moves to the cloud, with their epochs: those that it leads.
+
+        Older versions leave all of them to the home, and as the home grant nothing. The same object
+        is given for as long as nothing new was agreed on.
+        """
+        if (state := self._state()) is not self._seen:
+            self._uploads = {}
+            if state.table is not None and (home := state.table.leader_id(0)) is not None:
+                for (leader, epoch, *_), slots in state.table.groups():
+                    if leader is not None:
+                        name = state.table.members[leader]
+                        name = name if self._knows(name) and self._knows(home) else home
+                        self._uploads.setdefault(name, {}).update(dict.fromkeys(slots, epoch))
+            self._seen = state
+        return self._uploads.setdefault(node_id, {})
+
+    def _knows(self, node_id: str) -> bool:
+        """Whether the version of a node knows of grants."""
+        member = self._state().members.get(node_id)
+        return member is not None and member.feature_level >= FEATURE_UPLOADS
+
+    async def grant(self, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
+        """Asks the home to let this node move slots up to sequences; the number of the grant, and their covers."""
+        question = _Grant([(slot, epoch, lasts[slot]) for slot, epoch in epochs.items()])
+        return _answer_of(await self._ask_home(question), tuple[int, dict[int, int]])
+
+    async def announce(self, number: int, keys: Sequence[str]) -> bool:
+        """Tells the home which objects are about to be put; False when the grant has ended."""
+        return _answer_of(await self._ask_home(_Announce(number, list(keys))), bool)
+
+    async def commit(self, number: int) -> bool:
+        """Has the home record them; False when the grant has ended, with their records or without."""
+        return _answer_of(await self._ask_home(_Commit(number)), bool)
+
+    async def hurry(self, node_id: str, lasts: BySlot) -> str:
+        """Has another node move its slots up to sequences, whatever their age; why moves fail there, or nothing."""
+        return _answer_of(await self._ask(node_id, _Hurry(dict(lasts))), str)
+
+    def uploaders(self) -> list[str]:
+        """The other nodes that move slots and can be asked to."""
+        others = sorted(self._state().members.keys() - {self.node_id})
+        return [node_id for node_id in others if self._knows(node_id) and self.uploads(node_id)]
 
     async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
         """Has records appended by who leads their slots; a majority has them on return.
@@ -104,10 +188,10 @@ class Moves:
         table = self._table()
         leaders = {slot: self._leader(table, slot) for slot in range(SLOTS_COUNT)}
         found: dict[int, int] = {}
-        for node_id in set(leaders.values()) - {self._me}:
-            found |= _ends_of(await self._ask(node_id, _Ends()))
+        for node_id in set(leaders.values()) - {self.node_id}:
+            found |= _answer_of(await self._ask(node_id, _Ends()), dict[int, int])
         for slot, node_id in leaders.items():
-            if node_id != self._me and slot not in found:
+            if node_id != self.node_id and slot not in found:
                 detail = f"slot {slot} changes its leader"
                 raise Unavailable(detail, code="no_leader", retry_after_s=1)
         return found
@@ -119,7 +203,7 @@ class Moves:
         """
         self._table()
         silent = ""
-        for node_id in sorted(self._state().members.keys() - {self._me}):
+        for node_id in sorted(self._state().members.keys() - {self.node_id}):
             try:
                 if found := await self._ask(node_id, _Read(topic_id, partition, offset)):
                     return found
@@ -136,6 +220,12 @@ class Moves:
     async def _ask(self, node_id: str, question: _Question) -> bytes:
         body = msgspec.msgpack.encode(question)
         return await self._links.call(node_id, Channel.CLOUD, body, CLOUD_ASK_TIMEOUT_S)
+
+    async def _ask_home(self, question: _Question) -> bytes:
+        home = self._leader(self._table(), 0)
+        if not self._knows(home):
+            raise Unavailable(f"node {short_id(home)} moves all slots itself", retry_after_s=1)
+        return await self._ask(home, question)
 
     def _table(self) -> SlotTable:
         table = self._state().table
@@ -161,10 +251,12 @@ class Moves:
             )
         if self._cloud is None:
             raise NotAvailable("this node has no cloud tier")
+        if isinstance(question, _Grant | _Announce | _Commit | _Hurry):
+            return msgspec.msgpack.encode(await _of_a_move(self._cloud, node_id, question))
         table = self._table()
         if isinstance(question, _Ends):
             ends = self._cloud.ends()
-            led = {slot: end for slot, end in ends.items() if table.leader_id(slot) == self._me}
+            led = {slot: end for slot, end in ends.items() if table.leader_id(slot) == self.node_id}
             return msgspec.msgpack.encode(led)
         if table.leader_id(0) != node_id:
             raise Unavailable(f"node {short_id(node_id)} is not the home any more", retry_after_s=1)
@@ -179,3 +271,19 @@ class Moves:
         except TimeoutError as error:
             raise Unavailable("no majority has the records yet", retry_after_s=1) from error
         return b""
+
+
+async def _of_a_move(
+    cloud: Cloud, node_id: str, question: _Grant | _Announce | _Commit | _Hurry
+) -> object:
+    """What the cloud tier answers to a node that uploads, or that waits for an upload."""
+    match question:
+        case _Grant(slots):
+            epochs = {slot: epoch for slot, epoch, _ in slots}
+            return await cloud.grant(node_id, epochs, {slot: last for slot, _, last in slots})
+        case _Announce(number, keys):
+            return await cloud.announce(node_id, number, keys)
+        case _Commit(number):
+            return await cloud.commit(node_id, number)
+        case _Hurry(lasts):
+            return await cloud.hurry(lasts)

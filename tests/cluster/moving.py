@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import httpx
 
+from sprawl._native import slot_of
 from tests.cluster.conftest import Nodes, publish, until
 from tests.faults.bucket import rows_of, settings_of
 from tests.faults.node import NodeProcess
@@ -63,7 +64,7 @@ class Moving:
             _wait(lambda: self._is_asked(topic))  # noqa: B023 # as above
 
     def kill_leader(self, after_s: float = 0) -> NodeProcess:
-        """Has everything moved, and ends the process of whoever leads so long after it put a segment."""
+        """Has everything moved, and ends the process of the home, or of who leads a topic, so long after a segment was put."""
         before = self._segments()
 
         def has_begun() -> bool:
@@ -73,7 +74,8 @@ class Moving:
 
         _wait(has_begun)
         time.sleep(after_s)
-        leader: NodeProcess = _wait(self._leader)
+        slot = self._draw.choice((0, slot_of(self._draw.choice(_TOPICS), 0)))
+        leader: NodeProcess = _wait(lambda: self._leader(slot))
         leader.kill()
         return leader
 
@@ -125,10 +127,10 @@ class Moving:
         told = _ask(node, "/v1/slots")
         return told is not None and all(len(row["replicas"]) == 3 for row in told["slots"])
 
-    def _leader(self) -> NodeProcess | None:
-        """The home, which moves, as one of the nodes knows it."""
+    def _leader(self, slot: int = 0) -> NodeProcess | None:
+        """Who leads a slot, as one of the nodes knows it."""
         told = _ask(self._living(), "/v1/slots")
-        name = told["slots"][0]["leader"] if told else None
+        name = told and next(row["leader"] for row in told["slots"] if slot < row["end"])
         leading = [node for node in self.nodes if node.settings["SPRAWL_NODE_ID"] == name]
         return leading[0] if leading and leading[0].is_running() else None
 

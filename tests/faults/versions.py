@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from sprawl.cli.node import main
-from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_PAIRS
+from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_UPLOADS
 from sprawl.cluster.links.hello import Hello
 from sprawl.cluster.load import Load
 from sprawl.cluster.membership import cluster
@@ -34,7 +34,7 @@ def former() -> int:
 
 def following() -> int:
     """Runs the next version."""
-    _set_feature_level(FEATURE_PAIRS + 1)
+    _set_feature_level(FEATURE_UPLOADS + 1)
     encode = Hello.encode
     Hello.__init__.__defaults__ = (False, (1, 2), 9)
     Hello.encode = lambda self: encode(self) + b"more"  # type: ignore[method-assign]
@@ -43,8 +43,8 @@ def following() -> int:
 
 
 def _set_feature_level(level: int) -> None:
-    assert cluster.FEATURE_PAIRS == FEATURE_PAIRS, "it is what a node says of itself"  # type: ignore[attr-defined]
-    cluster.FEATURE_PAIRS = level  # type: ignore[attr-defined]
+    assert cluster.FEATURE_UPLOADS == FEATURE_UPLOADS, "it is what a node says of itself"  # type: ignore[attr-defined]
+    cluster.FEATURE_UPLOADS = level  # type: ignore[attr-defined]
 
 
 def _encode_more(load: Load) -> bytes:

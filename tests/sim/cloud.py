@@ -71,6 +71,7 @@ _HEAD: Final = struct.Struct("<BQ")
 # Seconds in which a list may not show what was put.
 _STALE_S: Final = 2
 _SEAL_S: Final = 10.0
+_ASK_S: Final = 40.0
 
 Offsets = Counter[tuple[int, int, int]]
 """Topic id, partition and offset of messages, and how often they are there."""
@@ -307,6 +308,9 @@ class _Disk:
         while lows := self._host.engine.take_lows(LOWS_TAKEN_MAX):
             await self.put_states(low_states(lows))
 
+    async def let_go(self) -> None:
+        await self.seal_until_now()
+
     async def seal_until_now(self) -> int:
         head_lsn = self._host.engine.head_lsn()
         try:
@@ -468,7 +472,9 @@ class Cloud:
             others=lambda: moves,
         )
         moves = Moves(host.name, cast("Links", self._links), lambda: host.state, tier)
-        self._loop.create_task(_live(tier)).add_done_callback(lambda task: task.result())
+        self._loop.create_task(_live(tier, host.world.rng)).add_done_callback(
+            lambda task: task.result()
+        )
 
     def lead(self) -> None:
         """This node is the home."""
@@ -491,9 +497,16 @@ class Cloud:
         self._loop.within(partial(self._links.lose, peer))
 
 
-async def _live(tier: CloudTier) -> None:
+async def _live(tier: CloudTier, rng: Random) -> None:
     await tier.open()
-    await tier.run()
+    await asyncio.gather(tier.run(), _ask(tier, rng))
+
+
+async def _ask(tier: CloudTier, rng: Random) -> None:
+    """Now and then everything is to move at once, whoever leads it."""
+    while True:
+        await asyncio.sleep(rng.uniform(0, _ASK_S))
+        tier.ask()
 
 
 def _unread(*_: object) -> Any:

@@ -10,6 +10,7 @@ from itertools import permutations, product
 from typing import TYPE_CHECKING, Final
 
 from sprawl.cluster.control.commands import (
+    FEATURE_UPLOADS,
     BeginFailover,
     Boot,
     Command,
@@ -309,7 +310,7 @@ def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
         # One that drains gets no places before it starts again.
         (Mark(name, "active"), ("ok", gone)),
         (SetFeatureLevel(1), ("ok", "conflict")),
-        (SetFeatureLevel(5), ("unsupported",)),
+        (SetFeatureLevel(FEATURE_UPLOADS + 1), ("unsupported",)),
         (Found("d", member_of(name, 1), key), ("already_founded",)),
         (Boot(member_of(name, 0)), ("stale_boot", gone)),
         (Leave("z"), (gone,)),

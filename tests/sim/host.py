@@ -14,8 +14,8 @@ import orjson
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control.commands import (
-    FEATURE_PAIRS,
     FEATURE_QUORUM,
+    FEATURE_UPLOADS,
     KEY_BYTES,
     Boot,
     Command,
@@ -58,7 +58,7 @@ COMMIT_BYTES: Final = 4 << 20
 
 def member_of(name: str, boot_count: int) -> Member:
     """A node as it tells the others that it starts."""
-    return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_PAIRS)
+    return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_UPLOADS)
 
 
 class Waiting(NamedTuple):

@@ -23,8 +23,9 @@ from sprawl.cluster.replication.places import Group
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.stands import Stand
 from sprawl.log.cloud.building import SegmentWork
+from sprawl.log.cloud.grants import Grants
 from sprawl.log.cloud.host import CloudTier
-from sprawl.log.cloud.mover import Listed
+from sprawl.log.cloud.mover import Listed, Mover
 from sprawl.worker.work import Answer
 from tests.sim import cloud, world
 from tests.unit.cluster.replication import nodes
@@ -339,6 +340,32 @@ def _bucket_left() -> None:
     CloudTier._cleared = careless  # type: ignore[method-assign]
 
 
+def _grant_outlives() -> None:
+    """Who led a slot has its build recorded, although another node leads it and has built the same."""
+    cloud.share = 1
+    Grants._leads = lambda *_: True  # type: ignore[method-assign]
+    CloudTier._require_granted = lambda *_: None  # type: ignore[method-assign]
+
+
+def _windows_passed() -> None:
+    """Who gets more slots goes on with the window that it has come to."""
+    cloud.share = 1
+    assign = Mover._assign
+
+    def going_on(self: Mover) -> None:
+        moved_lsn = self._moved_lsn
+        assign(self)
+        self._moved_lsn = moved_lsn
+
+    Mover._assign = going_on  # type: ignore[method-assign]
+
+
+def _uploads_cleared() -> None:
+    """The home removes what other nodes are putting."""
+    cloud.share = 1
+    Grants.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
+
+
 BUGS: Final[dict[str, Callable[[], None]]] = {
     "answer-before-quorum": partial(_count_followers, False),
     "followers-count": partial(_count_followers, True),
@@ -364,6 +391,9 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "removed-without-epoch": _removed_without_epoch,
     "moved-unverified": _moved_unverified,
     "bucket-left": _bucket_left,
+    "grant-outlives": _grant_outlives,
+    "windows-passed": _windows_passed,
+    "uploads-cleared": _uploads_cleared,
 }
 
 

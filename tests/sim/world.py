@@ -521,7 +521,8 @@ class World(Net):
             home = self.home()
             if home is None:
                 return False
-            home.seal(1)
+            for host in self.holders():
+                host.seal(1)
             return bucket.messages() == dict.fromkeys(home.disk.offsets(0, home.disk.sealed_lsn), 1)
 
         assert self.play_until(is_moved, MOVED_S), "not every message is in the bucket once"

@@ -26,7 +26,7 @@ from sprawl.cluster.alone import is_alone, note_alone, note_company
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import (
-    FEATURE_PAIRS,
+    FEATURE_UPLOADS,
     SECRET_BYTES,
     Boot,
     Command,
@@ -234,7 +234,7 @@ class Cluster:
             place.port,
             place.http_port,
             place.boot_count,
-            feature_level=FEATURE_PAIRS,
+            feature_level=FEATURE_UPLOADS,
         )
         self._links: Links | None = None
         self._control: Control | None = None

@@ -5,18 +5,19 @@ the bucket, records of ``$sys.manifest`` in the log, windows that are gone from 
 one step at a time, each reported to the mover; a window's local bytes go after its objects were read
 back and its records are durable; nothing here blocks the loop; a store that cannot be reached stops
 no publish and no start; nothing is made, put or removed in a bucket that is not this log's; where
-several nodes hold the log, nothing counts as recorded before a majority has it, and nothing is recorded
-or removed by who does not lead any more. Source: docs/design/cloud.md.
+several nodes hold the log, each uploads the slots that it leads, under a grant of the home; nothing counts as recorded
+before a majority has it, and nothing is recorded or removed by who is not the home any more. Source: docs/design/cloud.md.
 """
 
 import asyncio
+import hashlib
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from operator import itemgetter
-from typing import Final, Protocol
+from typing import Final, ParamSpec, Protocol, TypeVar
 
 import msgspec
 import orjson
@@ -25,6 +26,7 @@ from sprawl._native import SegmentManifest, last_entries, snapshot_pack
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import (
     LogDamaged,
+    ObjectDamaged,
     ObjectExists,
     ObjectNotFound,
     SprawlError,
@@ -33,13 +35,17 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import (
+    CLOUD_ASK_TIMEOUT_S,
     CLOUD_BUILD_TIMEOUT_S,
+    CLOUD_HURRIED_WINDOWS_MAX,
+    CLOUD_LEARN_S,
     CLOUD_OBJECT_BYTES_PER_S,
     CLOUD_OBJECT_TIMEOUT_S,
     CLOUD_OPEN_TIMEOUT_S,
     COVERED_KEPT_S,
     MANIFEST_BATCH_BYTES,
     OBJECTS_PAGE_MAX,
+    SLOTS_COUNT,
     STATES_PUT_MAX,
 )
 from sprawl.log.catalogue import (
@@ -63,6 +69,7 @@ from sprawl.log.cloud.bucket import build_of
 from sprawl.log.cloud.cold import ColdReads, Run
 from sprawl.log.cloud.contact import history_of, lost, require_history
 from sprawl.log.cloud.covered import CoveredWindows
+from sprawl.log.cloud.grants import Epochs, Grant, Grants, Sequences
 from sprawl.log.cloud.layout import (
     HISTORY_KEY,
     SUBSCRIPTIONS_KEY,
@@ -85,6 +92,7 @@ from sprawl.log.retention import ColdSpan
 from sprawl.log.sent import needless_sent
 from sprawl.log.store import Damage, LogStore, Stretch
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
+from sprawl.model import short_id
 from sprawl.worker.frames import Body
 from sprawl.worker.host import Worker
 
@@ -107,6 +115,13 @@ _LOOK_AGAIN_S: Final = 0.1
 # The slot whose manifest records name the build in recording.
 _BUILD_SLOT: Final = 0
 _ID_LENGTH: Final = 32
+# As the cover of a slot: a build has nothing of it.
+_LEFT_OUT: Final = (1 << 63) - 1
+# Of a node that holds the log without others.
+_ALL_SLOTS: Final[Epochs] = dict.fromkeys(range(SLOTS_COUNT), 0)
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class Engine(Protocol):
@@ -171,6 +186,9 @@ class Disk(Protocol):
     async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
         """Lets the oldest window go to the cloud, and what is lost by that; nothing when it is gone already."""
 
+    async def let_go(self) -> None:
+        """Lets memory go of everything that it has now."""
+
     async def seal_until_now(self) -> int:
         """Has all in windows that was appended until now, once that is committed; where they end."""
 
@@ -185,8 +203,33 @@ Records = Sequence[tuple[bytes, bytes | None]]
 class Others(Protocol):
     """The other nodes of the cluster; each method raises SprawlError while one does not answer."""
 
+    @property
+    def node_id(self) -> str:
+        """Of this node."""
+
     def is_elsewhere(self, slot: int) -> bool:
         """Whether this node does not lead a slot."""
+
+    def home(self) -> tuple[str | None, int]:
+        """Who leads slot 0, and under which epoch."""
+
+    def uploads(self, node_id: str) -> Epochs:
+        """The slots that a node moves to the cloud."""
+
+    def uploaders(self) -> Sequence[str]:
+        """The other nodes that move slots."""
+
+    async def grant(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
+        """``CloudTier.grant`` of the home."""
+
+    async def announce(self, number: int, keys: Sequence[str]) -> bool:
+        """``CloudTier.announce`` of the home."""
+
+    async def commit(self, number: int) -> bool:
+        """``CloudTier.commit`` of the home."""
+
+    async def hurry(self, node_id: str, lasts: Sequences) -> str:
+        """``CloudTier.hurry`` of another node."""
 
     async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
         """Has records appended to slots that others lead; a majority has them on return."""
@@ -202,6 +245,35 @@ class _BuiltOtherwise(LogDamaged):
     """The worker has another build of a window than the one whose manifests are to be recorded."""
 
 
+class _Unsettled(Unavailable):
+    """The home does not answer as a move needs it, perhaps for a moment."""
+
+
+class _GrantEnded(_Unsettled):
+    """A slot of a build has another epoch, or another node is the home."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Duty:
+    """The slots that this node uploads, and who grants that under which epoch of slot 0."""
+
+    slots: Epochs
+    home: tuple[str | None, int] = (None, 0)
+
+    def includes(self, other: "_Duty") -> bool:
+        """Whether what was begun for another one goes on under this."""
+        return self.home == other.home and other.slots.items() <= self.slots.items()
+
+
+@dataclass(frozen=True, slots=True)
+class _Granted:
+    """A grant as its node has it; ``covered`` says of every slot what a build leaves out."""
+
+    number: int
+    duty: _Duty
+    covered: list[Place]
+
+
 @dataclass(frozen=True, slots=True)
 class _Build:
     """What the worker made of a window, under which leadership."""
@@ -211,6 +283,8 @@ class _Build:
     records: list[tuple[int, list[Record]]]
     """By slot; empty when the window holds nothing but the log's own batches."""
     objects: tuple[BuiltObject, ...]
+    granted: _Granted | None = None
+    """Where others hold the log: then the home makes the records."""
 
     @property
     def name(self) -> str:
@@ -237,7 +311,7 @@ class CloudTier:
     """Made on the loop, after the disk tier; ``open`` once, then ``run`` as a task.
 
     Reads are served from the beginning on: what the bucket gives is verified. Where other nodes hold the log,
-    too, it moves nothing before ``lead``. ``stands`` tells how the slots stand that they hold, ``others`` who they
+    too, it moves the slots that it leads, and is the home from ``lead`` on. ``stands`` tells how the slots stand that they hold, ``others`` who they
     are (None: nobody; it raises Unavailable while that is not known), ``may_claim`` whether an unused bucket
     becomes this log's: not while it may give itself up for that of a cluster.
     """
@@ -305,9 +379,20 @@ class CloudTier:
         # The start has just looked over the index of every window that is there by now.
         self._whole_lsn = windows.all[-1].end_lsn if windows.all else 0
         self._build: _Build | None = None
-        # What was put and nothing names yet, and under which leadership.
+        # None while this node moves whole windows, and asks nobody.
+        self._duty: _Duty | None = None
+        self._grants = Grants(self._uploads)
+        # The hash of the subscriptions that this leadership has put last.
+        self._subscriptions: bytes | None = None
+        # Below this others are to move their slots, whatever their age.
+        self._wanted_lsn = 0
+        # Below this the disk needs the room; when it has last sealed a window to learn whether it may have it.
+        self._pressed_lsn = self._learned_ns = 0
+        self._others_bell = asyncio.Event()
+        self._told = ""
+        self._failing: set[str] = set()
+        # What was put and the home was not asked to record yet.
         self._unrecorded_keys: set[str] = set()
-        self._put_epoch: int | None = None
         self._bell = asyncio.Event()
         self._is_open = self._was_open = False
         # Set when the first contact has ended, however it did.
@@ -539,12 +624,15 @@ class CloudTier:
         ``epoch`` is above that of every leadership before.
         """
         self._epoch, self._has_finished = epoch, False
+        self._grants.clear()
+        self._subscriptions = None
         self._mover.receive(plan.Leads(), self._now_ns())
         self._bell.set()
 
     def follow(self) -> None:
         """It does not any more."""
         self._epoch = None
+        self._grants.clear()
         self._mover.receive(plan.Follows(), self._now_ns())
 
     def _require_leading(self, epoch: int | None) -> None:
@@ -643,17 +731,22 @@ class CloudTier:
             return
         objects = await self._objects()
         keys = [info.key for info in objects if (build_of(info.key) or ("", 0))[0] == name]
+        if not (manifests := await self._manifests(keys)):
+            raise LogDamaged(f"build {name} was being recorded, and its manifests are not there")
+        await self._record_slots(*await self._by_index(self._unrecorded, manifests), epoch)
+        await self._name_build("", epoch)
+
+    async def _manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
+        """The copies of the manifests among the objects of a build, in order; raises LogDamaged unless they are all or none."""
         manifests = [
-            SegmentManifest(bytes(await self._remote.get(self._prefix + key))) for key in keys
+            SegmentManifest(bytes(await self._remote.get(self._prefix + key)))
+            for key in keys
+            if build_of(key) is not None
         ]
         manifests.sort(key=lambda manifest: manifest.part)
-        if not manifests or len(manifests) != manifests[0].part[1]:
-            raise LogDamaged(
-                f"build {name} was being recorded, and its manifests are not all there"
-            )
-        rest, ends = await asyncio.to_thread(self._unrecorded, manifests)
-        await self._record_slots(rest, ends, epoch)
-        await self._name_build("", epoch)
+        if manifests and len(manifests) != manifests[0].part[1]:
+            raise LogDamaged(f"the manifests of the build of {manifests[0].key} are not all there")
+        return manifests
 
     def _unrecorded(
         self, manifests: Sequence[SegmentManifest]
@@ -662,23 +755,217 @@ class CloudTier:
         covers = [one for one in manifests[0].covers if self.catalogue.cover(one[0]) < one[3]]
         known = {slot for slot, *_ in covers}
         records = slot_records(manifests[0].covers, manifests)
-        newest = (
-            (window.end_lsn, newest_sequences(self._store, window)) for window in self._windows.all
-        )
-        places: list[Place] = [(slot, last) for slot, _, _, last in covers]
-        ends = window_ends(places, partial(cut_sequence, self._store), newest)
+        ends = self._window_ends([(slot, last) for slot, _, _, last in covers])
         return (
             [(slot, of_slot) for slot, of_slot in records if slot in known],
             {slot: end_lsn for (slot, _), end_lsn in ends.items()},
         )
+
+    async def _by_index(self, look: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """What a thread finds in the indexes of windows; one that is damaged is built again."""
+        try:
+            return await asyncio.to_thread(look, *args, **kwargs)
+        except IndexDamaged as error:
+            await self._disk.has_whole_index(error.window)
+            return await asyncio.to_thread(look, *args, **kwargs)
+
+    def _window_ends(self, places: Collection[Place]) -> dict[Place, int]:
+        """The end of the window that has each place; 0 where none has."""
+        newest = (
+            (window.end_lsn, newest_sequences(self._store, window)) for window in self._windows.all
+        )
+        return window_ends(places, partial(cut_sequence, self._store), newest)
+
+    def _sealed_until(self, lasts: Sequences) -> int | None:
+        """Where the windows end that have what the cloud lacks of some slots; None while some of it is in no window."""
+        places = [
+            (slot, last)
+            for slot, last in lasts.items()
+            if last > max(self.catalogue.cover(slot), cut_sequence(self._store, slot))
+        ]
+        ends = self._window_ends(places).values()
+        return max(ends, default=0) if all(ends) else None
+
+    # --- The home's part in the moves of all nodes. ---
+
+    async def grant(self, node_id: str, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
+        """Lets a node move slots that it leads up to some sequences, in the place of what it was granted before.
+
+        Gives the number for the names of its objects, and up to where the cloud has these slots. What others have put
+        of them for nothing is removed by then. Raises Unavailable unless this node is the home and knows all
+        that was recorded, and what the store raises.
+        """
+        async with self.recording:
+            epoch = self._epoch
+            if epoch is None or not self._mover.has_cleared or self._duty is None:
+                raise Unavailable("no home is ready to record a move", retry_after_s=1)
+            self._grants.revoke(node_id)
+            await self._settle_grants(epoch)
+            covers = dict(await asyncio.to_thread(self.catalogue.covers))
+            self._require_leading(epoch)
+            if (given := self._grants.give(node_id, epochs, lasts, epoch)) is None:
+                raise Unavailable("a slot changes its leader", code="no_leader", retry_after_s=1)
+        return given.number, {slot: covers[slot] for slot in epochs if slot in covers}
+
+    async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
+        """Notes the objects that a node is about to put, so that they stay; False when its grant has ended."""
+        return self._grants.announce(node_id, number, tuple(keys))
+
+    async def commit(self, node_id: str, number: int) -> bool:
+        """Records what a node has put and read back; False when its grant has ended, with records or without.
+
+        When this raises, the home goes on with it by itself.
+        """
+        async with self.recording:
+            if self._epoch is None or not self._grants.verify(node_id, number):
+                return False
+            await self._settle_grants(self._epoch)
+        return True
+
+    def _uploads(self, node_id: str) -> Epochs:
+        others = self._others()
+        return _ALL_SLOTS if others is None else others.uploads(node_id)
+
+    async def _settle_grants(self, epoch: int | None) -> None:
+        """Records the builds that were verified, and removes those that never will be; under ``recording``."""
+        self._grants.revoke_stale()
+        for grant in self._grants.verified:
+            await self._record_granted(grant, epoch)
+            self._grants.end(grant)
+            self._bell.set()
+        if litter := sorted(self._grants.litter):
+            self._mover.receive(plan.Littered(), self._now_ns())
+            if why := await self.check_store():
+                raise Unavailable(why, retry_after_s=1)
+            await self._delete(litter, ())
+            self._grants.litter.difference_update(litter)
+
+    async def _record_granted(self, grant: Grant, epoch: int | None) -> None:
+        """Records a build by the copies of its manifests, or the rest of it."""
+        await self._have_sealed(grant.lasts, epoch)
+        try:
+            manifests = await self._manifests(grant.keys)
+        except (ObjectNotFound, LogDamaged):
+            # They were read back, and are not so any more: its node builds again.
+            self._grants.doubt(grant)
+            raise
+        if manifests:
+            await self._put_subscriptions()
+            grant.is_named = True
+            await self._name_build(segment_name(manifests[0].key).partition("-")[0], epoch)
+            await self._record_slots(*await self._by_index(self._unrecorded, manifests), epoch)
+            await self._name_build("", epoch)
+        # The last of a slot may be in no segment: of a topic that is gone, or what nobody can read.
+        covers = dict(await asyncio.to_thread(self.catalogue.covers))
+        short = [(s, 0, 0, last) for s, last in grant.lasts.items() if covers.get(s, -1) < last]
+        await self._record_slots(slot_records(short, []), dict.fromkeys(grant.lasts, 0), epoch)
+
+    async def _have_sealed(self, lasts: Sequences, epoch: int | None) -> None:
+        """Returns once windows here have what another node has moved: a piece says which window it is of."""
+        if await self._by_index(self._sealed_until, lasts) is not None:
+            return
+        until_s = asyncio.get_running_loop().time() + CLOUD_ASK_TIMEOUT_S
+        while any(committed <= lasts.get(slot, -1) for slot, *_, committed in self._stands()):
+            self._require_leading(epoch)
+            if asyncio.get_running_loop().time() >= until_s:
+                raise Unavailable("the home lacks what was moved", retry_after_s=1)
+            await asyncio.sleep(_COMMITTED_S)
+        await self._disk.seal_until_now()
+
+    async def _put_subscriptions(self) -> None:
+        """Puts what subscriptions have settled, unless it is there: it has one name, so one node writes it."""
+        known = await asyncio.to_thread(subscriptions_known, self._store)
+        data = await asyncio.to_thread(_packed, list(known.items()))
+        digest, key = hashlib.sha256(data).digest(), self._prefix + SUBSCRIPTIONS_KEY
+        if digest == self._subscriptions:
+            return
+        if why := await self.check_store():
+            raise Unavailable(why, retry_after_s=1)
+        self._subscriptions = None
+        await self._remote.put(key, data)
+        if await self._remote.get(key, is_urgent=False) != data:
+            raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} reads back different from what was put")
+        self._subscriptions = digest
+
+    async def _tend(self) -> None:
+        """Once a second, as the home: ends the moves that nodes have left."""
+        while True:
+            await asyncio.sleep(_PAUSE_S)
+            if self._grants.is_busy:
+                await self._telling(self._settle_left())
+
+    async def _settle_left(self) -> None:
+        async with self.recording:
+            await self._settle_grants(self._epoch)
+
+    async def _urge(self) -> None:
+        """Once a second, and when more is asked for: tells leaders what is wanted of them."""
+        while True:
+            await _rung(self._others_bell, _PAUSE_S)
+            await self._telling(self._hurry_others())
+            await self._telling(self._learn_covers())
+
+    async def _learn_covers(self) -> None:
+        """Seals a window now and then while the disk waits for room: by windows alone others than the home learn of moves."""
+        is_waiting = self._epoch is None and self._pressed_lsn > self._mover.covered_lsn
+        is_due = self._now_ns() - self._learned_ns >= CLOUD_LEARN_S * SECOND_NS
+        if is_waiting and is_due and self._error is None and self._windows.all:
+            self._learned_ns = self._now_ns()
+            if self._windows.all[0].end_lsn <= self._pressed_lsn:
+                await self._disk.seal_until_now()
+
+    async def _telling(self, work: Awaitable[None]) -> None:
+        """Does what is tried again in a second; why it fails is told once."""
+        try:
+            await work
+        except SprawlError as error:
+            if error.detail != self._told:
+                _log.info("a move waits: %s", error.detail)
+            self._told = error.detail
+
+    async def _hurry_others(self) -> None:
+        """Has other leaders move their slots of the oldest windows that were asked for."""
+        first_lsn, end_lsn = self._mover.covered_lsn, self._wanted_lsn
+        windows = [one for one in self._windows.all if first_lsn < one.end_lsn <= end_lsn]
+        if not windows or self._duty is None or (others := self._others()) is None:
+            return
+        lasts: dict[int, int] = {}
+        for window in windows[:CLOUD_HURRIED_WINDOWS_MAX]:
+            lasts |= await self._by_index(self._lasts, window)
+        asked = (self._hurry_one(others, node_id, lasts) for node_id in others.uploaders())
+        await asyncio.gather(*map(self._telling, asked))
+
+    async def _hurry_one(self, others: Others, node_id: str, lasts: Sequences) -> None:
+        if not (why := await others.hurry(node_id, lasts)):
+            self._failing.discard(node_id)
+        elif node_id not in self._failing:
+            self._failing.add(node_id)
+            _log.warning(
+                "windows stay on this disk, since node %s cannot move the slots that it leads: %s; "
+                "mend that, or have others lead them with sprawlctl cluster drain",
+                short_id(node_id),
+                why,
+            )
+
+    async def hurry(self, lasts: Sequences) -> str:
+        """Has those of some slots that this node leads move up to sequences, whatever their age; why moves fail here, or nothing."""
+        slots = {} if self._duty is None else self._duty.slots
+        ours = {slot: last for slot, last in lasts.items() if slot in slots}
+        end_lsn = await self._by_index(self._sealed_until, ours)
+        if end_lsn is None or end_lsn > self._engine.tail_lsn():
+            await self._disk.let_go()
+            end_lsn = await self._by_index(self._sealed_until, ours)
+        asked = plan.Asked(self._engine.tail_lsn() if end_lsn is None else end_lsn)
+        self._mover.receive(asked, self._now_ns())
+        self._bell.set()
+        return self._error or ""
 
     # --- Moves. ---
 
     def ask(self) -> None:
         """Everything that is sealed now is to move, whatever its age."""
         if windows := self._windows.all:
-            self._mover.receive(plan.Asked(windows[-1].end_lsn), self._now_ns())
-            self._bell.set()
+            self._want(windows[-1].end_lsn)
 
     def make_room(self, *, ahead_bytes: int = 0) -> None:
         """The oldest window is to move, whatever its age; ahead of the time as many as have ``ahead_bytes``.
@@ -688,45 +975,91 @@ class CloudTier:
         """
         if windows := self._windows.all:
             if not ahead_bytes:
-                self._released_lsn = max(self._released_lsn, windows[0].end_lsn)
+                self._pressed_lsn = windows[0].end_lsn
+                self._released_lsn = max(self._released_lsn, self._pressed_lsn)
             until_lsn = windows[0].first_lsn + ahead_bytes
             asked = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
-            self._mover.receive(plan.Asked(asked.end_lsn), self._now_ns())
-            self._bell.set()
+            self._want(asked.end_lsn)
+
+    def _want(self, end_lsn: int) -> None:
+        self._mover.receive(plan.Asked(end_lsn), self._now_ns())
+        self._bell.set()
+        if end_lsn > self._wanted_lsn:
+            self._wanted_lsn = end_lsn
+            self._others_bell.set()
 
     async def run(self) -> None:
         """Moves windows until it is cancelled."""
+        await asyncio.gather(self._move(), self._tend(), self._urge())
+
+    async def _move(self) -> None:
         while True:
             # Also while the store is away: what the start looked over is soon not new any more.
             await self._feed()
             await self._look_covered()
             is_ready = self._is_open and not self._heir_of
             if not is_ready and (await self._contact() or self._heir_of):
+                await self._drop_meanwhile()
                 await asyncio.sleep(_PAUSE_S)
                 continue
             await self._take_back()
+            self._look_at_duty()
             effect = self._mover.take()
             if effect is None:
+                await self._drop_meanwhile()
                 await self._pause()
                 self._mover.receive(plan.Tick(), self._now_ns())
                 continue
             try:
                 event = await self._perform(effect)
             except SprawlError as error:
-                is_void = isinstance(error, _BuiltOtherwise)
-                event = plan.Failed(f"{_step_name(effect)}: {error.detail}", is_void=is_void)
+                event = plan.Failed(
+                    f"{_step_name(effect)}: {error.detail}",
+                    is_void=isinstance(error, _BuiltOtherwise | _GrantEnded),
+                    is_passing=isinstance(error, _Unsettled),
+                )
             self._mover.receive(event, self._now_ns())
             self._show_state()
 
-    async def _take_back(self) -> None:
-        """Removes what this node put for a build that it does not record any more, since another node leads.
+    async def _drop_meanwhile(self) -> None:
+        """While a move fails or waits: a node other than the home lets go of what the cloud has, if its disk needs the room."""
+        window = self._mover.droppable
+        if self._epoch is None and window is not None and window.end_lsn <= self._pressed_lsn:
+            await self._telling(self._drop(window))
 
-        Who leads has removed what was there by then, and looks again only after some minutes. Nobody else uses
-        these names.
+    def _look_at_duty(self) -> None:
+        """Between two steps: takes in which slots this node leads, once others hold the log."""
+        # A move that was begun when nobody else held the log ends as it began.
+        if not self._disk.is_replica or (self._duty is None and self._mover.is_uploading):
+            return
+        before, self._duty = self._duty, self._duty_now()
+        if before is None and self._epoch == 0:
+            # What a crash has left was to be put again under its name, and now gets another.
+            self._mover.receive(plan.Leads(), self._now_ns())
+        is_same = before is not None and before.slots is self._duty.slots
+        if not is_same and (before is None or not before.includes(self._duty)):
+            self._mover.receive(plan.Assigned(), self._now_ns())
+
+    def _duty_now(self) -> _Duty:
+        try:
+            others = self._others()
+            if others is None:
+                return _Duty({} if self._epoch is None else _ALL_SLOTS)
+            return _Duty(others.uploads(others.node_id), others.home())
+        except Unavailable:
+            # Without a cluster it leads nothing.
+            return _Duty({})
+
+    async def _take_back(self) -> None:
+        """Removes what this node put for a build that it gave up before it asked for its records.
+
+        The home has removed what was there by then, and looks again only after some minutes. Nobody else uses
+        these names; a node alone puts the same again.
         """
         if (
             self._unrecorded_keys
-            and self._epoch != self._put_epoch
+            and self._disk.is_replica
+            and not self._mover.is_uploading
             and not await self.check_store()
         ):
             try:
@@ -772,12 +1105,7 @@ class CloudTier:
 
     async def _pause(self) -> None:
         wait_s = (self._mover.wakes_ns(self._now_ns()) - self._now_ns()) / SECOND_NS
-        try:
-            async with asyncio.timeout(max(0.01, min(wait_s, _PAUSE_S))):
-                await self._bell.wait()
-        except TimeoutError:
-            return
-        self._bell.clear()
+        await _rung(self._bell, max(0.01, min(wait_s, _PAUSE_S)))
 
     async def _feed(self) -> None:
         """Tells the mover of windows that memory let go of, and of those that are gone."""
@@ -823,11 +1151,12 @@ class CloudTier:
             return plan.Failed(f"{_step_name(effect)}: {why}")
         match effect:
             case plan.Build(window):
-                self._build = await self._built(window)
+                is_whole = self._duty is None
+                self._build = await (self._built(window) if is_whole else self._built_part(window))
                 return plan.Built(self._build.objects)
             case plan.Put(window, built):
                 assert self._build is not None, "what is put was built"
-                self._put_epoch = self._build.epoch
+                self._require_granted(self._build.granted)
                 if built.key != SUBSCRIPTIONS_KEY:
                     self._unrecorded_keys.add(built.key)
                 await self._put(window, built)
@@ -836,7 +1165,12 @@ class CloudTier:
                 if not await self._is_equal(built):
                     return plan.Differs()
             case plan.Record(window):
-                await self._record(window)
+                assert self._build is not None, "what is recorded was built"
+                assert self._build.window == window, "what is recorded was built last"
+                if self._duty is not None:
+                    await self._commit(self._build.granted)
+                    return plan.PartDone()
+                await self._record(self._build)
             case plan.Drop(window):
                 await self._drop(window)
             case plan.List():
@@ -852,17 +1186,89 @@ class CloudTier:
                 )
         return plan.Done()
 
-    async def _built(self, window: LocalWindow) -> _Build:
-        epoch = self._epoch
+    async def _built_part(self, window: LocalWindow) -> _Build:
+        """What a window has of the slots that this node leads, under a grant; the home knows its objects."""
+        assert self._duty is not None, "others hold the log"
+        nothing, duty = _Build(None, window, [], ()), self._duty
+        found = [one for one in self._windows.all if one.first_lsn == window.first_lsn]
+        if not duty.slots or not found:
+            return nothing
+        await self._require_whole_index(window)
+        lasts = await self._by_index(self._lasts, found[0], duty.slots)
+        if not lasts:
+            return nothing
+        duty = _Duty({slot: duty.slots[slot] for slot in lasts}, duty.home)
+        number, covers = await self._at_home(self.grant, lambda at: at.grant, duty.slots, lasts)
+        if all(covers.get(slot, -1) >= last for slot, last in lasts.items()):
+            # Recorded, and not yet in a window here.
+            return nothing
+        left_out = dict.fromkeys(_ALL_SLOTS.keys() - lasts.keys(), _LEFT_OUT)
+        granted = _Granted(number, duty, sorted({**left_out, **covers}.items()))
+        objects = (await self._built(window, granted)).objects
+        objects = tuple(one for one in objects if one.key != SUBSCRIPTIONS_KEY)
+        keys = [one.key for one in objects]
+        if not await self._at_home(self.announce, lambda at: at.announce, number, keys):
+            raise _GrantEnded("a slot has another leader", retry_after_s=1)
+        return replace(nothing, objects=objects, granted=granted)
+
+    def _lasts(self, window: Window, slots: Epochs = _ALL_SLOTS) -> dict[int, int]:
+        """The newest sequence in a window of those slots that have messages there, and no cover over them."""
+        newest = newest_sequences(self._store, window)
+        return {
+            slot: newest[slot]
+            for slot in sorted({slot for _, slot in self._topics(window.first_lsn)})
+            if slot in slots and self.catalogue.cover(slot) < newest.get(slot, -1)
+        }
+
+    async def _at_home(
+        self,
+        here: Callable[..., Awaitable[T]],
+        there: Callable[[Others], Callable[..., Awaitable[T]]],
+        *arguments: object,
+    ) -> T:
+        """Asks the home, which may be this node."""
+        try:
+            others = self._others()
+            if others is None or not others.is_elsewhere(_BUILD_SLOT):
+                return await here("" if others is None else others.node_id, *arguments)
+            return await there(others)(*arguments)
+        except SprawlError as error:
+            raise _Unsettled(error.detail, retry_after_s=1) from error
+
+    def _require_granted(self, granted: _Granted | None) -> None:
+        """Raises Unavailable once this node knows that a build will not be recorded."""
+        if granted is not None and not self._duty_now().includes(granted.duty):
+            raise _GrantEnded("a slot has another leader", retry_after_s=1)
+
+    async def _commit(self, granted: _Granted | None) -> None:
+        """Has the home record what was put under a grant."""
+        if granted is None:
+            return
+        self._require_granted(granted)
+        # From here on only the home can tell whether they may go.
+        self._unrecorded_keys.clear()
+        if not await self._at_home(self.commit, lambda at: at.commit, granted.number):
+            raise _GrantEnded("a slot has another leader", retry_after_s=1)
+
+    async def _require_whole_index(self, window: LocalWindow) -> None:
         for found in self._windows.all:
             # A missing piece of the index would leave topics out.
             if found.first_lsn == window.first_lsn and not await self._disk.has_whole_index(found):
                 raise LogDamaged(f"index of window {window.first_lsn} was damaged; built again")
-        ids = await asyncio.to_thread(self._topic_ids, window)
-        if not ids:
+
+    async def _built(self, window: LocalWindow, granted: _Granted | None = None) -> _Build:
+        """The segments of a window, or of what a grant says."""
+        epoch = self._epoch
+        await self._require_whole_index(window)
+        topics = await asyncio.to_thread(self._topics, window.first_lsn)
+        if not topics:
             return _Build(epoch, window, [], ())
+        # Whether its record goes with the build: of two that name a topic the later one has its later messages.
+        ids = dict.fromkeys(sorted(topic_id for topic_id, _ in topics), False)
+        slots = _ALL_SLOTS if granted is None else granted.duty.slots
+        ids |= {topic_id: True for topic_id, slot in topics if slot in slots}
         try:
-            return await self._build_of(epoch, window, ids, ())
+            return await self._build_of(epoch, window, ids, (), granted)
         except LogDamaged:
             damaged = await asyncio.to_thread(
                 damaged_ranges, self._store, window.first_lsn, window.end_lsn
@@ -874,7 +1280,7 @@ class CloudTier:
                 (start, end, await self._read_elsewhere(window, start, end))
                 for start, end in damaged
             ]
-            return await self._build_of(epoch, window, ids, sound)
+            return await self._build_of(epoch, window, ids, sound, granted)
 
     async def _read_elsewhere(self, window: LocalWindow, start: int, end: int) -> bytes:
         """What other nodes have of the batches in a damaged range of a window, in their order.
@@ -908,41 +1314,46 @@ class CloudTier:
         self,
         epoch: int | None,
         window: LocalWindow,
-        ids: list[int],
+        ids: Mapping[int, bool],
         instead: Sequence[tuple[int, int, bytes]],
+        granted: _Granted | None,
     ) -> _Build:
-        self._require_leading(epoch)
+        if granted is None:
+            self._require_leading(epoch)
+            # A window that this node moves alone is moved whole or not at all.
+            is_replica = self._disk.is_replica
+            covered = await asyncio.to_thread(self.catalogue.covers) if is_replica else []
+            under = {"covered": covered, "epoch": epoch}
+        else:
+            under = {"covered": granted.covered, "epoch": granted.number}
         body, sizes = await asyncio.to_thread(self._body, window, ids, instead)
-        # A window that this node moves alone is moved whole or not at all.
-        is_replica = self._disk.is_replica
-        covered = await asyncio.to_thread(self.catalogue.covers) if is_replica else []
         answer = await self._remote.call(
-            "segments.build",
-            {**sizes, "covered": covered, "epoch": epoch},
-            *body,
-            timeout_s=CLOUD_BUILD_TIMEOUT_S,
+            "segments.build", {**sizes, **under}, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
         )
         return await asyncio.to_thread(_build_of, epoch, window, answer.members, answer.body)
 
-    def _topic_ids(self, window: LocalWindow) -> list[int]:
-        prefix = window.first_lsn.to_bytes(8, "big") + _PARTITION_ORDER
-        found: set[int] = set()
-        for _, value in self._store.index_iter(prefix):
-            found |= {entry[0] for entry in last_entries(value)}
-        return sorted(topic_id for topic_id in found if topic_id > _OWN_IDS_MAX)
+    def _topics(self, first_lsn: int) -> set[tuple[int, int]]:
+        """Id and slot of each topic that has messages in a window."""
+        found: set[tuple[int, int]] = set()
+        for _, value in self._store.index_iter(first_lsn.to_bytes(8, "big") + _PARTITION_ORDER):
+            found |= {(one[0], one[2]) for one in last_entries(value) if one[0] > _OWN_IDS_MAX}
+        return found
 
     def _body(
-        self, window: LocalWindow, ids: list[int], instead: Sequence[tuple[int, int, bytes]]
+        self,
+        window: LocalWindow,
+        ids: Mapping[int, bool],
+        instead: Sequence[tuple[int, int, bytes]],
     ) -> tuple[list[Body], dict[str, int]]:
         """Topics, their states, those of subscriptions and the bytes of a window, in parts.
 
-        ``instead`` are ranges of the window with the envelopes that take their place. Raises LogDamaged for a piece that cannot be read.
+        ``ids`` say whose states are wanted. ``instead`` are ranges of the window with the envelopes that take their place. Raises LogDamaged for a piece that cannot be read.
         """
-        named, known = [], []
+        named, known, every = [], [], list(ids)
         for at in range(0, len(ids), _TOPICS_PER_LOCK):
-            some = ids[at : at + _TOPICS_PER_LOCK]
+            some = every[at : at + _TOPICS_PER_LOCK]
             named += self._engine.topics_for_segment(some)
-            known += self._engine.topic_states(some)
+            known += self._engine.topic_states([one for one in some if ids[one]])
         topics = msgspec.json.encode(named)
         states = {
             "topics_bytes": topics,
@@ -975,8 +1386,8 @@ class CloudTier:
             await self._remote.call("segments.put", members, timeout_s=_timeout_s(built))
 
     async def _rebuild(self, window: LocalWindow, built: BuiltObject) -> None:
-        again = await self._built(window)
         assert self._build is not None, "what is put was built"
+        again = await self._built(window, self._build.granted)
         if built not in again.objects and not _is_as_of_now(built):
             raise _BuiltOtherwise(f"{built.key} became another when it was built again")
 
@@ -993,13 +1404,10 @@ class CloudTier:
             return False
         return answer.members["is_equal"] is True
 
-    async def _record(self, window: LocalWindow) -> None:
+    async def _record(self, build: _Build) -> None:
         """Appends the manifest records, and puts what follows from them once they are durable."""
-        build = self._build
-        assert build is not None, "what is recorded was built"
-        assert build.window == window, "what is recorded was built last"
         self._unrecorded_keys.clear()
-        ends = {slot: window.end_lsn for slot, _ in build.records}
+        ends = {slot: build.window.end_lsn for slot, _ in build.records}
         async with self.recording:
             # A part of the records may be all that stays, when this node does not.
             name = build.name if self._disk.is_replica else ""
@@ -1052,8 +1460,9 @@ class CloudTier:
             if found.first_lsn == window.first_lsn:
                 lost = self._covered.lost if self._disk.is_replica else None
                 await self._disk.hand_over(found, lost)
-                self.moved_windows += self._epoch is not None
-        self._build = None
+                self.moved_windows += 1
+        if not self._mover.is_uploading:
+            self._build = None
 
     # --- Clearing. ---
 
@@ -1066,13 +1475,20 @@ class CloudTier:
             await self._finish_build(epoch)
             self._require_leading(epoch)
             self._has_finished = True
-        await self._remove_dead(epoch)
+        async with self.recording:
+            # A segment of which some slots are recorded would be judged by these.
+            await self._settle_grants(epoch)
+            await self._remove_dead(epoch)
         objects = await self._objects()
-        if is_replica:
-            # Nobody else led before the list was there: what has no name by now is of those before, or given up.
-            await self._name_build("", epoch)
-        named = await asyncio.to_thread(self._names)
-        return plan.Listed(objects, named, is_final=is_replica)
+        async with self.recording:
+            await self._settle_grants(epoch)
+            if is_replica:
+                # Nobody else led before the list was there: what has no name by now is of those before, or given up.
+                await self._name_build("", epoch)
+            # Whatever is listed was announced before.
+            named = self._grants.names | await asyncio.to_thread(self._names)
+            self._require_leading(epoch)
+        return plan.Listed(objects, frozenset(named), is_final=is_replica)
 
     async def _remove_dead(self, epoch: int | None) -> None:
         """Removes segments of which no record can be read any more, and takes their names back."""
@@ -1206,6 +1622,16 @@ class _Built(msgspec.Struct):
     covers: list[tuple[int, int, int, int]]
     objects: list[tuple[str, int, str]]
     manifests: list[int]
+
+
+async def _rung(bell: asyncio.Event, timeout_s: float) -> None:
+    """Returns when a bell rings, or after some seconds."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            await bell.wait()
+    except TimeoutError:
+        return
+    bell.clear()
 
 
 def _timeout_s(built: BuiltObject) -> float:

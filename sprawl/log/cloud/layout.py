@@ -28,6 +28,10 @@ TOPICS_PREFIX: Final = "_sprawl/topics/"
 _SEGMENT: Final = re.compile(
     r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})\.parquet"
 )
+_OF_BUILD: Final = re.compile(
+    r"(?:data|_sprawl/manifest|_sprawl/topics)/day=(?P<day>\d{4}-\d\d-\d\d)/"
+    r"(?P<name>[0-9a-f]{32}(?:-\d{4})?)(?:\.parquet)?"
+)
 _LENGTH: Final = struct.Struct("<I")
 
 
@@ -40,6 +44,18 @@ def segment_name(key: str) -> str:
     """``{cover}-{part}`` of a segment's key."""
     match = _parsed(key)
     return f"{match['cover']}-{match['part']}"
+
+
+def object_name(key: str) -> str:
+    """``{cover}-{part}`` or ``{cover}`` of any object of a build; empty for other keys."""
+    match = _OF_BUILD.fullmatch(key)
+    return "" if match is None else match["name"]
+
+
+def object_day(key: str) -> str:
+    """The day of such an object, as ``YYYY-MM-DD``; empty for other keys."""
+    match = _OF_BUILD.fullmatch(key)
+    return "" if match is None else match["day"]
 
 
 def manifest_key(key: str) -> str:

@@ -4,22 +4,22 @@ In: events (a window was sealed, a step is done or failed, time) with the node's
 Out: effects that a host performs, one at a time; it reports each back before the next is given.
 Invariants: a window is dropped only after every object of its build was read back and found equal
 and its manifest records are durable, or when it was covered before; nothing is remembered that a
-crash could lose: the same window is simply moved again. Of several nodes that hold the log the leader
-alone builds, puts, records and removes, and first of all removes what earlier ones left; the others
-drop what is covered. No I/O, no clock. Source: docs/design/cloud.md.
+crash could lose: the same window is simply moved again. Of several nodes that hold the log each moves the
+slots that it leads, oldest window first, and all drop what is covered; the home alone removes, first of all
+what earlier ones left. No I/O, no clock. Source: docs/design/cloud.md.
 """
 
-import re
 import sys
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.limits import (
     CLOUD_DIFFERS_MAX,
+    CLOUD_PASSING_AGAIN_S,
+    CLOUD_PASSING_S,
     CLOUD_RETRY_S_MAX,
     CLOUD_RETRY_S_MIN,
     JANITOR_INTERVAL_S,
@@ -28,13 +28,8 @@ from sprawl.limits import (
     UPLOAD_AGE_S,
     UPLOADS_INTERVAL_S,
 )
+from sprawl.log.cloud.layout import object_day, object_name
 from sprawl.log.cloud.objects import ObjectInfo, Upload
-
-_NAME: Final = r"[0-9a-f]{32}(?:-\d{4})?"
-_OURS: Final = re.compile(
-    r"(?:data|_sprawl/manifest|_sprawl/topics)/day=(?P<day>\d{4}-\d\d-\d\d)/"
-    rf"(?P<name>{_NAME})(?:\.parquet)?"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,12 +157,25 @@ class Released:
 
 @dataclass(frozen=True, slots=True)
 class Leads:
-    """This node leads from now on, in the place of another or once more."""
+    """This node is the home from now on, in the place of another or once more."""
 
 
 @dataclass(frozen=True, slots=True)
 class Follows:
-    """Another node leads, or nobody does: what is under way is left."""
+    """Another node is the home, or nobody is: what is under way is left."""
+
+
+@dataclass(frozen=True, slots=True)
+class Assigned:
+    """This node moves slots that it did not, or for another home: it looks at all windows again.
+
+    Not while a step is under way that was taken.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class Littered:
+    """The home has removed what another node was putting: more of it may still arrive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +217,11 @@ class Done:
 
 
 @dataclass(frozen=True, slots=True)
+class PartDone:
+    """``Record`` is done for the slots of this node; ``Covered`` tells when the cloud has the others, too."""
+
+
+@dataclass(frozen=True, slots=True)
 class Differs:
     """What ``Check`` read is not what was put."""
 
@@ -220,6 +233,8 @@ class Failed:
     reason: str
     is_void: bool = False
     """What was built is not there any more: the window is built again."""
+    is_passing: bool = False
+    """As when a slot or the home changes: it is soon tried again, and an error only when it stays so."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,14 +242,15 @@ class Tick:
     """Time has passed; at the latest due at ``Mover.wakes_ns``."""
 
 
-_Report = Built | Listed | UploadsListed | Done | Differs | Failed
-Event = Sealed | Asked | Covered | Released | Leads | Follows | Gone | Tick | _Report
+_Report = Built | Listed | UploadsListed | Done | PartDone | Differs | Failed
+_Duty = Leads | Follows | Assigned | Littered
+Event = Sealed | Asked | Covered | Released | Gone | Tick | _Duty | _Report
 
 
 class Mover:
     """The plan of one node's moves: give it events, perform what ``take`` gives.
 
-    One that does not lead from the beginning on waits for ``Leads``.
+    One that does not lead from the beginning on waits for ``Leads``, or for ``Assigned``.
     """
 
     def __init__(self, *, age_s: int, local_bytes_max: int, leads: bool = True) -> None:
@@ -244,7 +260,12 @@ class Mover:
         self._age_ns = age_s * SECOND_NS
         self._local_bytes_max = local_bytes_max
         self._windows: list[LocalWindow] = []
+        self._is_assigned = False
         self._covered_lsn = 0
+        self._moved_lsn = 0
+        """Below this the cloud has what this node is to move."""
+        self._counts = True
+        """Whether the build under way has all the slots that this node is to move."""
         self._released_lsn = sys.maxsize
         self._asked_lsn = 0
         self._steps: list[Effect] = []
@@ -253,8 +274,11 @@ class Mover:
         self._given = False
         self._retry_ns = 0
         self._failures = 0
+        self._passing_ns: int | None = None
+        """Since when steps fail for reasons that pass."""
         self._differs = 0
         self._janitor_ns: int | None = None
+        self._late_ns = 0
         self._uploads_ns = 0
         self._error: str | None = None
 
@@ -269,6 +293,22 @@ class Mover:
         return self._covered_lsn
 
     @property
+    def has_cleared(self) -> bool:
+        """Whether this node is the home, and what other homes left in the bucket is gone."""
+        return self._leads and self._has_cleared
+
+    @property
+    def is_uploading(self) -> bool:
+        """Whether something was built that is still to be put or recorded."""
+        return bool(self._steps) and isinstance(self._steps[-1], Record)
+
+    @property
+    def droppable(self) -> LocalWindow | None:
+        """The oldest window, if it may go."""
+        until_lsn = min(self._covered_lsn, self._released_lsn)
+        return self._windows[0] if self._windows and self._windows[0].end_lsn <= until_lsn else None
+
+    @property
     def lag_windows(self) -> int:
         """Sealed windows that are still local."""
         return len(self._windows)
@@ -278,17 +318,23 @@ class Mover:
         if self._under_way is not None:
             return now_ns + CLOUD_RETRY_S_MAX * SECOND_NS
         wakes = [self._retry_ns] if self._steps else []
+        if (waiting := self._waiting()) and not self._steps:
+            due_ns = (
+                now_ns if self._is_due(waiting, now_ns) else waiting[0].newest_ns + self._age_ns
+            )
+            wakes.append(max(self._retry_ns, due_ns))
         if self._leads:
             if not self._has_cleared:
                 wakes.append(self._retry_ns)
-            if (waiting := self._waiting()) and not self._steps:
-                wakes.append(max(self._retry_ns, waiting[0].newest_ns + self._age_ns))
             if self._janitor_ns is not None:
                 wakes.append(max(self._retry_ns, min(self._janitor_ns, self._uploads_ns)))
         return min(wakes, default=now_ns + CLOUD_RETRY_S_MAX * SECOND_NS)
 
     def receive(self, event: Event, now_ns: int) -> None:
         """Takes an event; ``take`` then gives what follows from it."""
+        if self._janitor_ns is None:
+            self._janitor_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
+            self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
         match event:
             case Sealed():
                 self._windows.append(event.window)
@@ -302,15 +348,17 @@ class Mover:
                 self._released_lsn = event.end_lsn
             case Leads() | Follows():
                 self._turn(now_ns, leads=isinstance(event, Leads))
+            case Assigned():
+                self._assign()
+            case Littered():
+                self._late_ns = now_ns + JANITOR_LATE_S * SECOND_NS
+                self._janitor_ns = min(self._janitor_ns, self._late_ns)
             case Gone():
                 self._forget(event.end_lsn)
             case Tick():
                 pass
             case _:
                 self._report(event, now_ns)
-        if self._janitor_ns is None:
-            self._janitor_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
-            self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
         self._advance(now_ns)
 
     def take(self) -> Effect | None:
@@ -326,10 +374,18 @@ class Mover:
         if not self._given:
             self._under_way = None
         self._leads, self._has_cleared = leads, not leads
-        self._retry_ns = self._failures = self._asked_lsn = 0
+        self._retry_ns = self._failures = 0
         # Whoever led before may have been about to put something.
         self._janitor_ns = now_ns + (JANITOR_LATE_S if leads else JANITOR_INTERVAL_S) * SECOND_NS
         self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
+
+    def _assign(self) -> None:
+        assert not self._given, "slots change between two steps"
+        # A cover never passes over what an older window has of its slot.
+        if self._steps and isinstance(self._steps[0], Build):
+            self._steps, self._under_way = [], None
+        self._is_assigned, self._counts = True, False
+        self._moved_lsn = self._retry_ns = self._failures = 0
 
     def _forget(self, end_lsn: int) -> None:
         self._windows = [window for window in self._windows if window.end_lsn > end_lsn]
@@ -349,17 +405,7 @@ class Mover:
         is_left = not self._steps or self._steps[0] is not effect
         match event:
             case Failed():
-                if self._leads or not is_left:
-                    self._fail(event.reason, now_ns)
-                # A move that goes on failing may lack the room that unfinished uploads take. Not one of which a part may
-                # be recorded: the rest of it, built again, would be in the bucket twice.
-                is_late = now_ns >= self._uploads_ns and not isinstance(effect, Record)
-                if isinstance(effect, List | ListUploads | Delete) or is_late or event.is_void:
-                    del self._steps[:]
-                if isinstance(effect, List | Delete):
-                    # What nobody names may be messages that are there twice: not only in an hour.
-                    soon_ns = now_ns + JANITOR_LATE_S * SECOND_NS
-                    self._janitor_ns = min(self._janitor_ns or soon_ns, soon_ns)
+                self._failed(effect, event, now_ns, is_left=is_left)
                 return
             case Differs():
                 assert isinstance(effect, Check)
@@ -370,7 +416,7 @@ class Mover:
                     self._differs = 0
                     self._fail(f"{effect.built.key} reads back different from what was put", now_ns)
                 return
-        self._failures, self._error = 0, None
+        self._failures, self._error, self._passing_ns = 0, None, None
         if isinstance(effect, Check):
             self._differs = 0
         if isinstance(effect, Drop):
@@ -380,7 +426,7 @@ class Mover:
         del self._steps[0]
         if isinstance(event, Built):
             assert isinstance(effect, Build)
-            self._steps = _after_build(effect.window, event.objects)
+            self._steps, self._counts = _after_build(effect.window, event.objects), True
         elif isinstance(event, Listed):
             self._steps = self._clearing(event, now_ns)
             self._has_cleared = self._has_cleared or not self._steps
@@ -390,8 +436,27 @@ class Mover:
             limit_ns = now_ns - UPLOAD_AGE_S * SECOND_NS
             left = tuple(upload for upload in event.uploads if upload.begun_ns < limit_ns)
             self._steps = [Delete((), left)] if left else []
-        elif isinstance(effect, Record):
+        elif isinstance(effect, Record) and not isinstance(event, PartDone):
             self._covered_lsn = max(self._covered_lsn, effect.window.end_lsn)
+        elif isinstance(effect, Record) and self._counts:
+            self._moved_lsn = effect.window.end_lsn
+
+    def _failed(self, effect: Effect, event: Failed, now_ns: int, *, is_left: bool) -> None:
+        if event.is_passing and self._passing_ns is None:
+            self._passing_ns = now_ns
+        if event.is_passing and now_ns - (self._passing_ns or 0) < CLOUD_PASSING_S * SECOND_NS:
+            self._retry_ns = now_ns + round(CLOUD_PASSING_AGAIN_S * SECOND_NS)
+        elif self._leads or not is_left:
+            self._fail(event.reason, now_ns)
+        # A move that goes on failing may lack the room that unfinished uploads take. Not one of which a part may
+        # be recorded: the rest of it, built again, would be in the bucket twice.
+        is_late = self._leads and now_ns >= self._uploads_ns and not isinstance(effect, Record)
+        if isinstance(effect, List | ListUploads | Delete) or is_late or event.is_void:
+            del self._steps[:]
+        if isinstance(effect, List | Delete):
+            # What nobody names may be messages that are there twice: not only in an hour.
+            soon_ns = now_ns + JANITOR_LATE_S * SECOND_NS
+            self._janitor_ns = min(self._janitor_ns or soon_ns, soon_ns)
 
     def _fail(self, reason: str, now_ns: int) -> None:
         self._error = reason
@@ -412,24 +477,28 @@ class Mover:
             # One request, and no move need wait for it: it comes first, however much there is to move.
             self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
             return [ListUploads()]
-        if self._windows:
-            oldest = self._windows[0]
-            if oldest.end_lsn <= min(self._covered_lsn, self._released_lsn):
-                return [Drop(oldest)]
-        if not self._leads:
-            return []
+        if (oldest := self.droppable) is not None:
+            return [Drop(oldest)]
         if not self._has_cleared:
             return [List()]
         if (waiting := self._waiting()) and self._is_due(waiting, now_ns):
             return [Build(waiting[0])]
-        if self._janitor_ns is not None and now_ns >= self._janitor_ns:
+        if not self._leads:
+            # What failed was moved by another node since.
+            self._error, self._passing_ns = None, None
+        elif self._janitor_ns is not None and now_ns >= self._janitor_ns:
             self._janitor_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
+            if self._late_ns > now_ns:
+                self._janitor_ns = min(self._janitor_ns, self._late_ns)
             return [List()]
         return []
 
     def _waiting(self) -> list[LocalWindow]:
-        """The windows that the cloud does not have."""
-        return [window for window in self._windows if window.end_lsn > self._covered_lsn]
+        """The windows of which the cloud may lack something that this node is to move."""
+        if not (self._leads or self._is_assigned):
+            return []
+        done_lsn = max(self._covered_lsn, self._moved_lsn)
+        return [window for window in self._windows if window.end_lsn > done_lsn]
 
     def _is_due(self, waiting: list[LocalWindow], now_ns: int) -> bool:
         """Whether the first of them is."""
@@ -460,9 +529,8 @@ def _nameless(
 ) -> Iterator[tuple[str, ObjectInfo]]:
     """Objects that look like ours and have no name in the log, each with its day."""
     for stored in objects:
-        match = _OURS.fullmatch(stored.key)
-        if match is not None and match["name"] not in named:
-            yield match["day"], stored
+        if (name := object_name(stored.key)) and name not in named:
+            yield object_day(stored.key), stored
 
 
 def orphans(

@@ -31,6 +31,7 @@ from tests.unit.log.cloud.test_replicas import (
     ended,
     in_bucket,
     is_moved,
+    lead,
     until,
     write,
 )
@@ -399,6 +400,8 @@ async def test_who_is_deposed_removes_what_it_was_putting(
     worker: Worker, place: StorePlace, house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.open()
+    await house.tier.become_replica()
+    lead(house, 1, [])
     put = CloudTier._put
     there: list[list[Path]] = []
 
@@ -409,6 +412,7 @@ async def test_who_is_deposed_removes_what_it_was_putting(
 
     monkeypatch.setattr(CloudTier, "_put", deposed)
     async with running(house, worker, place) as cloud:
+        cloud.lead(1)
         await house.publish("a", EACH)
         await moved(house, cloud, lambda: bool(there))
         assert there[0] != []

@@ -9,9 +9,10 @@ from random import Random
 import pytest
 
 from sprawl.clock import SECOND_NS as SECOND
-from sprawl.limits import JANITOR_LATE_S, UPLOADS_INTERVAL_S
+from sprawl.limits import CLOUD_PASSING_S, JANITOR_LATE_S, UPLOADS_INTERVAL_S
 from sprawl.log.cloud.mover import (
     Asked,
+    Assigned,
     Build,
     Built,
     BuiltObject,
@@ -28,8 +29,10 @@ from sprawl.log.cloud.mover import (
     Leads,
     List,
     Listed,
+    Littered,
     LocalWindow,
     Mover,
+    PartDone,
     Put,
     Record,
     Released,
@@ -253,4 +256,57 @@ def test_a_step_that_nobody_took_is_not_taken_once_another_node_leads() -> None:
     mover.receive(Follows(), START)
     assert mover.take() is None
     mover.receive(Leads(), START)
+    assert mover.take() == List()
+
+
+def assigned() -> tuple[Mover, list[LocalWindow]]:
+    """Of a node that leads slots and is not the home; two windows are due, and its part of the first has moved."""
+    mover = Mover(age_s=0, local_bytes_max=0, leads=False)
+    windows = [LocalWindow(at, at + 10, START, START) for at in (0, 10)]
+    for event in (*map(Sealed, windows), Assigned()):
+        mover.receive(event, START)
+    for effect, report in ((Build(windows[0]), Built(())), (Record(windows[0]), PartDone())):
+        assert mover.take() == effect
+        mover.receive(report, START)
+    return mover, windows
+
+
+def test_a_window_stays_until_the_other_leaders_have_moved_their_parts() -> None:
+    mover, windows = assigned()
+    assert mover.take() == Build(windows[1])
+    assert mover.droppable is None
+    mover.receive(Covered(10), START)
+    assert mover.droppable == windows[0]
+
+
+@pytest.mark.parametrize("is_built", [False, True])
+def test_who_gets_more_slots_begins_with_its_oldest_window_again(*, is_built: bool) -> None:
+    mover, windows = assigned()
+    if is_built:
+        assert mover.take() == Build(windows[1])
+        mover.receive(Built(()), START)
+    mover.receive(Assigned(), START)
+    if is_built:
+        assert mover.take() == Record(windows[1])
+        mover.receive(PartDone(), START)
+    assert mover.take() == Build(windows[0])
+
+
+def test_a_home_that_does_not_answer_is_an_error_only_when_it_stays_so() -> None:
+    mover, windows = assigned()
+    now_ns = START
+    while mover.error is None:
+        assert mover.take() == Build(windows[1])
+        mover.receive(Failed("no home", is_passing=True), now_ns)
+        last_ns, now_ns = now_ns, mover.wakes_ns(now_ns)
+        mover.receive(Tick(), now_ns)
+    assert last_ns - START == CLOUD_PASSING_S * SECOND
+
+
+def test_the_home_looks_again_for_what_a_deposed_leader_may_still_put() -> None:
+    mover = Mover(age_s=0, local_bytes_max=0)
+    mover.receive(Littered(), START)
+    assert mover.take() is None
+    assert mover.wakes_ns(START) == START + JANITOR_LATE_S * SECOND
+    mover.receive(Tick(), mover.wakes_ns(START))
     assert mover.take() == List()

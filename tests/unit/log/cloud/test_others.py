@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,7 +12,7 @@ import pytest
 
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import Member
+from sprawl.cluster.control.commands import FEATURE_PAIRS, Member
 from sprawl.cluster.moves import Moves
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
@@ -51,6 +51,7 @@ class Side:
     house: House
     cloud: CloudTier
     node: Node
+    state: ClusterState = field(init=False)
 
 
 def agreed(home: str, epoch: int = 1) -> SlotTable:
@@ -76,9 +77,12 @@ def take_duties(side: Side, table: SlotTable, *, is_counted: bool = True) -> Non
 
 @asynccontextmanager
 async def two(
-    worker: Worker, place: StorePlace, tmp_path: Path, home: str = ONE
+    worker: Worker, place: StorePlace, tmp_path: Path, home: str = ONE, level: int = FEATURE_PAIRS
 ) -> AsyncIterator[tuple[Side, Side]]:
-    """Two nodes that hold the same log, and ask each other by the same table."""
+    """Two nodes that hold the same log, and ask each other by the same table.
+
+    Below ``FEATURE_UPLOADS`` as their ``level`` the home moves all slots.
+    """
     sides: list[Side] = []
     table = agreed(home)
     for name in (ONE, TWO):
@@ -104,14 +108,11 @@ async def two(
     await other.cloud.open()
     one.node.connect(other.node)
     await until(lambda: bool(one.node.links.node_ids and other.node.links.node_ids))
-    members = {name: Member(name, "127.0.0.1", 1, 1, 1) for name in (ONE, TWO)}
+    members = {name: Member(name, "127.0.0.1", 1, 1, 1, level) for name in (ONE, TWO)}
     for side in sides:
         name = side.node.node_id
-
-        def state(name: str = name) -> ClusterState:
-            return ClusterState(name, members=members, table=table)
-
-        moves = Moves(name, side.node.links, state, side.cloud)
+        side.state = ClusterState(name, members=members, table=table)
+        moves = Moves(name, side.node.links, partial(getattr, side, "state"), side.cloud)
         side.cloud._others = partial(_same, moves)
         side.house.tier.keeping._is_lent = lambda: False
         take_duties(side, table)
@@ -161,7 +162,7 @@ def records(built: Any) -> int:
     return sum(SegmentManifest(piece).records for piece in pieces)
 
 
-async def test_the_home_moves_what_others_lead_and_they_record_it(
+async def test_the_home_moves_what_older_versions_lead_and_they_record_it(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     async with two(worker, place, tmp_path) as (one, other):
