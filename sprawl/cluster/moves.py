@@ -30,17 +30,14 @@ BySlot = Mapping[int, int]
 T = TypeVar("T")
 
 
-class Cloud(Protocol):
-    """The cloud tier of this node, as others ask it."""
+class Recorder(Protocol):
+    """What records moves on this node, as others ask it."""
 
     async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
         """Appends manifest records to slots that this node leads; a majority has them on return."""
 
     def ends(self) -> Mapping[int, int]:
         """The sequence behind what a majority has, by slot."""
-
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """The batch that begins at an offset; empty where it is not there any more, or damaged."""
 
     async def grant(self, node_id: str, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
         """As the home: lets a node move slots up to sequences; the number of the grant, and their covers."""
@@ -50,6 +47,17 @@ class Cloud(Protocol):
 
     async def commit(self, node_id: str, number: int) -> bool:
         """As the home: records what a node has put and read back; False when its grant has ended."""
+
+
+class Cloud(Protocol):
+    """The cloud tier of this node, as others ask it."""
+
+    @property
+    def recorder(self) -> Recorder:
+        """Its part that writes to the log."""
+
+    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+        """The batch that begins at an offset; empty where it is not there any more, or damaged."""
 
     async def hurry(self, lasts: BySlot) -> str:
         """Has those of some slots that this node leads move up to sequences; why moves fail here, or nothing."""
@@ -255,7 +263,7 @@ class Moves:
             return msgspec.msgpack.encode(await _of_a_move(self._cloud, node_id, question))
         table = self._table()
         if isinstance(question, _Ends):
-            ends = self._cloud.ends()
+            ends = self._cloud.recorder.ends()
             led = {slot: end for slot, end in ends.items() if table.leader_id(slot) == self.node_id}
             return msgspec.msgpack.encode(led)
         if table.leader_id(0) != node_id:
@@ -267,7 +275,7 @@ class Moves:
         recorded = [(slot, records) for slot, _, records in question.slots]
         try:
             async with asyncio.timeout(CLOUD_ASK_TIMEOUT_S):
-                await self._cloud.append(recorded)
+                await self._cloud.recorder.append(recorded)
         except TimeoutError as error:
             raise Unavailable("no majority has the records yet", retry_after_s=1) from error
         return b""
@@ -280,10 +288,12 @@ async def _of_a_move(
     match question:
         case _Grant(slots):
             epochs = {slot: epoch for slot, epoch, _ in slots}
-            return await cloud.grant(node_id, epochs, {slot: last for slot, _, last in slots})
+            return await cloud.recorder.grant(
+                node_id, epochs, {slot: last for slot, _, last in slots}
+            )
         case _Announce(number, keys):
-            return await cloud.announce(node_id, number, keys)
+            return await cloud.recorder.announce(node_id, number, keys)
         case _Commit(number):
-            return await cloud.commit(node_id, number)
+            return await cloud.recorder.commit(node_id, number)
         case _Hurry(lasts):
             return await cloud.hurry(lasts)

@@ -6,15 +6,15 @@ import sys
 from typing import Any
 
 from sprawl.cli.node import main
-from sprawl.log.cloud.host import CloudTier
+from sprawl.log.cloud.recorder import Recorder
 
 
-async def _die(self: CloudTier, recorded: Any, _ends: Any, epoch: int | None) -> None:
+async def _die(self: Recorder, recorded: Any, _ends: Any, epoch: int | None) -> None:
     await self._append(recorded, epoch)
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-CloudTier._settle = _die  # type: ignore[method-assign]
+Recorder._settle = _die  # type: ignore[method-assign]
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -26,6 +26,7 @@ from sprawl.log.cloud.building import SegmentWork
 from sprawl.log.cloud.grants import Grants
 from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.mover import Listed, Mover
+from sprawl.log.cloud.recorder import Recorder
 from sprawl.worker.work import Answer
 from tests.sim import cloud, world
 from tests.unit.cluster.replication import nodes
@@ -332,12 +333,12 @@ def _moved_unverified() -> None:
 def _bucket_left() -> None:
     """A new home leaves in the bucket what the one before had put and not recorded."""
     cloud.share = 1
-    cleared = CloudTier._cleared
+    cleared = Recorder.cleared
 
-    async def careless(self: CloudTier) -> Listed:
+    async def careless(self: Recorder) -> Listed:
         return dataclasses.replace(await cleared(self), objects=())
 
-    CloudTier._cleared = careless  # type: ignore[method-assign]
+    Recorder.cleared = careless  # type: ignore[method-assign]
 
 
 def _grant_outlives() -> None:

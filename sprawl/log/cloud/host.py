@@ -5,28 +5,25 @@ the bucket, records of ``$sys.manifest`` in the log, windows that are gone from 
 one step at a time, each reported to the mover; a window's local bytes go after its objects were read
 back and its records are durable; nothing here blocks the loop; a store that cannot be reached stops
 no publish and no start; nothing is made, put or removed in a bucket that is not this log's; where
-several nodes hold the log, each uploads the slots that it leads, under a grant of the home; nothing counts as recorded
-before a majority has it, and nothing is recorded or removed by who is not the home any more. Source: docs/design/cloud.md.
+several nodes hold the log, each uploads the slots that it leads, under a grant of the home (``recorder.py``).
+Source: docs/design/cloud.md.
 """
 
 import asyncio
-import hashlib
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from operator import itemgetter
-from typing import Final, ParamSpec, Protocol, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 import orjson
 
-from sprawl._native import SegmentManifest, last_entries, snapshot_pack
+from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import (
     LogDamaged,
-    ObjectDamaged,
     ObjectExists,
     ObjectNotFound,
     SprawlError,
@@ -35,7 +32,6 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import (
-    CLOUD_ASK_TIMEOUT_S,
     CLOUD_BUILD_TIMEOUT_S,
     CLOUD_HURRIED_WINDOWS_MAX,
     CLOUD_LEARN_S,
@@ -43,15 +39,9 @@ from sprawl.limits import (
     CLOUD_OBJECT_TIMEOUT_S,
     CLOUD_OPEN_TIMEOUT_S,
     COVERED_KEPT_S,
-    MANIFEST_BATCH_BYTES,
-    OBJECTS_PAGE_MAX,
-    SLOTS_COUNT,
-    STATES_PUT_MAX,
 )
 from sprawl.log.catalogue import (
-    BUILD_KEY,
     CLUSTER_STATE,
-    COLD_STATE,
     HEIR_STATE,
     HISTORY_STATE,
     Catalogue,
@@ -61,35 +51,30 @@ from sprawl.log.catalogue import (
     heir_state,
     new_history,
     slot_records,
-    states_of_records,
-    window_ends,
 )
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
 from sprawl.log.cloud.cold import ColdReads, Run
 from sprawl.log.cloud.contact import history_of, lost, require_history
 from sprawl.log.cloud.covered import CoveredWindows
-from sprawl.log.cloud.grants import Epochs, Grant, Grants, Sequences
+from sprawl.log.cloud.grants import Epochs, Sequences
+from sprawl.log.cloud.indexes import ALL_SLOTS, OWN_IDS_MAX, Indexes
 from sprawl.log.cloud.layout import (
     HISTORY_KEY,
     SUBSCRIPTIONS_KEY,
     TOPICS_PREFIX,
     cluster_prefix,
-    manifest_key,
-    pack_values,
     segment_name,
 )
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow, Mover
-from sprawl.log.cloud.objects import ObjectInfo, Upload
+from sprawl.log.cloud.parts import Disk, Engine, Others, Stand
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.recorder import Recorder, packed_states
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.figures import CloudFigures
-from sprawl.log.keeping import Lost
-from sprawl.log.lasting import cut_sequence, subscriptions_known
+from sprawl.log.lasting import subscriptions_known
 from sprawl.log.reads import ColdWant, Parts, Want
 from sprawl.log.recovery import damaged_ranges
-from sprawl.log.retention import ColdSpan
-from sprawl.log.sent import needless_sent
 from sprawl.log.store import Damage, LogStore, Stretch
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
 from sprawl.model import short_id
@@ -98,147 +83,13 @@ from sprawl.worker.host import Worker
 
 _log: Final = logging.getLogger("sprawl.log")
 _PAUSE_S: Final = 1.0
-_PARTITION_ORDER: Final = b"\x01"
-# Topic ids up to this one are the log's own.
-_OWN_IDS_MAX: Final = 3
-# Slots recorded in one turn of the loop, and topics asked for under one lock of the engine.
-_SLOTS_PER_TURN: Final = 32
+# Topics asked for under one lock of the engine.
 _TOPICS_PER_LOCK: Final = 200
-Stand = tuple[int, int, int, int, int, int]
-"""Slot, two epochs, the sequence behind its newest envelope, behind what is synced, behind what is committed."""
-
-# Seconds between two looks whether other nodes have what was appended.
-_COMMITTED_S: Final = 0.01
-# Seconds that slots may be without a leader before a move counts as failed, and between two tries.
-_LED_AGAIN_S: Final = 5.0
-_LOOK_AGAIN_S: Final = 0.1
-# The slot whose manifest records name the build in recording.
-_BUILD_SLOT: Final = 0
 _ID_LENGTH: Final = 32
 # As the cover of a slot: a build has nothing of it.
 _LEFT_OUT: Final = (1 << 63) - 1
-# Of a node that holds the log without others.
-_ALL_SLOTS: Final[Epochs] = dict.fromkeys(range(SLOTS_COUNT), 0)
 
-P = ParamSpec("P")
 T = TypeVar("T")
-
-
-class Engine(Protocol):
-    """What moving needs of the engine; its methods may be called on any thread."""
-
-    def tail_lsn(self) -> int:
-        """Where memory begins."""
-
-    def shared_lsn(self) -> int:
-        """Below this all replicas have what this node leads."""
-
-    def settled_lsn(self) -> int:
-        """What lies below is synced, and a majority has it where several nodes hold it; or it is void."""
-
-    def record_manifests(
-        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
-    ) -> int:
-        """Appends records of ``$sys.manifest``; the log position after them."""
-
-    def topics_for_segment(
-        self, ids: Sequence[int]
-    ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
-        """Names and lifetimes of topics."""
-
-    def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
-        """Records of topics as they are now."""
-
-    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Whether records that end there can still be read, as far as offsets tell."""
-
-    def is_cold(self, topic_id: int, partition: int) -> bool:
-        """Whether the cloud alone has the oldest of a partition."""
-
-    def last_expiry(self, data: bytes) -> int | None:
-        """When the last record of an envelope is over; None for never."""
-
-    def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """When what was appended at ``since_ns`` and expires at ``until_ns`` may go."""
-
-    def pass_over_cold(self, spans: Sequence[ColdSpan]) -> None:
-        """Raises low offsets over what lies in the cloud alone."""
-
-
-class Disk(Protocol):
-    """What moving needs of the disk tier."""
-
-    is_replica: bool
-    """Whether other nodes hold the log, too."""
-
-    async def has_whole_index(self, window: Window) -> bool:
-        """Whether the index of a window is whole; one that is not is built again."""
-
-    async def durable(self, end_lsn: int) -> None:
-        """Returns once the disk has everything below a position."""
-
-    async def put_states(self, states: dict[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
-        """Puts named states; synced on return."""
-
-    async def write_lows(self) -> None:
-        """Makes the low offsets durable."""
-
-    async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
-        """Lets the oldest window go to the cloud, and what is lost by that; nothing when it is gone already."""
-
-    async def let_go(self) -> None:
-        """Lets memory go of everything that it has now."""
-
-    async def seal_until_now(self) -> int:
-        """Has all in windows that was appended until now, once that is committed; where they end."""
-
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """The batch that begins at an offset; empty where it is not there any more, or damaged."""
-
-
-Records = Sequence[tuple[bytes, bytes | None]]
-"""Keys and values of ``$sys.manifest``; without a value a key is taken back."""
-
-
-class Others(Protocol):
-    """The other nodes of the cluster; each method raises SprawlError while one does not answer."""
-
-    @property
-    def node_id(self) -> str:
-        """Of this node."""
-
-    def is_elsewhere(self, slot: int) -> bool:
-        """Whether this node does not lead a slot."""
-
-    def home(self) -> tuple[str | None, int]:
-        """Who leads slot 0, and under which epoch."""
-
-    def uploads(self, node_id: str) -> Epochs:
-        """The slots that a node moves to the cloud."""
-
-    def uploaders(self) -> Sequence[str]:
-        """The other nodes that move slots."""
-
-    async def grant(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """``CloudTier.grant`` of the home."""
-
-    async def announce(self, number: int, keys: Sequence[str]) -> bool:
-        """``CloudTier.announce`` of the home."""
-
-    async def commit(self, number: int) -> bool:
-        """``CloudTier.commit`` of the home."""
-
-    async def hurry(self, node_id: str, lasts: Sequences) -> str:
-        """``CloudTier.hurry`` of another node."""
-
-    async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Has records appended to slots that others lead; a majority has them on return."""
-
-    async def ends(self) -> Mapping[int, int]:
-        """The sequence behind what a majority has by now, of each slot that another node leads."""
-
-    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """A batch that cannot be read here; empty where nobody can read it."""
 
 
 class _BuiltOtherwise(LogDamaged):
@@ -292,19 +143,6 @@ class _Build:
         if not self.objects:
             return ""
         return segment_name(self.objects[0].key).partition("-")[0]
-
-
-@dataclass(frozen=True, slots=True)
-class _Dead:
-    """What of the cloud can go: segments with their states, and before them what is over.
-
-    Of that the manifest, topic id and partition of each range: in spans it may be a hundred times as much.
-    """
-
-    over: list[tuple[SegmentManifest, int, int]]
-    segments: dict[str, list[bytes]]
-    oldest_ns: int
-    """Nothing that stays was appended before."""
 
 
 class CloudTier:
@@ -364,12 +202,26 @@ class CloudTier:
         self._may_claim = may_claim
         # Whether others are to hold the log: it does not give itself up any more.
         self._is_offered = False
-        # Whether what the leader before was recording is recorded.
-        self._has_finished = True
-        # By which leadership objects are named; 0: nobody led before, None: this node does not lead.
-        self._epoch: int | None = None if disk.is_replica else 0
+        self._indexes = Indexes(store, windows, catalogue, disk)
+        self.recorder: Final = Recorder(
+            remote=remote,
+            prefix=self._prefix,
+            engine=engine,
+            disk=disk,
+            store=store,
+            catalogue=catalogue,
+            indexes=self._indexes,
+            now_ns=now_ns,
+            stands=stands,
+            others=others,
+            check_store=self.check_store,
+            may_grant=lambda: self._duty is not None and self._mover.has_cleared,
+            tell=self._tell,
+        )
+        self.recording: Final = self.recorder.recording
+        """Held while a move is recorded."""
         self._mover = Mover(
-            age_s=int(age_s), local_bytes_max=local_bytes_max, leads=self._epoch is not None
+            age_s=int(age_s), local_bytes_max=local_bytes_max, leads=self.recorder.epoch is not None
         )
         self._covered = CoveredWindows(store, windows, catalogue, engine, now_ns)
         # Up to where the cloud has windows since when, and up to where they need not be kept for others.
@@ -381,9 +233,6 @@ class CloudTier:
         self._build: _Build | None = None
         # None while this node moves whole windows, and asks nobody.
         self._duty: _Duty | None = None
-        self._grants = Grants(self._uploads)
-        # The hash of the subscriptions that this leadership has put last.
-        self._subscriptions: bytes | None = None
         # Below this others are to move their slots, whatever their age.
         self._wanted_lsn = 0
         # Below this the disk needs the room; when it has last sealed a window to learn whether it may have it.
@@ -398,8 +247,6 @@ class CloudTier:
         # Set when the first contact has ended, however it did.
         self._was_tried = asyncio.Event()
         self._error: str | None = None
-        self.recording: Final = asyncio.Lock()
-        """Held while a move is recorded: it begins by whether others hold the log, and ends by that."""
         self.moved_windows = 0
         self.uploaded_bytes = 0
 
@@ -492,9 +339,9 @@ class CloudTier:
         Nothing here would name them, so they would be removed. A build that was not put whole is left over from a move
         that ended. A restored log (``held`` is empty) names a build for all slots or for none.
         """
-        objects = await self._objects()
+        objects = await self.recorder.objects()
         if not held:
-            self._known_covers |= await asyncio.to_thread(self._names)
+            self._known_covers |= await asyncio.to_thread(self.recorder.names)
         sizes = {info.key: info.size_bytes for info in objects}
         manifests = {build[0]: key for key in sizes if (build := build_of(key)) is not None}
         whole = {key.rpartition("/")[2] for key in sizes if key.startswith(TOPICS_PREFIX)}
@@ -572,7 +419,7 @@ class CloudTier:
         if why := await self._end_cut_off():
             return why
         # Who copies a log that has nothing could not tell that it did.
-        await self._name_build("", self._epoch)
+        await self.recorder.name_build("", self.recorder.epoch)
         await self._disk.put_states({CLUSTER_STATE: bytes.fromhex(self._cluster_id)})
         return ""
 
@@ -588,8 +435,7 @@ class CloudTier:
             return f"index of window {error.window.first_lsn} was damaged; built again"
         if window is None:
             return ""
-        self._mover.receive(plan.Asked(window.end_lsn), self._now_ns())
-        self._bell.set()
+        self._tell(plan.Asked(window.end_lsn))
         return "a move to the cloud has not ended"
 
     def _half_recorded(self) -> Window | None:
@@ -623,280 +469,30 @@ class CloudTier:
 
         ``epoch`` is above that of every leadership before.
         """
-        self._epoch, self._has_finished = epoch, False
-        self._grants.clear()
-        self._subscriptions = None
-        self._mover.receive(plan.Leads(), self._now_ns())
-        self._bell.set()
+        self.recorder.lead(epoch)
+        self._tell(plan.Leads())
 
     def follow(self) -> None:
         """It does not any more."""
-        self._epoch = None
-        self._grants.clear()
-        self._mover.receive(plan.Follows(), self._now_ns())
+        self.recorder.lead(None)
+        self._tell(plan.Follows())
 
-    def _require_leading(self, epoch: int | None) -> None:
-        """Raises Unavailable unless this leadership goes on; nothing is appended between this and a wait."""
-        if epoch is None or epoch != self._epoch:
-            raise Unavailable("another node leads, or did meanwhile", retry_after_s=1)
-
-    async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Appends records to slots that this node leads, whoever moves; a majority has them on return.
-
-        Raises Unavailable (``no_leader``) where another node leads a slot; some may be there then.
-        """
-        slots, end_lsn = {slot for slot, _ in recorded}, 0
-        epochs = {slot: epoch for slot, epoch, *_ in self._stands() if slot in slots}
-        for number, (slot, records) in enumerate(recorded, 1):
-            end_lsn = self._engine.record_manifests(slot, records, self._now_ns())
-            if number % _SLOTS_PER_TURN == 0:
-                # Publishes go on between some of them.
-                await asyncio.sleep(0)
-        ends = {slot: end for slot, _, _, end, _, _ in self._stands() if slot in slots}
-        await self._disk.durable(end_lsn)
-        while True:
-            found = [one for one in self._stands() if one[0] in slots]
-            for slot, epoch, *_ in found:
-                if epoch != epochs.get(slot):
-                    # What another leader made void is settled, too.
-                    raise Unavailable(
-                        f"another node leads slot {slot}", code="no_leader", retry_after_s=1
-                    )
-            # The position alone does not tell: what waits for others may have been appended again behind it.
-            is_settled = self._engine.settled_lsn() >= end_lsn
-            if is_settled and all(committed >= ends[slot] for slot, *_, committed in found):
-                return
-            await asyncio.sleep(_COMMITTED_S)
-
-    def ends(self) -> dict[int, int]:
-        """The sequence behind what a majority has, by slot; of those that this node leads it is sure."""
-        return {slot: committed for slot, *_, committed in self._stands()}
+    def _tell(self, event: plan.Event) -> None:
+        self._mover.receive(event, self._now_ns())
+        self._bell.set()
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """The batch that begins at an offset; empty where it is not there any more, or damaged."""
         return await self._disk.envelope(topic_id, partition, offset)
 
-    async def _append(self, recorded: Sequence[tuple[int, Records]], epoch: int | None) -> None:
-        """Has records appended by who leads their slots, while this node is the home; a majority has them on return."""
-        until_s = asyncio.get_running_loop().time() + _LED_AGAIN_S
-        while True:
-            try:
-                await self._append_now(recorded, epoch)
-            except Unavailable as error:
-                self._require_leading(epoch)
-                if error.code != "no_leader" or asyncio.get_running_loop().time() >= until_s:
-                    raise
-                # A slot changes its leader. What was appended by now may be so again: twice is as once.
-                await asyncio.sleep(_LOOK_AGAIN_S)
-            else:
-                return
-
-    async def _append_now(self, recorded: Sequence[tuple[int, Records]], epoch: int | None) -> None:
-        self._require_leading(epoch)
-        others = self._others()
-        ours: list[tuple[int, Records]] = []
-        theirs: list[tuple[int, Records]] = []
-        for one in recorded:
-            is_elsewhere = others is not None and others.is_elsewhere(one[0])
-            (theirs if is_elsewhere else ours).append(one)
-        if ours:
-            await self.append(ours)
-            self._require_leading(epoch)
-        if others is not None and theirs:
-            await others.record(theirs)
-            self._require_leading(epoch)
-
-    async def _name_build(self, name: str, epoch: int | None) -> None:
-        """Has all nodes know which build is being recorded, or that none is."""
-        await self._append([(_BUILD_SLOT, [(BUILD_KEY, name.encode())])], epoch)
-
-    async def _catch_up(self, epoch: int | None) -> None:
-        """Returns once this node knows all that was recorded before it became the home, also where others lead."""
-        others = self._others()
-        ends = await others.ends() if others is not None else {}
-        while any(committed < ends.get(slot, 0) for slot, *_, committed in self._stands()):
-            self._require_leading(epoch)
-            await asyncio.sleep(_COMMITTED_S)
-        # What the log says of the cloud is learned from windows, also where nobody else leads.
-        await self._disk.seal_until_now()
-
-    async def _finish_build(self, epoch: int | None) -> None:
-        """Records the rest of a build of which the leader before recorded a part, perhaps.
-
-        Its objects are whole, and some slots may name them: were the others moved again, their messages
-        would be in the bucket twice.
-        """
-        name = await asyncio.to_thread(self.catalogue.open_build)
-        if not name:
-            return
-        objects = await self._objects()
-        keys = [info.key for info in objects if (build_of(info.key) or ("", 0))[0] == name]
-        if not (manifests := await self._manifests(keys)):
-            raise LogDamaged(f"build {name} was being recorded, and its manifests are not there")
-        await self._record_slots(*await self._by_index(self._unrecorded, manifests), epoch)
-        await self._name_build("", epoch)
-
-    async def _manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
-        """The copies of the manifests among the objects of a build, in order; raises LogDamaged unless they are all or none."""
-        manifests = [
-            SegmentManifest(bytes(await self._remote.get(self._prefix + key)))
-            for key in keys
-            if build_of(key) is not None
-        ]
-        manifests.sort(key=lambda manifest: manifest.part)
-        if manifests and len(manifests) != manifests[0].part[1]:
-            raise LogDamaged(f"the manifests of the build of {manifests[0].key} are not all there")
-        return manifests
-
-    def _unrecorded(
-        self, manifests: Sequence[SegmentManifest]
-    ) -> tuple[list[tuple[int, list[Record]]], dict[int, int]]:
-        """Records of the slots that do not know a build yet, and where the local windows end that have it."""
-        covers = [one for one in manifests[0].covers if self.catalogue.cover(one[0]) < one[3]]
-        known = {slot for slot, *_ in covers}
-        records = slot_records(manifests[0].covers, manifests)
-        ends = self._window_ends([(slot, last) for slot, _, _, last in covers])
-        return (
-            [(slot, of_slot) for slot, of_slot in records if slot in known],
-            {slot: end_lsn for (slot, _), end_lsn in ends.items()},
-        )
-
-    async def _by_index(self, look: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """What a thread finds in the indexes of windows; one that is damaged is built again."""
-        try:
-            return await asyncio.to_thread(look, *args, **kwargs)
-        except IndexDamaged as error:
-            await self._disk.has_whole_index(error.window)
-            return await asyncio.to_thread(look, *args, **kwargs)
-
-    def _window_ends(self, places: Collection[Place]) -> dict[Place, int]:
-        """The end of the window that has each place; 0 where none has."""
-        newest = (
-            (window.end_lsn, newest_sequences(self._store, window)) for window in self._windows.all
-        )
-        return window_ends(places, partial(cut_sequence, self._store), newest)
-
-    def _sealed_until(self, lasts: Sequences) -> int | None:
-        """Where the windows end that have what the cloud lacks of some slots; None while some of it is in no window."""
-        places = [
-            (slot, last)
-            for slot, last in lasts.items()
-            if last > max(self.catalogue.cover(slot), cut_sequence(self._store, slot))
-        ]
-        ends = self._window_ends(places).values()
-        return max(ends, default=0) if all(ends) else None
-
-    # --- The home's part in the moves of all nodes. ---
-
-    async def grant(self, node_id: str, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """Lets a node move slots that it leads up to some sequences, in the place of what it was granted before.
-
-        Gives the number for the names of its objects, and up to where the cloud has these slots. What others have put
-        of them for nothing is removed by then. Raises Unavailable unless this node is the home and knows all
-        that was recorded, and what the store raises.
-        """
-        async with self.recording:
-            epoch = self._epoch
-            if epoch is None or not self._mover.has_cleared or self._duty is None:
-                raise Unavailable("no home is ready to record a move", retry_after_s=1)
-            self._grants.revoke(node_id)
-            await self._settle_grants(epoch)
-            covers = dict(await asyncio.to_thread(self.catalogue.covers))
-            self._require_leading(epoch)
-            if (given := self._grants.give(node_id, epochs, lasts, epoch)) is None:
-                raise Unavailable("a slot changes its leader", code="no_leader", retry_after_s=1)
-        return given.number, {slot: covers[slot] for slot in epochs if slot in covers}
-
-    async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
-        """Notes the objects that a node is about to put, so that they stay; False when its grant has ended."""
-        return self._grants.announce(node_id, number, tuple(keys))
-
-    async def commit(self, node_id: str, number: int) -> bool:
-        """Records what a node has put and read back; False when its grant has ended, with records or without.
-
-        When this raises, the home goes on with it by itself.
-        """
-        async with self.recording:
-            if self._epoch is None or not self._grants.verify(node_id, number):
-                return False
-            await self._settle_grants(self._epoch)
-        return True
-
-    def _uploads(self, node_id: str) -> Epochs:
-        others = self._others()
-        return _ALL_SLOTS if others is None else others.uploads(node_id)
-
-    async def _settle_grants(self, epoch: int | None) -> None:
-        """Records the builds that were verified, and removes those that never will be; under ``recording``."""
-        self._grants.revoke_stale()
-        for grant in self._grants.verified:
-            await self._record_granted(grant, epoch)
-            self._grants.end(grant)
-            self._bell.set()
-        if litter := sorted(self._grants.litter):
-            self._mover.receive(plan.Littered(), self._now_ns())
-            if why := await self.check_store():
-                raise Unavailable(why, retry_after_s=1)
-            await self._delete(litter, ())
-            self._grants.litter.difference_update(litter)
-
-    async def _record_granted(self, grant: Grant, epoch: int | None) -> None:
-        """Records a build by the copies of its manifests, or the rest of it."""
-        await self._have_sealed(grant.lasts, epoch)
-        try:
-            manifests = await self._manifests(grant.keys)
-        except (ObjectNotFound, LogDamaged):
-            # They were read back, and are not so any more: its node builds again.
-            self._grants.doubt(grant)
-            raise
-        if manifests:
-            await self._put_subscriptions()
-            grant.is_named = True
-            await self._name_build(segment_name(manifests[0].key).partition("-")[0], epoch)
-            await self._record_slots(*await self._by_index(self._unrecorded, manifests), epoch)
-            await self._name_build("", epoch)
-        # The last of a slot may be in no segment: of a topic that is gone, or what nobody can read.
-        covers = dict(await asyncio.to_thread(self.catalogue.covers))
-        short = [(s, 0, 0, last) for s, last in grant.lasts.items() if covers.get(s, -1) < last]
-        await self._record_slots(slot_records(short, []), dict.fromkeys(grant.lasts, 0), epoch)
-
-    async def _have_sealed(self, lasts: Sequences, epoch: int | None) -> None:
-        """Returns once windows here have what another node has moved: a piece says which window it is of."""
-        if await self._by_index(self._sealed_until, lasts) is not None:
-            return
-        until_s = asyncio.get_running_loop().time() + CLOUD_ASK_TIMEOUT_S
-        while any(committed <= lasts.get(slot, -1) for slot, *_, committed in self._stands()):
-            self._require_leading(epoch)
-            if asyncio.get_running_loop().time() >= until_s:
-                raise Unavailable("the home lacks what was moved", retry_after_s=1)
-            await asyncio.sleep(_COMMITTED_S)
-        await self._disk.seal_until_now()
-
-    async def _put_subscriptions(self) -> None:
-        """Puts what subscriptions have settled, unless it is there: it has one name, so one node writes it."""
-        known = await asyncio.to_thread(subscriptions_known, self._store)
-        data = await asyncio.to_thread(_packed, list(known.items()))
-        digest, key = hashlib.sha256(data).digest(), self._prefix + SUBSCRIPTIONS_KEY
-        if digest == self._subscriptions:
-            return
-        if why := await self.check_store():
-            raise Unavailable(why, retry_after_s=1)
-        self._subscriptions = None
-        await self._remote.put(key, data)
-        if await self._remote.get(key, is_urgent=False) != data:
-            raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} reads back different from what was put")
-        self._subscriptions = digest
+    # --- What goes on beside the moves of this node. ---
 
     async def _tend(self) -> None:
         """Once a second, as the home: ends the moves that nodes have left."""
         while True:
             await asyncio.sleep(_PAUSE_S)
-            if self._grants.is_busy:
-                await self._telling(self._settle_left())
-
-    async def _settle_left(self) -> None:
-        async with self.recording:
-            await self._settle_grants(self._epoch)
+            if self.recorder.grants.is_busy:
+                await self._telling(self.recorder.settle_left())
 
     async def _urge(self) -> None:
         """Once a second, and when more is asked for: tells leaders what is wanted of them."""
@@ -907,7 +503,7 @@ class CloudTier:
 
     async def _learn_covers(self) -> None:
         """Seals a window now and then while the disk waits for room: by windows alone others than the home learn of moves."""
-        is_waiting = self._epoch is None and self._pressed_lsn > self._mover.covered_lsn
+        is_waiting = self.recorder.epoch is None and self._pressed_lsn > self._mover.covered_lsn
         is_due = self._now_ns() - self._learned_ns >= CLOUD_LEARN_S * SECOND_NS
         if is_waiting and is_due and self._error is None and self._windows.all:
             self._learned_ns = self._now_ns()
@@ -931,7 +527,7 @@ class CloudTier:
             return
         lasts: dict[int, int] = {}
         for window in windows[:CLOUD_HURRIED_WINDOWS_MAX]:
-            lasts |= await self._by_index(self._lasts, window)
+            lasts |= await self._indexes.look(self._indexes.lasts, window)
         asked = (self._hurry_one(others, node_id, lasts) for node_id in others.uploaders())
         await asyncio.gather(*map(self._telling, asked))
 
@@ -951,13 +547,12 @@ class CloudTier:
         """Has those of some slots that this node leads move up to sequences, whatever their age; why moves fail here, or nothing."""
         slots = {} if self._duty is None else self._duty.slots
         ours = {slot: last for slot, last in lasts.items() if slot in slots}
-        end_lsn = await self._by_index(self._sealed_until, ours)
+        end_lsn = await self._indexes.look(self._indexes.sealed_until, ours)
         if end_lsn is None or end_lsn > self._engine.tail_lsn():
             await self._disk.let_go()
-            end_lsn = await self._by_index(self._sealed_until, ours)
+            end_lsn = await self._indexes.look(self._indexes.sealed_until, ours)
         asked = plan.Asked(self._engine.tail_lsn() if end_lsn is None else end_lsn)
-        self._mover.receive(asked, self._now_ns())
-        self._bell.set()
+        self._tell(asked)
         return self._error or ""
 
     # --- Moves. ---
@@ -982,8 +577,7 @@ class CloudTier:
             self._want(asked.end_lsn)
 
     def _want(self, end_lsn: int) -> None:
-        self._mover.receive(plan.Asked(end_lsn), self._now_ns())
-        self._bell.set()
+        self._tell(plan.Asked(end_lsn))
         if end_lsn > self._wanted_lsn:
             self._wanted_lsn = end_lsn
             self._others_bell.set()
@@ -1024,7 +618,11 @@ class CloudTier:
     async def _drop_meanwhile(self) -> None:
         """While a move fails or waits: a node other than the home lets go of what the cloud has, if its disk needs the room."""
         window = self._mover.droppable
-        if self._epoch is None and window is not None and window.end_lsn <= self._pressed_lsn:
+        if (
+            self.recorder.epoch is None
+            and window is not None
+            and window.end_lsn <= self._pressed_lsn
+        ):
             await self._telling(self._drop(window))
 
     def _look_at_duty(self) -> None:
@@ -1033,7 +631,7 @@ class CloudTier:
         if not self._disk.is_replica or (self._duty is None and self._mover.is_uploading):
             return
         before, self._duty = self._duty, self._duty_now()
-        if before is None and self._epoch == 0:
+        if before is None and self.recorder.epoch == 0:
             # What a crash has left was to be put again under its name, and now gets another.
             self._mover.receive(plan.Leads(), self._now_ns())
         is_same = before is not None and before.slots is self._duty.slots
@@ -1044,7 +642,7 @@ class CloudTier:
         try:
             others = self._others()
             if others is None:
-                return _Duty({} if self._epoch is None else _ALL_SLOTS)
+                return _Duty({} if self.recorder.epoch is None else ALL_SLOTS)
             return _Duty(others.uploads(others.node_id), others.home())
         except Unavailable:
             # Without a cluster it leads nothing.
@@ -1063,7 +661,7 @@ class CloudTier:
             and not await self.check_store()
         ):
             try:
-                await self._delete(tuple(self._unrecorded_keys), ())
+                await self.recorder.delete(tuple(self._unrecorded_keys), ())
             except SprawlError as error:
                 _log.debug("what was put for nothing is left to who leads: %s", error.detail)
             self._unrecorded_keys.clear()
@@ -1141,7 +739,7 @@ class CloudTier:
             self._kept.append((covered_lsn, now_ns))
         while self._kept and now_ns - self._kept[0][1] >= COVERED_KEPT_S * SECOND_NS:
             self._released_lsn = max(self._released_lsn, self._kept.popleft()[0])
-        if self._epoch is not None:
+        if self.recorder.epoch is not None:
             self._released_lsn = max(self._released_lsn, self._engine.shared_lsn())
 
     async def _perform(self, effect: plan.Effect) -> plan.Event:
@@ -1174,11 +772,11 @@ class CloudTier:
             case plan.Drop(window):
                 await self._drop(window)
             case plan.List():
-                return await self._cleared()
+                return await self.recorder.cleared()
             case plan.ListUploads():
                 return plan.UploadsListed(tuple(await self._remote.uploads(self._prefix)))
             case plan.Delete(keys, uploads):
-                await self._delete(keys, uploads)
+                await self.recorder.delete(keys, uploads)
                 _log.info(
                     "%d objects that no manifest names and %d uploads that did not end were removed",
                     len(keys),
@@ -1194,31 +792,24 @@ class CloudTier:
         if not duty.slots or not found:
             return nothing
         await self._require_whole_index(window)
-        lasts = await self._by_index(self._lasts, found[0], duty.slots)
+        lasts = await self._indexes.look(self._indexes.lasts, found[0], duty.slots)
         if not lasts:
             return nothing
         duty = _Duty({slot: duty.slots[slot] for slot in lasts}, duty.home)
-        number, covers = await self._at_home(self.grant, lambda at: at.grant, duty.slots, lasts)
+        number, covers = await self._at_home(
+            self.recorder.grant, lambda at: at.grant, duty.slots, lasts
+        )
         if all(covers.get(slot, -1) >= last for slot, last in lasts.items()):
             # Recorded, and not yet in a window here.
             return nothing
-        left_out = dict.fromkeys(_ALL_SLOTS.keys() - lasts.keys(), _LEFT_OUT)
+        left_out = dict.fromkeys(ALL_SLOTS.keys() - lasts.keys(), _LEFT_OUT)
         granted = _Granted(number, duty, sorted({**left_out, **covers}.items()))
         objects = (await self._built(window, granted)).objects
         objects = tuple(one for one in objects if one.key != SUBSCRIPTIONS_KEY)
         keys = [one.key for one in objects]
-        if not await self._at_home(self.announce, lambda at: at.announce, number, keys):
+        if not await self._at_home(self.recorder.announce, lambda at: at.announce, number, keys):
             raise _GrantEnded("a slot has another leader", retry_after_s=1)
         return replace(nothing, objects=objects, granted=granted)
-
-    def _lasts(self, window: Window, slots: Epochs = _ALL_SLOTS) -> dict[int, int]:
-        """The newest sequence in a window of those slots that have messages there, and no cover over them."""
-        newest = newest_sequences(self._store, window)
-        return {
-            slot: newest[slot]
-            for slot in sorted({slot for _, slot in self._topics(window.first_lsn)})
-            if slot in slots and self.catalogue.cover(slot) < newest.get(slot, -1)
-        }
 
     async def _at_home(
         self,
@@ -1229,7 +820,7 @@ class CloudTier:
         """Asks the home, which may be this node."""
         try:
             others = self._others()
-            if others is None or not others.is_elsewhere(_BUILD_SLOT):
+            if others is None or not others.is_elsewhere(0):
                 return await here("" if others is None else others.node_id, *arguments)
             return await there(others)(*arguments)
         except SprawlError as error:
@@ -1247,7 +838,7 @@ class CloudTier:
         self._require_granted(granted)
         # From here on only the home can tell whether they may go.
         self._unrecorded_keys.clear()
-        if not await self._at_home(self.commit, lambda at: at.commit, granted.number):
+        if not await self._at_home(self.recorder.commit, lambda at: at.commit, granted.number):
             raise _GrantEnded("a slot has another leader", retry_after_s=1)
 
     async def _require_whole_index(self, window: LocalWindow) -> None:
@@ -1258,14 +849,14 @@ class CloudTier:
 
     async def _built(self, window: LocalWindow, granted: _Granted | None = None) -> _Build:
         """The segments of a window, or of what a grant says."""
-        epoch = self._epoch
+        epoch = self.recorder.epoch
         await self._require_whole_index(window)
-        topics = await asyncio.to_thread(self._topics, window.first_lsn)
+        topics = await asyncio.to_thread(self._indexes.topics, window.first_lsn)
         if not topics:
             return _Build(epoch, window, [], ())
         # Whether its record goes with the build: of two that name a topic the later one has its later messages.
         ids = dict.fromkeys(sorted(topic_id for topic_id, _ in topics), False)
-        slots = _ALL_SLOTS if granted is None else granted.duty.slots
+        slots = ALL_SLOTS if granted is None else granted.duty.slots
         ids |= {topic_id: True for topic_id, slot in topics if slot in slots}
         try:
             return await self._build_of(epoch, window, ids, (), granted)
@@ -1297,7 +888,7 @@ class CloudTier:
         )
         sound: list[bytes] = []
         for topic_id, partition, offset, _, _, length in entries:
-            if topic_id > _OWN_IDS_MAX:
+            if topic_id > OWN_IDS_MAX:
                 data = await others.envelope(topic_id, partition, offset)
                 if len(data) == length:
                     sound.append(data)
@@ -1319,7 +910,7 @@ class CloudTier:
         granted: _Granted | None,
     ) -> _Build:
         if granted is None:
-            self._require_leading(epoch)
+            self.recorder.require_leading(epoch)
             # A window that this node moves alone is moved whole or not at all.
             is_replica = self._disk.is_replica
             covered = await asyncio.to_thread(self.catalogue.covers) if is_replica else []
@@ -1331,13 +922,6 @@ class CloudTier:
             "segments.build", {**sizes, **under}, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
         )
         return await asyncio.to_thread(_build_of, epoch, window, answer.members, answer.body)
-
-    def _topics(self, first_lsn: int) -> set[tuple[int, int]]:
-        """Id and slot of each topic that has messages in a window."""
-        found: set[tuple[int, int]] = set()
-        for _, value in self._store.index_iter(first_lsn.to_bytes(8, "big") + _PARTITION_ORDER):
-            found |= {(one[0], one[2]) for one in last_entries(value) if one[0] > _OWN_IDS_MAX}
-        return found
 
     def _body(
         self,
@@ -1357,8 +941,8 @@ class CloudTier:
         topics = msgspec.json.encode(named)
         states = {
             "topics_bytes": topics,
-            "states_bytes": _packed(known),
-            "subscriptions_bytes": _packed(list(subscriptions_known(self._store).items())),
+            "states_bytes": packed_states(known),
+            "subscriptions_bytes": packed_states(list(subscriptions_known(self._store).items())),
         }
         sizes = {name: len(value) for name, value in states.items()}
         body: list[Body] = [*states.values()]
@@ -1412,48 +996,10 @@ class CloudTier:
             # A part of the records may be all that stays, when this node does not.
             name = build.name if self._disk.is_replica else ""
             if name:
-                await self._name_build(name, build.epoch)
-            await self._record_slots(build.records, ends, build.epoch)
+                await self.recorder.name_build(name, build.epoch)
+            await self.recorder.record_slots(build.records, ends, build.epoch)
             if name:
-                await self._name_build("", build.epoch)
-
-    async def _record_slots(
-        self,
-        recorded: Sequence[tuple[int, list[Record]]],
-        ends: Mapping[int, int],
-        epoch: int | None,
-    ) -> None:
-        """Has manifest records appended by slot; ``ends`` are those of the windows that they cover."""
-        waiting: list[tuple[int, list[Record]]] = []
-        size = 0
-        for slot, records in recorded:
-            for batch in _batches(records):
-                waiting.append((slot, batch))
-                size += sum(len(key) + len(value) for key, value in batch)
-                if size >= MANIFEST_BATCH_BYTES:
-                    await self._settle(waiting, ends, epoch)
-                    waiting, size = [], 0
-        if waiting:
-            await self._settle(waiting, ends, epoch)
-
-    async def _settle(
-        self,
-        recorded: list[tuple[int, list[Record]]],
-        ends: Mapping[int, int],
-        epoch: int | None,
-    ) -> None:
-        await self._append(recorded, epoch)
-        states: dict[bytes, bytes] = {}
-        for slot, records in recorded:
-            states |= states_of_records(records, ends[slot])
-        names = list(states)
-        for at in range(0, len(names), STATES_PUT_MAX):
-            await self._disk.put_states({n: states[n] for n in names[at : at + STATES_PUT_MAX]})
-        await asyncio.to_thread(self._take_in, recorded)
-
-    def _take_in(self, recorded: list[tuple[int, list[Record]]]) -> None:
-        for slot, records in recorded:
-            self.catalogue.add(slot, records)
+                await self.recorder.name_build("", build.epoch)
 
     async def _drop(self, window: LocalWindow) -> None:
         for found in self._windows.all[:1]:
@@ -1464,53 +1010,7 @@ class CloudTier:
         if not self._mover.is_uploading:
             self._build = None
 
-    # --- Clearing. ---
-
-    async def _cleared(self) -> plan.Listed:
-        """Removes what is over, and lists the bucket; first ends what an earlier leader began."""
-        epoch = self._epoch
-        is_replica = self._disk.is_replica
-        if not self._has_finished:
-            await self._catch_up(epoch)
-            await self._finish_build(epoch)
-            self._require_leading(epoch)
-            self._has_finished = True
-        async with self.recording:
-            # A segment of which some slots are recorded would be judged by these.
-            await self._settle_grants(epoch)
-            await self._remove_dead(epoch)
-        objects = await self._objects()
-        async with self.recording:
-            await self._settle_grants(epoch)
-            if is_replica:
-                # Nobody else led before the list was there: what has no name by now is of those before, or given up.
-                await self._name_build("", epoch)
-            # Whatever is listed was announced before.
-            named = self._grants.names | await asyncio.to_thread(self._names)
-            self._require_leading(epoch)
-        return plan.Listed(objects, frozenset(named), is_final=is_replica)
-
-    async def _remove_dead(self, epoch: int | None) -> None:
-        """Removes segments of which no record can be read any more, and takes their names back."""
-        found = await asyncio.to_thread(self._find_dead)
-        for manifest, topic_id, partition in found.over:
-            self._engine.pass_over_cold(manifest.spans(topic_id, partition))
-            # Publishes go on between two ranges.
-            await asyncio.sleep(0)
-        if found.segments:
-            # Where a partition ends may be told by its low offset alone from here on.
-            await self._disk.write_lows()
-        for key, names in found.segments.items():
-            taken_back = [(slot, [(key, None) for key in keys]) for slot, keys in _by_slot(names)]
-            await self._append(taken_back, epoch)
-            await self._disk.put_states({}, names)
-            await asyncio.to_thread(self.catalogue.remove, names, [key])
-            # A crash in between leaves what nobody names, not even the bucket: the janitor's.
-            await self._delete([manifest_key(key), key], ())
-        if found.segments:
-            _log.info("%d segments that nobody can read any more were removed", len(found.segments))
-        if names := await asyncio.to_thread(needless_sent, self._store, found.oldest_ns):
-            await self._disk.put_states({}, names)
+    # --- Reads. ---
 
     def _pass_over(self, cold: ColdWant) -> bool:
         """Raises a low offset over a range that is missing in the bucket, where that and all before it is over.
@@ -1529,56 +1029,6 @@ class CloudTier:
                 break
         self._engine.pass_over_cold(manifest.spans(topic_id, partition))
         return True
-
-    def _find_dead(self) -> "_Dead":
-        """Looks at every range in the order of offsets; the first that lives keeps those after it."""
-        now_ns = self._now_ns()
-        names: dict[str, list[bytes]] = {}
-        living: set[str] = set()
-        oldest_ns = now_ns
-        kept: set[tuple[int, int]] = set()
-        over = []
-        for name, manifest in self.catalogue.pieces():
-            names.setdefault(manifest.key, []).append(name)
-            for found in manifest.partitions:
-                topic_id, partition, _, _, last, _, since_ns, _, _, expiry_ns = found
-                place = (topic_id, partition)
-                if not self._engine.is_needed(topic_id, partition, last + 1):
-                    continue
-                until_ns = self._engine.kept_until(since_ns, expiry_ns)
-                if place not in kept and 0 < until_ns < now_ns:
-                    over.append((manifest, topic_id, partition))
-                    continue
-                kept.add(place)
-                living.add(manifest.key)
-                oldest_ns = min(oldest_ns, manifest.oldest_ns)
-        dead = {key: of for key, of in names.items() if key not in living}
-        return _Dead(over, dead, oldest_ns)
-
-    async def _objects(self) -> tuple[ObjectInfo, ...]:
-        """All objects of this log, with their keys below its prefix."""
-        objects: list[ObjectInfo] = []
-        after, is_last = "", False
-        while not is_last:
-            page = await self._remote.page(self._prefix, after=after, limit=OBJECTS_PAGE_MAX)
-            objects += page
-            is_last = len(page) < OBJECTS_PAGE_MAX
-            after = page[-1].key if page else ""
-        cut = len(self._prefix)
-        return tuple(
-            ObjectInfo(info.key[cut:], info.size_bytes, info.etag, info.modified_ns)
-            for info in objects
-        )
-
-    def _names(self) -> frozenset[str]:
-        names = {segment_name(manifest.key) for _, manifest in self.catalogue.pieces()}
-        return frozenset(names | {name.partition("-")[0] for name in names})
-
-    async def _delete(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
-        for key in keys:
-            await self._remote.delete(self._prefix + key)
-        for upload in uploads:
-            await self._remote.abort(upload)
 
     # --- State. ---
 
@@ -1639,10 +1089,6 @@ def _timeout_s(built: BuiltObject) -> float:
     return CLOUD_OBJECT_TIMEOUT_S + built.size_bytes / CLOUD_OBJECT_BYTES_PER_S
 
 
-def _packed(states: Sequence[tuple[bytes, bytes]]) -> bytes:
-    return pack_values(bytes(value) for value in snapshot_pack(states))
-
-
 def local_window(window: Window) -> LocalWindow:
     """A window as the mover sees it."""
     return LocalWindow(
@@ -1652,28 +1098,6 @@ def local_window(window: Window) -> LocalWindow:
         window.newest_ns,
         window.cleaned_bytes,
     )
-
-
-def _batches(records: Sequence[Record]) -> list[list[Record]]:
-    """Records cut into batches; the last one of all, a slot's cover, ends the last."""
-    batches: list[list[Record]] = [[]]
-    size = 0
-    for record in records:
-        if size >= MANIFEST_BATCH_BYTES:
-            batches.append([])
-            size = 0
-        batches[-1].append(record)
-        size += len(record[0]) + len(record[1])
-    return batches
-
-
-def _by_slot(names: Sequence[bytes]) -> list[tuple[int, list[bytes]]]:
-    """Keys of records by the slot that they begin with; names are those of their states."""
-    keys: dict[int, list[bytes]] = {}
-    for name in names:
-        key = name.removeprefix(COLD_STATE)
-        keys.setdefault(int.from_bytes(key[:2], "big"), []).append(key)
-    return list(keys.items())
 
 
 def _is_as_of_now(built: BuiltObject) -> bool:

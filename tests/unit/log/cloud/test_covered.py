@@ -383,7 +383,7 @@ async def test_others_wait_for_the_rest_of_a_move_that_was_cut_off(
     (window,) = house.tier.windows.all
     built = await cloud._built(local_window(window))
     some = built.records[:2]
-    await cloud._record_slots(some, {slot: window.end_lsn for slot, _ in some}, 0)
+    await cloud.recorder.record_slots(some, {slot: window.end_lsn for slot, _ in some}, 0)
     assert await cloud.offer() == "a move to the cloud has not ended"
     moving = asyncio.ensure_future(cloud.run())
     await until(lambda: cloud.moved_windows > 0)

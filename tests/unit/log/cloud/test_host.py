@@ -19,7 +19,13 @@ from sprawl.worker.host import Worker
 from tests.unit.log.test_cleaning import SECOND, House
 
 
-def _cloud_tier(house: House, worker: Worker, place: StorePlace, engine: Any = None) -> CloudTier:
+def _cloud_tier(
+    house: House,
+    worker: Worker,
+    place: StorePlace,
+    engine: Any = None,
+    others: Callable[[], Any] = lambda: None,
+) -> CloudTier:
     tier = house.tier
     assert tier.catalogue is not None
     return CloudTier(
@@ -37,6 +43,7 @@ def _cloud_tier(house: House, worker: Worker, place: StorePlace, engine: Any = N
         run=tier.run_in_pool,
         look=tier.look,
         stands=Replicas(house.engine).stands,
+        others=others,
     )
 
 

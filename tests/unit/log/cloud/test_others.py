@@ -16,7 +16,7 @@ from sprawl.cluster.control.commands import FEATURE_PAIRS, Member
 from sprawl.cluster.moves import Moves
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.cloud import host
+from sprawl.log.cloud import recorder
 from sprawl.log.cloud.host import CloudTier, local_window
 from sprawl.log.cloud.mover import List, Listed
 from sprawl.log.cloud.place import StorePlace
@@ -84,6 +84,7 @@ async def two(
     Below ``FEATURE_UPLOADS`` as their ``level`` the home moves all slots.
     """
     sides: list[Side] = []
+    known: dict[str, Moves] = {}
     table = agreed(home)
     for name in (ONE, TWO):
         directory = tmp_path / name
@@ -102,7 +103,7 @@ async def two(
             house = House(directory, 2, first.house.now_ns, cloud_age_s=3_600, node_id=name)
             house.open()
             await first.house.tier.become_replica()
-        cloud = _cloud_tier(house, worker, place)
+        cloud = _cloud_tier(house, worker, place, others=partial(known.get, name))
         sides.append(Side(house, cloud, await Node(name).start()))
     one, other = sides
     await other.cloud.open()
@@ -112,8 +113,7 @@ async def two(
     for side in sides:
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)
-        moves = Moves(name, side.node.links, partial(getattr, side, "state"), side.cloud)
-        side.cloud._others = partial(_same, moves)
+        known[name] = Moves(name, side.node.links, partial(getattr, side, "state"), side.cloud)
         side.house.tier.keeping._is_lent = lambda: False
         take_duties(side, table)
     try:
@@ -124,10 +124,6 @@ async def two(
             await side.cloud.reads.stop()
             await side.house.tier.stop()
         await worker.stop()
-
-
-def _same(moves: Moves) -> Moves:
-    return moves
 
 
 async def publish_all(one: Side, other: Side) -> None:
@@ -199,19 +195,19 @@ async def test_who_is_not_the_home_has_nothing_recorded(
 async def test_records_wait_for_a_slot_that_changes_its_leader(
     worker: Worker, place: StorePlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host, "_LED_AGAIN_S", 60)
+    monkeypatch.setattr(recorder, "_LED_AGAIN_S", 60)
     async with two(worker, place, tmp_path) as (one, other), telling(one, other):
         slot = slot_of(THEIRS[0], 0)
         replicas = Replicas(other.house.engine)
         replicas.rest([(slot, 1)], other.house.now_ns)
         one.cloud.lead(1)
-        end = one.cloud.ends()[slot]
-        appending = asyncio.ensure_future(one.cloud._append([(slot, [(b"k", b"v")])], 1))
+        end = one.cloud.recorder.ends()[slot]
+        appending = asyncio.ensure_future(one.cloud.recorder._append([(slot, [(b"k", b"v")])], 1))
         await asyncio.wait({appending}, timeout=0.1)
         assert not appending.done()
         replicas.lead([(slot, 1)], [(0, True)], other.house.now_ns)
         await appending
-        await until(lambda: one.cloud.ends()[slot] > end)
+        await until(lambda: one.cloud.recorder.ends()[slot] > end)
 
 
 async def test_a_new_home_removes_nothing_before_it_knows_what_others_have_recorded(
@@ -227,7 +223,7 @@ async def test_a_new_home_removes_nothing_before_it_knows_what_others_have_recor
         built = await one.cloud._built(local_window(one.house.tier.windows.all[-1]))
         take_duties(one, agreed(TWO), is_counted=False)
         writing = asyncio.ensure_future(write(one.house))
-        await one.cloud.append([one for one in built.records if one[0]])
+        await one.cloud.recorder.append([one for one in built.records if one[0]])
         await ended(writing)
         other.cloud.lead(2)
         listing = asyncio.ensure_future(other.cloud._perform(List()))

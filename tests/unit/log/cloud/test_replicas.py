@@ -20,6 +20,7 @@ from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.copied import take_copy
 from sprawl.node.held_log import HeldLog
 from sprawl.worker.host import Worker
@@ -207,7 +208,7 @@ async def test_what_is_open_is_not_recorded_yet_though_it_was_appended_again(
     lead(house, 1, [(0, True)])
     cloud = _cloud_tier(house, worker, place)
     cloud.lead(1)
-    naming = asyncio.ensure_future(cloud._name_build("a", 1))
+    naming = asyncio.ensure_future(cloud.recorder.name_build("a", 1))
     await asyncio.sleep(0)
     named_lsn = house.engine.head_lsn()
     assert named_lsn > 0
@@ -239,15 +240,15 @@ async def test_others_hold_the_log_only_once_a_move_without_a_name_is_recorded(
         await house.publish(topic, EACH)
     await house.tier.let_go()
     is_halfway, goes_on = asyncio.Event(), asyncio.Event()
-    record = CloudTier._record_slots
+    record = Recorder.record_slots
 
-    async def halt(self: CloudTier, recorded: Any, *rest: Any) -> None:
+    async def halt(self: Recorder, recorded: Any, *rest: Any) -> None:
         await record(self, recorded[:2], *rest)
         is_halfway.set()
         await goes_on.wait()
         await record(self, recorded[2:], *rest)
 
-    monkeypatch.setattr(CloudTier, "_record_slots", halt)
+    monkeypatch.setattr(Recorder, "record_slots", halt)
     writing = asyncio.ensure_future(write(house))
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
@@ -269,7 +270,7 @@ async def test_others_hold_the_log_only_once_a_move_without_a_name_is_recorded(
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-@pytest.mark.parametrize("dies", ["_name_build", "_record_slots", "half", "_drop"])
+@pytest.mark.parametrize("dies", ["name_build", "record_slots", "half", "_drop"])
 async def test_the_next_leader_ends_what_the_first_one_began(
     worker: Worker,
     place: StorePlace,
@@ -305,11 +306,12 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     first.tier.keeping._is_lent = lambda: False
     await first.tier.let_go()
     is_dead = asyncio.Event()
-    name = "_record_slots" if dies == "half" else dies
-    act = getattr(CloudTier, name)
+    name = "record_slots" if dies == "half" else dies
+    owner = CloudTier if dies == "_drop" else Recorder
+    act = getattr(owner, name)
 
-    async def die(self: CloudTier, first: Any, *rest: Any) -> None:
-        if not self.uploaded_bytes:
+    async def die(self: object, first: Any, *rest: Any) -> None:
+        if not cloud.uploaded_bytes:
             # A window of the log's own records.
             await act(self, first, *rest)
             return
@@ -319,7 +321,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
         is_dead.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(CloudTier, name, die)
+    monkeypatch.setattr(owner, name, die)
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
     async with asyncio.timeout(30):

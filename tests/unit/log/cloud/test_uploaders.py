@@ -17,6 +17,7 @@ from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY
 from sprawl.log.cloud.mover import BuiltObject, List, Listed, LocalWindow
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.remote import WORK_MODULE, RemoteStore
 from sprawl.worker.host import Worker
 from tests.unit.log.cloud.test_others import (
@@ -167,12 +168,12 @@ async def test_a_deposed_leader_that_does_not_know_it_has_nothing_recorded(
     answers: list[bool] = []
 
     async def commit(node_id: str, number: int) -> bool:
-        answers.append(await CloudTier.commit(one.cloud, node_id, number))
+        answers.append(await Recorder.commit(one.cloud.recorder, node_id, number))
         return answers[-1]
 
-    one.cloud.commit = commit  # type: ignore[method-assign]
+    one.cloud.recorder.commit = commit  # type: ignore[method-assign]
     goes_on.set()
-    await until(lambda: bool(answers) and not one.cloud._grants.is_busy)
+    await until(lambda: bool(answers) and not one.cloud.recorder.grants.is_busy)
     assert answers == [False]
     assert is_there_once(place)
 
@@ -185,11 +186,11 @@ async def test_a_commit_without_an_answer_ends_when_an_older_version_is_the_home
 
     async def commit(node_id: str, number: int) -> bool:
         if node_id == ONE:
-            return await CloudTier.commit(one.cloud, node_id, number)
+            return await Recorder.commit(one.cloud.recorder, node_id, number)
         was_asked.set()
         raise Timeout("no answer in time")
 
-    one.cloud.commit = commit  # type: ignore[method-assign]
+    one.cloud.recorder.commit = commit  # type: ignore[method-assign]
     one.cloud.ask()
     await was_asked.wait()
     members = {**one.state.members, ONE: Member(ONE, "127.0.0.1", 1, 1, 2, FEATURE_PAIRS)}
