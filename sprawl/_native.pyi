@@ -494,8 +494,10 @@ class Replicas:
     def lose_peer(self, peer: int) -> None:
         """What was on its way from or to a peer may be lost."""
 
-    def stands(self) -> list[tuple[int, int, int, int, int, int]]:
-        """Slot, epoch, epoch of its newest envelope, sequence behind it, behind what is synced, committed."""
+    def stands(
+        self, slots: Sequence[int] | None = None
+    ) -> list[tuple[int, int, int, int, int, int]]:
+        """Slot, epoch, epoch of its newest envelope, sequence behind it, behind what is synced, committed; of all, or of ``slots``."""
 
     def doubtful(self) -> list[int]:
         """Slots of which a crash may have taken what this node had said that it has, and no leader gave it again."""
@@ -1549,6 +1551,13 @@ def build_segments(
     is what ``covered`` says of slots: the sequence up to which the cloud has them. The same input gives
     the same bytes, and the same keys under one ``epoch`` of leadership (0: nobody led before). Runs without the interpreter from 64 KiB on. Raises
     LogDamaged when an envelope does not hold, a topic is not named or offsets do not ascend.
+    """
+
+def sift_envelopes(rest: _Buffer, part: _Buffer, slots: Sequence[int]) -> tuple[bytes, bytes]:
+    """The envelopes of some slots in the next part of a log, and the ``rest`` for the next call: what there is of an incomplete one.
+
+    ``rest`` is empty at first. Runs without the interpreter from 64 KiB on. Raises LogDamaged when an envelope of
+    any slot does not hold.
     """
 
 @final

@@ -97,8 +97,13 @@ impl Replicas {
         self.engine.get().lock().edge.log.lose_peer(peer);
     }
 
-    fn stands(&self) -> Vec<PyStand> {
-        let stands = self.engine.get().lock().edge.log.stands();
+    #[pyo3(signature = (slots = None))]
+    fn stands(&self, slots: Option<Vec<u16>>) -> Vec<PyStand> {
+        let mut stands = self.engine.get().lock().edge.log.stands();
+        if let Some(mut slots) = slots {
+            slots.sort_unstable();
+            stands.retain(|stand| slots.binary_search(&stand.slot).is_ok());
+        }
         stands.iter().map(|s| (s.slot, s.epoch, s.last, s.end, s.synced, s.committed)).collect()
     }
 

@@ -76,6 +76,23 @@ fn build_segments(
     Ok((to_covers(&built.covers), segments.collect()))
 }
 
+#[pyfunction]
+fn sift_envelopes(
+    py: Python<'_>,
+    rest: View,
+    part: View,
+    mut slots: Vec<u16>,
+) -> PyResult<(Bound<'_, PyBytes>, Bound<'_, PyBytes>)> {
+    slots.sort_unstable();
+    let (rest, part): (&[u8], &[u8]) = (&rest, &part);
+    let sift = || {
+        let log = [rest, part].concat();
+        segment::sift(&log, &slots).map(|(kept, end)| (kept, log[end..].to_vec()))
+    };
+    let (kept, rest) = released(py, rest.len() + part.len(), sift).map_err(refused)?;
+    Ok((PyBytes::new(py, &kept), PyBytes::new(py, &rest)))
+}
+
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct SegmentManifest {
     inner: Arc<Manifest>,
@@ -204,5 +221,6 @@ impl SegmentManifest {
 
 /// Adds the functions of this file to `sprawl._native`.
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(sift_envelopes, module)?)?;
     module.add_function(wrap_pyfunction!(build_segments, module)?)
 }

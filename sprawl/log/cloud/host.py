@@ -12,7 +12,7 @@ Source: docs/design/cloud.md.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from operator import itemgetter
 from typing import Final, TypeVar
@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 import msgspec
 import orjson
 
-from sprawl._native import SegmentManifest
+from sprawl._native import SegmentManifest, sift_envelopes
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import (
     LogDamaged,
@@ -67,7 +67,7 @@ from sprawl.log.cloud.layout import (
     segment_name,
 )
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow, Mover
-from sprawl.log.cloud.parts import Disk, Engine, Others, Stand
+from sprawl.log.cloud.parts import Disk, Engine, Others, Stands
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.recorder import Recorder, packed_states
 from sprawl.log.cloud.remote import RemoteStore
@@ -86,8 +86,6 @@ _PAUSE_S: Final = 1.0
 # Topics asked for under one lock of the engine.
 _TOPICS_PER_LOCK: Final = 200
 _ID_LENGTH: Final = 32
-# As the cover of a slot: a build has nothing of it.
-_LEFT_OUT: Final = (1 << 63) - 1
 
 T = TypeVar("T")
 
@@ -118,7 +116,7 @@ class _Duty:
 
 @dataclass(frozen=True, slots=True)
 class _Granted:
-    """A grant as its node has it; ``covered`` says of every slot what a build leaves out."""
+    """A grant as its node has it; ``covered`` says up to where the cloud has its slots."""
 
     number: int
     duty: _Duty
@@ -170,7 +168,7 @@ class CloudTier:
         now_ns: Callable[[], int],
         run: Run,
         look: Callable[[Want, int], ColdWant | Parts],
-        stands: Callable[[], Sequence[Stand]],
+        stands: Stands,
         others: Callable[[], Others | None] = lambda: None,
         may_claim: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -802,8 +800,7 @@ class CloudTier:
         if all(covers.get(slot, -1) >= last for slot, last in lasts.items()):
             # Recorded, and not yet in a window here.
             return nothing
-        left_out = dict.fromkeys(ALL_SLOTS.keys() - lasts.keys(), _LEFT_OUT)
-        granted = _Granted(number, duty, sorted({**left_out, **covers}.items()))
+        granted = _Granted(number, duty, sorted(covers.items()))
         objects = (await self._built(window, granted)).objects
         objects = tuple(one for one in objects if one.key != SUBSCRIPTIONS_KEY)
         keys = [one.key for one in objects]
@@ -852,12 +849,10 @@ class CloudTier:
         epoch = self.recorder.epoch
         await self._require_whole_index(window)
         topics = await asyncio.to_thread(self._indexes.topics, window.first_lsn)
-        if not topics:
-            return _Build(epoch, window, [], ())
-        # Whether its record goes with the build: of two that name a topic the later one has its later messages.
-        ids = dict.fromkeys(sorted(topic_id for topic_id, _ in topics), False)
         slots = ALL_SLOTS if granted is None else granted.duty.slots
-        ids |= {topic_id: True for topic_id, slot in topics if slot in slots}
+        ids = sorted({topic_id for topic_id, slot in topics if slot in slots})
+        if not ids:
+            return _Build(epoch, window, [], ())
         try:
             return await self._build_of(epoch, window, ids, (), granted)
         except LogDamaged:
@@ -905,7 +900,7 @@ class CloudTier:
         self,
         epoch: int | None,
         window: LocalWindow,
-        ids: Mapping[int, bool],
+        ids: list[int],
         instead: Sequence[tuple[int, int, bytes]],
         granted: _Granted | None,
     ) -> _Build:
@@ -917,7 +912,7 @@ class CloudTier:
             under = {"covered": covered, "epoch": epoch}
         else:
             under = {"covered": granted.covered, "epoch": granted.number}
-        body, sizes = await asyncio.to_thread(self._body, window, ids, instead)
+        body, sizes = await asyncio.to_thread(self._body, window, ids, instead, granted)
         answer = await self._remote.call(
             "segments.build", {**sizes, **under}, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
         )
@@ -926,26 +921,36 @@ class CloudTier:
     def _body(
         self,
         window: LocalWindow,
-        ids: Mapping[int, bool],
+        ids: list[int],
         instead: Sequence[tuple[int, int, bytes]],
+        granted: _Granted | None,
     ) -> tuple[list[Body], dict[str, int]]:
-        """Topics, their states, those of subscriptions and the bytes of a window, in parts.
+        """Topics, their states, those of subscriptions and the bytes of a window, in parts; under a grant those of its slots.
 
-        ``ids`` say whose states are wanted. ``instead`` are ranges of the window with the envelopes that take their place. Raises LogDamaged for a piece that cannot be read.
+        ``instead`` are ranges of the window with the envelopes that take their place. Raises LogDamaged for a piece that cannot be read.
         """
-        named, known, every = [], [], list(ids)
+        named, known = [], []
         for at in range(0, len(ids), _TOPICS_PER_LOCK):
-            some = every[at : at + _TOPICS_PER_LOCK]
+            some = ids[at : at + _TOPICS_PER_LOCK]
             named += self._engine.topics_for_segment(some)
-            known += self._engine.topic_states([one for one in some if ids[one]])
+            known += self._engine.topic_states(some)
         topics = msgspec.json.encode(named)
+        # Under a grant the home puts these.
+        subscriptions = subscriptions_known(self._store) if granted is None else {}
         states = {
             "topics_bytes": topics,
             "states_bytes": packed_states(known),
-            "subscriptions_bytes": packed_states(list(subscriptions_known(self._store).items())),
+            "subscriptions_bytes": packed_states(list(subscriptions.items())),
         }
         sizes = {name: len(value) for name, value in states.items()}
-        body: list[Body] = [*states.values()]
+        parts = self._parts(window, instead)
+        if granted is not None:
+            parts = _sifted(parts, [*granted.duty.slots])
+        return [*states.values(), *parts], sizes
+
+    def _parts(
+        self, window: LocalWindow, instead: Sequence[tuple[int, int, bytes]]
+    ) -> Iterator[Body]:
         at = window.first_lsn
         for start, end, sound in (*instead, (window.end_lsn, window.end_lsn, b"")):
             for part in self._store.iter_log(at, start):
@@ -955,10 +960,9 @@ class CloudTier:
                         members={"lsn": part.lsn, "end_lsn": part.end_lsn},
                     )
                 if isinstance(part, Stretch):
-                    body.append(part.data)
-            body.append(sound)
+                    yield part.data
+            yield sound
             at = end
-        return body, sizes
 
     async def _put(self, window: LocalWindow, built: BuiltObject) -> None:
         members = self._object_of(built)
@@ -1052,6 +1056,16 @@ class CloudTier:
         if self._error is not None:
             _log.warning("the cloud tier works again")
         self._error = None
+
+
+def _sifted(parts: Iterable[Body], slots: Sequence[int]) -> Iterator[Body]:
+    """The envelopes of some slots; the others need not cross to the worker process. Raises LogDamaged."""
+    rest = b""
+    for part in parts:
+        kept, rest = sift_envelopes(rest, memoryview(part), slots)
+        yield kept
+    if rest:
+        raise LogDamaged(f"the last envelope of a window is incomplete: {len(rest)} bytes")
 
 
 def _build_of(epoch: int | None, window: LocalWindow, members: object, body: Body) -> _Build:

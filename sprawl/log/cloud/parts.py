@@ -18,6 +18,13 @@ Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values of ``$sys.manifest``; without a value a key is taken back."""
 
 
+class Stands(Protocol):
+    """How the slots stand that other nodes hold, too."""
+
+    def __call__(self, slots: Sequence[int] | None = None) -> Sequence[Stand]:
+        """All of them, or some."""
+
+
 class Engine(Protocol):
     """What moving needs of the engine; its methods may be called on any thread."""
 

@@ -45,7 +45,7 @@ from sprawl.log.cloud.layout import (
     segment_name,
 )
 from sprawl.log.cloud.objects import ObjectInfo, Upload
-from sprawl.log.cloud.parts import Disk, Engine, Others, Records, Stand
+from sprawl.log.cloud.parts import Disk, Engine, Others, Records, Stands
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.lasting import subscriptions_known
 from sprawl.log.sent import needless_sent
@@ -94,7 +94,7 @@ class Recorder:
         catalogue: Catalogue,
         indexes: Indexes,
         now_ns: Callable[[], int],
-        stands: Callable[[], Sequence[Stand]],
+        stands: Stands,
         others: Callable[[], Others | None],
         check_store: Callable[[], Awaitable[str]],
         may_grant: Callable[[], bool],
@@ -140,17 +140,17 @@ class Recorder:
 
         Raises Unavailable (``no_leader``) where another node leads a slot; some may be there then.
         """
-        slots, end_lsn = {slot for slot, _ in recorded}, 0
-        epochs = {slot: epoch for slot, epoch, *_ in self._stands() if slot in slots}
+        slots, end_lsn = [slot for slot, _ in recorded], 0
+        epochs = {slot: epoch for slot, epoch, *_ in self._stands(slots)}
         for number, (slot, records) in enumerate(recorded, 1):
             end_lsn = self._engine.record_manifests(slot, records, self._now_ns())
             if number % _SLOTS_PER_TURN == 0:
                 # Publishes go on between some of them.
                 await asyncio.sleep(0)
-        ends = {slot: end for slot, _, _, end, _, _ in self._stands() if slot in slots}
+        ends = {slot: end for slot, _, _, end, _, _ in self._stands(slots)}
         await self._disk.durable(end_lsn)
         while True:
-            found = [one for one in self._stands() if one[0] in slots]
+            found = self._stands(slots)
             for slot, epoch, *_ in found:
                 if epoch != epochs.get(slot):
                     # What another leader made void is settled, too.
@@ -376,7 +376,7 @@ class Recorder:
         if await self._indexes.look(self._indexes.sealed_until, lasts) is not None:
             return
         until_s = asyncio.get_running_loop().time() + CLOUD_ASK_TIMEOUT_S
-        while any(committed <= lasts.get(slot, -1) for slot, *_, committed in self._stands()):
+        while any(committed <= lasts[slot] for slot, *_, committed in self._stands([*lasts])):
             self.require_leading(epoch)
             if asyncio.get_running_loop().time() >= until_s:
                 raise Unavailable("the home lacks what was moved", retry_after_s=1)

@@ -1,12 +1,13 @@
 """Segments through the bindings: what others read in a file, and what a cold read gives back."""
 
 import hashlib
+import struct
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
-from sprawl._native import Page, SegmentManifest, build_segments
+from sprawl._native import Page, SegmentManifest, build_segments, sift_envelopes
 from sprawl.errors import LogDamaged
 from tests.models import envelope, ids, segment
 from tests.models.segment import APPEND_NS, TOPICS
@@ -223,3 +224,27 @@ def test_pyarrow_reads_a_segment(tmp_path: Path) -> None:
     file.write_bytes(data)
     table = pyarrow.parquet.read_table(file, use_threads=False)
     check_rows([tuple(row.values()) for row in table.to_pylist()])
+
+
+@pytest.mark.parametrize("size", [1, 63, 64, 1_000, 1 << 20])
+def test_a_window_is_sifted_by_slot_wherever_its_parts_end(size: int) -> None:
+    log, by_slot, at = segment.window(), dict[int, bytes](), 0
+    while at < len(log):
+        length, slot = struct.unpack_from("<I2xH", log, at)
+        by_slot[slot] = by_slot.get(slot, b"") + log[at : at + length]
+        at += length
+    first, second = by_slot
+    for slots, wanted in (([], b""), ([first], by_slot[first]), ([second, first], log)):
+        found, rest = b"", b""
+        for at in range(0, len(log), size):
+            kept, rest = sift_envelopes(rest, log[at : at + size], slots)
+            found += kept
+        assert (found, rest) == (wanted, b"")
+
+
+def test_an_envelope_that_names_another_slot_by_damage_is_not_sifted_out() -> None:
+    log = bytearray(segment.window())
+    (slot,) = struct.unpack_from("<H", log, 6)
+    log[6] ^= 1
+    with pytest.raises(LogDamaged, match="checksum"):
+        sift_envelopes(b"", bytes(log), [slot])

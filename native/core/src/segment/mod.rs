@@ -12,6 +12,7 @@ mod lifetimes;
 mod manifest;
 mod read;
 mod schema;
+mod sift;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ mod write;
 
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use read::{page, ColdPage};
+pub use sift::sift;
 pub use slots::SlotPieces;
 pub use write::{build, build_under, Bounds, Segment, Segments, Topic, Under};
 
