@@ -166,6 +166,12 @@ def _others() -> dict[str, Mapping[str, bytes]]:
             "record": msgspec.msgpack.encode(record),
             "ends": msgspec.msgpack.encode([2]),
             "read": msgspec.msgpack.encode([3, 9, 0, 7]),
+            "grant": msgspec.msgpack.encode([4, [[7, 1, 9]]]),
+            "announce": msgspec.msgpack.encode(
+                [5, 1, ["_sprawl/topics/day=2026-01-01/" + "a" * 32]]
+            ),
+            "commit": msgspec.msgpack.encode([6, 1]),
+            "hurry": msgspec.msgpack.encode([7, {7: 9}]),
         },
         "forward": {"stream": stream},
     }

@@ -50,6 +50,7 @@ from sprawl.cluster.replication.gifts import decode_gifts
 from sprawl.cluster.replication.stands import decode_stands
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
 from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX, LINK_RECORD_BYTES_MAX, MEMBERS_COUNT_MAX
+from sprawl.log.cloud.grants import Grants
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
 
@@ -261,6 +262,27 @@ class _Log:
 
     async def end(self, who: str) -> Mapping[bytes, bytes]:
         return {b"time": b""}
+
+    @property
+    def recorder(self) -> "_Log":
+        return self
+
+    async def grant(
+        self, node_id: str, epochs: Mapping[int, int], lasts: Mapping[int, int]
+    ) -> tuple[int, Mapping[int, int]]:
+        assert epochs.keys() == lasts.keys()
+        await self.hurry(lasts)
+        return 1, lasts
+
+    async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
+        return Grants(lambda _: {}).announce(node_id, number, tuple(keys))
+
+    async def commit(self, node_id: str, number: int) -> bool:
+        return Grants(lambda _: {}).verify(node_id, number)
+
+    async def hurry(self, lasts: Mapping[int, int]) -> str:
+        assert all(0 <= slot < 4_096 and 0 <= last < 1 << 64 for slot, last in lasts.items())
+        return ""
 
     async def append(self, recorded: Sequence[tuple[int, Any]]) -> None:
         assert all(0 <= slot < 4_096 for slot, _ in recorded)
