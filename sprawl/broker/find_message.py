@@ -12,8 +12,9 @@ import asyncio
 import re
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from dataclasses import dataclass
 from typing import Final, Literal
+
+from msgspec import Struct
 
 from sprawl._native import find_key, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
@@ -30,8 +31,7 @@ _OURS: Final = re.compile(r"([a-z2-7]{13})-(0|[1-9][0-9]{0,3})-(0|[1-9][0-9]{0,1
 _WAITS_S: Final = (0.02, 0.08, 0.4)
 
 
-@dataclass(frozen=True, slots=True)
-class FoundMessage:
+class FoundMessage(Struct, frozen=True):
     """A stored message and where it lies; ``message_id`` is always ours."""
 
     message_id: str

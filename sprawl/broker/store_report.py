@@ -6,9 +6,10 @@ without further tiers says so by their absence.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import Literal, TypedDict
+
+from msgspec import Struct
 
 from sprawl.broker.engine import Engine, TierHeld, TopicSummary
 from sprawl.broker.find_topic import all_topics
@@ -17,8 +18,7 @@ from sprawl.limits import TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import gauge
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TierReport:
+class TierReport(Struct, frozen=True, kw_only=True):
     """One tier; ``topics`` are names, at most ``TOPIC_NAMES_LISTED_MAX`` topics are looked at.
 
     ``message_count`` and ``used_bytes`` are of what no hotter tier has, ``stored_count`` and
@@ -36,8 +36,7 @@ class TierReport:
     newest_ns: int | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoreReport:
+class StoreReport(Struct, frozen=True, kw_only=True):
     """The tiers, None where one is off; ``names`` of all topics, cut as those of a tier."""
 
     memory: TierReport

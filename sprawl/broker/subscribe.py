@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, Protocol
 
 import orjson
+from msgspec import Struct
 
 from sprawl.broker.engine import Engine, Reader
 from sprawl.broker.put_topic import put_topic
@@ -57,8 +58,7 @@ class NoWakeups:
         return False
 
 
-@dataclass(slots=True)
-class Subscription:
+class Subscription(Struct):
     """Interest in some topics; ``touched_ns`` is when it was last renewed or delivered to."""
 
     subscription_id: str
@@ -66,8 +66,7 @@ class Subscription:
     touched_ns: int
 
 
-@dataclass(frozen=True, slots=True)
-class Delivery:
+class Delivery(Struct, frozen=True):
     """One message as it reached one subscription."""
 
     subscription_id: str

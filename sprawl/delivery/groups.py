@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, Protocol
 
 import orjson
 import xxhash
+from msgspec import Struct
 
 from sprawl._native import topic_id_parse
 from sprawl.delivery.records import Records
@@ -69,8 +70,7 @@ class Group:
         return assigned
 
 
-@dataclass(frozen=True, slots=True)
-class Committed:
+class Committed(Struct, frozen=True):
     """The offset that a group reads next in a partition, and when it said so, ns since the epoch."""
 
     offset: int

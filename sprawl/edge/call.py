@@ -7,6 +7,7 @@ Invariant: a handler is a function of its call; it waits for the disk tier and f
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
+from msgspec import Struct
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
@@ -87,8 +88,7 @@ class Context:
         }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Call:
+class Call(Struct, frozen=True, kw_only=True):
     """A request whose path, query and body are read; ``path`` holds the values of the template.
 
     ``peer`` is the client's address, empty when it has none; ``answer`` takes more of a stream that has begun.

@@ -7,6 +7,8 @@ checks, the OpenAPI document shows and the contract tests try.
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from msgspec import Struct
+
 from sprawl.edge.call import Handler
 from sprawl.edge.problems import Shape
 
@@ -14,8 +16,7 @@ Path = Literal["hot", "cold", "later"]
 """Who answers: compiled code, a handler here, or nobody in this version (501)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Parameter:
+class Parameter(Struct, frozen=True):
     """A query parameter or header; ``schema`` is its JSON schema."""
 
     name: str

@@ -4,8 +4,9 @@ In: nothing. Out: ``NodeView``, implemented by the composition root. Invariant: 
 known without waiting and reading it has no effect; ``accept_clock`` alone does something.
 """
 
-from dataclasses import dataclass
 from typing import Literal, Protocol
+
+from msgspec import Struct
 
 from sprawl.cluster.sight import ClusterSight
 from sprawl.metrics.registry import SystemSample
@@ -13,8 +14,7 @@ from sprawl.metrics.registry import SystemSample
 NodeState = Literal["starting", "ready", "draining"]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClockState:
+class ClockState(Struct, frozen=True, kw_only=True):
     """Node time and the wall clock, nanoseconds since the epoch; suspect: they differ too much."""
 
     node_ns: int

@@ -6,10 +6,10 @@ what its schema says. Source: RFC 8259, RFC 6901.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 import orjson
+from msgspec import Struct
 
 from sprawl.errors import InvalidRequest
 
@@ -24,8 +24,7 @@ class Field(Protocol):
         """The JSON schema of what ``read`` accepts."""
 
 
-@dataclass(frozen=True, slots=True)
-class Integer:
+class Integer(Struct, frozen=True):
     """A whole number between two bounds, both inclusive."""
 
     minimum: int
@@ -48,8 +47,7 @@ class Integer:
         return {"type": kind, "minimum": self.minimum, "maximum": self.maximum}
 
 
-@dataclass(frozen=True, slots=True)
-class Boolean:
+class Boolean(Struct, frozen=True):
     """``true`` or ``false``."""
 
     def read(self, value: object, pointer: str) -> object:
@@ -63,8 +61,7 @@ class Boolean:
         return {"type": "boolean"}
 
 
-@dataclass(frozen=True, slots=True)
-class Choice:
+class Choice(Struct, frozen=True):
     """One of some strings."""
 
     values: tuple[str, ...]
@@ -80,8 +77,7 @@ class Choice:
         return {"type": "string", "enum": list(self.values)}
 
 
-@dataclass(frozen=True, slots=True)
-class Number:
+class Number(Struct, frozen=True):
     """A number between two bounds, both inclusive."""
 
     minimum: float
@@ -100,8 +96,7 @@ class Number:
         return {"type": "number", "minimum": self.minimum, "maximum": self.maximum}
 
 
-@dataclass(frozen=True, slots=True)
-class Text:
+class Text(Struct, frozen=True):
     """A string of some characters at most."""
 
     length_max: int
@@ -119,8 +114,7 @@ class Text:
         return {"type": "string", "maxLength": self.length_max}
 
 
-@dataclass(frozen=True, slots=True)
-class Array:
+class Array(Struct, frozen=True):
     """An array of such values, of some items at most."""
 
     items: Field
@@ -144,8 +138,7 @@ class Array:
         return {"type": "array", "items": self.items.schema(), "maxItems": self.count_max}
 
 
-@dataclass(frozen=True, slots=True)
-class Table:
+class Table(Struct, frozen=True):
     """An object whose members may have any name, with such values."""
 
     values: Field
@@ -169,8 +162,7 @@ class Table:
         }
 
 
-@dataclass(frozen=True, slots=True)
-class Object:
+class Object(Struct, frozen=True):
     """An object with these members, all optional."""
 
     members: Mapping[str, Field]

@@ -6,8 +6,9 @@ the values that a sealed window has. Invariants: nothing is written here; a wind
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
 
 from sprawl._native import build_window, check_index_value, window_header
 from sprawl.errors import LogDamaged
@@ -21,8 +22,7 @@ if TYPE_CHECKING:
 _SECTIONS_COUNT: Final = 8
 
 
-@dataclass(frozen=True, slots=True)
-class Block:
+class Block(Struct, frozen=True):
     """Header and values of a window, in the order of their keys, and how much of it was cleaned."""
 
     header: "_WindowHeader"

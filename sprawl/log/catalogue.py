@@ -19,9 +19,10 @@ import struct
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from msgspec import Struct
 
 from sprawl._native import SegmentManifest, snapshot_entries
 from sprawl.errors import LogDamaged, StartError
@@ -73,8 +74,7 @@ Place = tuple[int, int]
 """Slot and slot sequence."""
 
 
-@dataclass(frozen=True, slots=True)
-class ColdRange:
+class ColdRange(Struct, frozen=True):
     """The records of one partition in one segment: offsets ``[first, last]``; times in ns."""
 
     key: str
@@ -138,8 +138,7 @@ def states_of_records(records: Iterable[Record], end_lsn: int) -> dict[bytes, by
     return states
 
 
-@dataclass(frozen=True, slots=True)
-class Learned:
+class Learned(Struct, frozen=True):
     """What a window says of the cloud that its log did not know: states, and pieces that are gone by theirs."""
 
     states: Mapping[bytes, bytes]
@@ -378,8 +377,7 @@ class Catalogue:
             self._loaded_bytes -= kept[1]
 
 
-@dataclass(frozen=True, slots=True)
-class Claim:
+class Claim(Struct, frozen=True):
     """What a log says of its bucket: its ``history`` (empty: none yet), and whether segments are there.
 
     They lie below ``cluster_id``, where that is not the directory's own (empty). ``heir_of`` is the history of the log

@@ -9,8 +9,9 @@ damage as ever. Runs on pool threads. Source: docs/design/disk.md, docs/adr/0009
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol
+
+from msgspec import Struct
 
 from sprawl._native import Lifespans, build_window, cut_log
 from sprawl.errors import LogDamaged
@@ -59,8 +60,7 @@ class Engine(Protocol):
         """
 
 
-@dataclass(frozen=True, slots=True)
-class Sparse:
+class Sparse(Struct, frozen=True):
     """A window of which little is needed, and where that lies."""
 
     window: Window

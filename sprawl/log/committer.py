@@ -23,6 +23,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, Protocol
 
+from msgspec import Struct
+
 from sprawl._native import CommitSignal
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
@@ -93,8 +95,7 @@ class CommitStats:
     seconds_log2: list[int] = field(default_factory=lambda: [0] * _BUCKETS)
 
 
-@dataclass(slots=True)
-class _Job:
+class _Job(Struct):
     """Steps of one transaction each; ``begin`` again is harmless."""
 
     begin: Callable[[], Iterator[None]]

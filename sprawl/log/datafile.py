@@ -17,9 +17,10 @@ node    length or page low u16, high u16 | flags (page: bits 32 to 47) u16 | key
 import os
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from msgspec import Struct
 
 MAGIC: Final = 0xBEEFC0DE
 DATA_FORMAT: Final = 1
@@ -46,8 +47,7 @@ class Unfit(Exception):
     """The file must not be mapped; the text says why."""
 
 
-@dataclass(frozen=True, slots=True)
-class Meta:
+class Meta(Struct, frozen=True):
     """The newer of the two meta pages. ``free_root`` is the root page of the free list, or None."""
 
     page_bytes: int

@@ -7,6 +7,8 @@ look at the disk are a second old at most.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 
 @dataclass(frozen=True, slots=True)
 class DamagedRange:
@@ -19,8 +21,7 @@ class DamagedRange:
     why: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DiskFigures:
+class DiskFigures(Struct, frozen=True, kw_only=True):
     """Sizes in bytes; ``bytes_max`` is the bound of the tier, or what its map can hold.
 
     ``state`` is ``ok``, ``damaged`` (something was found that cannot be read), ``warning`` (80 % of
@@ -51,8 +52,7 @@ class DiskFigures:
     cleaned_windows: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CloudFigures:
+class CloudFigures(Struct, frozen=True, kw_only=True):
     """Sizes in bytes; ``lag_s`` is the age of the oldest sealed window that is not in the cloud.
 
     ``error`` is why the last step failed, empty while the tier works. ``kept_reads`` needed no

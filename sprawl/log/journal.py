@@ -25,9 +25,10 @@ import os
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
+
+from msgspec import Struct
 
 from sprawl._native import CommitSignal, JournalFile, Slice, journal_begun, journal_read
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
@@ -47,8 +48,7 @@ _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 Buffer = bytes | memoryview | Slice
 
 
-@dataclass(frozen=True, slots=True)
-class Record:
+class Record(Struct, frozen=True):
     """Whole log bytes ``[lsn, lsn + len(data))``; without any, the log before ``lsn`` was synced."""
 
     lsn: int

@@ -8,9 +8,10 @@ a read takes at most ``DISK_PAGE_BYTES``. Runs on pool threads. Source: docs/des
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
 from itertools import chain
 from typing import Final
+
+from msgspec import Struct
 
 from sprawl._native import Page
 from sprawl.errors import LogDamaged
@@ -34,8 +35,7 @@ FindCold = Callable[[int, int, int, int], ColdRange | None]
 """What of (topic id, partition) from an offset or an append time on lies in the cloud first."""
 
 
-@dataclass(frozen=True, slots=True)
-class ColdWant:
+class ColdWant(Struct, frozen=True):
     """A want whose first record lies in the cloud; from ``end`` on a hotter tier has the rest."""
 
     want: Want
@@ -43,8 +43,7 @@ class ColdWant:
     end: int
 
 
-@dataclass(frozen=True, slots=True)
-class Parts:
+class Parts(Struct, frozen=True):
     """Batches as they were read and not yet verified, for a page up to ``end``."""
 
     end: int

@@ -15,6 +15,8 @@ from functools import partial
 from itertools import groupby
 from typing import Final, Protocol
 
+from msgspec import Struct
+
 from sprawl._native import Lifespans, LogScan, SegmentManifest
 from sprawl.errors import LogDamaged
 from sprawl.limits import JOURNAL_BYTES
@@ -109,8 +111,7 @@ class Engine(Lasting, Protocol):
         """Nothing more comes; the id of a topic that has batches and no record, if there is one."""
 
 
-@dataclass(frozen=True, slots=True)
-class DamagedBytes:
+class DamagedBytes(Struct, frozen=True):
     """Log positions ``[lsn, end_lsn)`` without a whole batch; ``claim`` is what the first envelope says it was."""
 
     lsn: int
@@ -119,8 +120,7 @@ class DamagedBytes:
     claim: Claim | None
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
+class Found(Struct, frozen=True):
     """A log as it lies on disk.
 
     ``built`` are the index values of windows that were made of log bytes, by where they begin, to be

@@ -7,8 +7,9 @@ what is found dead stays dead, so a look goes on where the last one ended. Runs 
 
 import struct
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final, Protocol
+
+from msgspec import Struct
 
 from sprawl._native import Lifespans
 from sprawl.errors import LogDamaged
@@ -88,8 +89,7 @@ def look(windows: Windows, due: Overdue, low: int) -> tuple[list[Stored], Lifesp
     return stored, windows.lifespans_of(*place, found)
 
 
-@dataclass(slots=True)
-class _Place:
+class _Place(Struct):
     """Where a look at a window stopped: what blocks it, and when that is over (None: never).
 
     ``index`` counts in the block that the window had then: one that was cleaned is another.

@@ -8,8 +8,9 @@ docs/design/disk.md.
 """
 
 import struct
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.store import LogStore
@@ -22,8 +23,7 @@ _VERSION: Final = 1
 _START: Final = struct.Struct("<BB6xQQ")
 
 
-@dataclass(frozen=True, slots=True)
-class Starts:
+class Starts(Struct, frozen=True):
     """What ``node.json`` says.
 
     ``number`` is this start's, ``with_log`` the last one's that had the log (0: none had);

@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Final, Literal, Self
 
 import lmdb
+from msgspec import Struct
 
 from sprawl._native import Slice, check_index_value, join_views, window_header
 from sprawl.clock import Clock
@@ -92,16 +93,14 @@ _DAMAGED: Final = (
 _PROBE_NAME: Final = "probe"
 
 
-@dataclass(frozen=True, slots=True)
-class Stretch:
+class Stretch(Struct, frozen=True):
     """Log bytes ``[lsn, lsn + len(data))``, whole."""
 
     lsn: int
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Damage:
+class Damage(Struct, frozen=True):
     """Log positions ``[lsn, end_lsn)`` that cannot be read, and why."""
 
     lsn: int
@@ -109,16 +108,14 @@ class Damage:
     why: str
 
 
-@dataclass(frozen=True, slots=True)
-class Cleaned:
+class Cleaned(Struct, frozen=True):
     """Log positions ``[lsn, end_lsn)`` whose batches were needed no more, and are gone."""
 
     lsn: int
     end_lsn: int
 
 
-@dataclass(frozen=True, slots=True)
-class Piece:
+class Piece(Struct, frozen=True):
     """Where a piece of the log lies, and where the first envelope that begins in it does so.
 
     What was cleaned is a piece, too, and begins where an envelope did.
@@ -129,8 +126,7 @@ class Piece:
     first_lsn: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class Rewrite:
+class Rewrite(Struct, frozen=True):
     """Pieces that take the place of those that cover ``[lsn, end_lsn)``, which begin and end there."""
 
     lsn: int

@@ -13,6 +13,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+
 from sprawl._native import (
     Lifespans,
     all_entries,
@@ -114,8 +116,7 @@ Found = tuple[Sequence[tuple[int, int, int]], int]
 """(Topic id, partition, offset) of records, newest first, and the position below which to go on."""
 
 
-@dataclass(frozen=True, slots=True)
-class Located:
+class Located(Struct, frozen=True):
     """One batch of a partition: where its envelope begins and how long it is with its batch."""
 
     base: int

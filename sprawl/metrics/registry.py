@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from msgspec import Struct
+
 Kind = Literal["counter", "gauge", "histogram", "info"]
 
 STAGES: Final = ("receive", "tick", "deliver", "commit")
@@ -17,8 +19,7 @@ STAGES: Final = ("receive", "tick", "deliver", "commit")
 of a tick (seal, wake), one turn of writing to a reader, one commit to disk."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SystemSample:
+class SystemSample(Struct, frozen=True, kw_only=True):
     """One sample of the machine and this process.
 
     Percentages are 0–100, ratios 0–1, trends −1, 0 or 1; ``allocated_bytes`` is what the process
@@ -43,8 +44,7 @@ class SystemSample:
     cpu_seconds: float
 
 
-@dataclass(frozen=True, slots=True)
-class Metric:
+class Metric(Struct, frozen=True):
     """One metric family: its name without the suffix that its kind adds."""
 
     name: str
@@ -62,8 +62,7 @@ class Sample:
     value: float | int
 
 
-@dataclass(frozen=True, slots=True)
-class Family:
+class Family(Struct, frozen=True):
     """A metric with its values of now."""
 
     metric: Metric
@@ -215,8 +214,7 @@ _ADVICE: Final = Metric(
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScalingFigures:
+class ScalingFigures(Struct, frozen=True, kw_only=True):
     """What the predictor advised: counts, the thresholds that count now, and -1, 0 or 1 by resource."""
 
     adjustment_count: int
@@ -226,8 +224,7 @@ class ScalingFigures:
     advice: Mapping[str, int]
 
 
-@dataclass(frozen=True, slots=True)
-class Histogram:
+class Histogram(Struct, frozen=True):
     """Counts by powers of two of nanoseconds; entry *i* holds durations below ``2**i``.
 
     ``sum_ns`` is None when the source does not keep it.

@@ -23,6 +23,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from msgspec import Struct
+
 from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
@@ -65,8 +67,7 @@ class Identity:
     told_starts: tuple[int, ...] = ()
 
 
-@dataclass(slots=True)
-class Directory:
+class Directory(Struct):
     """A locked data directory; release it, or use it as a context manager.
 
     ``identity`` is what ``node.json`` says once this start is signed. ``was_clean`` tells how the

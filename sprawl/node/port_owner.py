@@ -7,9 +7,10 @@ what a foreign process answers is parsed, escaped and cut before it is shown.
 
 import json
 import socket
-from dataclasses import dataclass
 from time import monotonic
 from typing import Final
+
+from msgspec import Struct
 
 from sprawl.limits import PORT_OWNER_BYTES_MAX, PORT_OWNER_TIMEOUT_S
 from sprawl.node.logs import escaped
@@ -19,8 +20,7 @@ _PORTS: Final = {"http_port": "HTTP", "bind_port": "cluster"}
 """Members of ``/status`` that name a port, and what it is called."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Owner:
+class _Owner(Struct, frozen=True):
     node_id: str
     role: str
     pid: int

@@ -10,13 +10,12 @@ import os
 import random
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from sprawl import limits
 from sprawl.broker.engine import Stats
@@ -147,8 +146,7 @@ class Learning(Protocol):
 NewCluster = Callable[[Sequence[socket.socket]], Clustering]
 
 
-@dataclass(frozen=True, slots=True)
-class Rooms:
+class Rooms(Struct, frozen=True):
     """In the order in which they depend on each other; a tier that is off is None.
 
     ``clock`` is looked at once a second where there is one. ``new_cluster`` makes the cluster out of

@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from msgspec import Struct
+
 from sprawl.clock import SECOND_NS
 from sprawl.metrics.registry import ScalingFigures
 from sprawl.predictor.forecast import Forecast
@@ -29,8 +31,7 @@ _MEGABYTE: Final = 1_000_000
 _SHIFT_MAX: Final = 0.5
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Advice:
+class Advice(Struct, frozen=True, kw_only=True):
     """What to do about one resource; ``predicted`` is the peak of the next hour."""
 
     resource: str

@@ -8,9 +8,10 @@ compare with; one that lasts is told once. Memory is bounded. Source: median and
 
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from statistics import median
 from typing import Final
+
+from msgspec import Struct
 
 SCORE: Final = 8.0
 """Distance, in usual deviations, from which on a value is an anomaly."""
@@ -27,8 +28,7 @@ _ERRORS_MIN: Final = 30
 _NORMAL: Final = 1.4826
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Anomaly:
+class Anomaly(Struct, frozen=True, kw_only=True):
     """A value far from what was expected: ``deviation`` in usual deviations; ``topic`` where it is of one."""
 
     resource: str

@@ -8,11 +8,11 @@ only. Sources: Hyndman and Athanasopoulos 5.10, 13.4; Vovk and others, conformal
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
 import numpy as np
+from msgspec import Struct
 
 from sprawl.predictor.models import Fitted, Floats, Past, Rung, fit, ridge_rungs, simple_rungs
 
@@ -32,8 +32,7 @@ _LEAST: Final = 1e-9
 _NORMAL_80: Final = 1.2816
 
 
-@dataclass(frozen=True, slots=True)
-class Forecaster:
+class Forecaster(Struct, frozen=True):
     """The mean of ``models``; the band lies ``below`` and ``above`` it, per step, both positive.
 
     ``error`` and ``naive_error`` are mean absolute errors of the back-test over ``origin_count`` origins,
@@ -134,8 +133,7 @@ def begin(series: Floats, horizon: int, step: int) -> Forecaster:
     return Forecaster((model,), reach, reach, 0.0, 0.0, 0, 0.0)
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Tried:
+class _Tried(Struct, frozen=True, eq=False):
     """A candidate fitted to the whole series, and how it did before.
 
     ``errors``: origins × steps, NaN where it was too young to be asked or nothing came. ``score``: their mean over that of the naive

@@ -4,12 +4,12 @@ In: answers of the worker process. Out: plain values. Invariant: a step is one m
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Self
 
+from msgspec import Struct
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Learnt:
+
+class Learnt(Struct, frozen=True, kw_only=True):
     """One model: ``points`` it was trained on, ``step_s`` seconds apart.
 
     ``confidence`` is 0 to 1: the share of back-tested forecasts that were close, less for a short history.
@@ -41,8 +41,7 @@ class Learnt:
         )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Forecast:
+class Forecast(Struct, frozen=True, kw_only=True):
     """The next hour of one resource, minute by minute, made at ``made_ns``."""
 
     resource: str

@@ -19,6 +19,7 @@ from typing import Final, Literal
 
 import numpy as np
 import numpy.typing as npt
+from msgspec import Struct
 
 Floats = npt.NDArray[np.float64]
 Integers = npt.NDArray[np.int64]
@@ -110,8 +111,7 @@ class Past:
         return self._middles[key]
 
 
-@dataclass(frozen=True, slots=True)
-class Fitted:
+class Fitted(Struct, frozen=True):
     """``ages`` is cycles × (steps + lags), 0 the newest value; ``weights`` lags × steps."""
 
     rung: Rung

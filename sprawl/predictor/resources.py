@@ -4,13 +4,13 @@ In: nothing. Out: ``RESOURCES``. Invariant: the order is that of the samples in 
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final
 
+from msgspec import Struct
 
-@dataclass(frozen=True, slots=True)
-class Resource:
+
+class Resource(Struct, frozen=True):
     """``highest`` is None where there is no bound; a forecast that is off by ``tolerance`` was close.
 
     The tolerance of a rate is a share of its mean, that of a percentage is in points. What differs from what is

@@ -6,17 +6,17 @@ the environment, that before the defaults. Names are taken and shown in both cas
 """
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final
+
+from msgspec import Struct
 
 from sprawl.errors import InvalidRequest
 
 Value = float | int | bool | str
 
 
-@dataclass(frozen=True, slots=True)
-class Row:
+class Row(Struct, frozen=True):
     """One threshold: its names, what is taken, and its default.
 
     ``high`` None: no bound above; ``is_open``: the bound below is not taken itself.

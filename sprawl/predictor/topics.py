@@ -7,8 +7,9 @@ silence may be what somebody has to know; publishes cost nothing for it.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol
+
+from msgspec import Struct
 
 from sprawl.limits import PREDICTOR_LOOKS_MAX, PREDICTOR_TOPICS_MAX
 from sprawl.predictor.anomalies import Anomaly, Detector
@@ -30,8 +31,7 @@ class Busy(Protocol):
         """Watched topics that are still here, then those with most records from a log position on; where to go on."""
 
 
-@dataclass(slots=True)
-class _Watched:
+class _Watched(Struct):
     detector: Detector
     level: float
     """Messages a second, the newest hour counting most."""

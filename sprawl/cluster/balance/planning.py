@@ -9,6 +9,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from msgspec import Struct
+
 from sprawl.limits import BALANCE_CPU_PERCENT_MAX, BALANCE_EXCESS_END, BALANCE_SLOTS_MAX
 
 # A slot with less than this share of the difference between two nodes changes nothing that counts.
@@ -29,8 +31,7 @@ class Duty:
         return self.fixed + sum(self.slots.values())
 
 
-@dataclass(frozen=True, slots=True)
-class Move:
+class Move(Struct, frozen=True):
     """These slots get ``target`` as their leader instead of ``source``."""
 
     slots: tuple[int, ...]

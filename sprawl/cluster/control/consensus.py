@@ -10,11 +10,12 @@ DiskFailed. Source: docs/design/control.md.
 import dataclasses
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
+
+from msgspec import Struct
 
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
@@ -50,8 +51,7 @@ class Output(NamedTuple):
     is_more: bool = False
 
 
-@dataclass(slots=True)
-class _Open:
+class _Open(Struct):
     """A command without an outcome; ``sent_term`` is -1 until it was sent."""
 
     body: bytes

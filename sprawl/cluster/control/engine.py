@@ -8,13 +8,12 @@ docs/adr/0022-pysyncobj-contained.md; Ongaro 2014, chapters 3, 4 and 9.6.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from functools import cache, lru_cache
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Protocol
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.journal import Entry, Journal
@@ -53,8 +52,7 @@ _TICK_S: Final = 10.0
 _SILENT_HEARTBEATS: Final = 3
 
 
-@dataclass(frozen=True, slots=True)
-class Timing:
+class Timing(Struct, frozen=True):
     """Seconds of the elections; a leader without a majority for ``fallback_s`` leads no more."""
 
     election_min_s: float = 0.5

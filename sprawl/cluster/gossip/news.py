@@ -5,13 +5,13 @@ sent least goes first; an entry ends after ``times_max`` datagrams.
 """
 
 import math
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from sprawl.cluster.gossip.messages import Update, size_of
 
 
-@dataclass(slots=True)
-class _Entry:
+class _Entry(Struct):
     update: Update
     size: int
     sent_count: int = 0

@@ -3,13 +3,12 @@
 In: nothing. Out: records with their deadlines. Invariant: none of them outlives its last deadline.
 """
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from sprawl.cluster.gossip.member import Address
 
 
-@dataclass(slots=True)
-class Probe:
+class Probe(Struct):
     """A member that must answer; ``help_ns`` is 0 once others were asked to help."""
 
     target: str
@@ -24,8 +23,7 @@ class Probe:
         return self.help_ns or self.end_ns
 
 
-@dataclass(slots=True)
-class Relay:
+class Relay(Struct):
     """A ping sent for the node at ``address``, which calls it ``number``; ``nack_ns`` is 0 once it was told."""
 
     number: int
@@ -39,8 +37,7 @@ class Relay:
         return self.nack_ns or self.end_ns
 
 
-@dataclass(slots=True)
-class Pull:
+class Pull(Struct):
     """A whole state that is asked for page by page; ``tries_count`` further times when no answer comes."""
 
     after: str

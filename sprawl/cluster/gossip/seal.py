@@ -7,7 +7,6 @@ sender that no key has proven. Source: docs/design/gossip.md, "Bytes"; RFC 5116,
 
 import struct
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
 
@@ -132,8 +131,7 @@ def boot_of(data: bytes) -> Boot:
     return Boot(counter, started_ns)
 
 
-@dataclass(slots=True)
-class _Sender:
+class _Sender(msgspec.Struct):
     """What was heard of one sender; bit *n* of ``seen``: the number ``newest - n`` was.
 
     ``highest`` has the highest counter and the latest start that it ever had, be it in two boots.

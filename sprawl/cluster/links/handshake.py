@@ -9,12 +9,12 @@ secret learns more than that it is wrong. Source: docs/design/links.md; RFC 7748
 import hashlib
 import hmac
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from msgspec import Struct
 
 from sprawl.cluster.links.hello import (
     HEAD,
@@ -39,16 +39,14 @@ TAG_BYTES: Final = 32
 PRIVATE_BYTES: Final = 32
 
 
-@dataclass(frozen=True, slots=True)
-class Keys:
+class Keys(Struct, frozen=True):
     """Keys of the sealed records, one for each direction."""
 
     sealing: bytes
     opening: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Draw:
+class Draw(Struct, frozen=True):
     """What a host draws at random for one handshake."""
 
     nonce: bytes

@@ -12,7 +12,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Protocol
@@ -160,8 +160,7 @@ class Starts(Protocol):
         """Notes that others are told of this start, before they are; ``known`` is the one that they know."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class Place(msgspec.Struct, frozen=True, kw_only=True):
     """Who this node is, and whom it looks for.
 
     ``host`` is told to others, an address and no name; ``cluster_id`` is that of the cluster that it founds, if it does.

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from msgspec import Struct
+
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.membership.introduction import Answer
 from sprawl.limits import MEMBERS_COUNT_MAX
@@ -24,20 +26,17 @@ _CALL_NS: Final = 5 * SECOND_NS
 _GRACE_NS: Final = SECOND_NS
 
 
-@dataclass(frozen=True, slots=True)
-class Serve:
+class Serve(Struct, frozen=True):
     """Go on as the cluster that this node is, or found one."""
 
 
-@dataclass(frozen=True, slots=True)
-class JoinBy:
+class JoinBy(Struct, frozen=True):
     """Ask this seed to be taken into its cluster."""
 
     seed: str
 
 
-@dataclass(frozen=True, slots=True)
-class Refuse:
+class Refuse(Struct, frozen=True):
     """There is a cluster at this seed, and this node has records that it would lose there."""
 
     seed: str
@@ -46,8 +45,7 @@ class Refuse:
 Decision = Serve | JoinBy | Refuse
 
 
-@dataclass(slots=True)
-class _Seed:
+class _Seed(Struct):
     ask_at_ns: int
     pause_ns: int = _PAUSE_NS_MIN
     is_asked: bool = False

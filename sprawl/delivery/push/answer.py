@@ -3,9 +3,10 @@
 In: a status, the header ``Retry-After``. Out: a ``Verdict``. Source: standardwebhooks.com (deliverability), RFC 9110.
 """
 
-from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from typing import Final, Literal
+
+from msgspec import Struct
 
 from sprawl.limits import PUSH_RETRY_AFTER_S_MAX
 
@@ -13,8 +14,7 @@ _GONE: Final = 410
 _NOT_NOW: Final = frozenset({429, 503})
 
 
-@dataclass(frozen=True, slots=True)
-class Verdict:
+class Verdict(Struct, frozen=True):
     """``ack``: it is done; ``nack``: it failed; ``defer``: it was not tried, so the attempt does not count.
 
     ``retry_after_s``: for so long the endpoint wants nothing. ``is_unwanted``: it never wants anything again.

@@ -7,7 +7,6 @@ the operator said so. Source: IANA's registries of special-purpose addresses (RF
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from ipaddress import (
     IPv4Address,
     IPv4Network,
@@ -18,6 +17,8 @@ from ipaddress import (
 )
 from typing import Final
 from urllib.parse import urlsplit
+
+from msgspec import Struct
 
 from sprawl.errors import InvalidRequest
 
@@ -50,8 +51,7 @@ _GLOBAL_V6: Final = IPv6Network("2000::/3")
 _NAT64: Final = IPv6Network("64:ff9b::/96")
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
+class Target(Struct, frozen=True):
     """A URL in its parts; ``authority`` is what the header ``Host`` says."""
 
     is_tls: bool

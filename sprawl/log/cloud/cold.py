@@ -10,7 +10,7 @@ Source: docs/design/cloud.md.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
@@ -55,8 +55,7 @@ class Run(Protocol):
         """Its result."""
 
 
-@dataclass(slots=True)
-class ColdStats:
+class ColdStats(msgspec.Struct):
     """Counts since the start; ``kept_reads`` needed no request."""
 
     reads: int = 0
@@ -236,8 +235,7 @@ class ColdReads:
         return task
 
 
-@dataclass(slots=True)
-class _Found:
+class _Found(msgspec.Struct):
     """A page in the making: everything up to ``end``."""
 
     parts: list[Body]

@@ -7,8 +7,9 @@ number. No I/O, no clock. Source: docs/design/cloud.md, Several nodes.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from sprawl.errors import InvalidRequest
 from sprawl.log.cloud.layout import object_name
@@ -24,8 +25,7 @@ _COUNT_BITS: Final = 32
 _NUMBERS: Final = 1 << 63
 
 
-@dataclass(slots=True)
-class Grant:
+class Grant(Struct):
     """A node may build, put and have recorded what some slots hold up to ``lasts``.
 
     ``number`` goes into the names of its objects, ``keys`` are these.

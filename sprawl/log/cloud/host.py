@@ -102,8 +102,7 @@ class _GrantEnded(_Unsettled):
     """A slot of a build has another epoch, or another node is the home."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Duty:
+class _Duty(msgspec.Struct, frozen=True):
     """The slots that this node uploads, and who grants that under which epoch of slot 0."""
 
     slots: Epochs
@@ -114,8 +113,7 @@ class _Duty:
         return self.home == other.home and other.slots.items() <= self.slots.items()
 
 
-@dataclass(frozen=True, slots=True)
-class _Granted:
+class _Granted(msgspec.Struct, frozen=True):
     """A grant as its node has it; ``covered`` says up to where the cloud has its slots."""
 
     number: int

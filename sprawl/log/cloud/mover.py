@@ -15,6 +15,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from msgspec import Struct
+
 from sprawl.clock import SECOND_NS
 from sprawl.limits import (
     CLOUD_DIFFERS_MAX,
@@ -32,8 +34,7 @@ from sprawl.log.cloud.layout import object_day, object_name
 from sprawl.log.cloud.objects import ObjectInfo, Upload
 
 
-@dataclass(frozen=True, slots=True)
-class LocalWindow:
+class LocalWindow(Struct, frozen=True):
     """A sealed window of the local log, ``[first_lsn, end_lsn)``; times of its batches.
 
     ``cleaned_bytes`` of its positions hold nothing any more.
@@ -51,8 +52,7 @@ class LocalWindow:
         return self.end_lsn - self.first_lsn - self.cleaned_bytes
 
 
-@dataclass(frozen=True, slots=True)
-class BuiltObject:
+class BuiltObject(Struct, frozen=True):
     """An object of a build: its key below the cluster's prefix, its bytes and their SHA-256."""
 
     key: str
@@ -63,55 +63,47 @@ class BuiltObject:
 # --- Effects: the host performs one and reports it back with Built, Listed, UploadsListed, Done or Failed. ---
 
 
-@dataclass(frozen=True, slots=True)
-class Build:
+class Build(Struct, frozen=True):
     """Build the segments of a window and keep their bytes until it is dropped or built again."""
 
     window: LocalWindow
 
 
-@dataclass(frozen=True, slots=True)
-class Put:
+class Put(Struct, frozen=True):
     """Store an object of the build; what lies there under its key is overwritten."""
 
     window: LocalWindow
     built: BuiltObject
 
 
-@dataclass(frozen=True, slots=True)
-class Check:
+class Check(Struct, frozen=True):
     """Read an object back whole and compare it; ``Differs`` if it is not there or not equal."""
 
     window: LocalWindow
     built: BuiltObject
 
 
-@dataclass(frozen=True, slots=True)
-class Record:
+class Record(Struct, frozen=True):
     """Append the window's manifest records unless the log has them; done when they are durable."""
 
     window: LocalWindow
 
 
-@dataclass(frozen=True, slots=True)
-class Drop:
+class Drop(Struct, frozen=True):
     """Let the window go from the local log."""
 
     window: LocalWindow
 
 
-@dataclass(frozen=True, slots=True)
-class List:
+class List(Struct, frozen=True):
     """List all objects below the cluster's prefix."""
 
 
-@dataclass(frozen=True, slots=True)
-class ListUploads:
+class ListUploads(Struct, frozen=True):
     """List the multipart uploads below the cluster's prefix that have not ended."""
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(Struct, frozen=True):
     """Remove objects; abort multipart uploads."""
 
     keys: tuple[str, ...]
@@ -123,8 +115,7 @@ Effect = Build | Put | Check | Record | Drop | List | ListUploads | Delete
 # --- Events. ---
 
 
-@dataclass(frozen=True, slots=True)
-class Sealed:
+class Sealed(Struct, frozen=True):
     """A window is sealed and durable; at start: each one there is, oldest first.
 
     ``is_covered``: the log holds the window's manifest records already.
@@ -134,59 +125,50 @@ class Sealed:
     is_covered: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Asked:
+class Asked(Struct, frozen=True):
     """What lies below a log position is to move now, whatever its age."""
 
     end_lsn: int
 
 
-@dataclass(frozen=True, slots=True)
-class Covered:
+class Covered(Struct, frozen=True):
     """The cloud has all of the windows below a log position."""
 
     end_lsn: int
 
 
-@dataclass(frozen=True, slots=True)
-class Released:
+class Released(Struct, frozen=True):
     """Windows below a log position may go once they are covered; before the first one all may."""
 
     end_lsn: int
 
 
-@dataclass(frozen=True, slots=True)
-class Leads:
+class Leads(Struct, frozen=True):
     """This node is the home from now on, in the place of another or once more."""
 
 
-@dataclass(frozen=True, slots=True)
-class Follows:
+class Follows(Struct, frozen=True):
     """Another node is the home, or nobody is: what is under way is left."""
 
 
-@dataclass(frozen=True, slots=True)
-class Assigned:
+class Assigned(Struct, frozen=True):
     """This node moves slots that it did not, or for another home: it looks at all windows again.
 
     Not while a step is under way that was taken.
     """
 
 
-@dataclass(frozen=True, slots=True)
-class Littered:
+class Littered(Struct, frozen=True):
     """The home has removed what another node was putting: more of it may still arrive."""
 
 
-@dataclass(frozen=True, slots=True)
-class Gone:
+class Gone(Struct, frozen=True):
     """Retention let all windows below a log position go."""
 
     end_lsn: int
 
 
-@dataclass(frozen=True, slots=True)
-class Built:
+class Built(Struct, frozen=True):
     """``Build`` is done: the objects of the window, each segment before its manifest."""
 
     objects: tuple[BuiltObject, ...]
@@ -204,30 +186,25 @@ class Listed:
     is_final: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class UploadsListed:
+class UploadsListed(Struct, frozen=True):
     """``ListUploads`` is done."""
 
     uploads: tuple[Upload, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(Struct, frozen=True):
     """The effect under way is done."""
 
 
-@dataclass(frozen=True, slots=True)
-class PartDone:
+class PartDone(Struct, frozen=True):
     """``Record`` is done for the slots of this node; ``Covered`` tells when the cloud has the others, too."""
 
 
-@dataclass(frozen=True, slots=True)
-class Differs:
+class Differs(Struct, frozen=True):
     """What ``Check`` read is not what was put."""
 
 
-@dataclass(frozen=True, slots=True)
-class Failed:
+class Failed(Struct, frozen=True):
     """The effect under way failed; whether it took place is not known."""
 
     reason: str
@@ -237,8 +214,7 @@ class Failed:
     """As when a slot or the home changes: it is soon tried again, and an error only when it stays so."""
 
 
-@dataclass(frozen=True, slots=True)
-class Tick:
+class Tick(Struct, frozen=True):
     """Time has passed; at the latest due at ``Mover.wakes_ns``."""
 
 

@@ -11,8 +11,9 @@ Source: the S3 API as all its implementations have it; docs/design.md section 2.
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol
+
+from msgspec import Struct
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import StoreRefused, TooLarge
@@ -25,8 +26,7 @@ _PART_BYTES_MAX: Final = 255
 _PART: Final = re.compile(r"[A-Za-z0-9_=.@-]+", re.ASCII)
 
 
-@dataclass(frozen=True, slots=True)
-class ObjectInfo:
+class ObjectInfo(Struct, frozen=True):
     """An object as its store knows it; ``etag`` is opaque and changes with the content."""
 
     key: str
@@ -35,8 +35,7 @@ class ObjectInfo:
     modified_ns: int
 
 
-@dataclass(frozen=True, slots=True)
-class Upload:
+class Upload(Struct, frozen=True):
     """An upload in parts that was begun and not ended: it costs room until it is aborted."""
 
     key: str

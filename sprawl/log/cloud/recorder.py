@@ -10,8 +10,9 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from sprawl._native import SegmentManifest, snapshot_pack
 from sprawl.errors import (
@@ -63,8 +64,7 @@ _LOOK_AGAIN_S: Final = 0.1
 _BUILD_SLOT: Final = 0
 
 
-@dataclass(frozen=True, slots=True)
-class _Dead:
+class _Dead(Struct, frozen=True):
     """What of the cloud can go: segments with their states, and before them what is over.
 
     Of that the manifest, topic id and partition of each range: in spans it may be a hundred times as much.

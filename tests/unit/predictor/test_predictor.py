@@ -6,10 +6,10 @@ import os
 import random
 import signal
 from collections.abc import AsyncIterator, Callable, Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from sprawl.clock import SECOND_NS, ManualClock, SystemClock
 from sprawl.errors import Unavailable
