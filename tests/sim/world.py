@@ -159,6 +159,8 @@ class World(Net):
         replicator.REPLICA_STEP_TICKS = 3  # type: ignore[attr-defined]
         # As long as in the product.
         failover.REPLICA_DOUBT_TICKS = replicator.REPLICA_DOUBT_TICKS = 7  # type: ignore[attr-defined]
+        # While an orderly stop is looked at, moves to the cloud kill nobody.
+        self._is_spared = False
         self.kills_count = 0
         """How many leaders end right after an answer at `quorum`."""
         replicator.REPLICA_COME_TICKS = 3  # type: ignore[attr-defined]
@@ -311,7 +313,9 @@ class World(Net):
             # Else what befalls it may come while nodes begin to hold the slots.
             assert self.play_until(self._is_formed, 15), "the cluster does not form"
             if len(self.names) == 2:
+                self._is_spared = True
                 self._do_without_one()
+                self._is_spared = False
 
     def _do_without_one(self) -> None:
         """One of two stops in order, and the other one takes publishes without it."""
@@ -449,7 +453,7 @@ class World(Net):
 
     def kill_at_once(self, host: Host) -> None:
         """A process ends, as often as not before all that it had said has left the machine; now and then all end with it."""
-        if self.hosts.get(host.name) is not host:
+        if self._is_spared or self.hosts.get(host.name) is not host:
             return
         links = list(host.links.items()) if self.rng.random() < 0.5 else []
         for name in list(self.hosts) if self.rng.random() < 0.2 else [host.name]:
