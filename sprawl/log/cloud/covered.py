@@ -16,6 +16,7 @@ from sprawl._native import last_entries
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged
 from sprawl.log.catalogue import Catalogue, ColdRange
+from sprawl.log.cloud.indexes import OWN_IDS_MAX
 from sprawl.log.lasting import cut_sequence
 from sprawl.log.retention import ColdSpan
 from sprawl.log.store import LogStore
@@ -23,8 +24,6 @@ from sprawl.log.windows import Window, Windows, newest_sequences
 
 _PARTITION_ORDER: Final = 1
 _SECTION: Final = struct.Struct(">QB")
-# Topic ids up to this one are the log's own.
-_OWN_IDS_MAX: Final = 3
 # Seconds after which a window is looked at once more although nothing was learned of the cloud.
 _LOOK_AGAIN_S: Final = 60
 
@@ -206,7 +205,7 @@ class CoveredWindows:
             (slot, (topic_id, partition)): base + records
             for _, value in self._store.index_iter(section)
             for topic_id, partition, slot, base, records, _ in last_entries(value)
-            if topic_id > _OWN_IDS_MAX
+            if topic_id > OWN_IDS_MAX
         }
         return [(*where, end) for where, end in sorted(ends.items())]
 

@@ -63,8 +63,8 @@ from sprawl.log.cloud.layout import (
     HISTORY_KEY,
     SUBSCRIPTIONS_KEY,
     TOPICS_PREFIX,
+    build_name,
     cluster_prefix,
-    segment_name,
 )
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow, Mover
 from sprawl.log.cloud.parts import Disk, Engine, Others, Stands
@@ -138,7 +138,7 @@ class _Build:
         """What the names of its segments begin with; empty when it has none."""
         if not self.objects:
             return ""
-        return segment_name(self.objects[0].key).partition("-")[0]
+        return build_name(self.objects[0].key)
 
 
 class CloudTier:
@@ -501,10 +501,10 @@ class CloudTier:
         """Seals a window now and then while the disk waits for room: by windows alone others than the home learn of moves."""
         is_waiting = self.recorder.epoch is None and self._pressed_lsn > self._mover.covered_lsn
         is_due = self._now_ns() - self._learned_ns >= CLOUD_LEARN_S * SECOND_NS
-        if is_waiting and is_due and self._error is None and self._windows.all:
+        is_here = any(oldest.end_lsn <= self._pressed_lsn for oldest in self._windows.all[:1])
+        if is_waiting and is_due and is_here and self._error is None:
             self._learned_ns = self._now_ns()
-            if self._windows.all[0].end_lsn <= self._pressed_lsn:
-                await self._disk.seal_until_now()
+            await self._disk.seal_until_now()
 
     async def _telling(self, work: Awaitable[None]) -> None:
         """Does what is tried again in a second; why it fails is told once."""
@@ -845,7 +845,9 @@ class CloudTier:
     async def _built(self, window: LocalWindow, granted: _Granted | None = None) -> _Build:
         """The segments of a window, or of what a grant says."""
         epoch = self.recorder.epoch
-        await self._require_whole_index(window)
+        if granted is None:
+            # Else that was looked at for the grant.
+            await self._require_whole_index(window)
         topics = await asyncio.to_thread(self._indexes.topics, window.first_lsn)
         slots = ALL_SLOTS if granted is None else granted.duty.slots
         ids = sorted({topic_id for topic_id, slot in topics if slot in slots})

@@ -46,6 +46,11 @@ def segment_name(key: str) -> str:
     return f"{match['cover']}-{match['part']}"
 
 
+def build_name(key: str) -> str:
+    """``{cover}`` of a segment's key."""
+    return _parsed(key)["cover"]
+
+
 def object_name(key: str) -> str:
     """``{cover}-{part}`` or ``{cover}`` of any object of a build; empty for other keys."""
     match = _OF_BUILD.fullmatch(key)

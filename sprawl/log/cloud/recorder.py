@@ -41,6 +41,7 @@ from sprawl.log.cloud.grants import Epochs, Grant, Grants, Sequences
 from sprawl.log.cloud.indexes import ALL_SLOTS, Indexes
 from sprawl.log.cloud.layout import (
     SUBSCRIPTIONS_KEY,
+    build_name,
     manifest_key,
     pack_values,
     segment_name,
@@ -363,7 +364,7 @@ class Recorder:
         if manifests:
             await self._put_subscriptions()
             grant.is_named = True
-            await self.name_build(segment_name(manifests[0].key).partition("-")[0], epoch)
+            await self.name_build(build_name(manifests[0].key), epoch)
             await self.record_slots(*await self._indexes.look(self._unrecorded, manifests), epoch)
             await self.name_build("", epoch)
         # The last of a slot may be in no segment: of a topic that is gone, or what nobody can read.
