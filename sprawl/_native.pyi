@@ -536,16 +536,16 @@ class Replicas:
         """Nobody waits for such an answer any more."""
 
     def take_told(self) -> list[tuple[bytes, bytes | None]]:
-        """What became committed of subscriptions that another node has, since the last call: key and record, None: forgotten.
+        """Records of ``$sys.subscriptions`` that became committed since the last call, in whichever slot; None: forgotten.
 
-        Progress is among it only when somebody holds retention. To be called after each ``hear``.
+        Progress is among them only when somebody holds retention, or may.
         """
 
     def unsealed_subscriptions(self) -> list[tuple[bytes, bytes | None]] | None:
-        """Committed records of ``$sys.subscriptions`` that no window has, the last of a key counts.
+        """Of each key there the last committed record that no window has; None until this node holds all slots with others."""
 
-        None while more may be committed than this node knows, and while nobody leads their slot.
-        """
+    def knows_committed(self, first: int, end: int) -> bool:
+        """Whether all these slots have leaders, and this node knows all that was committed when it began to lead or got level."""
 
     def await_holders(self) -> None:
         """Who holds retention is not known any more, as after ``replay``: it takes nothing."""
@@ -679,6 +679,9 @@ class Engine:
 
     def set_slots(self, table: SlotTable) -> None:
         """Routes by this table from now on; requests for other members are given to the driver."""
+
+    def set_delivering(self, slots: Sequence[int]) -> None:
+        """This node has the subscriptions and groups of these slots; requests about those of others that it leads wait."""
 
     def expect_answers(self, nodes: Sequence[tuple[str, int]]) -> None:
         """Other nodes that may be asked for reads that any replica answers, each with the nanoseconds until it does."""
@@ -1352,6 +1355,7 @@ class Subscription:
         id: int,
         topics: Sequence[str],
         *,
+        slot: int,
         dead_letter: str,
         ack_seal: AckSeal,
         in_flight_max: int,
@@ -1363,6 +1367,7 @@ class Subscription:
     ) -> Subscription:
         """A subscription that begins with the first record of every topic that matches.
 
+        ``slot``: where its records lie.
         ``dead_letter``: the topic of its dead letters, which only a name matches, no pattern.
         ``ack_seal``: what signs its ack ids.
         ``attempts_max`` 0: no bound. ``drops_oldest``: at ``in_flight_max`` a new record takes the place of the

@@ -11,6 +11,9 @@ Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 
 LEVELS: Final[tuple[Level, ...]] = get_args(Level)
 
+HOME_SLOT: Final = 0
+"""Its leader, the home, does what is about no single slot."""
+
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
 

@@ -184,6 +184,10 @@ impl Replicas {
         Some(to_states(py, self.engine.get().lock().edge.log.unsealed_subscriptions()?))
     }
 
+    fn knows_committed(&self, first: u16, end: u16) -> bool {
+        self.engine.get().lock().edge.log.knows_committed(first..end)
+    }
+
     fn await_holders(&self) {
         self.engine.get().lock().edge.log.await_holders(true);
     }

@@ -14,13 +14,11 @@ use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::{self, From};
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::Edge;
-use sprawl_core::envelope::SUBSCRIPTIONS_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
+use sprawl_core::log::replica::{key_in_slot, PROGRESS};
 use sprawl_core::log::Log;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// First byte of the key of a progress in `$sys.subscriptions`.
-const PROGRESS: u8 = b'p';
 
 struct State {
     subscription: core::Subscription,
@@ -69,6 +67,8 @@ impl AckSeal {
 pub struct Subscription {
     engine: Py<Engine>,
     id: u64,
+    /// Where its records lie.
+    slot: u16,
     seal: Py<AckSeal>,
     inner: Mutex<State>,
 }
@@ -101,7 +101,7 @@ impl Subscription {
     /// Key in `$sys.subscriptions` of its progress in a partition.
     fn key(&self, topic_id: u64, partition: u16) -> Vec<u8> {
         let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());
-        [&[PROGRESS], &self.id.to_be_bytes()[..], &topic_id, &partition].concat()
+        [&key_in_slot(self.slot)[..], &[PROGRESS], &self.id.to_be_bytes()[..], &topic_id, &partition].concat()
     }
 
     /// Records with what is to be written.
@@ -124,31 +124,32 @@ fn decode(state: &[u8]) -> PyResult<Progress> {
 /// Key and value of a record of `$sys.subscriptions`; `None`: forgotten.
 type Record = (Vec<u8>, Option<Vec<u8>>);
 
-fn append(log: &mut Log, records: &[Record], now_ns: i64) -> PyResult<()> {
+fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> PyResult<()> {
     if records.is_empty() {
         return Ok(());
     }
     let records: Vec<_> = records.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
-    log.record_subscriptions(SUBSCRIPTIONS_SLOT, &records, now_ns).map_err(to_py)?;
+    log.record_subscriptions(slot, &records, now_ns).map_err(to_py)?;
     Ok(())
 }
 
-/// Appends what changed of subscriptions, which are of one engine, to `$sys.subscriptions`; nothing without a disk tier.
+/// Appends what changed of subscriptions, which are of one engine, to `$sys.subscriptions`, one batch a slot; nothing without a disk tier.
 #[pyfunction]
 pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i64) -> PyResult<()> {
     let Some(first) = subscriptions.first() else { return Ok(()) };
     let mut inner = first.get().engine.get().lock();
     let log = &mut inner.edge.log;
-    let mut records = Vec::new();
+    let mut by_slot = BTreeMap::<u16, Vec<Record>>::new();
     for subscription in subscriptions.iter().map(Py::get) {
         let mut state = subscription.lock();
         if log.has_disk() {
-            records.extend(subscription.records(state.subscription.take_states(all)));
+            let records = subscription.records(state.subscription.take_states(all));
+            by_slot.entry(subscription.slot).or_default().extend(records);
         } else if state.subscription.is_holding() {
             state.subscription.take_states(all);
         }
     }
-    append(log, &records, now_ns)
+    by_slot.into_iter().try_for_each(|(slot, records)| append(log, slot, &records, now_ns))
 }
 
 fn form(name: &str) -> PyResult<Form> {
@@ -174,12 +175,13 @@ fn outcome(done: Result<(), Ineffective>) -> &'static str {
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers))]
+    #[pyo3(signature = (engine, id, topics, *, slot, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers))]
     #[allow(clippy::too_many_arguments)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
         id: u64,
         topics: Vec<String>,
+        slot: u16,
         dead_letter: String,
         ack_seal: Py<AckSeal>,
         in_flight_max: usize,
@@ -202,7 +204,7 @@ impl Subscription {
         let mut subscription = core::Subscription::new(id, topics, dead_letter, policy, filter);
         subscription.adopt_all(&engine.get().lock().edge.log);
         let inner = Mutex::new(State { subscription, given: Given::default(), told: Counts::default() });
-        Self { engine, id, seal: ack_seal, inner }
+        Self { engine, id, slot, seal: ack_seal, inner }
     }
 
     fn seek(&self, start: &str, now_ns: i64) -> PyResult<()> {
@@ -270,7 +272,7 @@ impl Subscription {
 
     fn raise_held(&self) -> bool {
         let mut inner = self.engine.get().lock();
-        self.lock().subscription.raise_held(&mut inner.edge.log)
+        self.lock().subscription.raise_held(&mut inner.edge.log, self.slot)
     }
 
     fn let_go(&self) {
@@ -432,7 +434,7 @@ impl Subscription {
             return Ok(());
         }
         let written: Vec<Unsaved> = self.lock().subscription.written().collect();
-        append(log, &self.records(written).collect::<Vec<_>>(), now_ns)
+        append(log, self.slot, &self.records(written).collect::<Vec<_>>(), now_ns)
     }
 
     #[getter]

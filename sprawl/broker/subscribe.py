@@ -101,7 +101,7 @@ class Subscriptions:
     ) -> None:
         self._engine = engine
         self._now_ns = now_ns
-        self._new_id = new_id
+        self.new_id: Final = new_id
         self._on_delivery = on_delivery
         self._wakeups: Wakeups = wakeups or NoWakeups()
         self._held: dict[str, Subscription] = {}
@@ -134,7 +134,7 @@ class Subscriptions:
         if held is None:
             if len(self._held) >= SUBSCRIPTIONS_MAX:
                 raise RateLimited(f"{SUBSCRIPTIONS_MAX} subscriptions exist; delete one first")
-            held = Subscription(subscription_id or self._new_id(), (), now_ns)
+            held = Subscription(subscription_id or self.new_id(), (), now_ns)
         for number, topic in enumerate(wanted):
             try:
                 self._join(topic, held.subscription_id, now_ns)

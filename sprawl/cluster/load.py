@@ -16,6 +16,10 @@ QUESTION: Final = b"load"
 """Asks for it on the channel ``table``."""
 
 
+DELIVERY_WORK: Final = 0.5
+"""A delivery costs less than a publish, whose message is also stored and sent to the replicas."""
+
+
 def work(messages: float, size: float) -> float:
     """One figure for messages and their bytes, to compare by: in messages, or messages a second."""
     return messages + size / BALANCE_MESSAGE_BYTES

@@ -55,6 +55,10 @@ class AckKeys(NamedTuple):
         number = (self.keys[-1][0] + 1) % _NUMBERS
         return type(self)(now_ns, (*self.keys[-2:], (number, secrets.token_bytes(_KEY_BYTES))))
 
+    def unwritten(self) -> Self:
+        """The key that signs, as a first one: the log does not have it."""
+        return type(self)(0, (self.signing_last()[-1],))
+
     def signing_last(self) -> list[AckKey]:
         """All keys; the last one signs."""
         signing = self.keys[-2:][0]

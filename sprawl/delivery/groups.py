@@ -19,7 +19,7 @@ import xxhash
 from msgspec import Struct
 
 from sprawl._native import topic_id_parse
-from sprawl.delivery.records import Records
+from sprawl.delivery.records import Records, slot_of_subscription
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
 from sprawl.limits import GROUP_OFFSETS_MAX, GROUPS_MAX
 
@@ -42,6 +42,11 @@ _SHARED: Final = re.compile("group-[0-9a-f]{32}")
 def subscription_of(group: str) -> str:
     """The id of the subscription that consumers of a group share, the same on every node."""
     return f"group-{xxhash.xxh3_128_hexdigest(group.encode())}"
+
+
+def slot_of_group(group: str) -> int:
+    """The slot whose leader has a group and its offsets: that of its subscription."""
+    return slot_of_subscription(subscription_of(group))
 
 
 def is_shared(subscription_id: str) -> bool:
@@ -92,7 +97,7 @@ class Topics(Protocol):
 
 
 class Groups:
-    """All groups of a node, and what any group committed."""
+    """The groups of the slots that a node serves, and what any group of these committed."""
 
     def __init__(
         self,
@@ -113,15 +118,10 @@ class Groups:
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Has these groups and no others: another node had them until now, or has from now on."""
-        self._groups.clear()
-        self._counts.clear()
-        self._offsets.clear()
+        """Has these groups, too: another node had their slots until now."""
         for key, value in found.items():
-            if key[:1] == _GROUP:
-                members = orjson.loads(value)
-                topics, named = tuple(members.pop("topics")), tuple(members.pop("members"))
-                group = Group(topics=topics, members=named, **members)
+            if is_group(key):
+                group = read_group(value)
                 self._groups[group.name] = group
                 counts = tuple(orjson.loads(found.get(_COUNTS + key[1:], b"[]")))
                 if len(counts) == len(group.topics):
@@ -132,6 +132,15 @@ class Groups:
                 # An earlier version writes offsets alone, also in a later topic.
                 topic_id = topic_id if known_ns == at_ns else 0
                 self._offsets[name, topic, partition] = Committed(offset, at_ns, topic_id)
+
+    def give_up(self, slots: Container[int]) -> None:
+        """Forgets those of some slots: another node has them from now on."""
+        names = self._groups.keys() | {name for name, _, _ in self._offsets}
+        gone = {name for name in names if slot_of_group(name) in slots}
+        for name in gone:
+            self._groups.pop(name, None)
+            self._counts.pop(name, None)
+        self._offsets = {at: one for at, one in self._offsets.items() if at[0] not in gone}
 
     def __iter__(self) -> Iterator[Group]:
         return iter(self._groups.values())
@@ -156,17 +165,22 @@ class Groups:
 
     def _keep(self, group: Group, counts: tuple[int, ...]) -> None:
         key = _group_key(group.name)
-        self._records.write_all(
-            [(key, orjson.dumps(group)), (_COUNTS + key[1:], orjson.dumps(counts))]
-        )
+        records = [(key, orjson.dumps(group)), (_COUNTS + key[1:], orjson.dumps(counts))]
+        self._records.write_all(slot_of_group(group.name), records)
         self._groups[group.name], self._counts[group.name] = group, counts
 
     def put(
-        self, name: str, topics: Sequence[str], members: Sequence[str], metadata: object
+        self,
+        name: str,
+        topics: Sequence[str],
+        members: Sequence[str],
+        metadata: object,
+        *,
+        registered_count: int = 0,
     ) -> Literal["created", "replaced"]:
-        """Makes a group, or makes its content this. Raises RateLimited at the bound."""
+        """Makes a group, or makes its content this; the cluster has ``registered_count``. Raises RateLimited at the bound."""
         known = self._groups.get(name)
-        if known is None and len(self._groups) >= GROUPS_MAX:
+        if known is None and max(len(self._groups), registered_count) >= GROUPS_MAX:
             raise RateLimited(f"{GROUPS_MAX} consumer groups exist; delete one first")
         content = (tuple(topics), tuple(members), metadata)
         if known is None or (known.topics, known.members, known.metadata) != content:
@@ -191,11 +205,11 @@ class Groups:
         if self._groups.pop(name, None) is not None:
             key = _group_key(name)
             self._counts.pop(name, None)
-            self._records.write_all([(_COUNTS + key[1:], None), (key, None)])
+            self._records.write_all(slot_of_group(name), [(_COUNTS + key[1:], None), (key, None)])
 
     def _forget(self, place: Place) -> None:
         key = _offset_key(place)
-        self._records.write_all([(_TOPIC + key[1:], None), (key, None)])
+        self._records.write_all(slot_of_group(place[0]), [(_TOPIC + key[1:], None), (key, None)])
         del self._offsets[place]
 
     def committed(self, place: Place) -> Committed:
@@ -252,7 +266,9 @@ class Groups:
         key = _offset_key(place)
         of_topic = _OF_TOPIC.pack(committed.topic_id, committed.at_ns)
         value = orjson.dumps([*place, committed.offset, committed.at_ns])
-        self._records.write_all([(_TOPIC + key[1:], of_topic), (key, value)])
+        self._records.write_all(
+            slot_of_group(place[0]), [(_TOPIC + key[1:], of_topic), (key, value)]
+        )
         self._offsets[place] = committed
         return committed
 
@@ -276,6 +292,29 @@ class Groups:
             )
         known = self._find(place)
         return known if known is not None and known.offset >= offset else self.reset(place, offset)
+
+
+def is_group(key: bytes) -> bool:
+    """Whether a record is that of a group."""
+    return key[:1] == _GROUP
+
+
+def read_group(value: bytes) -> Group:
+    """A group by its record."""
+    members = orjson.loads(value)
+    topics, named = tuple(members.pop("topics")), tuple(members.pop("members"))
+    return Group(topics=topics, members=named, **members)
+
+
+def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
+    """The slots in which the records of groups and of their offsets belong, by key."""
+    slots: dict[bytes, int] = {}
+    for key, value in records.items():
+        if is_group(key):
+            slots[key] = slots[_COUNTS + key[1:]] = slot_of_group(read_group(value).name)
+        elif key[:1] == _OFFSET:
+            slots[key] = slots[_TOPIC + key[1:]] = slot_of_group(orjson.loads(value)[0])
+    return slots
 
 
 def _group_key(name: str) -> bytes:

@@ -13,6 +13,7 @@ from typing import Final, Literal, NamedTuple, Never, Protocol
 from sprawl._native import AckSeal, Engine, Subscription, topic_id_text
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.records import slot_of_subscription
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX
 from sprawl.predictor.loss import Loss
@@ -112,13 +113,14 @@ class _Turn(asyncio.Future[bool]):
 
 
 def new_native(
-    engine: Engine, ack_seal: AckSeal, number: int, config: SubscriptionConfig
+    engine: Engine, ack_seal: AckSeal, number: int, slot: int, config: SubscriptionConfig
 ) -> Subscription:
     """The compiled subscription of this id, without progress."""
     return Subscription(
         engine,
         number,
         config.topics,
+        slot=slot,
         dead_letter=config.dead_letter,
         ack_seal=ack_seal,
         in_flight_max=config.max_in_flight,
@@ -146,6 +148,7 @@ class Live:
         """Joins ``busy`` whenever somebody uses it; adds to the node's ``counters``."""
         self.number: Final = number
         self.name: Final = name
+        self.slot: Final = slot_of_subscription(name)
         self.config: Final = config
         self.native: Final = native
         self._busy = busy
@@ -455,8 +458,8 @@ class Live:
 
 
 def led_elsewhere() -> Unavailable:
-    """Why a node that is the home no more gives nothing."""
-    detail = "another node leads the subscriptions now, ask again"
+    """Why a node gives nothing that has the slot of a subscription no more, or not yet."""
+    detail = "the slot of this subscription or group changes its leader, ask again"
     return Unavailable(detail, code="no_leader", retry_after_s=1)
 
 

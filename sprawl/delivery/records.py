@@ -1,7 +1,8 @@
 """What of subscriptions lasts: records of ``$sys.subscriptions``.
 
-In: the records that a start found, by key. Out: keys, values, and subscriptions as they were. Invariant: keys differ in
-their first byte, and in length from those of the log's other topics. Source: docs/design/delivery.md.
+In: the records that a start found, by key. Out: keys, values, and subscriptions as they were. Invariants: a key in the log
+begins with ``/`` and its slot u16, but for the last one here; behind that keys differ in their first byte; they differ in length from
+those of the log's other topics. Source: docs/design/delivery.md, docs/design/subscription-slots.md.
 
 | key | value |
 |---|---|
@@ -11,6 +12,7 @@ their first byte, and in length from those of the log's other topics. Source: do
 | ``o``, XXH3-128 of group, topic and partition | JSON: what the group committed there |
 | ``i``, the same | id of that topic u64, and when the record before was written i64 |
 | ``p``, subscription u64, topic u64, partition u16 | its progress there, written and read by compiled code |
+| ``m``, 0 u16 | that the slot has the records of earlier versions, ``earlier`` |
 | ``k``, 0 u16 | the keys that sign ack ids, ``ack_keys`` |
 """
 
@@ -21,17 +23,23 @@ from typing import Final, Protocol
 
 import orjson
 
+from sprawl._native import slot_of
 from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig, read_config
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
+from sprawl.model import HOME_SLOT
 
+ACK_KEYS_KEY: Final = b"k\0\0"
+"""Of the one record that is about all slots."""
+
+_IN_SLOT: Final = struct.Struct(">cH")
 _CONFIG: Final = struct.Struct(">cQ")
 _PROGRESS: Final = struct.Struct(">cQQH")
-_ACK_KEYS: Final = b"k\0\0"
 _VERSION: Final = 1
-# Of all these records: who leads it has all subscriptions.
-_SLOT: Final = 0
+
+SlotRecords = dict[bytes, bytes]
+"""Values by their keys, without the slot before them."""
 
 
 class Appending(Protocol):
@@ -51,14 +59,22 @@ class Records:
         self.has_disk: Final = has_disk
         self._now_ns = now_ns
 
-    def write(self, key: bytes, value: bytes | None) -> None:
-        """Appends a record; None: forgotten."""
-        self.write_all([(key, value)])
+    def write(self, slot: int, key: bytes, value: bytes | None) -> None:
+        """Appends a record to a slot; None: forgotten."""
+        self.write_all(slot, [(key, value)])
 
-    def write_all(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Appends some small records in one batch: all last, or none."""
+    def write_all(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """The same of several, in their order; of a few small ones all last, or none."""
+        head = _IN_SLOT.pack(b"/", slot)
+        self._append(slot, [(head + key, value) for key, value in records])
+
+    def write_keys(self, keys: AckKeys) -> None:
+        """Appends the keys that sign ack ids; the home does."""
+        self._append(HOME_SLOT, [(ACK_KEYS_KEY, keys.encode())])
+
+    def _append(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         if self.has_disk:
-            self._engine.record_subscriptions(_SLOT, records, self._now_ns())
+            self._engine.record_subscriptions(slot, records, self._now_ns())
 
 
 @dataclass(slots=True)
@@ -71,9 +87,27 @@ class Stored:
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
 
-def ack_keys_record(keys: AckKeys) -> tuple[bytes, bytes]:
-    """The record that keeps them."""
-    return _ACK_KEYS, keys.encode()
+def slot_of_subscription(name: str) -> int:
+    """The slot whose leader serves it: the same as of partition 0 of a topic of this name."""
+    return slot_of(name, 0)
+
+
+def split_key(key: bytes) -> tuple[int | None, bytes]:
+    """The slot that a key of the log names, and the rest of it; None for that of ack ids, and those of earlier versions."""
+    if key[:1] != b"/":
+        return None, key
+    return _IN_SLOT.unpack_from(key)[1], key[_IN_SLOT.size :]
+
+
+def by_slot(found: Mapping[bytes, bytes | None]) -> tuple[dict[int, SlotRecords], SlotRecords]:
+    """Records that are not forgotten by the slots that they name, and those that name none."""
+    own: dict[int, SlotRecords] = {}
+    unslotted: SlotRecords = {}
+    for whole_key, value in found.items():
+        if value is not None:
+            slot, key = split_key(whole_key)
+            (unslotted if slot is None else own.setdefault(slot, {}))[key] = value
+    return own, unslotted
 
 
 def config_record(
@@ -106,9 +140,10 @@ def is_config(key: bytes) -> bool:
     return key[:1] == b"s"
 
 
-def config_of(key: bytes, value: bytes | None) -> tuple[int, SubscriptionConfig | None]:
-    """Id and configuration of a subscription by its record; None: there is none any more. Raises LogDamaged."""
-    return _CONFIG.unpack(key)[1], None if value is None else _read_config(value).config
+def config_number(key: bytes) -> int:
+    """The id of a subscription by the key of its record."""
+    number: int = _CONFIG.unpack(key)[1]
+    return number
 
 
 def progress_place(key: bytes) -> tuple[int, int, int] | None:
@@ -119,13 +154,10 @@ def progress_place(key: bytes) -> tuple[int, int, int] | None:
     return subscription_id, topic_id, partition
 
 
-def read_records(records: Mapping[bytes, bytes]) -> tuple[AckKeys | None, dict[int, Stored]]:
-    """The keys of ack ids, and the subscriptions by id. Raises LogDamaged for what it cannot read."""
-    keys = records.get(_ACK_KEYS)
+def read_records(records: Mapping[bytes, bytes]) -> dict[int, Stored]:
+    """Subscriptions by id. Raises LogDamaged for what it cannot read."""
     stored = {
-        _CONFIG.unpack(key)[1]: _read_config(value)
-        for key, value in records.items()
-        if is_config(key)
+        config_number(key): stored_of(value) for key, value in records.items() if is_config(key)
     }
     for key, value in records.items():
         if (place := progress_place(key)) is not None:
@@ -133,10 +165,11 @@ def read_records(records: Mapping[bytes, bytes]) -> tuple[AckKeys | None, dict[i
             # A subscription that was deleted leaves those of its partitions to whoever cleans up.
             if (of := stored.get(subscription_id)) is not None:
                 of.progress[topic_id, partition] = value
-    return None if keys is None else AckKeys.decode(keys), stored
+    return stored
 
 
-def _read_config(value: bytes) -> Stored:
+def stored_of(value: bytes) -> Stored:
+    """A subscription by its record, without progress. Raises LogDamaged."""
     record = orjson.loads(value)
     if record["version"] != _VERSION:
         raise LogDamaged(

@@ -1,4 +1,4 @@
-"""All subscriptions of a node, by name.
+"""The subscriptions of the slots that a node serves, by name.
 
 In: what requests want, the records that a start found, the time. Out: messages, answers to verdicts. Invariants: a
 subscription is there once its record is in the log, and what is answered waits until that is synced (the caller does); what was
@@ -8,12 +8,12 @@ settled in one tick is one record a partition; dead letters are stored before th
 import asyncio
 import logging
 import secrets
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, insort
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from heapq import heappop, heappush
-from itertools import islice
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from heapq import heappop, heappush, merge
+from itertools import islice, takewhile
+from operator import attrgetter
 from typing import Final, Literal
 
 from sprawl._native import AckSeal, write_progress
@@ -25,27 +25,30 @@ from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.live import Ask, Form, Live, Watcher, led_elsewhere, new_native
 from sprawl.delivery.losses import Losses
 from sprawl.delivery.records import (
+    ACK_KEYS_KEY,
     Records,
-    ack_keys_record,
     config_key,
     config_record,
     read_records,
+    slot_of_subscription,
 )
+from sprawl.delivery.registry import Listed, Registry
 from sprawl.errors import (
     Conflict,
     InvalidRequest,
     NotFound,
     RateLimited,
     SprawlError,
-    Unavailable,
 )
 from sprawl.limits import (
     EARLY_KEPT_S,
     IDLE_LOOKS_MAX,
     PAGE_KEPT_S,
     PULL_PARTITIONS_MAX,
+    SLOTS_COUNT,
     SUBSCRIPTIONS_MAX,
 )
+from sprawl.model import HOME_SLOT
 
 _COUNTED: Final = (
     "subscription_deliveries",
@@ -87,8 +90,13 @@ class Subscriptions:
         records: Records,
         *,
         now_ns: Callable[[], int],
+        slots: Iterable[int] = range(SLOTS_COUNT),
     ) -> None:
-        """Takes up what a start found; raises LogDamaged for records that it cannot read."""
+        """Takes up what a start found of the ``slots`` that it serves; raises LogDamaged for records that it cannot read."""
+        self.slots: Final[set[int]] = set()
+        """Those that it serves."""
+        self.registry: Final = Registry()
+        """What is committed of all slots, where other nodes hold the log, too."""
         self._engine = engine
         self._records = records
         self._now_ns = now_ns
@@ -104,7 +112,6 @@ class Subscriptions:
         self._writing: asyncio.Future[None] | None = None
         # Until when topics may come that nobody has told this node of yet.
         self._known_ns = _NEVER_NS
-        self._is_elsewhere = False
         # Subscriptions that somebody uses or that have dead records, and when each was looked at; who was last is last.
         self.active: Final[dict[Live, int]] = {}
         # Those that were used since the last tick, or of which retention is yet to be told something.
@@ -116,46 +123,25 @@ class Subscriptions:
         self._ending: OrderedDict[Live, None] = OrderedDict()
         # What was counted since the start, and how much there is, by the names that metrics have.
         self.counters: Final = dict.fromkeys((*_COUNTED, "subscription_disconnects"), 0)
+        self._delivered: Counter[int] = Counter()
         self._in_flight = 0
         self._backlog = 0
         self._shares = self._do_shares()
         self.losses: Final = Losses(engine, has_disk=records.has_disk, now_ns=now_ns)
         self._consumers = 0
         self.is_draining = False
-        self._keys = AckKeys.first()
+        keys = found.get(ACK_KEYS_KEY)
+        self._keys = AckKeys.first() if keys is None else AckKeys.decode(keys)
         self._seal = AckSeal(self._keys.signing_last())
-        for _ in self._take_up(found):
-            pass
+        self.take_over(slots, found)
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> Iterator[str]:
-        """Has these subscriptions and no others: another node had them until now.
+    def take_over(self, slots: Iterable[int], found: Mapping[bytes, bytes]) -> list[str]:
+        """Serves these slots, too, whose records these are; gives the names of their subscriptions.
 
-        Gives the names of all that go or come, each when that is done: one whose pattern has many topics takes some milliseconds, and
-        others may have their turns between. Nobody is served before the last.
+        One whose pattern has many topics takes some milliseconds. Raises LogDamaged.
         """
-        yield from self.give_up()
-        yield from self._take_up(found)
-
-    def give_up(self) -> set[str]:
-        """Has no subscriptions any more, and gives their names: another node has them from now on.
-
-        Consumers are told to ask again.
-        """
-        # Who settled something in this tick is answered once the next node has it, too.
-        self._write()
-        self._is_elsewhere = True
-        self._known_ns = _NEVER_NS
-        names = set(self._by_name)
-        # The last name goes first, so that no others have to move up.
-        for live in reversed(self._by_name.copy().values()):
-            self._let_go(live)
-            live.move()
-        return names
-
-    def _take_up(self, found: Mapping[bytes, bytes]) -> Iterator[str]:
-        keys, stored = read_records(found)
-        self._use(keys or AckKeys.first())
-        for number, of in sorted(stored.items(), key=lambda item: item[1].name):
+        stored = sorted(read_records(found).items(), key=lambda item: item[1].name)
+        for number, of in stored:
             live = self._live(number, of.name, of.config)
             live.is_paused = of.is_paused
             for (topic_id, partition), state in of.progress.items():
@@ -163,9 +149,32 @@ class Subscriptions:
             self._hold(live)
             if self._watcher is not None:
                 live.attach(self._watcher)
-            yield live.name
-        self._is_elsewhere = False
-        self._known_ns = self._now_ns() + EARLY_KEPT_S * SECOND_NS
+            if self.is_draining:
+                live.drain()
+        self.slots.update(slots)
+        if stored:
+            self._known_ns = self._now_ns() + EARLY_KEPT_S * SECOND_NS
+        return [of.name for _, of in stored]
+
+    def give_up(self, slots: Collection[int]) -> list[str]:
+        """Serves these slots no more, and gives the names of their subscriptions: another node has them from now on.
+
+        Consumers are told to ask again.
+        """
+        # Who settled something in this tick is answered once the next node has it, too.
+        self._write()
+        self.slots.difference_update(slots)
+        # The last name goes first, so that few others have to move up.
+        names = [name for name in reversed(self._names) if self._by_name[name].slot in slots]
+        for name in names:
+            live = self._by_name[name]
+            self._let_go(live)
+            live.move()
+        return names
+
+    def use_keys(self, keys: AckKeys | None) -> None:
+        """Signs ack ids with the keys that are committed; where none are, with that which signs now."""
+        self._use(keys or self._keys.unwritten())
 
     def attach(self, watcher: Watcher) -> None:
         """Names who tells of new records."""
@@ -189,27 +198,36 @@ class Subscriptions:
         return iter(self._by_name.values())
 
     def count(self, topic: str) -> int:
-        """How many subscriptions name exactly this topic."""
-        return self._named[topic]
+        """How many subscriptions of all slots name exactly this topic."""
+        return self._named[topic] + self.registry.count(topic, self.slots)
 
-    def page(self, prefix: str, limit: int, token: str) -> tuple[list[Live], str | None]:
-        """Up to ``limit`` subscriptions by name behind ``token`` (empty: the first), and the next token."""
-        first = max(bisect_left(self._names, prefix), bisect_right(self._names, token))
-        names = self._names[first : first + limit + 1]
-        names = [name for name in names if name.startswith(prefix)]
-        page = [self._by_name[name] for name in names[:limit]]
-        return page, page[-1].name if len(names) > limit else None
+    def page(self, prefix: str, limit: int, token: str) -> tuple[list[Listed], str | None]:
+        """Up to ``limit`` subscriptions of all slots by name behind ``token`` (empty: the first), and the next token."""
+        first = max(prefix, f"{token}\0")
+        at = bisect_left(self._names, first)
+        own = (self._by_name[name] for name in self._names[at : at + limit + 1])
+        both = merge(
+            (Listed(live.name, live.config, live.slot) for live in own),
+            self.registry.listed(first, self.slots),
+            key=attrgetter("name"),
+        )
+        found = list(islice(takewhile(lambda one: one.name.startswith(prefix), both), limit + 1))
+        return found[:limit], found[limit - 1].name if len(found) > limit else None
 
-    def check_here(self) -> None:
-        """Raises Unavailable when another node has them: a request may have waited here while they went."""
-        if self._is_elsewhere:
+    def serves(self, name: str) -> bool:
+        """Whether this node has the slot of a name."""
+        return slot_of_subscription(name) in self.slots
+
+    def check_here(self, name: str) -> None:
+        """Raises Unavailable unless it does: a request may have waited here while the slot went."""
+        if not self.serves(name):
             raise led_elsewhere()
 
     def get(self, name: str) -> Live:
-        """The subscription of this name; raises NotFound, or Unavailable when another node has them all."""
+        """The subscription of this name; raises NotFound, or Unavailable when this node does not have its slot."""
         live = self._by_name.get(name)
         if live is None:
-            self.check_here()
+            self.check_here(name)
             raise NotFound(
                 f"subscription {name[:64]!r} does not exist", code="subscription_not_found"
             )
@@ -222,10 +240,10 @@ class Subscriptions:
 
         One that ``replaces`` another configuration goes on where that was; in topics that are new to it, it
         begins as a new one. What is in flight is given again. Raises Conflict for another configuration,
-        RateLimited at the bound, InvalidRequest for one that cannot be kept, Unavailable when another node has them all, or this
-        one has not got them yet; nothing was changed then.
+        RateLimited at the bound, InvalidRequest for one that cannot be kept, Unavailable when this node does not have its
+        slot; nothing was changed then.
         """
-        self.check_here()
+        self.check_here(name)
         known = self._by_name.get(name)
         if known is not None and known.config == config:
             return "same"
@@ -251,7 +269,7 @@ class Subscriptions:
             live.is_paused = known.is_paused
             live.disconnected = known.disconnected
         else:
-            if len(self._by_name) >= SUBSCRIPTIONS_MAX:
+            if max(len(self), len(self.registry)) >= SUBSCRIPTIONS_MAX:
                 raise RateLimited(f"{SUBSCRIPTIONS_MAX} subscriptions exist; delete one first")
             live = self._live(secrets.randbits(64), name, config)
             self._seek(live, config.start)
@@ -262,7 +280,7 @@ class Subscriptions:
             write_progress([known.native], True, self._now_ns())
         write_progress([live.native], True, self._now_ns())
         # Behind its places: a log that ends between them has no subscription that begins anew.
-        self._records.write(*record)
+        self._records.write(live.slot, *record)
         if config.hold_retention:
             # Replicas keep only what they are told of a subscription that they know.
             live.native.write_anew()
@@ -279,7 +297,7 @@ class Subscriptions:
         """Gives nothing until it is resumed; what is in flight stays so. Raises NotFound."""
         live = self.get(name)
         live.is_paused = is_paused
-        self._records.write(*self._record(live))
+        self._records.write(live.slot, *self._record(live))
         live.settled()
 
     def seek(self, name: str, start: str | Offsets) -> None:
@@ -300,7 +318,7 @@ class Subscriptions:
         self._let_go(live)
         live.delete()
         # It ends with this record: a log that ends behind it has places of nobody, and never a subscription that begins anew.
-        self._records.write(config_key(live.number), None)
+        self._records.write(live.slot, config_key(live.number), None)
         live.native.forget(self._now_ns())
 
     def ask(
@@ -425,6 +443,11 @@ class Subscriptions:
             "subscriptions_near_loss": self.losses.near_count,
         }
 
+    def take_delivered(self) -> Mapping[int, int]:
+        """Messages that were given since the last call by slot, as of the last look at each subscription."""
+        delivered, self._delivered = self._delivered, Counter()
+        return delivered
+
     def tick(self) -> bool:
         """Ends leases that are over, and lets retention have what is settled; to be called ten times a second.
 
@@ -456,10 +479,9 @@ class Subscriptions:
         """Work of which each tick does a share, one kind a step; True: another kind follows in the same tick."""
         backlogs = self._sum_backlogs()
         while True:
-            if self._by_name:
-                # Who does not lead yet has the keys of who did.
-                with suppress(Unavailable):
-                    self._renew_keys()
+            # Who serves other slots needs keys before its first subscription.
+            if self._by_name or len(self.slots) < SLOTS_COUNT:
+                self._renew_keys()
             self._end_idle(self._now_ns())
             yield True
             next(backlogs)
@@ -526,11 +548,11 @@ class Subscriptions:
         self._seal.use(keys.signing_last())
 
     def _renew_keys(self) -> None:
-        """Has the next key sign once the present one did for its term."""
+        """As the home: has the next key sign once the present one did for its term."""
         now_ns = self._now_ns()
-        if self._keys.is_due(now_ns):
+        if HOME_SLOT in self.slots and self._keys.is_due(now_ns):
             keys = self._keys.renewed(now_ns)
-            self._records.write(*ack_keys_record(keys))
+            self._records.write_keys(keys)
             self._use(keys)
 
     def _count(self, live: Live) -> None:
@@ -539,6 +561,7 @@ class Subscriptions:
         live.in_flight_count = in_flight
         counts = live.native.take_counts()
         if any(counts):
+            self._delivered[live.slot] += counts[0]
             for name, count in zip(_COUNTED, counts, strict=True):
                 self.counters[name] += count
 
@@ -603,7 +626,7 @@ class Subscriptions:
         self._ending.pop(live, None)
 
     def _live(self, number: int, name: str, config: SubscriptionConfig) -> Live:
-        native = new_native(self._engine, self._seal, number, config)
+        native = new_native(self._engine, self._seal, number, slot_of_subscription(name), config)
         return Live(number, name, config, native, self._busy, self.counters, self._now_ns)
 
     def _seek(self, live: Live, start: str | Offsets) -> None:

@@ -259,7 +259,9 @@ class EdgeServer:
         return own_connections(self._ports[0].listener, self._view.node_id)(NOBODY)
 
     def _on_delivery(self, delivery: Delivery) -> None:
-        log_delivery(delivery, self._view.log_payloads)
+        # It may have gone to another node with its slot, and ended there.
+        if delivery.subscription_id in self._delivery:
+            log_delivery(delivery, self._view.log_payloads)
 
 
 class _Port:

@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from sprawl._native import last_entries, last_sequences, snapshot_entries
 from sprawl.limits import KNOWN_VALUES_PUT_MAX, STATES_PUT_MAX
-from sprawl.log.store import LogStore, counter, counter_of, epoch_of
+from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter, counter_of, epoch_of
 from sprawl.log.windows import Window
 
 TOPIC_STATE: Final = b"topic:"
@@ -44,7 +44,10 @@ _KEYS, _PRODUCERS = 6, 7
 # The greatest topic id of the log itself: $sys.topics has 1, $sys.manifest 2, $sys.subscriptions 3.
 _INTERNAL_ID_MAX: Final = 3
 # Bytes of the keys of $sys.subscriptions; those of the other two have other lengths.
-_SUBSCRIPTION_KEYS: Final = (3, 9, 17, 19)
+_SUBSCRIPTION_KEYS: Final = (3, 9, 17, 19, 6, 12, 20, 22)
+# These begin with their slot, as in earlier versions none did.
+_IN_SLOT: Final = b"/"
+_IN_SLOT_BYTES: Final = 3
 # Keys there of a subscription, and of how far it came: its id, topic id, partition.
 _CONFIG: Final = struct.Struct(">cQ")
 _PROGRESS: Final = struct.Struct(">cQQH")
@@ -128,6 +131,9 @@ def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) ->
         some = found[at : at + STATES_PUT_MAX]
         put = subscription_states({key: record for key, record in some if record is not None})
         parts.append((put, [_SUBSCRIPTION + key for key, record in some if record is None]))
+    if any(key.startswith(_IN_SLOT) for key in records):
+        # An older version would go on without them.
+        parts[0][0][FORMAT_STATE] = counter(FORMAT)
     parts[-1][0].update(subscriptions_state(end_lsn))
     return parts
 
@@ -138,9 +144,13 @@ def stale_progress(
     """States of how far subscriptions came that are gone, or in topics that are forgotten; by key of the record."""
     stale = {}
     for key in records:
-        if len(key) == _PROGRESS.size:
-            _, subscription_id, topic_id, _ = _PROGRESS.unpack(key)
-            if not is_known(topic_id) or _CONFIG.pack(b"s", subscription_id) not in records:
+        at = _IN_SLOT_BYTES if key.startswith(_IN_SLOT) else 0
+        if len(key) == at + _PROGRESS.size:
+            _, subscription_id, topic_id, _ = _PROGRESS.unpack_from(key, at)
+            if (
+                not is_known(topic_id)
+                or key[:at] + _CONFIG.pack(b"s", subscription_id) not in records
+            ):
                 stale[key] = _SUBSCRIPTION + key
     return stale
 

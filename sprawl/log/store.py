@@ -62,8 +62,8 @@ Item = tuple[bytes, bytes | memoryview | Slice]
 Database = Literal["log", "index", "state"]
 """One of the named databases, for who copies all of it."""
 
-FORMAT: Final = 3
-"""Of a log in which something was cleaned; 2 is one with a journal before it, 1 one without."""
+FORMAT: Final = 4
+"""Of a log that may have records of subscriptions in their slots; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
 
 FOLDER_NAME: Final = "log"
 DATA_NAME: Final = "data.mdb"

@@ -1,33 +1,27 @@
 """The log of a node with a disk tier, as other nodes that hold it need it.
 
-In: engine, disk tier, subscriptions and groups. Out: ``HeldLog``. Invariants: the home, which leads slot 0,
-has loaded all subscriptions and groups from the log, and nobody else has any; the other replicas know which
-of them hold retention, or their retention takes nothing. Source: docs/design/leaders.md, docs/design/delivery.md.
+In: engine, disk tier, cloud tier, who has which subscriptions. Out: ``HeldLog``. Invariant: what is recorded of the cloud is
+recorded by the home, which leads slot 0. Source: docs/design/leaders.md, docs/design/replication.md.
 """
 
 import asyncio
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from sprawl._native import Engine, Replicas
-from sprawl.delivery.groups import Groups
-from sprawl.delivery.holders import Holders
-from sprawl.delivery.push.pushing import Pushing
-from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.seam import Listener
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.copied import LogCopy
 from sprawl.log.damages import Damages
 from sprawl.log.lending import Lending
+from sprawl.node.succession import Succession
 
 # Cluster id and history, each of 32 hex digits.
 _CLAIM: Final = re.compile(rb"[0-9a-f]{64}")
 # The same of a log that is volatile; older versions take it for a bucket, and stay away.
 _VOLATILE: Final = b"volatile"
-# What takes long pauses after so many seconds.
-_TURN_S: Final = 0.005
 
 
 class Disk(Protocol):
@@ -80,9 +74,6 @@ class Disk(Protocol):
     ) -> tuple[bytes, int] | None:
         """Envelopes of a slot."""
 
-    async def subscriptions_sealed(self) -> dict[bytes, bytes]:
-        """What it holds, as far as windows have it."""
-
 
 class Cloud(Protocol):
     """The cloud tier, as far as copies need it; ``sprawl.log.cloud.host.CloudTier``."""
@@ -128,9 +119,7 @@ class HeldLog:
         self,
         engine: Engine,
         disk: Disk,
-        delivery: Subscriptions,
-        groups: Groups,
-        pushing: Pushing,
+        succession: Succession,
         *,
         cloud: Cloud | None,
         start_again: Callable[[str], None],
@@ -139,15 +128,11 @@ class HeldLog:
         self.replicas: Final = Replicas(engine)
         self._engine = engine
         self._disk = disk
-        self._delivery = delivery
-        self._groups = groups
-        self._pushing = pushing
+        self.succession: Final = succession
         self._cloud = cloud
         self.is_volatile: Final = is_volatile
-        # What subscriptions of another node hold here.
-        self._holders: Final = Holders(engine, disk.subscriptions_sealed)
         if disk.is_replica:
-            self._holders.forget()
+            succession.doubt()
         # What was found to be in the bucket of this node.
         self._seen = ""
         self.start_again: Final = start_again
@@ -161,7 +146,7 @@ class HeldLog:
     def use(self, listener: Listener) -> None:
         """The port whose clients wait for answers."""
         self._listener = listener
-        self._holders.attach(listener)
+        self.succession.attach(listener, lambda: listener.heard([]))
 
     @property
     def is_replica(self) -> bool:
@@ -265,7 +250,7 @@ class HeldLog:
     def heard(self, woken: list[int]) -> None:
         """There may be more to read, to commit and to answer."""
         assert self._listener is not None, "the edge is there before the cluster"
-        self._holders.learn()
+        self.succession.learn()
         self._listener.heard(woken)
         # Memory may have no room for what comes next until then.
         self._disk.seal_committed()
@@ -275,55 +260,13 @@ class HeldLog:
         assert self._listener is not None, "the edge is there before the cluster"
         self._listener.turn_away()
 
-    async def take_over(self) -> None:
-        """Loads subscriptions and groups from the log, and moves what is to be moved to the cloud.
-
-        Of other slots something may be open at any time, so it waits for no window.
-        """
-        # What becomes committed while this node leads slot 0 it is not told.
-        self._holders.forget()
-        later = await self._holders.committed()
-        found: dict[bytes, bytes | None] = {
-            **await self._disk.subscriptions_sealed(),
-            **dict(later),
-        }
-        known = {key: value for key, value in found.items() if value is not None}
-        self._groups.take_over(known)
-        loop = asyncio.get_running_loop()
-        names, pause_s = set[str](), loop.time() + _TURN_S
-        for name in self._delivery.take_over(known):
-            names.add(name)
-            if loop.time() >= pause_s:
-                await asyncio.sleep(0)
-                pause_s = loop.time() + _TURN_S
-        self._follow(names)
-        self._holders.end()
+    def take_over(self) -> None:
+        """This node is the home: it has moved to the cloud what is to be moved."""
         if self._cloud is not None:
             # No epoch ever falls, and that of slot 0 is above the one at which any home before led it.
             self._cloud.lead(sum(epoch for _, epoch, *_ in self.replicas.stands()))
 
     def give_up(self) -> None:
-        """Forgets them: another node leads. Retention takes nothing until ``learn_holders``."""
+        """Another node is."""
         if self._cloud is not None:
             self._cloud.follow()
-        self._groups.take_over({})
-        self._follow(self._delivery.give_up())
-        self.await_holders()
-
-    @property
-    def holds_retention(self) -> bool:
-        """Whether a subscription of this node, as the home, holds retention."""
-        return self._delivery.holding_count > 0
-
-    def await_holders(self) -> None:
-        """Retention takes nothing until ``learn_holders`` has ended, or ``take_over``."""
-        self._holders.forget()
-
-    async def learn_holders(self) -> None:
-        """Finds out which subscriptions of the home hold retention, once this node follows it."""
-        await self._holders.gather()
-
-    def _follow(self, names: Iterable[str]) -> None:
-        """Pushes of these subscriptions begin or end."""
-        for name in names:
-            self._pushing.follow(name)

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from sprawl._native import Engine
     from sprawl.cluster.membership import Cluster
     from sprawl.cluster.moves import Moves
+    from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
     from sprawl.edge.seam import Listener as Listening
     from sprawl.log.cloud.host import CloudTier
@@ -259,7 +260,9 @@ def build_rooms(
         records_held = partial(user_records, engine, delivery, groups)
         predictor = _predictor(settings, view, tasks, directory, engine)
         slots = None if predictor is None else predictor.slots
-        joining = _Joining(settings, view, tasks, directory, engine, records_held, caps, slots)
+        joining = _Joining(
+            settings, view, tasks, directory, engine, records_held, delivery, caps, slots
+        )
         edge = new_edge(
             engine,
             delivery=delivery,
@@ -278,9 +281,11 @@ def build_rooms(
             is_alone=joining.is_alone,
         )
 
+    from sprawl.delivery.earlier import take_up_all
     from sprawl.log.starts import Starts
     from sprawl.log.tier import open_tier
     from sprawl.node.held_log import HeldLog, replay
+    from sprawl.node.succession import Succession
 
     identity = directory.identity
     number = identity.boot_counter
@@ -321,18 +326,24 @@ def build_rooms(
             settings, view, worker, identity.cluster_id, engine, disk, lambda: joining.moves
         )
     records = Records(engine, has_disk=True, now_ns=view.now_ns)
-    # Those of a replica are loaded by who leads.
-    found = {} if disk.is_replica else disk.subscriptions
-    delivery = Subscriptions(engine, found, records, now_ns=view.now_ns)
+    # Those of a replica are loaded by who leads their slot.
+    found = {} if disk.is_replica else take_up_all(disk.subscriptions, records)
+    served = range(0 if disk.is_replica else limits.SLOTS_COUNT)
+    delivery = Subscriptions(engine, found, records, now_ns=view.now_ns, slots=served)
     groups = Groups(found, records, engine, now_ns=view.now_ns)
     records_held = partial(user_records, engine, delivery, groups)
     pushing = new_pushing(delivery)
     held = HeldLog(
         engine,
         disk,
-        delivery,
-        groups,
-        pushing,
+        Succession(
+            engine,
+            records,
+            delivery,
+            groups,
+            sealed=disk.subscriptions_sealed,
+            changed=pushing.follow,
+        ),
         cloud=cloud,
         start_again=tasks.start_again,
         is_volatile=is_volatile,
@@ -348,6 +359,7 @@ def build_rooms(
         directory,
         engine,
         records_held,
+        delivery,
         caps,
         None if predictor is None else predictor.slots,
         held,
@@ -394,6 +406,7 @@ class _Joining:
         directory: Directory,
         engine: "Engine",
         records: Callable[[], str],
+        delivery: "Subscriptions",
         caps: "ConnectionCaps",
         forecasts: "SlotForecasts | None",
         held: "HeldLog | None" = None,
@@ -419,6 +432,7 @@ class _Joining:
             lambda: counter(engine.stats(), "messages_delivered"),
             lambda: view.system().cpu_percent,
             forecasts,
+            delivery.take_delivered,
         )
         is_replica = held is not None and held.is_replica
         self.is_alone: Final = not settings.seeds and not is_replica and is_alone(directory.path)

@@ -7,6 +7,7 @@ from typing import Any
 import httpx
 
 from sprawl._native import slot_of
+from sprawl.delivery.groups import slot_of_group
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until
 from tests.faults.node import NodeProcess
 
@@ -31,18 +32,18 @@ def topic_of(leader: str, prefix: str) -> str:
     return next(name for name in names if NAMES[slot_of(name, 0) % 3] == leader)
 
 
-def subscribe(node: NodeProcess, *topics: str, **settings: object) -> None:
+def subscribe(node: NodeProcess, *topics: str, name: str = "work", **settings: object) -> None:
     body = {"topics": topics, "from": "earliest", "order": "none"} | settings
-    answer = httpx.put(f"{node.url}/v1/subscriptions/work", json=body, timeout=60)
+    answer = httpx.put(f"{node.url}/v1/subscriptions/{name}", json=body, timeout=60)
     assert answer.status_code == 201, answer.text
 
 
-def pull(node: NodeProcess, count: int) -> list[dict[str, Any]]:
+def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, Any]]:
     """So many messages, by payload."""
     found: list[dict[str, Any]] = []
 
     def is_all() -> bool:
-        url = f"{node.url}/v1/subscriptions/work:pull"
+        url = f"{node.url}/v1/subscriptions/{name}:pull"
         try:
             answer = httpx.post(url, json={"wait_s": 1}, timeout=60)
         except httpx.TransportError:
@@ -55,9 +56,9 @@ def pull(node: NodeProcess, count: int) -> list[dict[str, Any]]:
     return sorted(found, key=lambda message: str(message["payload"]))
 
 
-def judge(node: NodeProcess, verb: str, *messages: dict[str, Any]) -> None:
+def judge(node: NodeProcess, verb: str, *messages: dict[str, Any], name: str = "work") -> None:
     ids = {"ack_ids": [message["ack_id"] for message in messages]}
-    answer = httpx.post(f"{node.url}/v1/subscriptions/work:{verb}", json=ids, timeout=60)
+    answer = httpx.post(f"{node.url}/v1/subscriptions/{name}:{verb}", json=ids, timeout=60)
     assert answer.json() == {"results": ["ok"] * len(messages)}
 
 
@@ -166,3 +167,84 @@ def test_a_dead_letter_of_any_content_type_reaches_a_topic_that_another_node_lea
     subscribe(home, "jobs", dead_letter=dead)
     judge(home, "term", *pull(home, 2))
     until(lambda: sorted(payloads(home, dead)) == ["text/plain", "x"])
+
+
+def spread(nodes: Nodes) -> dict[str, NodeProcess]:
+    """Three nodes, each of which leads a third of the slots."""
+    made = start(nodes, "spread")
+    for node in made.values():
+        until(partial(_has_three_leaders, node))
+    return made
+
+
+def _has_three_leaders(node: NodeProcess) -> bool:
+    rows = ask(node, "/v1/slots")["slots"]
+    return [row["leader"] for row in rows] == [NAMES[at % 3] for at in range(len(rows))]
+
+
+def served_count(node: NodeProcess) -> int:
+    """Subscriptions that a node has itself."""
+    lines = httpx.get(f"{node.url}/metrics", timeout=60).text.splitlines()
+    (line,) = (line for line in lines if line.startswith("sprawl_subscriptions{"))
+    return int(float(line.split()[-1]))
+
+
+def test_each_leader_serves_the_subscriptions_of_its_slots_and_its_end_ends_no_others(
+    nodes: Nodes,
+) -> None:
+    made = spread(nodes)
+    home, other = made["one"], made["two"]
+    names = {leader: topic_of(leader, "of") for leader in NAMES}
+    jobs = topic_of("two", "jobs")
+    for name in names.values():
+        subscribe(other, jobs, name=name, lease_s=600)
+    assert [served_count(node) for node in made.values()] == [1, 1, 1]
+    for payload in "12":
+        assert publish(home, jobs, payload).status_code == 201
+    given = {name: pull(made["three"], 2, name) for name in names.values()}
+    for name, (first, _) in given.items():
+        judge(home, "ack", first, name=name)
+    for node in made.values():
+        listed = ask(node, "/v1/subscriptions")["subscriptions"]
+        assert [one["name"] for one in listed] == sorted(names.values())
+        assert ask(node, f"/topics/{jobs}")["subscriber_count"] == 3
+    home.kill()
+    assert texts(pull(other, 1, names["one"])) == ["2"]
+    for leader in ("two", "three"):
+        # Its lease goes on: nobody else is given what a consumer has.
+        shown = ask(other, f"/v1/subscriptions/{names[leader]}")
+        assert (shown["in_flight"], shown["backlog"]) == (1, 1)
+    listed = ask(other, "/v1/subscriptions")["subscriptions"]
+    assert [one["name"] for one in listed] == sorted(names.values())
+    assert served_count(other) + served_count(made["three"]) == 3
+
+
+def test_groups_lie_with_their_leaders_and_any_node_answers_for_them(nodes: Nodes) -> None:
+    made = spread(nodes)
+    home, other = made["one"], made["two"]
+    groups = {NAMES[slot_of_group(f"g:{number}") % 3]: f"g:{number}" for number in range(30)}
+    jobs = topic_of("one", "jobs")
+    for payload in "012":
+        assert publish(home, jobs, payload).status_code == 201
+    shared = {}
+    for (leader, group), node in zip(sorted(groups.items()), (other, home, home), strict=True):
+        about = {"group_id": group, "topic": jobs}
+        for path, body, status in (
+            ("/consumer-groups", about | {"members": ["m"]}, 201),
+            ("/offsets", about | {"offset": 2}, 200),
+            ("/subscribe", about, 200),
+        ):
+            answer = httpx.post(f"{node.url}{path}", json=body, timeout=60)
+            assert answer.status_code == status, answer.text
+        assert answer.json()["node_id"] == leader
+        shared[leader] = answer.json()["id"]
+    until(lambda: ask(other, "/consumer-groups")["count"] == 3)
+    drawn = httpx.post(f"{other.url}/subscribe", json={"topic": jobs}, timeout=60).json()["id"]
+    assert ask(made["three"], f"/v1/subscriptions/{drawn}")["name"] == drawn
+    assert httpx.post(f"{other.url}/unsubscribe", json={"id": drawn}, timeout=60).is_success
+    made["three"].kill()
+    assert texts(pull(other, 1, shared["three"])) == ["2"]
+    for group in groups.values():
+        assert ask(home, f"/offsets/{jobs}/{group}")["committed_offset"] == 2
+        assert ask(other, f"/consumer-groups/{group}")["members"] == ["m"]
+    assert ask(other, "/consumer-groups")["count"] == 3

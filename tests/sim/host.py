@@ -348,15 +348,8 @@ class Host(Holder):
 
     def take_over(self) -> None:
         super().take_over()
-        self.world.at(self, self.world.rng.randrange(20 * MS), self._loaded)
-
-    def _loaded(self) -> None:
-        if self.loads:
-            self.loads = False
-            if self.cloud is not None:
-                self.cloud.lead()
-            self.replicator.serve()
-            self.turn()
+        if self.cloud is not None:
+            self.cloud.lead()
 
     def give_up(self) -> None:
         super().give_up()

@@ -20,8 +20,8 @@ pub const KIND_TOPICS: u8 = 2;
 pub const KIND_MANIFEST: u8 = 3;
 /// Kind of an envelope that holds a batch of `$sys.subscriptions`: what subscriptions are, and how far they have come.
 pub const KIND_SUBSCRIPTIONS: u8 = 4;
-/// The slot of these: who leads it has all subscriptions. Older ones lie in the slots of what they are about.
-pub const SUBSCRIPTIONS_SLOT: u16 = 0;
+/// The slot whose leader answers what is about no single slot. Earlier versions wrote most records of subscriptions there.
+pub const HOME_SLOT: u16 = 0;
 /// Kind of an envelope by which a replica voids what it has of a slot from `sequence` on. It is of one node's log alone.
 pub const KIND_CUT: u8 = 5;
 const CHECKED_FROM: usize = 16;

@@ -198,11 +198,9 @@ fn what_is_about_no_single_slot_goes_to_the_leader_of_the_first() {
         ("GET", "/topics/", true),
         ("GET", "/v1/topics/orders.*/messages?wait=1", true),
         ("GET", "/messages/given-by-a-client", true),
-        ("PUT", "/v1/subscriptions/jobs", true),
-        ("POST", "/v1/subscriptions/jobs:pull", true),
+        ("GET", "/v1/subscriptions", true),
         ("POST", "/subscribe", true),
         ("GET", "/consumer-groups", true),
-        ("GET", "/offsets/t/g", true),
         ("POST", "/store/tiers", true),
         ("GET", "/store/tiers", false),
         ("GET", "/store", false),
@@ -218,6 +216,60 @@ fn what_is_about_no_single_slot_goes_to_the_leader_of_the_first() {
         let expected = is_away.then_some((0, request));
         let away = client.take_away().map(|(member, bytes)| (member, text(bytes)));
         assert_eq!(away, expected, "{method} {path}");
+    }
+}
+
+/// Where "a" sends a request: `None` when it serves it, and `Some(None)` when it has it wait.
+fn way_of(edge: &mut Edge, line: &str, body: &str) -> Option<Option<u16>> {
+    let mut client = Connection::new(1, true);
+    let request = format!("{line} HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let step = edge.receive(&mut client, request.as_bytes(), NOW, &mut Vec::new());
+    (!matches!(step, Step::Cold(_))).then(|| client.take_away().map(|(member, _)| member))
+}
+
+#[test]
+fn a_subscription_and_a_group_are_served_by_the_leader_of_their_name() {
+    let mut edge = edge("a", 1, &table(None));
+    for (member, expected) in [(0, None), (1, Some(Some(1)))] {
+        let name = topic(member, 0);
+        let shared = |group: &String| format!("group-{:032x}", xxhash_rust::xxh3::xxh3_128(group.as_bytes()));
+        let mut groups = (0..).map(|i| format!("g:{i}"));
+        let group = groups.find(|group| slot_of(shared(group).as_bytes(), 0) % 2 == member).unwrap();
+        let other = topic(1 - member, 0);
+        for (line, body) in [
+            (format!("PUT /v1/subscriptions/{name}"), format!(r#"{{"id":"{other}"}}"#)),
+            (format!("POST /v1/subscriptions/{name}:pull"), String::new()),
+            (format!("POST /v1/subscriptions/%74{}%3Aack", &name[1..]), String::new()),
+            (format!("DELETE /subscribe/{name}"), String::new()),
+            (format!("GET /v1/subscriptions/{}", shared(&group)), String::new()),
+            ("POST /subscribe".into(), format!(r#"{{"id":"{other}","group_id":"x","id":"{name}"}}"#)),
+            ("POST /unsubscribe".into(), format!(r#"{{"i\u0064":"{name}"}}"#)),
+            ("POST /subscribe".into(), format!(r#"{{"id":"","group_id":"{group}"}}"#)),
+            ("POST /consumer-groups".into(), format!(r#"{{"metadata":[[{{}}]],"group_id":"{group}"}}"#)),
+            (format!("PUT /consumer-groups/{group}"), r#"{"group_id":"x"}"#.into()),
+            ("POST /offsets".into(), format!(r#"{{"topic":"{other}","group_id":"{group}"}}"#)),
+            (format!("GET /offsets/{other}/{group}"), String::new()),
+        ] {
+            assert_eq!(way_of(&mut edge, &line, &body), expected, "{line} {body}");
+        }
+    }
+}
+
+#[test]
+fn a_request_waits_until_the_subscriptions_of_its_slot_are_loaded() {
+    let mut edge = edge("a", 1, &Arc::new(SlotTable::single("a", 1).unwrap()));
+    let (loaded, other) = (topic(0, 0), topic(0, 1));
+    edge.log.set_delivering(&[slot_of(loaded.as_bytes(), 0)]);
+    assert_eq!(way_of(&mut edge, &format!("GET /v1/subscriptions/{loaded}"), ""), None);
+    assert_eq!(way_of(&mut edge, &format!("PUT /v1/topics/{other}"), ""), None);
+    let waiting =
+        [format!("GET /v1/subscriptions/{other}"), "GET /consumer-groups".into(), "GET /topics".into()];
+    for line in &waiting {
+        assert_eq!(way_of(&mut edge, line, ""), Some(None), "{line}");
+    }
+    edge.log.set_delivering(&(0u16..).take(SLOTS_COUNT).collect::<Vec<_>>());
+    for line in &waiting {
+        assert_eq!(way_of(&mut edge, line, ""), None, "{line}");
     }
 }
 

@@ -229,7 +229,7 @@ impl Desk {
     /// Once it knows how far all is settled, retention takes everything up to there that is too much.
     fn retire(&mut self) {
         self.subscription.take_states(true);
-        assert!(!self.subscription.raise_held(&mut self.log), "nobody waits for a disk");
+        assert!(!self.subscription.raise_held(&mut self.log, 0), "nobody waits for a disk");
         assert!(!self.log.sweep(self.now_ns));
         for at in self.subscription.standings(&self.log, 0, usize::MAX) {
             let low = self.low(self.log.topics().get(at.topic).id, at.partition);

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance.planning import Duty, Plan, excess, moves
-from sprawl.cluster.load import work
+from sprawl.cluster.load import DELIVERY_WORK, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import (
     BALANCE_ASKED_S,
@@ -21,13 +21,11 @@ from sprawl.limits import (
     BALANCE_STEP_S,
     BALANCE_WORK_MIN,
 )
+from sprawl.model import HOME_SLOT
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable
 
-_HOME_SLOT: Final = 0
-# A delivery costs less than a publish, whose message is also stored and sent to the replicas.
-_DELIVERY_WORK: Final = 0.5
 # A step that moves less than this share of the mean is not worth the moment without publishes.
 _GAIN_MIN: Final = 0.02
 # What has begun goes on so long, however little there is to do by then.
@@ -104,15 +102,16 @@ def _duties(
         load = loads.get(names[at])
         if load is None:
             continue
-        fixed, movable = load.delivered_per_s * _DELIVERY_WORK + taken.get(at, 0.0), {}
+        fixed, movable = taken.get(at, 0.0), {}
         unnamed = work(load.appended_per_s, load.appended_bytes_per_s)
+        unnamed += load.delivered_per_s * DELIVERY_WORK
         for told in load.slots:
             unnamed -= told.work
             expected = max(told.work, told.peak)
             if leader(told.slot) != at:
                 # Given away since it counted.
                 continue
-            if told.slot == _HOME_SLOT or told.slot in rests:
+            if told.slot == HOME_SLOT or told.slot in rests:
                 fixed += expected
             else:
                 movable[told.slot] = expected

@@ -6,10 +6,12 @@ whoever asks gets the same, and costs nothing.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from heapq import nlargest
+from operator import itemgetter
 from typing import Final, Protocol
 
 from sprawl.clock import SECOND_NS, Clock
-from sprawl.cluster.load import SlotLoad, work
+from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_LOOK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
 
@@ -36,7 +38,7 @@ class Forecasting(Protocol):
 
 
 class Meter:
-    """The meter of one node; ``delivered`` counts its deliveries since its start."""
+    """The meter of one node; ``delivered`` counts its deliveries since its start, ``take_delivered`` those of subscriptions by slot since it was called."""
 
     def __init__(
         self,
@@ -45,6 +47,7 @@ class Meter:
         delivered: Callable[[], int],
         cpu_percent: Callable[[], float],
         forecasts: Forecasting | None = None,
+        take_delivered: Callable[[], Mapping[int, int]] = dict,
     ) -> None:
         self.rates = Rates()
         self._log: Final = log
@@ -52,6 +55,7 @@ class Meter:
         self._delivered: Final = delivered
         self._cpu_percent: Final = cpu_percent
         self._forecasts: Final = forecasts
+        self._take_delivered: Final = take_delivered
         self._looked_ns = clock.monotonic_ns()
         self._delivered_count = 0
 
@@ -67,7 +71,11 @@ class Meter:
         now_ns, delivered = self._clock.monotonic_ns(), self._delivered()
         seconds = max(now_ns - self._looked_ns, 1) / SECOND_NS
         led, followed, (messages, size) = self._log.take_work(LOAD_SLOTS_MAX, BALANCE_MESSAGE_BYTES)
-        rates = {slot: round(work(*done) / seconds, 1) for slot, *done in led}
+        works = {slot: work(*done) for slot, *done in led}
+        for slot, count in self._take_delivered().items():
+            works[slot] = works.get(slot, 0.0) + count * DELIVERY_WORK
+        busiest = nlargest(LOAD_SLOTS_MAX, works.items(), key=itemgetter(1))
+        rates = {slot: round(done / seconds, 1) for slot, done in busiest if done}
         peaks: Mapping[int, float] = {}
         if self._forecasts is not None:
             # Who follows a slot may lead it next, and knows its past then.

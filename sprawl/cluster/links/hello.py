@@ -14,8 +14,9 @@ from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.errors import LinkBroken
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
 
-VERSION_MIN: Final = 1
-VERSION_MAX: Final = 1
+# Version 1 has all subscriptions with the leader of slot 0: two nodes would serve the same one.
+VERSION_MIN: Final = 2
+VERSION_MAX: Final = 2
 NONCE_BYTES: Final = 32
 PUBLIC_BYTES: Final = 32
 CLUSTER_ID_BYTES_MAX: Final = 64

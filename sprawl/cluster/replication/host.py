@@ -64,8 +64,32 @@ _REST_S_MAX: Final = 0.01
 _RENEW_AGAIN_S: Final = 300.0
 
 
+class Succession(Protocol):
+    """Who has which subscriptions; ``sprawl.node.succession.Succession``."""
+
+    @property
+    def holds_retention(self) -> bool:
+        """Whether a subscription of this node does."""
+
+    def lead(self, slots: frozenset[int]) -> None:
+        """This node is to have those of these slots, and no others."""
+
+    def doubt(self) -> None:
+        """Retention takes nothing until ``look`` finds that it is known who holds it; so it is after a start."""
+
+    def look(self) -> None:
+        """Looks for that."""
+
+    async def run(self) -> None:
+        """Loads subscriptions until it is cancelled."""
+
+
 class HeldLog(Protocol):
     """The log of this node, and what its leader needs of it."""
+
+    @property
+    def succession(self) -> Succession:
+        """Its subscriptions and groups."""
 
     @property
     def replicas(self) -> Replicas:
@@ -160,21 +184,11 @@ class HeldLog(Protocol):
     def turn_away(self) -> None:
         """Whoever waits for an answer is told that its outcome is unknown."""
 
-    async def take_over(self) -> None:
-        """Loads subscriptions and groups from the log."""
+    def take_over(self) -> None:
+        """This node is the home."""
 
     def give_up(self) -> None:
-        """Forgets them."""
-
-    @property
-    def holds_retention(self) -> bool:
-        """Whether a subscription of this node, as the home, holds retention."""
-
-    def await_holders(self) -> None:
-        """Retention takes nothing until ``learn_holders`` has ended; so it is after ``give_up``, and after a start."""
-
-    async def learn_holders(self) -> None:
-        """Finds out what subscriptions of the home hold."""
+        """Another one is."""
 
 
 class Replication:
@@ -210,11 +224,9 @@ class Replication:
         )
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
-        # Who leads slot 0, as of the newest table.
-        self._home: str | None = None
-        self._is_home_lost = False
-        # Learns what subscriptions there are: all of them as the home, else those that hold retention.
-        self._loading: asyncio.Task[None] | None = None
+        # The slots of each leader, as of the newest table.
+        self._led: dict[str | None, set[int]] = {}
+        self._succeeding: asyncio.Task[None] | None = None
         self._copying: asyncio.Task[None] | None = None
         self._head_lsn = 0
         # Of the log in the last tenth of a second.
@@ -258,9 +270,7 @@ class Replication:
                 rests, self._rests = self._rests, Counter()
                 # What a calm log grows by makes one rest at most.
                 self._replicator.tick([name for name, count in rests.items() if count > 1])
-                is_led = self._replicator.home is not None and not self._is_home_lost
-                if self._loading is None and is_led and self._replicator.has_all:
-                    self._loading = self._spawn("replication.holders", self._held.learn_holders())
+                self._held.succession.look()
                 self._changed()
             else:
                 self._replicator.look_around()
@@ -292,23 +302,31 @@ class Replication:
         stuck: Collection[str] = (),
     ) -> None:
         """The newest of what was agreed on, who is believed to be gone, to whom living nodes say that they have no link, and whose disks are stuck."""
-        self._state = state
+        before, self._state = self._state.table, state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         if state.table is not None:
-            home, before = state.table.leader_id(0), self._home
-            self._home = home
-            if home != before:
-                # As when the link to it is lost.
-                self._is_home_lost = False
-                if self._loading is not None:
-                    self._forget_holders()
+            if before is None or state.table.table_epoch != before.table_epoch:
+                self._learn_leaders(state.table)
             self._replicator.learn(
                 state.table, state.leader_id, dead, self._draining(), state.voters, words, stuck
             )
-            if self._loading is not None and not self._replicator.has_all:
-                self._forget_holders()
+            if not self._replicator.has_all:
+                self._doubt()
             self._note()
             self._changed()
+
+    def _learn_leaders(self, table: SlotTable) -> None:
+        led: dict[str | None, set[int]] = {}
+        for (leader, *_), slots in table.groups():
+            led.setdefault(None if leader is None else table.members[leader], set()).update(slots)
+        if led != self._led:
+            self._led = led
+            self._doubt()
+
+    def _doubt(self) -> None:
+        """It may not hear what subscriptions hold that were made last: retention waits until it does again."""
+        if self._succeeding is not None:
+            self._held.succession.doubt()
 
     def begin(self) -> None:
         """All that was agreed on before this start is known."""
@@ -351,19 +369,14 @@ class Replication:
 
     def up(self, node_id: str) -> None:
         """There is a link to a node, which may be able to hold slots."""
-        if node_id == self._home:
-            self._is_home_lost = False
         self._invited_s = 0.0
         self._replicator.up(node_id)
         self._changed()
 
     def down(self, node_id: str) -> None:
         """There is none any more."""
-        if node_id == self._home:
-            # It may have been about to say what subscriptions hold that were made last.
-            self._is_home_lost = True
-            if self._loading is not None:
-                self._forget_holders()
+        if node_id in self._led:
+            self._doubt()
         self._replicator.down(node_id)
 
     # --- What the replicator has done for it. ---
@@ -403,14 +416,18 @@ class Replication:
         self._held.turn_away()
 
     def take_over(self) -> None:
-        """Loads what the home needs."""
-        self._end_loading()
-        self._loading = self._spawn("replication.load", self._load())
+        """This node is the home."""
+        self._held.take_over()
 
     def give_up(self) -> None:
-        """Another node is the home."""
-        self._end_loading()
+        """Another one is."""
         self._held.give_up()
+
+    def lead(self, slots: frozenset[int]) -> None:
+        """This node has the subscriptions of these slots, or loads them."""
+        self._held.succession.lead(slots)
+        if self._succeeding is None:
+            self._succeeding = self._spawn("replication.subscriptions", self._held.succession.run())
 
     # --- Work. ---
 
@@ -423,7 +440,7 @@ class Replication:
     def _flush(self) -> None:
         self._is_flushing = False
         # Replicas have to know of one that holds before they know of messages that came after it.
-        if self._replicator.flush(tells=self._held.holds_retention):
+        if self._replicator.flush(tells=self._held.succession.holds_retention):
             self._changed()
 
     def _receive(self, node_id: str, body: bytes) -> None:
@@ -481,20 +498,6 @@ class Replication:
     def _end_rest(self, node_id: str) -> None:
         self._resting.discard(node_id)
         self._changed()
-
-    def _end_loading(self) -> None:
-        if self._loading is not None:
-            self._loading.cancel()
-        self._loading = None
-
-    def _forget_holders(self) -> None:
-        """It hears no more of what becomes of subscriptions: retention waits until it does again."""
-        self._end_loading()
-        self._held.await_holders()
-
-    async def _load(self) -> None:
-        await self._held.take_over()
-        self._replicator.serve()
 
     def _note(self) -> None:
         """Has the log know whether others have it, too."""
@@ -643,7 +646,7 @@ class Replication:
             return self._copy_answer.encode()
         if question == _HOLD:
             if not self._replicator.has_all:
-                self._forget_holders()
+                self._doubt()
             await self._held.become_replica(self._changed)
             self._replicator.follow(node_id)
             self._changed()

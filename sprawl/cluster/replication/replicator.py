@@ -95,10 +95,13 @@ class Host(Protocol):
         """Whoever waits for an answer is told that its outcome is unknown."""
 
     def take_over(self) -> None:
-        """Loads what the home needs, then calls ``serve``."""
+        """This node is the home."""
 
     def give_up(self) -> None:
-        """Forgets it: another node is the home."""
+        """Another one is."""
+
+    def lead(self, slots: frozenset[int]) -> None:
+        """This node leads these slots, and what it found there is committed. The log still leads those that it did before."""
 
 
 class _Duty(NamedTuple):
@@ -203,8 +206,10 @@ class Replicator:
         self._proposed_count = 0
         # What the table says to this node.
         self._places = Places(node_id)
-        # How far this node is as the home: it waits until what it found is committed, loads, serves.
-        self._role: Literal["", "due", "loads", "serves"] = ""
+        # How far this node is as the home: it waits until what it found is committed, then it serves.
+        self._role: Literal["", "due", "serves"] = ""
+        # What its host was last told that it leads; until then all that it had alone.
+        self._served: frozenset[int] | None = None
         # Slots that this node leads, and of which something that it found is not committed.
         self._unsettled: set[int] = set()
         self._gift: _Gift | None = None
@@ -322,14 +327,6 @@ class Replicator:
     def proposed(self) -> None:
         """A command was agreed on, or was not."""
         self._proposed_count -= 1
-
-    def serve(self) -> None:
-        """What ``take_over`` had to load is there."""
-        if self._role == "loads":
-            self._role = "serves"
-            assert self._table is not None, "a node leads by its table"
-            self._host.route(self._routes(self._table))
-            _log.info("[Node %s] Is the home of the cluster", short_id(self._me))
 
     # --- Who holds what. ---
 
@@ -636,7 +633,7 @@ class Replicator:
             # The table says what came of it, if anything did; else it is asked again.
             self._gift.is_proposed = self._gift.is_proposed and self._proposed_count > 0
             self._end_gift()
-        if self._role != "loads" and not self._is_back and not self._is_out:
+        if not self._is_back and not self._is_out:
             self._spare()
             self._change_seats(paced)
             self._confirm_pairs()
@@ -806,6 +803,10 @@ class Replicator:
         if not self._holds:
             self._host.route(table)
             return
+        if self._served is None:
+            self._serve(frozenset(() if self._is_back or self._is_out else places.led))
+        else:
+            self._serve(self._served.intersection(places.led))
         if self._is_back:
             self._is_back = not self._may_begin or bool(places.led)
         if self._is_out:
@@ -830,6 +831,7 @@ class Replicator:
         self._take_duties()
         self._log.copies = places.copies
         self._settle()
+        self._serve_settled()
         self._host.shown([])
         for node_id in self._linked:
             self._ask(node_id)
@@ -891,17 +893,30 @@ class Replicator:
         return new
 
     def _settle(self) -> None:
-        """Serves what it leads once all that it found is committed; the home loads before."""
+        """Serves what it leads once all that it found is committed."""
         if self._unsettled:
             left = self._unsettled.intersection(self._log.unsettled())
             if left == self._unsettled:
                 return
             self._unsettled = left
-            if self._table is not None and self._role not in ("due", "loads"):
-                self._host.route(self._routes(self._table))
+            self._serve_settled()
+        elif self._role != "due":
+            return
         if self._role == "due" and not self._unsettled:
-            self._role = "loads"
+            self._role = "serves"
             self._host.take_over()
+            _log.info("[Node %s] Is the home of the cluster", short_id(self._me))
+        assert self._table is not None, "a node leads by its table"
+        self._host.route(self._routes(self._table))
+
+    def _serve_settled(self) -> None:
+        """A slot that is served stays so in its next epoch, while this node leads it."""
+        self._serve((self._served or frozenset()) | (self._places.led.keys() - self._unsettled))
+
+    def _serve(self, slots: frozenset[int]) -> None:
+        if slots != self._served:
+            self._served = slots
+            self._host.lead(slots)
 
     def _routes(self, table: SlotTable) -> SlotTable:
         """The table, without leaders of slots that nobody serves at the moment."""

@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from sprawl.broker.reach import AHEAD, reach
 from sprawl.broker.topic_name import check_topic_name
-from sprawl.delivery.groups import Committed, Group, Place, subscription_of
+from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339
@@ -43,30 +43,31 @@ async def put(call: Call) -> Response:
     metadata = members.get("metadata")
     if len(call.body) > GROUP_METADATA_BYTES_MAX:
         raise _refused("the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body))
-    call.context.delivery.check_here()
-    outcome = call.context.groups.put(name, topics, consumers, metadata)
+    count = call.context.delivery.registry.groups_count
+    outcome = _groups(call, name).put(name, topics, consumers, metadata, registered_count=count)
     await call.settled()
-    return json_response(
-        _shown(call, call.context.groups.get(name)), 201 if outcome == "created" else 200
-    )
+    shown = _shown(call, _groups(call, name).get(name))
+    return json_response(shown, 201 if outcome == "created" else 200)
 
 
 def get(call: Call) -> Response:
     """One group."""
-    return json_response(_shown(call, call.context.groups.get(call.path["group"])))
+    name = call.path["group"]
+    return json_response(_shown(call, _groups(call, name).get(name)))
 
 
 def page(call: Call) -> Response:
-    """All groups."""
-    groups = [_shown(call, group) for group in call.context.groups]
+    """All groups, by their names."""
+    delivery = call.context.delivery
+    found = (*call.context.groups, *delivery.registry.groups(delivery.slots))
+    groups = [_shown(call, group) for group in sorted(found, key=lambda group: group.name)]
     return json_response({"count": len(groups), "groups": groups})
 
 
 async def delete(call: Call) -> Response:
     """Ends a group."""
     name = call.path["group"]
-    call.context.delivery.check_here()
-    call.context.groups.delete(name)
+    _groups(call, name).delete(name)
     await call.settled()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
@@ -89,8 +90,7 @@ async def commit(call: Call) -> Response:
         if subscription_of(group) in call.context.delivery:
             await hear_of(call, offsets)
             await call.bury(subscription_of(group))
-        call.context.delivery.check_here()
-        committed = call.context.groups.reset(place, offset)
+        committed = _groups(call, group).reset(place, offset)
         go_on(call, group, offsets)
     else:
         committed = await _commit(call, place, offset, generation)
@@ -102,8 +102,7 @@ async def _commit(call: Call, place: Place, offset: int, generation: int) -> Com
     """Commits what a member has read. Raises InvalidRequest for an offset ahead of that."""
 
     def commit() -> Committed:
-        call.context.delivery.check_here()
-        return call.context.groups.commit(place, offset, generation, _end(call, *place[1:]))
+        return _groups(call, place[0]).commit(place, offset, generation, _end(call, *place[1:]))
 
     try:
         return await reach(call.engine, commit)
@@ -116,7 +115,7 @@ def offset(call: Call) -> Response:
     """What a group committed."""
     partition = integer(call.query, "partition", 0, 0, PARTITIONS_MAX - 1)
     place = (call.path["group"], call.path["topic"], partition)
-    return json_response(_offset(place, call.context.groups.committed(place)))
+    return json_response(_offset(place, _groups(call, place[0]).committed(place)))
 
 
 async def hear_of(call: Call, offsets: Offsets) -> None:
@@ -132,8 +131,6 @@ async def hear_of(call: Call, offsets: Offsets) -> None:
 
     with contextlib.suppress(InvalidRequest):
         await reach(call.engine, look)
-    # The others may have taken over meanwhile.
-    call.context.delivery.check_here()
 
 
 def go_on(call: Call, group: str, offsets: Offsets) -> None:
@@ -149,6 +146,12 @@ def go_on(call: Call, group: str, offsets: Offsets) -> None:
     ]
     if known:
         delivery.seek(name, known)
+
+
+def _groups(call: Call, name: str) -> Groups:
+    """The groups of this node; raises Unavailable unless it has the slot of this one, which may go while a request waits."""
+    call.context.delivery.check_here(subscription_of(name))
+    return call.context.groups
 
 
 def _group_name(call: Call, members: dict[str, object]) -> str | None:

@@ -15,6 +15,7 @@ from sprawl.broker.subscribe import IDLE_EXPIRY_S, Delivery
 from sprawl.broker.topic_name import check_topic_name, is_pattern
 from sprawl.delivery.config import check_name, read_config
 from sprawl.delivery.groups import is_shared, subscription_of
+from sprawl.delivery.live import led_elsewhere
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response
 from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
@@ -47,8 +48,11 @@ async def subscribe(call: Call) -> Response:
     for topic in topics:
         if _is_made_elsewhere(call, topic) and call.context.make_topic is not None:
             await call.context.make_topic(topic)
-    held = call.context.subscriptions.subscribe(topics, subscription_id)
-    name, delivery = held.subscription_id, call.context.delivery
+    delivery = call.context.delivery
+    if subscription_id:
+        delivery.check_here(subscription_id)
+    held = call.context.subscriptions.subscribe(topics, subscription_id or _new_id(call))
+    name = held.subscription_id
     if group:
         known_already = delivery.get(name).config.topics if name in delivery else ()
         new_topics = set(topics) - set(known_already)
@@ -106,6 +110,7 @@ def log_delivery(delivery: Delivery, shows_payload: bool) -> None:
 
 async def _ended(call: Call, subscription_id: str) -> Response:
     delivery = call.context.delivery
+    delivery.check_here(subscription_id)
     if subscription_id in delivery and is_shared(subscription_id):
         # Others may read it; it ends when nobody asks any more.
         pass
@@ -123,6 +128,14 @@ async def _ended(call: Call, subscription_id: str) -> Response:
         call.context.subscriptions.unsubscribe(subscription_id)
     await call.settled()
     return json_response({"id": subscription_id, "status": "unsubscribed"})
+
+
+def _new_id(call: Call) -> str:
+    """An id whose slot this node has; it was asked as the home, which has one at least."""
+    delivery = call.context.delivery
+    if not delivery.slots:
+        raise led_elsewhere()
+    return next(filter(delivery.serves, iter(call.context.subscriptions.new_id, None)))
 
 
 def _is_made_elsewhere(call: Call, topic: str) -> bool:

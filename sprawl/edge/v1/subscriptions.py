@@ -179,7 +179,7 @@ def page(call: Call) -> Response:
     limit = integer(call.query, "limit", SUBSCRIPTIONS_PAGE_MAX, 1, SUBSCRIPTIONS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
     found, next_token = call.context.delivery.page(prefix, limit, token)
-    listed = [{"name": live.name, **live.config.document()} for live in found]
+    listed = [{"name": one.name, **one.config.document()} for one in found]
     return json_response({"subscriptions": listed, "next_page_token": next_token})
 
 

@@ -1,28 +1,31 @@
 """Nodes that hold one log, each of which leads some of its slots; what one says reaches the others when the test says so."""
 
+import asyncio
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from itertools import permutations
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.holders import Holders
+from sprawl.delivery.groups import Groups
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.held_log import replay
+from sprawl.node.succession import Succession
 
 NAMES: Final = ("a", "b", "c")
 START_NS: Final = 1_700_000_000 * SECOND_NS
 _ROUNDS_MAX: Final = 100
+_T = TypeVar("_T")
 
 
 class Node:
-    """One of them; whoever leads slot 0 has the subscriptions, the others know who holds retention.
+    """One of them; it has the subscriptions of the slots that it leads once it is told to ``load`` them.
 
-    With ``disk`` it starts again with that, and does not know yet who does.
+    With ``disk`` it starts again with that, and does not know yet who holds retention.
     """
 
     def __init__(self, name: str, log: "SharedLog", disk: bytes = b"") -> None:
@@ -44,10 +47,20 @@ class Node:
             replay(self.engine, disk, log.now_ns)
         self.replicas = Replicas(self.engine)
         records = Records(self.engine, has_disk=True, now_ns=lambda: log.now_ns)
-        self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: log.now_ns)
+        self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: log.now_ns, slots=())
         self.all.attach(self)
-        self.holders = Holders(self.engine, _no_windows)
-        self.holders.attach(self)
+        self.groups = Groups({}, records, self.engine, now_ns=lambda: log.now_ns)
+        self.succession = Succession(
+            self.engine, records, self.all, self.groups, sealed=self._sealed, changed=lambda _: None
+        )
+        self.succession.attach(self, lambda: None)
+        self.led: frozenset[int] = frozenset()
+        self.has_table = False
+
+    async def _sealed(self) -> dict[bytes, bytes]:
+        """All is in memory; others have a turn meanwhile."""
+        await asyncio.sleep(0)
+        return {}
 
     @property
     def readers(self) -> set[object]:
@@ -88,6 +101,7 @@ class Node:
             _, parts, end_lsn, mark = taken
             self.disk += b"".join(map(bytes, parts))
             self._wake(self.engine.synced(end_lsn, mark))
+        self.succession.look()
 
     def _wake(self, woken: list[int]) -> None:
         for reader, callback in tuple(self._watching.items()):
@@ -98,7 +112,7 @@ class Node:
         """Takes a message as ``HeldLog`` does."""
         woken, _, _, faults = self.replicas.hear(peer, message, self._log.now_ns)
         assert not faults
-        self.holders.learn()
+        self.succession.learn()
         self._wake(woken)
 
     # --- What clients do. ---
@@ -144,17 +158,14 @@ class Node:
         return sum("payload" in json.loads(line) for line in lines.splitlines())
 
     def give_up(self) -> None:
-        """Another node has the subscriptions from now on, as ``HeldLog.give_up`` has it."""
-        self.all.give_up()
-        self.holders.forget()
+        """Has no subscriptions any more."""
+        self.succession.lead(frozenset())
 
-    def load(self) -> None:
-        """Has the subscriptions from now on, as ``HeldLog.take_over`` does where no window was sealed."""
-        records = self.replicas.unsealed_subscriptions()
-        assert records is not None, "all is committed"
-        known = {key: value for key, value in dict(records).items() if value is not None}
-        list(self.all.take_over(known))
-        self.holders.end()
+    def load(self) -> bool:
+        """Has those of the slots that it leads, unless something of slot 0 has to come first."""
+        assert not self.replicas.unsettled()
+        self.succession.lead(self.led)
+        return _done(self.succession.load())
 
 
 class SharedLog:
@@ -165,19 +176,26 @@ class SharedLog:
         self._epoch = 0
         self.nodes = {name: Node(name, self) for name in NAMES}
         self.agree(leads)
+        assert self.nodes["a"].load()
 
     def start_again(self, name: str) -> Node:
         """A node begins anew with what it has on disk; it takes part once something is agreed."""
         self.nodes[name] = Node(name, self, self.nodes[name].disk)
         return self.nodes[name]
 
-    def agree(self, leads: Mapping[int, str], *, home: str = "a") -> None:
-        """All slots have these leaders from now on, the others ``home``."""
+    def agree(self, leads: Mapping[int, str], *, home: str = "a", warns: bool = True) -> None:
+        """All slots have these leaders from now on, the others ``home``; who loses some gives them up before, where it ``warns``."""
         self._epoch += 1
         leaders = [leads.get(slot, home) for slot in range(SLOTS_COUNT)]
         entries = [(NAMES.index(name), self._epoch, [0, 1, 2], 0b111) for name in leaders]
         table = SlotTable(NAMES, entries, self._epoch)
         for number, node in enumerate(self.nodes.values()):
+            is_new = not node.has_table
+            node.has_table = True
+            node.led = frozenset(at for at, name in enumerate(leaders) if name == node.name)
+            node.succession.doubt()
+            if warns:
+                node.succession.lead(node.led & node.all.slots)
             node.engine.set_slots(table)
             for peer, name in enumerate(NAMES):
                 slots = [
@@ -188,6 +206,8 @@ class SharedLog:
                 else:
                     others = [(other, True) for other in range(len(NAMES)) if other != number]
                     node.replicas.lead(slots, others, self.now_ns)
+            if is_new:
+                _done(node.succession.gather())
 
     def talk(self, *apart: str) -> None:
         """Everybody hears what the others have to say, but for pairs that are ``apart``, as "bc"."""
@@ -212,13 +232,19 @@ class SharedLog:
         return any(messages)
 
 
-async def _no_windows() -> dict[bytes, bytes]:
-    """All is in memory."""
-    return {}
+def _done(work: Coroutine[None, None, _T]) -> _T:
+    """What it gives; it waits for nothing but its next turn."""
+    for _ in range(SLOTS_COUNT):
+        try:
+            assert work.send(None) is None
+        except StopIteration as end:
+            result: _T = end.value
+            return result
+    raise AssertionError("it does not end")
 
 
 def elsewhere(topic: str) -> int:
-    """The slot of a topic that is not that of subscriptions."""
+    """The slot of a topic that is neither that of the home nor that of the subscription `work`."""
     slot = slot_of(topic, 0)
-    assert slot != 0
+    assert slot not in (0, slot_of("work", 0))
     return slot

@@ -16,7 +16,7 @@ from sprawl.delivery.live import Ask, Given
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import NotFound, SprawlError, Unavailable
-from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S
+from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S, SLOTS_COUNT
 
 WAIT_S: Final = 60
 START_NS: Final = 1_700_000_000 * SECOND_NS
@@ -140,14 +140,14 @@ async def test_who_waits_has_what_a_late_ack_finds_to_be_over() -> None:
     assert again["attempt"] == 2
 
 
-async def test_who_waits_while_another_node_becomes_the_home_is_told_so() -> None:
+async def test_who_waits_while_another_node_gets_its_slot_is_told_so() -> None:
     desk = Desk()
     desk.put("work")
     waiting = asyncio.ensure_future(desk.pull("work", WAIT_S))
     while not desk.all.get("work").consumers_count:
         await asyncio.sleep(0)
-    desk.all.give_up()
-    with pytest.raises(Unavailable, match="another node leads the subscriptions now") as caught:
+    desk.all.give_up(range(SLOTS_COUNT))
+    with pytest.raises(Unavailable, match="changes its leader, ask again") as caught:
         await waiting
     assert caught.value.code == "no_leader"
 

@@ -16,7 +16,7 @@ from sprawl.broker.reach import AHEAD, reach
 from sprawl.broker.store_dead import store_dead
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import subscription_of
-from sprawl.delivery.records import progress_place
+from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
 from sprawl.edge.call import Call
 from sprawl.edge.original.groups import go_on, hear_of
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
@@ -25,6 +25,7 @@ from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, elsewhere
 
 WAIT_S = 60
 JOBS = elsewhere("jobs")
+WORK = slot_of_subscription("work")
 
 
 def test_a_pattern_has_the_topics_of_all_leaders() -> None:
@@ -162,15 +163,16 @@ async def test_progress_in_a_topic_that_never_comes_is_forgotten() -> None:
     def progress() -> dict[bytes, bytes | None]:
         records = home.replicas.unsealed_subscriptions()
         assert records is not None
-        return {key: value for key, value in dict(records).items() if progress_place(key)}
+        return {key: value for key, value in records if progress_place(split_key(key)[1])}
 
     ((key, value),) = progress().items()
     assert value is not None
     # The same of a topic that was deleted long ago.
-    number, topic_id, partition = struct.unpack(">QQH", key[1:])
-    gone = struct.pack(">cQQH", b"p", number, topic_id + 1, partition)
-    home.engine.record_subscriptions(0, [(gone, value)], log.now_ns)
+    number, topic_id, partition = struct.unpack(">QQH", key[4:])
+    gone = key[:3] + struct.pack(">cQQH", b"p", number, topic_id + 1, partition)
+    home.engine.record_subscriptions(WORK, [(gone, value)], log.now_ns)
     log.talk()
+    home.give_up()
     home.load()
     for seconds, left in ((EARLY_KEPT_S - 1, value), (1, None)):
         log.now_ns += seconds * SECOND_NS
@@ -311,13 +313,14 @@ async def test_progress_beyond_the_end_goes_back_to_it() -> None:
     progress = {
         topic_id_text(place[1]): (key, value)
         for key, value in records
-        if (place := progress_place(key))
+        if (place := progress_place(split_key(key)[1]))
     }
     jobs, more = home.engine.topic_get("jobs"), home.engine.topic_get("more")
     assert jobs is not None and more is not None
     key, ahead = progress[jobs["topic_id"]][0], progress[more["topic_id"]][1]
-    home.engine.record_subscriptions(0, [(key, ahead)], log.now_ns)
+    home.engine.record_subscriptions(WORK, [(key, ahead)], log.now_ns)
     log.talk()
+    home.give_up()
     home.load()
     home.publish("jobs", "5")
     log.talk()
@@ -380,7 +383,6 @@ async def test_no_replica_takes_what_is_not_settled() -> None:
     log.agree({JOBS: "b"}, home="c")
     log.talk()
     heir.load()
-    await home.holders.gather()
     leader.publish("jobs", *"56")
     assert _held(log, *log.nodes.values()) == {5}
     log.now_ns += 60 * 10**9
@@ -438,7 +440,7 @@ async def test_one_that_begins_to_hold_tells_how_far_it_came() -> None:
     assert _held(log, *log.nodes.values()) == {3}
 
 
-async def test_a_replica_that_starts_takes_nothing_until_it_knows_who_holds() -> None:
+def test_a_replica_that_starts_takes_nothing_until_it_knows_who_holds() -> None:
     log = SharedLog({JOBS: "b"})
     home, leader, _ = log.nodes.values()
     home.subscribe("work", "jobs", hold_retention=True)
@@ -449,18 +451,15 @@ async def test_a_replica_that_starts_takes_nothing_until_it_knows_who_holds() ->
     home.engine.topic_put("free", {"retention": {"count": 1}})
     log.talk()
     other = log.start_again("c")
-    learning = asyncio.ensure_future(other.holders.gather())
     log.agree({JOBS: "b"})
     # What it has of subscriptions is committed, as it has yet to hear.
     log.talk("ac")
-    await asyncio.sleep(0)
-    assert (other.kept("jobs"), learning.done()) == (5, False)
+    assert other.kept("jobs") == 5
     log.talk()
-    await learning
     assert (other.kept("jobs"), other.kept("free")) == (5, 1)
 
 
-async def test_a_replica_that_comes_back_waits_for_what_was_made_meanwhile() -> None:
+def test_a_replica_that_comes_back_waits_for_what_was_made_meanwhile() -> None:
     log = SharedLog({JOBS: "b"})
     home, leader, _ = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
@@ -471,18 +470,15 @@ async def test_a_replica_that_comes_back_waits_for_what_was_made_meanwhile() -> 
     log.talk("ac", "bc")
     other = log.start_again("c")
     log.agree({JOBS: "b"})
-    learning = asyncio.ensure_future(other.holders.gather())
     # It hears of the messages first.
     log.talk("ac")
-    await asyncio.sleep(0)
-    assert (other.kept("jobs"), learning.done()) == (5, False)
+    assert other.kept("jobs") == 5
     log.talk()
-    await learning
     assert other.kept("jobs") == 5
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-async def test_a_home_that_was_knows_who_holds_by_what_is_committed(is_there: bool) -> None:
+def test_a_home_that_was_knows_who_holds_by_what_is_committed(is_there: bool) -> None:
     log = SharedLog({JOBS: "b"})
     home, leader, heir = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
@@ -492,15 +488,13 @@ async def test_a_home_that_was_knows_who_holds_by_what_is_committed(is_there: bo
         log.talk()
     home.give_up()
     log.agree({JOBS: "b"}, home="c")
-    learning = asyncio.ensure_future(home.holders.gather())
     log.talk()
     heir.load()
-    await learning
     leader.publish("jobs", *"01234")
     assert _held(log, *log.nodes.values()) == {5 if is_there else 1}
 
 
-async def test_what_is_committed_while_a_node_leads_for_a_moment_it_learns_after_that() -> None:
+def test_what_is_committed_while_a_node_leads_for_a_moment_it_learns_after_that() -> None:
     log = SharedLog({JOBS: "b"})
     home, leader, other = log.nodes.values()
     leader.engine.topic_put("jobs", {"retention": {"count": 1}})
@@ -521,10 +515,8 @@ async def test_what_is_committed_while_a_node_leads_for_a_moment_it_learns_after
     # It has loaded nothing when the next one is the home.
     other.give_up()
     log.agree({JOBS: "b"})
-    learning = asyncio.ensure_future(other.holders.gather())
     log.talk()
     home.load()
-    await learning
     assert _held(log, *log.nodes.values()) == {1}
 
 
@@ -559,7 +551,7 @@ async def test_an_ack_that_cannot_be_written_is_not_answered_ok() -> None:
     log.talk()
     judging = asyncio.ensure_future(home.ack("work", *home.take("work")))
     await asyncio.sleep(0)
-    log.agree({}, home="c")
+    log.agree({}, home="c", warns=False)
     with pytest.raises(Unavailable):
         await judging
 

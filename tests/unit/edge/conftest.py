@@ -29,9 +29,6 @@ class Unwritten(Records):
     def __init__(self) -> None:
         """Needs no engine: nothing is written."""
 
-    def write(self, key: bytes, value: bytes | None) -> None:
-        """Does nothing."""
-
 
 @pytest.fixture
 def engine() -> PlainEngine:

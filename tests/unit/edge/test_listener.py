@@ -45,6 +45,7 @@ class Port:
             self.engine,
             1,
             topics,
+            slot=0,
             dead_letter="dead",
             ack_seal=AckSeal([(0, bytes(16))]),
             in_flight_max=10,

@@ -13,6 +13,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.edge import subscription_socket
 from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.websocket import WebSocket
+from sprawl.limits import SLOTS_COUNT
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
 from tests.unit.delivery.test_delivery import Desk
 
@@ -156,12 +157,12 @@ async def test_a_client_is_not_read_while_too_many_of_its_commands_wait(
     assert await session.hear(3) == [{"results": ["ok"]}] * 3
 
 
-async def test_a_client_of_who_is_the_home_no_more_is_told_to_come_again() -> None:
+async def test_a_client_of_who_has_its_slot_no_more_is_told_to_come_again() -> None:
     session = Session()
-    session.desk.all.give_up()
+    session.desk.all.give_up(range(SLOTS_COUNT))
     async with asyncio.timeout(WAIT_S):
         while session.client.close_rcvd is None:
             await asyncio.sleep(0)
             session.read()
     assert session.client.close_rcvd.code == 1012
-    assert session.client.close_rcvd.reason.startswith("another node leads the subscriptions now")
+    assert session.client.close_rcvd.reason.startswith("the slot of this subscription")

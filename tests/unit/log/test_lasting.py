@@ -8,12 +8,14 @@ from typing import Any, Final
 import pytest
 
 from sprawl._native import topic_id_parse
+from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.records import Records
+from sprawl.delivery.earlier import take_up_all
+from sprawl.delivery.records import ACK_KEYS_KEY, Records, by_slot
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.limits import ACK_KEY_TERM_S
+from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
 from sprawl.log import lasting as lasting_module
-from sprawl.log.store import LogStore
+from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_recovery import overwrite
 
@@ -175,9 +177,8 @@ class Queue:
         self.house = house
         self._offsets: dict[str, int] = {}
         records = Records(house.engine, has_disk=True, now_ns=lambda: house.now_ns)
-        self.all = Subscriptions(
-            house.engine, house.tier.subscriptions, records, now_ns=lambda: house.now_ns
-        )
+        found = take_up_all(house.tier.subscriptions, records)
+        self.all = Subscriptions(house.engine, found, records, now_ns=lambda: house.now_ns)
         self.all.attach(self)
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
@@ -292,9 +293,12 @@ async def test_keys_of_ack_ids_outlive_a_crash_and_go_to_who_leads_next(
     after = Queue(again)
     await after.ack(open_ids[::2])
     # Another node led meanwhile.
-    list(after.all.take_over({}))
+    after.all.give_up(range(SLOTS_COUNT))
     await again.tier.seal_until_now()
-    list(after.all.take_over(await again.tier.subscriptions_sealed()))
+    own, unslotted = by_slot(await again.tier.subscriptions_sealed())
+    after.all.use_keys(AckKeys.decode(unslotted[ACK_KEYS_KEY]))
+    for slot, records in own.items():
+        after.all.take_over([slot], records)
     await after.ack(open_ids[1::2])
     assert await again.tier.stop()
 
@@ -325,10 +329,11 @@ async def test_progress_in_topics_that_are_gone_for_good_is_forgotten_by_a_start
         again = House(directory, number, now_ns=now_ns)
         again.open()
         jobs = topic_id_parse(again.held("jobs")["id"])
-        progress = [key for key in again.tier.subscriptions if key[:1] == b"p"]
+        progress = [key for key in again.tier.subscriptions if key[3:4] == b"p"]
         assert len(progress) == left
-        assert any(int.from_bytes(key[9:17], "big") == jobs for key in progress)
-        assert len([*again.tier.store.state_iter(b"sub:p")]) == left
+        assert any(int.from_bytes(key[12:20], "big") == jobs for key in progress)
+        assert len([*again.tier.store.state_iter(b"sub:" + progress[0][:4])]) == left
+        assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT)
         assert len(again.tier.subscriptions) == left + 2
         again.now_ns = now_ns = now_ns + 86_401 * 10**9
         again.engine.sweep(now_ns)

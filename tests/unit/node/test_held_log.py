@@ -33,7 +33,7 @@ async def test_a_replica_with_little_memory_holds_up_no_large_message(
     )
     first, second = Replicas(leader), Replicas(house.engine)
     nobody = Mock()
-    held = HeldLog(house.engine, house.tier, nobody, nobody, nobody, cloud=None, start_again=nobody)
+    held = HeldLog(house.engine, house.tier, nobody, cloud=None, start_again=nobody)
     held.use(Mock())
     table = SlotTable(["n"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     for engine in (leader, house.engine):

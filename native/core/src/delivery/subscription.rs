@@ -322,8 +322,8 @@ impl Subscription {
     }
 
     /// Tells the log how far all is settled, where that was written down and is synced, of so many partitions a call; `true` when
-    /// there is more to tell later.
-    pub fn raise_held(&mut self, log: &mut Log) -> bool {
+    /// there is more to tell later. Its records lie in `slot`.
+    pub fn raise_held(&mut self, log: &mut Log, slot: u16) -> bool {
         let Some(holding) = &mut self.holding else { return false };
         for _ in 0..PULL_PARTITIONS_MAX {
             if holding.unsynced.is_empty() {
@@ -331,7 +331,7 @@ impl Subscription {
                     return false;
                 }
                 std::mem::swap(&mut holding.written, &mut holding.unsynced);
-                holding.end = log.written();
+                holding.end = log.written(slot);
             }
             if !log.is_lasting(holding.end) {
                 return true;

@@ -12,8 +12,7 @@ use super::{bloom, cuts, pairs, Damage, Pair};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_CUT, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
-    SUBSCRIPTIONS_SLOT,
+    Envelope, ENVELOPE_LEN, HOME_SLOT, KIND_BATCH, KIND_CUT, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
 };
 use crate::limits::WINDOW_BYTES_MAX;
 
@@ -144,8 +143,8 @@ struct Builder {
     batches: Vec<PartitionEntry>,
     streams: Vec<SlotEntry>,
     states: States,
-    /// Of subscriptions, from other slots than theirs: a replica may get these after newer ones.
-    older: States,
+    /// Of subscriptions, from other slots than 0. Earlier versions wrote some keys there and later in slot 0, which counts.
+    apart: States,
     lifetimes: Vec<LifetimeEntry>,
     keys: Vec<KeyEntry>,
     producers: Vec<ProducerEntry>,
@@ -177,8 +176,8 @@ impl Builder {
                 }
                 self.producers.extend(ProducerEntry::of(envelope, lsn_rel, &bytes[ENVELOPE_LEN..]));
             }
-            KIND_SUBSCRIPTIONS if envelope.slot != SUBSCRIPTIONS_SLOT => {
-                self.older.take(&bytes[ENVELOPE_LEN..])?;
+            KIND_SUBSCRIPTIONS if envelope.slot != HOME_SLOT => {
+                self.apart.take(&bytes[ENVELOPE_LEN..])?;
             }
             KIND_TOPICS | KIND_MANIFEST | KIND_SUBSCRIPTIONS => self.states.take(&bytes[ENVELOPE_LEN..])?,
             kind => return Err(Damage::new(format!("kind {kind} is not known"))),
@@ -212,7 +211,7 @@ impl Builder {
         ProducerEntry::keep_newest(&mut self.producers);
         let (by_partition, filter) = self.by_partition()?;
         let by_slot = self.by_slot()?;
-        self.states.add_missing(self.older);
+        self.states.add_missing(self.apart);
         let states = self.states.values();
         let mut header = Header {
             first_lsn,

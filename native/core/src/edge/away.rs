@@ -8,6 +8,7 @@
 use super::again;
 use super::choosing::Asked;
 use super::connection::{Connection, LinesRest, Served, State};
+use super::delivering::slot_of_delivery;
 use super::fetch::Fetch;
 use super::lasting::Lasting;
 use super::leaders::{slot_of_name, Form, Item, Whose};
@@ -15,6 +16,7 @@ use super::publish::{is_media_type, NDJSON};
 use super::reader::is_pattern;
 use super::split::Split;
 use super::{Edge, Hot, Step};
+use crate::envelope::HOME_SLOT;
 use crate::http::chunked::Decoder;
 use crate::http::response::{self, Refusal};
 use crate::http::{head, Framing, Head, Known, Method};
@@ -360,9 +362,6 @@ impl Connection {
     }
 }
 
-/// The slot whose leader answers what is about data and about no single slot: lists, patterns, subscriptions, groups.
-const HOME_SLOT: u16 = 0;
-
 /// How long a publish waits for word of its topic: as a rule that is milliseconds behind.
 const TOPIC_WAIT_NS: i64 = 500_000_000;
 
@@ -402,15 +401,14 @@ impl Edge {
             "messages" => one()
                 .and_then(|one| ids::MessageId::parse(one.as_bytes()).ok())
                 .map(|id| self.log.slot_of_id(id.topic_id)),
-            "subscriptions" | "subscribe" | "unsubscribe" | "consumer-groups" | "offsets"
-            | "cluster:rebalance" => None,
+            "cluster:rebalance" => None,
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
             _ => return None,
         };
         slot.or(Some(HOME_SLOT))
     }
 
-    /// The slot of the original's `GET /topics/{topic}`, which tells of subscribers, too: the home has them. Of a topic that the home
+    /// The slot of the original's `GET /topics/{topic}`, which tells of subscribers, too: the home counts them. Of a topic that the home
     /// has not heard of yet its leader tells.
     fn slot_of_subscribers(&mut self, connection: &Connection, head: &Head<'_>) -> Option<u16> {
         let path = head.path.strip_prefix("/topics/")?;
@@ -431,7 +429,7 @@ impl Edge {
         let has_acks = || memchr::memmem::find(body, b"ack_ids").is_some();
         !matches!(head.method, Method::Get | Method::Head | Method::Options)
             && (!head.path.ends_with(":pull") || has_acks())
-            && self.slot_of_path(head).is_some()
+            && (self.slot_of_path(head).is_some() || slot_of_delivery(head, &[]).is_some())
     }
 
     /// Who serves a request, or why nobody does.
@@ -442,6 +440,7 @@ impl Edge {
         hot: Option<&Hot<'_>>,
         body: &'a [u8],
     ) -> Result<Placed<'a>, Problem> {
+        let delivery = if hot.is_none() { slot_of_delivery(head, body) } else { None };
         let slot = match hot {
             Some(Hot::Publish(topic)) => match self.whose(connection.id, head, topic, body) {
                 Whose::Anybody => None,
@@ -463,10 +462,16 @@ impl Edge {
                     None => slot_of_name(topic).or(Some(HOME_SLOT)),
                 }
             }
-            None => self.slot_of_subscribers(connection, head).or_else(|| self.slot_of_path(head)),
+            None => delivery
+                .or_else(|| self.slot_of_subscribers(connection, head))
+                .or_else(|| self.slot_of_path(head)),
         };
         let Some(slot) = slot else { return Ok(Placed::Here) };
+        let counts_subscribers = || slot == HOME_SLOT && hot.is_none() && head.path.starts_with("/topics");
         match self.log.place(slot) {
+            Place::Here if !self.log.delivers(slot) && (delivery.is_some() || counts_subscribers()) => {
+                Err(no_leader(&format!("the subscriptions of slot {slot} are not loaded yet")))
+            }
             Place::Here => match self.lacking(head, hot) {
                 Some(what) => Err(no_leader(&format!("{what}: this node has not got all of it yet"))),
                 None => Ok(Placed::Here),

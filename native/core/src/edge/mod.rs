@@ -9,6 +9,7 @@ mod again;
 mod away;
 mod choosing;
 mod connection;
+mod delivering;
 pub mod encode;
 pub mod encoded;
 mod events;

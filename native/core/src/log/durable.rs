@@ -484,6 +484,8 @@ impl Log {
 
     /// The window that ends here can be found on disk.
     pub fn window_sealed(&mut self, end_lsn: u64) {
+        // Memory may let go of them from now on.
+        self.read_committed();
         if let Some(disk) = &mut self.disk {
             disk.sealed_lsn = disk.sealed_lsn.max(end_lsn);
             self.pass_keyed(end_lsn);

@@ -143,6 +143,8 @@ pub struct Log {
     leads_all: bool,
     /// How often the table changed.
     slots_changes: u64,
+    /// By slot whether this node has its subscriptions and groups; `None`: it has all.
+    delivering: Option<Box<[bool]>>,
     /// When somebody asked first for a slot without a leader since the table came; 0: nobody has.
     vacant_ns: i64,
     routes: RouteCache,
@@ -216,6 +218,7 @@ impl Log {
             here: 0,
             leads_all: true,
             slots_changes: 0,
+            delivering: None,
             vacant_ns: 0,
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             ends: ends::Ends::default(),
@@ -262,6 +265,28 @@ impl Log {
         self.slots = slots;
         self.vacant_ns = 0;
         self.slots_changes += 1;
+    }
+
+    /// This node has the subscriptions and groups of these slots. Requests about those of others that it leads wait, as for a leader.
+    pub fn set_delivering(&mut self, slots: &[u16]) {
+        let mut delivering = vec![false; limits::SLOTS_COUNT].into_boxed_slice();
+        for slot in slots {
+            delivering[usize::from(*slot) % limits::SLOTS_COUNT] = true;
+        }
+        self.delivering = Some(delivering).filter(|delivering| delivering.contains(&false));
+        self.slots_changes += 1;
+    }
+
+    /// Whether this node has the subscriptions and groups of a slot.
+    #[must_use]
+    pub fn delivers(&self, slot: u16) -> bool {
+        self.delivering.as_ref().is_none_or(|delivering| delivering[usize::from(slot)])
+    }
+
+    /// Whether every request is served here, and at once.
+    #[must_use]
+    pub fn serves_all(&self) -> bool {
+        self.leads_all && self.delivering.is_none()
     }
 
     /// How often the table changed by which this node routes.

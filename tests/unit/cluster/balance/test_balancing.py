@@ -2,14 +2,18 @@
 
 import math
 from collections.abc import Collection
+from unittest.mock import Mock
 
 import pytest
 
-from sprawl._native import Engine
+from sprawl._native import Engine, SlotTable
 from sprawl.clock import SECOND_NS, ManualClock
 from sprawl.cluster.balance import Balancing, Meter
+from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.load import Load, SlotLoad, encode, load_of
+from sprawl.cluster.rates import Rates
 from sprawl.errors import LinkBroken
+from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.balance.load_world import World
 
 
@@ -76,6 +80,18 @@ def test_a_node_measures_what_it_appends_and_delivers_in_a_second() -> None:
     clock.advance(5 * SECOND_NS)
     meter.look()
     assert meter.rates == (7.5, 0, 0, 0, ())
+
+
+def test_deliveries_are_work_of_the_slot_of_their_subscription() -> None:
+    engine, clock = Mock(), ManualClock()
+    engine.take_work.return_value = [(1, 50, 0)], [], (50, 0)
+    meter = Meter(engine, clock, lambda: 300, lambda: 0, take_delivered=lambda: {1: 100, 2: 200})
+    clock.advance(5 * SECOND_NS)
+    meter.look()
+    assert {told.slot: told.work for told in meter.rates.slots} == {1: 20, 2: 20}
+    table = SlotTable(["a", "b"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
+    plan = Balancer().ask({"a": meter.rates, "b": Rates()}, table)
+    assert (plan.before, plan.after) == ({"a": 40, "b": 0}, {"a": 20, "b": 20})
 
 
 def test_what_a_node_says_is_read_by_others_and_nothing_else_is() -> None:

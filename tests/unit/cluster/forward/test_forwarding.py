@@ -233,7 +233,7 @@ async def test_a_pull_waits_on_at_the_next_home(pair: Pair) -> None:
     )
     await until(lambda: pair.b.delivery.get("work").consumers_count)
     pair.a.engine.set_slots(SlotTable.single(A, 5))
-    pair.b.delivery.give_up()
+    pair.b.delivery.give_up(range(SLOTS_COUNT))
     await pair.http.post(MESSAGES, content=b"here")
     assert [message["payload"] for message in (await waiting).json()["messages"]] == ["here"]
 

@@ -63,7 +63,9 @@ class Holder:
             disk_lsn=disk_lsn,
         )
         self.table: SlotTable | None = None
-        self.loads = False
+        self.is_home = False
+        # Slots whose subscriptions it would have.
+        self.served: frozenset[int] = frozenset()
         self.restore()
         if is_back:
             replay(self.engine, kept, now_ns())
@@ -115,10 +117,15 @@ class Holder:
         del woken
 
     def take_over(self) -> None:
-        self.loads = True
+        self.is_home = True
 
     def give_up(self) -> None:
-        self.loads = False
+        self.is_home = False
+
+    def lead(self, slots: frozenset[int]) -> None:
+        found = slots.difference(self.served).intersection(self.log.unsettled())
+        assert not found, f"{self.name} would load slots {found} of which something may be cut"
+        self.served = slots
 
     # --- What is in it. ---
 
@@ -330,7 +337,7 @@ class World:
     def act(self, name: str) -> None:
         """A node does one of the things that its host has it do."""
         node = self.nodes[name]
-        match self.rng.randrange(7):
+        match self.rng.randrange(6):
             case 0:
                 node.take_commit()
             case 1 | 2:
@@ -340,9 +347,6 @@ class World:
             case 5:
                 self.learn(name)
                 node.replicator.tick()
-            case 6 if node.loads:
-                node.loads = False
-                node.replicator.serve()
 
     def step(self) -> None:
         self.now_ns += 1_000_000
@@ -420,9 +424,6 @@ class World:
             node.take_commit()
             node.sync()
             node.replicator.flush()
-            if node.loads:
-                node.loads = False
-                node.replicator.serve()
             for other in names:
                 for channel in (Channel.REPLICATION, Channel.ACKS):
                     while name + other not in slow and self.deliver(name, other, channel):

@@ -49,7 +49,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         claim=b"",
         refusal=AsyncMock(return_value=""),
         objection=AsyncMock(return_value=""),
-        **members,
+        **{"succession": Mock(holds_retention=False, run=AsyncMock())} | members,
     )
     return Replication(
         node.node_id,
@@ -113,7 +113,7 @@ async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
         home,
         is_replica=False,
         become_replica=AsyncMock(),
-        take_over=AsyncMock(),
+        take_over=Mock(),
         is_whole=AsyncMock(return_value=True),
         heard=Mock(),
     )
@@ -149,7 +149,7 @@ async def test_a_spare_node_that_catches_up_lets_clients_go_first(
         other.links.on_message(Channel.REPLICATION, Mock())
         home.connect(other)
         await until(lambda: peer in home.links.node_ids)
-        replication = replication_of(home, is_replica=True, holds_retention=False, heard=Mock())
+        replication = replication_of(home, is_replica=True, heard=Mock())
         table = SlotTable(list("abcd"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
         replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
         replication._grown_bytes = grown_bytes
@@ -218,7 +218,7 @@ async def test_the_feature_level_rises_once_a_fourth_node_can_hold_slots_and_all
         is_replica=False,
         is_shared=True,
         is_whole=AsyncMock(return_value=True),
-        take_over=AsyncMock(),
+        take_over=Mock(),
         heard=Mock(),
     )
     agree = replication._agree
@@ -258,7 +258,7 @@ async def test_the_feature_level_rises_once_a_fourth_node_can_hold_slots_and_all
 async def test_quorum_begins_once_somebody_asks_and_all_members_know_what_it_asks_of_them() -> None:
     node = await Node("a").start()
     replication = replication_of(
-        node, is_replica=False, is_shared=True, take_over=AsyncMock(), heard=Mock()
+        node, is_replica=False, is_shared=True, take_over=Mock(), heard=Mock()
     )
     agree, engine = replication._agree, replication._held.engine  # type: ignore[attr-defined]
     assert isinstance(agree, AsyncMock)
@@ -422,57 +422,46 @@ async def test_of_two_that_lack_something_one_gets_a_copy_after_the_other() -> N
             await node.links.stop()
 
 
-async def test_who_is_not_the_home_learns_what_subscriptions_hold_until_it_leads(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(host, "REPLICA_TICK_S", 0.01)
+async def test_a_node_serves_what_it_leads_and_doubts_who_holds_when_leaders_change() -> None:
     node = await Node("a").start()
-    said: list[str] = []
-
-    async def learn_holders() -> None:
-        said.append("learns")
-        try:
-            await asyncio.Event().wait()
-        finally:
-            said.append("ends")
-
-    async def take_over() -> None:
-        said.append("loads")
-
+    said: list[int | str] = []
+    succession = Mock(
+        holds_retention=False,
+        run=AsyncMock(),
+        lead=lambda slots: said.append(len(slots)),
+        doubt=lambda: said.append("doubts"),
+    )
     replication = replication_of(
         node,
         is_replica=True,
         is_shared=True,
-        become_replica=AsyncMock(),
-        learn_holders=learn_holders,
-        take_over=take_over,
-        give_up=lambda: said.append("gives up"),
-        await_holders=lambda: said.append("lets nothing go"),
-        holds_retention=False,
-        is_damaged=False,
+        succession=succession,
+        take_over=lambda: said.append("is the home"),
+        give_up=lambda: said.append("is it no more"),
         heard=Mock(),
     )
 
-    def agree(home: int, epoch: int, seats: Sequence[int] = (0, 1, 2)) -> None:
-        entries = [(home, epoch, list(seats), 0b111)] * SLOTS_COUNT
+    def agree(led: range, epoch: int, seats: Sequence[int] = (0, 1, 2)) -> list[int | str]:
+        """Node b leads all others."""
+        entries = [(int(at not in led), epoch, list(seats), 0b111) for at in range(SLOTS_COUNT)]
         table = SlotTable(["a", "b", "c", "d"], entries, epoch)
+        said.clear()
         replication.learn(ClusterState("a", "c1", table=table, leader_id="b"), ())
+        return said
 
-    agree(1, 1)
-    replication.begin()
-    running = spawn("replication", replication.run())
     try:
-        await until(lambda: said == ["learns"] or running.done())
-        agree(0, 2)
-        await until(
-            lambda: sorted(said[1:]) == ["ends", "lets nothing go", "loads"] or running.done()
-        )
-        agree(1, 3)
-        await until(lambda: said[4:] == ["lets nothing go", "gives up", "learns"] or running.done())
+        assert agree(range(0), 1) == [0]
+        replication.begin()
+        assert agree(range(1, 11), 2) == ["doubts", 10]
+        assert agree(range(1, 11), 3) == [], "a next epoch of the same leaders changes nothing"
+        assert agree(range(5), 4) == ["doubts", 4, 5, "is the home"]
+        assert agree(range(0), 5) == ["doubts", 0, "is it no more"]
+        for name, expected in (("c", []), ("b", ["doubts"])):
+            said.clear()
+            replication.down(name)
+            assert said == expected, "only a leader tells of subscriptions"
         # It has lost all its places, and hears no more of subscriptions.
-        agree(1, 4, (1, 2, 3))
-        await until(lambda: said[7:] == ["lets nothing go", "ends"] or running.done())
-        assert not running.done()
+        assert agree(range(0), 6, (1, 2, 3)) == ["doubts"]
+        await until(lambda: succession.run.await_count == 1)
     finally:
-        running.cancel()
         await node.links.stop()

@@ -251,7 +251,10 @@ impl Log {
         if let Role::Following(following) = &mut stream.role {
             following.matched = following.matched.max(next);
             (following.is_started, following.asked) = (true, None);
-            following.is_level = is_new || (taken.is_ok() && run.flags & FLAG_END != 0);
+            following.is_level = is_new || !lacks;
+            if following.is_level && !is_new {
+                stream.begun = next;
+            }
             // What is not synced yet is said once it is, unless somebody waits.
             if run.flags & FLAG_HURRY != 0 || stream.synced >= following.matched {
                 note_took(&mut replicas.peers, slot, following);

@@ -14,13 +14,13 @@ mod wire;
 
 pub use follow::Heard;
 pub use lead::Want;
-pub use told::{State, Written};
+pub use told::{key_in_slot, State, Written, PROGRESS};
 
 use super::durable::Shows;
 use super::ends::Ends;
 use super::retain::parsed;
 use super::Log;
-use crate::envelope::{KIND_CUT, SUBSCRIPTIONS_SLOT};
+use crate::envelope::KIND_CUT;
 use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
 use crate::problem::{Code, Problem};
 use adopt::Undo;
@@ -130,7 +130,7 @@ struct Stream {
     /// Up to here it counts as committed since this node wrote it alone; others hear of that once it is synced.
     alone: u64,
     synced: u64,
-    /// Where the slot ended when this node began to lead or follow this epoch.
+    /// Where the slot ended when this node began to lead this epoch, or last got level with its leader.
     begun: u64,
     /// Whether this node may lack what it had said that it has: a start found only what was synced, and no leader has given it the rest.
     is_doubtful: bool,
@@ -233,8 +233,10 @@ pub(super) struct Replicas {
     cuts: VecDeque<(u64, u64)>,
     /// Topics whose partitions are made by open records: a partition in another slot takes nothing yet.
     unmade: Vec<u64>,
-    /// Envelopes of the slot of subscriptions that another node leads and that are committed, until somebody took them.
-    told: Vec<Held>,
+    /// Envelopes of internal topics that are committed, until somebody has looked for records of subscriptions in them.
+    unread: Vec<Held>,
+    /// These records, until somebody took them.
+    told: Vec<State>,
     /// How many nodes hold each slot that this one leads.
     copies: u8,
 }
@@ -253,6 +255,7 @@ impl Replicas {
             void_ticks: Vec::new(),
             cuts: VecDeque::new(),
             unmade: Vec::new(),
+            unread: Vec::new(),
             told: Vec::new(),
             copies: 1,
         }
@@ -316,7 +319,6 @@ impl Replicas {
         while self.cuts.front().is_some_and(|(_, end)| *end <= end_lsn) {
             self.cuts.pop_front();
         }
-        self.told.retain(|held| held.lsn >= end_lsn);
         for stream in self.streams.iter_mut().flatten() {
             let gone = stream.held.partition_point(|held| held.lsn < memory_lsn);
             if gone > 0 {
@@ -432,8 +434,8 @@ impl Replicas {
             let Some(&held) = stream.open_held().next() else { break };
             let Some(open) = stream.open.pop_front() else { break };
             self.awaited_bytes -= u64::from(held.length);
-            if slot == SUBSCRIPTIONS_SLOT && matches!(stream.role, Role::Following(_)) {
-                self.told.push(held);
+            if matches!(open.undo, Undo::States { .. }) {
+                self.unread.push(held);
             }
             shown.extend(open.shows);
             ticks.push((open.tick, open.is_spread));

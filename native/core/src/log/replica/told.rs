@@ -1,78 +1,115 @@
-//! Records of `$sys.subscriptions` that are committed, for those who have no subscriptions of their own: a replica, and the next
-//! node that leads their slot.
+//! Records of `$sys.subscriptions` that are committed: every replica knows by them what there is, and the next leader of a slot how far
+//! its subscriptions came.
 //!
-//! In: word of what is committed. Out: keys and values in their order. Invariant: nothing of them can be cut any more.
+//! In: word of what is committed. Out: keys and values in their order. Invariant: nothing of them can be cut any more. Source:
+//! `docs/design/subscription-slots.md`.
 
 use super::super::retain::parsed;
 use super::super::Log;
-use super::{Held, Role};
+use super::{Held, Role, Stream};
 use crate::batch;
-use crate::envelope::{ENVELOPE_LEN, KIND_SUBSCRIPTIONS, SUBSCRIPTIONS_SLOT};
+use crate::envelope::{ENVELOPE_LEN, HOME_SLOT, KIND_SUBSCRIPTIONS};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Key and value; `None`: forgotten.
 pub type State = (Vec<u8>, Option<Vec<u8>>);
 
-/// First bytes of the keys of a subscription, and of how far it came in a partition.
+/// First byte of a key that names its slot.
+const IN_SLOT: u8 = b'/';
+/// Behind the slot: the key is that of a subscription.
 const CONFIG: u8 = b's';
-const PROGRESS: u8 = b'p';
+/// Behind the slot: the key is that of how far a subscription came in a partition.
+pub const PROGRESS: u8 = b'p';
+
+/// What the keys of the records of a slot begin with.
+#[must_use]
+pub fn key_in_slot(slot: u16) -> [u8; 3] {
+    let [high, low] = slot.to_be_bytes();
+    [IN_SLOT, high, low]
+}
+
+/// What a record is about.
+fn kind_of(key: &[u8]) -> Option<u8> {
+    match key {
+        [IN_SLOT, _, _, kind, ..] | [kind, _, ..] => Some(*kind),
+        // It begins an epoch.
+        _ => None,
+    }
+}
 
 /// Where records end that were written: behind a log position, and behind a sequence of their slot.
 #[derive(Clone, Copy, Default)]
 pub struct Written {
     lsn: u64,
+    slot: u16,
     sequence: u64,
 }
 
 impl Log {
-    /// Where the records of subscriptions end that were written until now.
+    /// Where the records of a slot end that were written until now.
     #[must_use]
-    pub fn written(&self) -> Written {
-        Written { lsn: self.ring.head_lsn(), sequence: self.ends.next(SUBSCRIPTIONS_SLOT) }
+    pub fn written(&self, slot: u16) -> Written {
+        Written { lsn: self.ring.head_lsn(), slot, sequence: self.ends.next(slot) }
     }
 
-    /// Whether no crash and no other leader knows less of subscriptions than was written until then.
+    /// Whether no crash and no other leader knows less of that slot than was written until then.
     #[must_use]
     pub fn is_lasting(&self, written: Written) -> bool {
-        let stream =
-            self.replicas.as_ref().and_then(|r| r.streams[usize::from(SUBSCRIPTIONS_SLOT)].as_deref());
+        let stream = self.replicas.as_ref().and_then(|r| r.streams[usize::from(written.slot)].as_deref());
         self.is_synced(written.lsn) && stream.is_none_or(|stream| stream.committed >= written.sequence)
     }
 
-    /// Takes what this node was told since the last call of subscriptions, as their follower: what they are, and how far they came
-    /// when somebody holds retention. To be called after each message, since windows take the records with them.
+    /// Takes the records that became committed since the last call, in whichever slot. How far subscriptions came is among them only
+    /// when somebody holds retention, or may.
     pub fn take_told(&mut self) -> Vec<State> {
-        let Some(replicas) = &mut self.replicas else { return Vec::new() };
-        let mut told = Vec::new();
-        for held in std::mem::take(&mut replicas.told) {
-            self.read_states(held, &mut told);
-        }
-        let mut has_holders = self.has_holders();
-        told.retain(|(key, _)| {
-            has_holders |= key[0] == CONFIG;
-            key[0] == CONFIG || has_holders && key[0] == PROGRESS
-        });
-        told
+        self.read_committed();
+        self.replicas.as_mut().map(|replicas| std::mem::take(&mut replicas.told)).unwrap_or_default()
     }
 
-    /// The records of subscriptions that no window has and that are committed, in the order in which they count. `None` while more may
-    /// be: where this node leads their slot until nothing of it is open; where it follows until it has what its leader told, and
-    /// what it had itself is committed or cut.
+    /// Takes these records out of their envelopes.
+    pub(in crate::log) fn read_committed(&mut self) {
+        let Some(replicas) = self.replicas.as_mut().filter(|replicas| !replicas.unread.is_empty()) else {
+            return;
+        };
+        let (unread, mut told) = (std::mem::take(&mut replicas.unread), std::mem::take(&mut replicas.told));
+        let mut may_hold = self.has_holders() || told.iter().any(|(key, _)| kind_of(key) == Some(CONFIG));
+        for held in unread {
+            self.read_states(held, |key, value| {
+                may_hold |= kind_of(key) == Some(CONFIG);
+                if kind_of(key).is_some_and(|kind| may_hold || kind != PROGRESS) {
+                    told.push((key.to_vec(), value.map(<[u8]>::to_vec)));
+                }
+            });
+        }
+        self.replicas.as_mut().expect("it was there").told = told;
+    }
+
+    /// Whether this node knows all that is committed in these slots: where it leads, once what it found is; where it follows, once it
+    /// has had all that its leader had, and that is committed or cut.
+    #[must_use]
+    pub fn knows_committed(&self, mut slots: Range<u16>) -> bool {
+        let Some(replicas) = self.replicas.as_deref() else { return false };
+        let knows = |stream: &Stream| {
+            let has_all = match &stream.role {
+                Role::Leading(_) => true,
+                Role::Following(following) => following.is_started && following.is_level,
+                Role::Resting => false,
+            };
+            has_all && stream.open.front().is_none_or(|open| open.sequence >= stream.begun)
+        };
+        slots
+            .all(|slot| replicas.streams.get(usize::from(slot)).and_then(Option::as_deref).is_some_and(knows))
+    }
+
+    /// Of each key the last record that no window has and that is committed. `None` until this node holds all slots with others.
     #[must_use]
     pub fn unsealed_subscriptions(&self) -> Option<Vec<State>> {
         let (disk, replicas) = (self.disk.as_ref()?, self.replicas.as_deref()?);
-        let stream = replicas.streams[usize::from(SUBSCRIPTIONS_SLOT)].as_deref()?;
-        let is_known = match &stream.role {
-            Role::Leading(_) => stream.open.is_empty(),
-            Role::Following(following) => {
-                let had = stream.begun.min(self.ends.next(SUBSCRIPTIONS_SLOT));
-                following.is_started && stream.committed >= following.told.max(had)
-            }
-            Role::Resting => false,
-        };
-        if !is_known {
+        if replicas.streams.iter().any(Option::is_none) {
             return None;
         }
-        let (mut lsn, mut older, mut own) = (disk.sealed_lsn(), Vec::new(), Vec::new());
+        let (mut lsn, mut apart, mut at_home) = (disk.sealed_lsn(), BTreeMap::new(), BTreeMap::new());
         for slice in self.ring.range(lsn, self.ring.head_lsn()) {
             let mut bytes = &slice[..];
             while !bytes.is_empty() {
@@ -84,21 +121,26 @@ impl Log {
                         let at = stream.held.binary_search_by_key(&lsn, |held| held.lsn).ok()?;
                         Some(stream.held[at]).filter(|held| held.sequence < stream.committed)
                     });
-                    let states = if envelope.slot == SUBSCRIPTIONS_SLOT { &mut own } else { &mut older };
+                    let states = if envelope.slot == HOME_SLOT { &mut at_home } else { &mut apart };
                     if let Some(held) = held {
-                        self.read_states(held, states);
+                        self.read_states(held, |key, value| {
+                            if kind_of(key).is_some() {
+                                states.insert(key.to_vec(), value.map(<[u8]>::to_vec));
+                            }
+                        });
                     }
                 }
                 lsn += length as u64;
                 bytes = &bytes[length..];
             }
         }
-        older.append(&mut own);
-        Some(older)
+        // As in a window.
+        apart.append(&mut at_home);
+        Some(apart.into_iter().collect())
     }
 
-    /// Adds the records of an envelope that memory has, when they are of subscriptions.
-    fn read_states(&self, held: Held, states: &mut Vec<State>) {
+    /// Gives the records of an envelope that memory has, when they are of subscriptions.
+    fn read_states(&self, held: Held, mut take: impl FnMut(&[u8], Option<&[u8]>)) {
         let bytes = self.ring.range(held.lsn, held.lsn + u64::from(held.length)).swap_remove(0);
         if parsed(&bytes).0.kind != KIND_SUBSCRIPTIONS {
             return;
@@ -108,8 +150,7 @@ impl Log {
             batch::records(&bytes[ENVELOPE_LEN..], &mut scratch).expect("stored batches were verified");
         for record in records {
             let record = record.expect("stored batches were verified");
-            let key = record.key.expect("a state has a key").to_vec();
-            states.push((key, record.value.map(<[u8]>::to_vec)));
+            take(record.key.unwrap_or_default(), record.value);
         }
     }
 }

@@ -1,0 +1,53 @@
+//! The slot that a request about a subscription or a consumer group belongs to.
+//!
+//! In: a whole request. Out: the slot of the name in its path, or in its body where the original's routes have it there. Invariant: a
+//! request that names nothing is the home's, which answers lists and says what is wrong with others. Design:
+//! `docs/design/subscription-slots.md`.
+
+use crate::envelope::HOME_SLOT;
+use crate::http::query::percent_decode_path;
+use crate::http::Head;
+use crate::ids;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// The slot whose subscriptions and groups a request needs; `None` for one that is about something else.
+pub(super) fn slot_of_delivery(head: &Head<'_>, body: &[u8]) -> Option<u16> {
+    let path = head.path.strip_prefix("/v1").unwrap_or(head.path).strip_prefix('/')?;
+    let mut parts = path.split('/');
+    let list = parts.next()?;
+    let mut next = || parts.next().and_then(|part| percent_decode_path(part).ok());
+    let named = |name| member(body, name);
+    let slot = match list {
+        "subscriptions" => next().map(|call| of_subscription(call.split(':').next().unwrap_or_default())),
+        "subscribe" | "unsubscribe" => {
+            let id = next().or_else(|| named("id").map(Into::into));
+            id.map(|id| of_subscription(&id)).or_else(|| named("group_id").map(|group| of_group(&group)))
+        }
+        "consumer-groups" | "offsets" => {
+            if list == "offsets" {
+                // The topic.
+                next();
+            }
+            next().or_else(|| named("group_id").map(Into::into)).map(|group| of_group(&group))
+        }
+        _ => return None,
+    };
+    slot.or(Some(HOME_SLOT))
+}
+
+fn of_subscription(name: &str) -> u16 {
+    ids::slot_of(name.as_bytes(), 0)
+}
+
+/// That of the subscription that its members share.
+fn of_group(name: &str) -> u16 {
+    of_subscription(&format!("group-{:032x}", xxh3_128(name.as_bytes())))
+}
+
+/// A member of a JSON object that is a text, and not empty; the last of two counts.
+fn member(body: &[u8], name: &str) -> Option<String> {
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(body).ok()?;
+    serde_json::from_str(members.get(name)?.get()).ok().filter(|text: &String| !text.is_empty())
+}

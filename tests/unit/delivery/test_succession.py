@@ -1,0 +1,253 @@
+"""Subscriptions and groups lie with the leaders of their slots, and every replica knows which there are."""
+
+import asyncio
+from typing import Final
+
+import pytest
+
+from sprawl._native import decode_envelopes
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.groups import slot_of_group
+from sprawl.delivery.records import ACK_KEYS_KEY, by_slot, slot_of_subscription
+from sprawl.errors import NotFound, Unavailable
+from tests.unit.delivery.shared_log import Node, SharedLog
+
+WORK: Final = slot_of_subscription("work")
+MAIL: Final = slot_of_subscription("mail")
+READERS: Final = slot_of_group("readers")
+
+
+def spread(leads: dict[int, str]) -> SharedLog:
+    """Each node serves what it leads."""
+    log = SharedLog(leads)
+    load(log)
+    return log
+
+
+def load(log: SharedLog) -> None:
+    log.talk()
+    for node in sorted(log.nodes.values(), key=lambda node: 0 not in node.led):
+        assert node.load() or not node.led
+        # The home writes the keys of ack ids.
+        while node.all.tick():
+            pass
+        log.talk()
+
+
+def listed(node: Node, prefix: str = "", limit: int = 100, token: str = "") -> list[str]:
+    return [one.name for one in node.all.page(prefix, limit, token)[0]]
+
+
+async def test_a_subscription_and_all_its_records_lie_in_the_slot_of_its_name() -> None:
+    log = spread({WORK: "b"})
+    home, leader, other = log.nodes.values()
+    before = len(other.disk)
+    for node in (home, other):
+        with pytest.raises(Unavailable):
+            node.subscribe("work", "jobs")
+    leader.subscribe("work", "jobs")
+    home.publish("jobs", "one")
+    log.talk()
+    await leader.ack("work", *leader.take("work"))
+    log.talk()
+    envelopes, _ = decode_envelopes(other.disk[before:])
+    assert {slot for kind, slot, *_ in envelopes if kind == 4} == {WORK}
+
+
+async def test_the_end_of_a_leader_holds_up_its_own_subscriptions_alone() -> None:
+    log = spread({WORK: "b", MAIL: "c"})
+    home, leader, other = log.nodes.values()
+    leader.subscribe("work", "jobs")
+    other.subscribe("mail", "jobs")
+    home.publish("jobs", *"123")
+    log.talk()
+    done, late, _ = leader.take("work")
+    await leader.ack("work", done)
+    mail = other.take("mail")
+    log.talk()
+    log.agree({WORK: "c", MAIL: "c"})
+    log.talk("ab", "bc")
+    assert other.load()
+    # What it had given before is in flight as ever.
+    assert not other.take("mail")
+    await other.ack("mail", *mail)
+    await other.ack("work", late)
+    assert other.texts("work") == ["3"]
+
+
+async def test_an_ack_id_of_another_leader_is_foreign_and_not_forged() -> None:
+    log = spread({WORK: "b", MAIL: "c"})
+    home, leader, other = log.nodes.values()
+    leader.subscribe("work", "jobs")
+    other.subscribe("mail", "jobs")
+    home.publish("jobs", "one")
+    log.talk()
+    assert await other.all.judge("mail", "ack", [leader.take("work")[0]["ack_id"]]) == ["foreign"]
+
+
+def test_nothing_is_served_before_slot_0_and_the_keys_of_ack_ids_are_there() -> None:
+    log = SharedLog({WORK: "b"})
+    home, leader, _ = log.nodes.values()
+    log.talk()
+    assert not leader.load()
+    while home.all.tick():
+        pass
+    log.talk()
+    assert leader.load()
+    leader = log.start_again("b")
+    log.agree({WORK: "b"})
+    log.talk("ab")
+    assert not leader.load()
+    log.talk()
+    assert leader.load()
+
+
+def test_every_node_lists_and_counts_those_of_all_leaders_once() -> None:
+    names = [f"s{number}" for number in range(9)]
+    log = spread({slot_of_subscription(name): "abc"[at % 3] for at, name in enumerate(names)})
+    for at, name in enumerate(names):
+        log.nodes["abc"[at % 3]].subscribe(name, "jobs", f"own.{name}")
+    assert listed(log.nodes["a"]) == names[::3], "of others it shows what is committed"
+    log.talk()
+    log.nodes["b"].all.delete("s1")
+    log.nodes["c"].subscribe("s2", "other")
+    log.talk()
+    left = [name for name in names if name != "s1"]
+    for node in log.nodes.values():
+        assert listed(node) == left
+        assert [node.all.count(topic) for topic in ("jobs", "other", "own.s1")] == [7, 1, 0]
+        assert listed(node, "s5") == ["s5"]
+        found, token = node.all.page("s", 3, "s0")
+        assert ([one.name for one in found], token) == (["s2", "s3", "s4"], "s4")
+        assert node.all.page("", 4, "s4")[1] is None
+
+
+def test_what_was_cut_is_listed_nowhere() -> None:
+    log = spread({WORK: "b"})
+    leader = log.nodes["b"]
+    leader.subscribe("work", "jobs")
+    leader.turn()
+    assert listed(leader) == ["work"]
+    log.agree({WORK: "c"})
+    load(log)
+    assert [listed(node) for node in log.nodes.values()] == [[], [], []]
+
+
+def test_a_group_and_its_offsets_go_with_their_slot() -> None:
+    log = spread({READERS: "b"})
+    home, leader, heir = log.nodes.values()
+    leader.groups.put("readers", ["jobs"], ["one"], None)
+    leader.groups.reset(("readers", "jobs", 0), 7)
+    home.groups.put("stays", ["jobs"], [], None)
+    log.talk()
+    assert [group.name for group in home.all.registry.groups(home.all.slots)] == ["readers"]
+    log.agree({READERS: "c"})
+    load(log)
+    assert heir.groups.get("readers").members == ("one",)
+    assert heir.groups.committed(("readers", "jobs", 0)).offset == 7
+    assert [[group.name for group in node.groups] for node in (home, leader)] == [["stays"], []]
+    with pytest.raises(NotFound):
+        leader.groups.committed(("readers", "jobs", 0))
+
+
+async def test_a_slot_that_goes_and_comes_back_while_it_is_read_is_read_again() -> None:
+    log = spread({WORK: "b"})
+    home, leader, heir = log.nodes.values()
+    leader.subscribe("work", "jobs")
+    home.publish("jobs", "one", "two")
+    log.talk()
+    log.agree({WORK: "c"})
+    log.talk()
+    heir.succession.lead(heir.led)
+    loading = heir.succession.load()
+    loading.send(None)
+    log.agree({WORK: "b"})
+    log.talk()
+    assert leader.load()
+    await leader.ack("work", leader.take("work")[0])
+    log.talk()
+    log.agree({WORK: "c"})
+    log.talk()
+    heir.succession.lead(heir.led)
+    with pytest.raises(StopIteration):
+        loading.send(None)
+    assert "work" not in heir.all
+    assert heir.load()
+    assert heir.texts("work") == ["two"]
+
+
+async def test_slots_are_loaded_as_they_come() -> None:
+    log = spread({WORK: "b"})
+    log.nodes["b"].subscribe("work", "jobs")
+    log.talk()
+    heir = log.start_again("c")
+    shown = asyncio.Event()
+    heir.succession.attach(heir, shown.set)
+    running = asyncio.ensure_future(heir.succession.run())
+    log.agree({WORK: "c"})
+    log.talk()
+    heir.succession.lead(heir.led)
+    async with asyncio.timeout(60):
+        while "work" not in heir.all:
+            await shown.wait()
+            shown.clear()
+    running.cancel()
+
+
+def test_deliveries_are_counted_by_the_slot_of_their_subscription() -> None:
+    log = spread({})
+    home = log.nodes["a"]
+    home.subscribe("work", "jobs")
+    home.publish("jobs", *"123")
+    log.talk()
+    home.take("work")
+    log.now_ns += SECOND_NS
+    home.all.tick()
+    assert home.all.take_delivered() == {WORK: 3}
+    assert not home.all.take_delivered()
+
+
+async def _with_earlier_records(leads: dict[int, str]) -> SharedLog:
+    """A log that an earlier version wrote: one of three messages is settled in `work`, which holds retention."""
+    log = spread({})
+    home = log.nodes["a"]
+    home.publish("jobs", *"123")
+    log.talk()
+    disks = {name: node.disk for name, node in log.nodes.items()}
+    home.subscribe("work", "jobs", hold_retention=True)
+    home.groups.put("readers", ["jobs"], [], None)
+    home.groups.reset(("readers", "jobs", 0), 2)
+    await home.ack("work", home.take("work")[0])
+    log.talk()
+    own, unslotted = by_slot(dict(home.replicas.unsealed_subscriptions() or ()))
+    earlier = [*own[WORK].items(), *own[READERS].items(), (ACK_KEYS_KEY, unslotted[ACK_KEYS_KEY])]
+    for name, disk in disks.items():
+        log.nodes[name].disk = disk
+        log.start_again(name)
+    log.agree(leads)
+    log.nodes["a"].engine.record_subscriptions(0, earlier, log.now_ns)
+    log.nodes["a"].engine.topic_put("jobs", {"retention": {"count": 1}})
+    return log
+
+
+async def test_records_of_earlier_versions_go_to_their_slots_and_hold_retention_meanwhile() -> None:
+    log = await _with_earlier_records({WORK: "b", READERS: "c"})
+    home, leader, other = log.nodes.values()
+    log.talk()
+    assert [node.kept("jobs") for node in log.nodes.values()] == [3, 3, 3]
+    load(log)
+    assert listed(home) == ["work"]
+    assert (home.kept("jobs"), other.kept("jobs")) == (2, 2)
+    assert leader.texts("work") == ["2", "3"]
+    assert other.groups.committed(("readers", "jobs", 0)).offset == 2
+
+
+async def test_earlier_records_count_for_nothing_once_their_slot_has_them() -> None:
+    log = await _with_earlier_records({WORK: "b"})
+    load(log)
+    log.nodes["b"].all.delete("work")
+    log.talk()
+    log.agree({WORK: "c"})
+    load(log)
+    assert log.nodes["c"].all.serves("work")
+    assert [listed(node) for node in log.nodes.values()] == [[], [], []]
