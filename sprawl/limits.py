@@ -153,7 +153,7 @@ LEADER_WAIT_NS: Final = 1_000_000_000
 LEADER_PAUSE_NS: Final = 30_000_000_000
 # Seconds for which a request waits for an offset that another node may have given a moment ago.
 LEADER_WORD_S: Final = 1
-# Seconds after which the next home takes a topic for gone that its subscriptions read and that nobody told it of.
+# Seconds after which the next leader of a subscription takes a topic for gone that this reads and that nobody told it of.
 EARLY_KEPT_S: Final = 60
 # Requests of one connection that other nodes have not answered; further ones wait.
 FORWARDED_REQUESTS_MAX: Final = 1_024

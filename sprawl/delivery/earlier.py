@@ -23,6 +23,9 @@ from sprawl.delivery.records import (
 MARK_KEY: Final = b"m\0\0"
 """Of the record which says that a slot has its earlier ones."""
 
+EARLIER_PREFIXES: Final = (b"s", b"p", b"g", b"c", b"o", b"i")
+"""What their keys begin with."""
+
 
 def earlier_by_slot(earlier: Mapping[bytes, bytes]) -> dict[int, SlotRecords]:
     """Records by the slots in which they belong; progress of nobody is left out. Raises LogDamaged."""

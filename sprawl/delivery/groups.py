@@ -8,7 +8,7 @@ its name. Members read topics themselves, or share the subscription of their gro
 
 import re
 import struct
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 from operator import gt
@@ -115,6 +115,8 @@ class Groups:
         # How many partitions their topics had when members were last told who reads what.
         self._counts: dict[str, tuple[int, ...]] = {}
         self._offsets: dict[Place, Committed] = {}
+        # Slots that have had any.
+        self._slots: set[int] = set()
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
@@ -123,6 +125,7 @@ class Groups:
             if is_group(key):
                 group = read_group(value)
                 self._groups[group.name] = group
+                self._slots.add(slot_of_group(group.name))
                 counts = tuple(orjson.loads(found.get(_COUNTS + key[1:], b"[]")))
                 if len(counts) == len(group.topics):
                     self._counts[group.name] = counts
@@ -132,9 +135,13 @@ class Groups:
                 # An earlier version writes offsets alone, also in a later topic.
                 topic_id = topic_id if known_ns == at_ns else 0
                 self._offsets[name, topic, partition] = Committed(offset, at_ns, topic_id)
+                self._slots.add(slot_of_group(name))
 
-    def give_up(self, slots: Container[int]) -> None:
+    def give_up(self, slots: Collection[int]) -> None:
         """Forgets those of some slots: another node has them from now on."""
+        if self._slots.isdisjoint(slots):
+            return
+        self._slots.difference_update(slots)
         names = self._groups.keys() | {name for name, _, _ in self._offsets}
         gone = {name for name in names if slot_of_group(name) in slots}
         for name in gone:
@@ -163,10 +170,16 @@ class Groups:
         # One that is yet to come begins with one.
         return tuple(1 if topic is None else len(topic["partitions"]) for topic in found)
 
+    def _write(self, name: str, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Appends records of a group to its slot: all last, or none."""
+        slot = slot_of_group(name)
+        self._records.write_all(slot, records)
+        self._slots.add(slot)
+
     def _keep(self, group: Group, counts: tuple[int, ...]) -> None:
         key = _group_key(group.name)
         records = [(key, orjson.dumps(group)), (_COUNTS + key[1:], orjson.dumps(counts))]
-        self._records.write_all(slot_of_group(group.name), records)
+        self._write(group.name, records)
         self._groups[group.name], self._counts[group.name] = group, counts
 
     def put(
@@ -205,11 +218,11 @@ class Groups:
         if self._groups.pop(name, None) is not None:
             key = _group_key(name)
             self._counts.pop(name, None)
-            self._records.write_all(slot_of_group(name), [(_COUNTS + key[1:], None), (key, None)])
+            self._write(name, [(_COUNTS + key[1:], None), (key, None)])
 
     def _forget(self, place: Place) -> None:
         key = _offset_key(place)
-        self._records.write_all(slot_of_group(place[0]), [(_TOPIC + key[1:], None), (key, None)])
+        self._write(place[0], [(_TOPIC + key[1:], None), (key, None)])
         del self._offsets[place]
 
     def committed(self, place: Place) -> Committed:
@@ -266,9 +279,7 @@ class Groups:
         key = _offset_key(place)
         of_topic = _OF_TOPIC.pack(committed.topic_id, committed.at_ns)
         value = orjson.dumps([*place, committed.offset, committed.at_ns])
-        self._records.write_all(
-            slot_of_group(place[0]), [(_TOPIC + key[1:], of_topic), (key, value)]
-        )
+        self._write(place[0], [(_TOPIC + key[1:], of_topic), (key, value)])
         self._offsets[place] = committed
         return committed
 

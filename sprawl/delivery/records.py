@@ -65,7 +65,7 @@ class Records:
 
     def write_all(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         """The same of several, in their order; of a few small ones all last, or none."""
-        head = _IN_SLOT.pack(b"/", slot)
+        head = key_in_slot(slot)
         self._append(slot, [(head + key, value) for key, value in records])
 
     def write_keys(self, keys: AckKeys) -> None:
@@ -90,6 +90,11 @@ class Stored:
 def slot_of_subscription(name: str) -> int:
     """The slot whose leader serves it: the same as of partition 0 of a topic of this name."""
     return slot_of(name, 0)
+
+
+def key_in_slot(slot: int) -> bytes:
+    """What the keys of a slot begin with in the log."""
+    return _IN_SLOT.pack(b"/", slot)
 
 
 def split_key(key: bytes) -> tuple[int | None, bytes]:

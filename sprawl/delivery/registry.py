@@ -41,17 +41,22 @@ class Registry:
         return len(self._groups)
 
     def put(self, number: int, listed: Listed | None) -> None:
-        """The subscription with this id is so from now on; None: there is none."""
+        """The subscription with this id is so from now on; None: there is none.
+
+        Two may have one name for a moment: after a crash in the middle of a seal, records come again of which states have later ones.
+        """
         if (known := self._by_number.pop(number, None)) is not None:
-            del self._by_name[known.name]
-            del self._names[bisect_left(self._names, known.name)]
+            if self._by_name.get(known.name) is known:
+                del self._by_name[known.name]
+                del self._names[bisect_left(self._names, known.name)]
             for topic in known.config.topics:
                 del self._naming[topic][number]
                 if not self._naming[topic]:
                     del self._naming[topic]
         if listed is not None:
+            if listed.name not in self._by_name:
+                insort(self._names, listed.name)
             self._by_number[number] = self._by_name[listed.name] = listed
-            insort(self._names, listed.name)
             for topic in listed.config.topics:
                 self._naming.setdefault(topic, {})[number] = listed.slot
 

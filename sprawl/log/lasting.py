@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from sprawl._native import last_entries, last_sequences, snapshot_entries
 from sprawl.limits import KNOWN_VALUES_PUT_MAX, STATES_PUT_MAX
-from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter, counter_of, epoch_of
+from sprawl.log.store import LogStore, counter, counter_of, epoch_of
 from sprawl.log.windows import Window
 
 TOPIC_STATE: Final = b"topic:"
@@ -101,9 +101,13 @@ def is_of_subscriptions(name: bytes) -> bool:
     return name.startswith((_SUBSCRIPTION, _SUBSCRIPTIONS_END))
 
 
-def subscriptions_known(store: LogStore) -> dict[bytes, bytes]:
-    """The last record of each key of ``$sys.subscriptions``, by the states."""
-    return {name[len(_SUBSCRIPTION) :]: value for name, value in store.state_iter(_SUBSCRIPTION)}
+def subscriptions_known(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
+    """The last record of each key of ``$sys.subscriptions`` that begins with one of the ``prefixes``, by the states."""
+    return {
+        name[len(_SUBSCRIPTION) :]: value
+        for prefix in prefixes
+        for name, value in store.state_iter(_SUBSCRIPTION + prefix)
+    }
 
 
 def subscription_states(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
@@ -131,9 +135,6 @@ def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) ->
         some = found[at : at + STATES_PUT_MAX]
         put = subscription_states({key: record for key, record in some if record is not None})
         parts.append((put, [_SUBSCRIPTION + key for key, record in some if record is None]))
-    if any(key.startswith(_IN_SLOT) for key in records):
-        # An older version would go on without them.
-        parts[0][0][FORMAT_STATE] = counter(FORMAT)
     parts[-1][0].update(subscriptions_state(end_lsn))
     return parts
 

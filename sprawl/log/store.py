@@ -63,7 +63,7 @@ Database = Literal["log", "index", "state"]
 """One of the named databases, for who copies all of it."""
 
 FORMAT: Final = 4
-"""Of a log that may have records of subscriptions in their slots; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
+"""Of a log that this version has started with: records of subscriptions lie in their slots. 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
 
 FOLDER_NAME: Final = "log"
 DATA_NAME: Final = "data.mdb"
@@ -403,8 +403,7 @@ class LogStore:
         What a crash leaves between two steps is whole: the index names batches that nobody needs
         and that are gone. All of it may be done again.
         """
-        # An older version would take what was cleaned for damage.
-        self.state_put({FORMAT_STATE: counter(FORMAT), **cleaning.states})
+        self.state_put(cleaning.states)
         yield
         for states in cleaning.known:
             self.state_put(states)

@@ -410,9 +410,9 @@ class DiskTier:
             return b""
         return data
 
-    async def subscriptions_sealed(self) -> dict[bytes, bytes]:
-        """What ``$sys.subscriptions`` holds, by key, as far as windows have it."""
-        return await self._run(partial(subscriptions_known, self.store))
+    async def subscriptions_sealed(self, prefixes: Sequence[bytes] = (b"",)) -> dict[bytes, bytes]:
+        """What ``$sys.subscriptions`` holds under keys that begin so, as far as windows have it."""
+        return await self._run(partial(subscriptions_known, self.store, prefixes))
 
     async def stop(self) -> bool:
         """Commits what is there; False when something was left. Nothing is appended any more."""

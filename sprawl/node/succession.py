@@ -8,21 +8,23 @@ docs/design/subscription-slots.md.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 from sprawl._native import Engine, Replicas
 from sprawl.delivery.ack_keys import AckKeys
-from sprawl.delivery.earlier import MARK_KEY, earlier_by_slot, with_earlier
+from sprawl.delivery.earlier import EARLIER_PREFIXES, MARK_KEY, earlier_by_slot, with_earlier
 from sprawl.delivery.groups import Groups, is_group, read_group
 from sprawl.delivery.holders import Holders
 from sprawl.delivery.live import Watcher
 from sprawl.delivery.records import (
     ACK_KEYS_KEY,
     Records,
+    SlotRecords,
     by_slot,
     config_number,
     is_config,
+    key_in_slot,
     progress_place,
     slot_of_subscription,
     split_key,
@@ -37,6 +39,8 @@ from sprawl.model import HOME_SLOT
 _LOOK_S: Final = 0.02
 # What takes long pauses after so many seconds.
 _TURN_S: Final = 0.005
+# Slots that are read at once, and records that are looked at between two looks at the time.
+_AT_ONCE: Final = 64
 
 Told = Iterable[tuple[bytes, bytes | None]]
 """Keys and values in their order; None: forgotten."""
@@ -45,7 +49,7 @@ Told = Iterable[tuple[bytes, bytes | None]]
 class Succession:
     """Made with the node; ``run`` begins once others hold its log.
 
-    ``sealed`` reads the records that windows have. ``changed`` is told the name of each subscription that comes or goes.
+    ``sealed`` reads the records that windows have under keys that begin so. ``changed`` is told the name of each subscription that comes or goes.
     """
 
     def __init__(
@@ -55,7 +59,7 @@ class Succession:
         delivery: Subscriptions,
         groups: Groups,
         *,
-        sealed: Callable[[], Awaitable[dict[bytes, bytes]]],
+        sealed: Callable[[Sequence[bytes]], Awaitable[dict[bytes, bytes]]],
         changed: Callable[[str], None],
     ) -> None:
         self._engine: Final = engine
@@ -75,13 +79,15 @@ class Succession:
         self._keys: AckKeys | None = None
         # Slots that ever had a record.
         self._used: Final[set[int]] = set()
-        # Of earlier versions: whether there are records, the slots of those that hold retention, and the slots that have theirs.
-        self._has_earlier = False
+        # Of earlier versions: records by their slots, None while they are yet to be read; the slots of those that hold retention;
+        # the slots that have theirs.
+        self._earlier: dict[int, SlotRecords] | None = {}
         self._earlier_holders: Final[dict[bytes, int]] = {}
         self._marked: Final[set[int]] = set()
         self._led: frozenset[int] = frozenset()
         # Those that were led all the time since they began to be loaded.
         self._loading: frozenset[int] = frozenset()
+        self._pause_s = 0.0
         self._is_due: Final = asyncio.Event()
         engine.set_delivering(list(delivery.slots))
 
@@ -145,12 +151,16 @@ class Succession:
             await asyncio.sleep(_LOOK_S)
         # These are among them.
         self._replicas.take_told()
-        newest = self._newest = dict(found)
-        known: dict[bytes, bytes | None] = {**await self._sealed()}
-        known |= newest
+        self._newest = dict(found)
+        known: dict[bytes, bytes | None] = {**await self._sealed([b""])}
+        while known or self._newest:
+            # Subscriptions come before how far they are.
+            told = sorted((known | self._newest).items(), key=_is_no_config)
+            known, self._newest = {}, {}
+            for first in range(0, len(told), _AT_ONCE):
+                self._go_on(told[first : first + _AT_ONCE])
+                await self._pause()
         self._newest = None
-        # Subscriptions come before how far they are.
-        self._go_on(sorted(known.items(), key=lambda item: not is_config(split_key(item[0])[1])))
 
     async def load(self) -> bool:
         """Serves the slots that are led and not served yet; False when something of slot 0 has to come first."""
@@ -158,35 +168,62 @@ class Succession:
         if not self._has_had_home() or (self._keys is None and HOME_SLOT not in self._led):
             return False
         slots = self._loading = self._led - self._delivery.slots
-        if HOME_SLOT in slots:
+        earlier = await self._read_earlier()
+        if HOME_SLOT in self._loading:
             self._delivery.use_keys(self._keys)
-        used = slots if self._has_earlier else slots & self._used
-        self._delivery.take_over(slots - used, {})
+        used = slots & (self._used | earlier.keys())
+        self._delivery.take_over(self._loading - used, {})
         self._show()
         if used:
-            unsealed = self._replicas.unsealed_subscriptions()
-            assert unsealed is not None, "it was there when all was gathered"
-            found: dict[bytes, bytes | None] = {**await self._sealed()}
-            await self._take_over(used, found | dict(unsealed))
+            await self._take_over(sorted(used), earlier)
         return True
 
-    async def _take_over(self, slots: frozenset[int], found: Mapping[bytes, bytes | None]) -> None:
+    async def _read_earlier(self) -> dict[int, SlotRecords]:
+        """Records of earlier versions by their slots, but for those that are known to have theirs."""
+        while self._earlier is None:
+            # One that comes meanwhile has them read again.
+            found = self._earlier = {}
+            unsealed = self._unsealed()
+            _, unslotted = by_slot({**await self._sealed(EARLIER_PREFIXES), **unsealed})
+            found |= earlier_by_slot(unslotted)
+            for slot in self._marked:
+                found.pop(slot, None)
+        return self._earlier
+
+    async def _take_over(self, slots: Sequence[int], earlier: dict[int, SlotRecords]) -> None:
         """Serves slots one by one; others have their turns between."""
-        own, unslotted = by_slot(found)
-        earlier = earlier_by_slot(unslotted)
-        pause_s = time.monotonic() + _TURN_S
-        for slot in sorted(slots):
-            if slot not in self._loading:
-                continue
-            records = with_earlier(slot, own.get(slot, {}), earlier.get(slot, {}), self._records)
-            self._groups.take_over(records)
-            for name in self._delivery.take_over([slot], records):
-                self._changed(name)
-            if time.monotonic() >= pause_s:
-                self._show()
-                await asyncio.sleep(0)
-                pause_s = time.monotonic() + _TURN_S
-        self._show()
+        unsealed: dict[int | None, dict[bytes, bytes | None]] = {}
+        for key, value in self._unsealed().items():
+            unsealed.setdefault(split_key(key)[0], {})[key] = value
+        for first in range(0, len(slots), _AT_ONCE):
+            some = slots[first : first + _AT_ONCE]
+            found: dict[bytes, bytes | None] = {**await self._sealed(list(map(key_in_slot, some)))}
+            for slot in some:
+                found |= unsealed.get(slot, {})
+            own, _ = by_slot(found)
+            for slot in some:
+                if slot in self._loading:
+                    self._serve(slot, own.get(slot, {}), earlier.get(slot, {}))
+                    await self._pause()
+            self._show()
+
+    def _serve(self, slot: int, own: SlotRecords, earlier: SlotRecords) -> None:
+        records = with_earlier(slot, own, earlier, self._records)
+        self._groups.take_over(records)
+        for name in self._delivery.take_over([slot], records):
+            self._changed(name)
+
+    def _unsealed(self) -> dict[bytes, bytes | None]:
+        """Committed records that no window has; to be asked before the windows, which may get them meanwhile."""
+        found = self._replicas.unsealed_subscriptions()
+        assert found is not None, "they were there when all was gathered"
+        return dict(found)
+
+    async def _pause(self) -> None:
+        """Lets others have their turn, when it is time for that."""
+        if time.monotonic() >= self._pause_s:
+            await asyncio.sleep(0)
+            self._pause_s = time.monotonic() + _TURN_S
 
     def _show(self) -> None:
         """Lets requests through to what is served."""
@@ -221,6 +258,8 @@ class Succession:
             registry.put_group(slot, key, None if value is None else read_group(value))
         elif key == MARK_KEY:
             self._marked.add(slot)
+            if self._earlier:
+                self._earlier.pop(slot, None)
 
     def _go_on_unslotted(self, key: bytes, value: bytes | None) -> None:
         if key == ACK_KEYS_KEY:
@@ -228,9 +267,13 @@ class Succession:
             if HOME_SLOT not in self._delivery.slots:
                 self._delivery.use_keys(self._keys)
             return
-        self._has_earlier = True
+        self._earlier = None
         self._earlier_holders.pop(key, None)
         if is_config(key) and value is not None:
             stored = stored_of(value)
             if stored.config.hold_retention:
                 self._earlier_holders[key] = slot_of_subscription(stored.name)
+
+
+def _is_no_config(record: tuple[bytes, bytes | None]) -> bool:
+    return not is_config(split_key(record[0])[1])

@@ -184,8 +184,9 @@ def _has_three_leaders(node: NodeProcess) -> bool:
 
 def served_count(node: NodeProcess) -> int:
     """Subscriptions that a node has itself."""
-    lines = httpx.get(f"{node.url}/metrics", timeout=60).text.splitlines()
-    (line,) = (line for line in lines if line.startswith("sprawl_subscriptions{"))
+    answer = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
+    lines = answer.text.splitlines()
+    (line,) = (line for line in lines if line.startswith("sprawl_subscriptions "))
     return int(float(line.split()[-1]))
 
 

@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
@@ -103,8 +104,10 @@ class Cluster:
             repeats=True,
         )
         for number, node in enumerate(self.nodes):
+            # The checker knows groups of one member.
+            own = replace(chosen, group=chosen.group and f"{chosen.group}-{node.name}")
             self._workloads[node.name] = Workload(
-                node.port, self.history, chosen, number, node.address
+                node.port, self.history, own, number, node.address
             )
         self._make_topics(chosen)
         for workload in self._workloads.values():
@@ -279,6 +282,10 @@ class Cluster:
             # Now and then a slot has no leader.
             self.wait_until(lambda: httpx.put(url, json=made, timeout=60).status_code != 503)  # noqa: B023 # it has run before the next
             self.wait_until(lambda: self._knows(topic, httpx.get(url, timeout=60)))  # noqa: B023 # as above
+        group = {"topics": sorted({topic for topic, _ in plan.all_partitions()})}
+        for name in filter(None, (workload.plan.group for workload in self._workloads.values())):
+            url = f"{self.nodes[0].url}/consumer-groups/{name}"
+            self.wait_until(lambda: httpx.put(url, json=group, timeout=60).is_success)  # noqa: B023 # as above
 
     def _knows(self, topic: str, answer: httpx.Response) -> bool:
         if answer.status_code == 503:

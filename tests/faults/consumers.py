@@ -15,6 +15,8 @@ from tests.faults.workload import ANSWER_S, ID_HEADER, entry_of, receipt_of
 
 # A consumer that finds nobody asks again after this time; no outcome depends on it.
 _RETRY_S: Final = 0.05
+# What a node answers while the slot of the subscription changes its leader.
+_LEADERLESS: Final = (503, 504)
 
 
 class Consumers:
@@ -30,6 +32,7 @@ class Consumers:
         count: int,
         pull_count: int,
         lease_s: float,
+        name: str = "consumer",
     ) -> None:
         self._url = url
         self._history = history
@@ -39,7 +42,7 @@ class Consumers:
         self._is_over = threading.Event()
         self._errors: list[BaseException] = []
         self._threads = [
-            threading.Thread(target=self._run, args=(f"consumer-{number}",))
+            threading.Thread(target=self._run, args=(f"{name}-{number}",))
             for number in range(count)
         ]
 
@@ -57,9 +60,11 @@ class Consumers:
             raise self._errors[0]
 
     def settled(self) -> int:
-        """Asks how far the subscription has come, and writes it down."""
+        """Asks how far the subscription has come, and writes it down; 0 when nobody says."""
         begin = now()
         answer = httpx.get(f"{self._url}{self._path}", timeout=ANSWER_S)
+        if answer.status_code in _LEADERLESS:
+            return 0
         (partition,) = answer.json()["partitions"]
         offset = int(partition["cursor"])
         self._history.write({**self._place, "op": "settled", "t_inv": begin, "offset": offset})
@@ -81,7 +86,7 @@ class Consumers:
     def _work(self, client: httpx.Client, proc: str) -> None:
         begin = now()
         answer = client.post(f"{self._path}:pull", json=self._asked)
-        if answer.status_code == 503:
+        if answer.status_code in _LEADERLESS:
             return
         assert answer.status_code == 200, answer.text
         given = answer.json()["messages"]
@@ -93,7 +98,9 @@ class Consumers:
         begin, results = now(), ["unknown"] * len(given)
         try:
             ids = {"ack_ids": [message["ack_id"] for message in given]}
-            results = client.post(f"{self._path}:ack", json=ids).json()["results"]
+            answer = client.post(f"{self._path}:ack", json=ids)
+            if answer.status_code not in _LEADERLESS:
+                results = answer.json()["results"]
         finally:
             event |= {"t_inv": begin, "t_ret": now(), "op": "ack"}
             offsets = [message["offset"] for message in given]

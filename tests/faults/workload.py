@@ -498,7 +498,7 @@ def _commit(client: _Client, place: Event, offset: int) -> Iterator[Event]:
         begin = now()
         answer = client.exchange(request)
         event = {**place, "op": op, "t_inv": begin, "t_ret": now(), "offset": offset}
-        if answer is None or answer.status == 503:
+        if answer is None or answer.status in (503, 504):
             yield event | {"outcome": "unknown"}
         elif answer.status == 404 and op == "committed":
             yield event | {"outcome": "ok", "offset": 0}

@@ -314,10 +314,10 @@ fn cut_off_from_the_majority_it_reads_and_does_not_publish() {
     assert_eq!(status(&ask(&mut edge, get(&format!("/v1/topics/{topic}/messages")))), "200");
     for (line, is_refused) in [
         ("PUT /v1/topics/new", true),
-        ("DELETE /v1/subscriptions/s", true),
-        ("POST /v1/subscriptions/s:ack", true),
+        ("DELETE /v1/subscriptions/jobs", true),
+        ("POST /v1/subscriptions/jobs:ack", true),
         ("POST /subscribe", true),
-        ("POST /v1/subscriptions/s:pull", false),
+        ("POST /v1/subscriptions/jobs:pull", false),
         ("POST /v1/cluster/members/b:remove", false),
         ("GET /v1/topics", false),
     ] {
@@ -328,7 +328,7 @@ fn cut_off_from_the_majority_it_reads_and_does_not_publish() {
     }
     let acks = "{\"ack_ids\":[\"a\"]}";
     let pull = format!(
-        "POST /v1/subscriptions/s:pull HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n{acks}",
+        "POST /v1/subscriptions/jobs:pull HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n{acks}",
         acks.len()
     );
     assert_eq!(status(&ask(&mut edge, pull)), "503");

@@ -101,7 +101,7 @@ class Host(Protocol):
         """Another one is."""
 
     def lead(self, slots: frozenset[int]) -> None:
-        """This node leads these slots, and what it found there is committed. The log still leads those that it did before."""
+        """This node leads these slots, does not give them away, and what it found there is committed. The log still leads those that it did before."""
 
 
 class _Duty(NamedTuple):
@@ -911,7 +911,8 @@ class Replicator:
 
     def _serve_settled(self) -> None:
         """A slot that is served stays so in its next epoch, while this node leads it."""
-        self._serve((self._served or frozenset()) | (self._places.led.keys() - self._unsettled))
+        waiting = self._unsettled.union(self._gift.paused if self._gift is not None else ())
+        self._serve((self._served or frozenset()) | (self._places.led.keys() - waiting))
 
     def _serve(self, slots: frozenset[int]) -> None:
         if slots != self._served:
@@ -1056,6 +1057,8 @@ class Replicator:
         if self._table is None or self._gift or is_away or not is_near or not gift.plans:
             return
         self._gift = gift
+        # Consumers that are connected would go on writing, and the other one would never have all.
+        self._serve((self._served or frozenset()).difference(gift.paused))
         self._take_duties()
         gift.ends = {slot: end for slot, _, _, end, *_ in self._log.stands() if slot in gift.plans}
         if gift.paused:

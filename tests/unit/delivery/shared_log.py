@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from itertools import permutations
 from typing import Any, Final, TypeVar
 
@@ -57,7 +57,7 @@ class Node:
         self.led: frozenset[int] = frozenset()
         self.has_table = False
 
-    async def _sealed(self) -> dict[bytes, bytes]:
+    async def _sealed(self, _prefixes: Sequence[bytes]) -> dict[bytes, bytes]:
         """All is in memory; others have a turn meanwhile."""
         await asyncio.sleep(0)
         return {}

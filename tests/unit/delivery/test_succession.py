@@ -7,8 +7,10 @@ import pytest
 
 from sprawl._native import decode_envelopes
 from sprawl.clock import SECOND_NS
+from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.groups import slot_of_group
 from sprawl.delivery.records import ACK_KEYS_KEY, by_slot, slot_of_subscription
+from sprawl.delivery.registry import Listed, Registry
 from sprawl.errors import NotFound, Unavailable
 from tests.unit.delivery.shared_log import Node, SharedLog
 
@@ -120,6 +122,14 @@ def test_every_node_lists_and_counts_those_of_all_leaders_once() -> None:
         found, token = node.all.page("s", 3, "s0")
         assert ([one.name for one in found], token) == (["s2", "s3", "s4"], "s4")
         assert node.all.page("", 4, "s4")[1] is None
+
+
+def test_records_that_come_again_behind_later_ones_leave_the_later_subscription() -> None:
+    registry, config = Registry(), SubscriptionConfig(topics=("jobs",))
+    for number, is_there in ((2, True), (1, True), (1, False), (2, True)):
+        registry.put(number, Listed("work", config, WORK) if is_there else None)
+    assert [one.name for one in registry.listed("", ())] == ["work"]
+    assert registry.count("jobs", ()) == 1
 
 
 def test_what_was_cut_is_listed_nowhere() -> None:

@@ -1,6 +1,9 @@
 """A node that drains leads only while nobody else can."""
 
-from sprawl.limits import REPLICA_STEP_TICKS
+import pytest
+
+from sprawl._native import slot_of
+from sprawl.limits import REPLICA_STEP_TICKS, SLOTS_COUNT
 from tests.unit.cluster.replication.nodes import TOPICS, World
 
 
@@ -50,3 +53,18 @@ def test_two_that_drain_do_not_hand_slots_to_and_fro() -> None:
     _pump(world)
     assert world.nodes[leader].table is not None
     assert world.nodes[leader].table.table_epoch == epoch
+
+
+@pytest.mark.parametrize("is_taken", [True, False])
+def test_subscriptions_of_a_slot_write_nothing_more_once_it_is_given_away(is_taken: bool) -> None:
+    world = World(1, copies=0)
+    home = world.heal()
+    _pump(world)
+    heir = min(world.nodes.keys() - {home})
+    slot, every = slot_of("one", 0), frozenset(range(SLOTS_COUNT))
+    world.nodes[home].publish("one", "X")
+    world.nodes[home].replicator.move([slot], heir)
+    assert world.nodes[home].served == every - {slot}
+    _pump(world, () if is_taken else (home + heir,))
+    served = [world.nodes[name].served for name in (home, heir)]
+    assert served == ([every - {slot}, {slot}] if is_taken else [every, set()])

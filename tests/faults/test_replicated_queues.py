@@ -1,0 +1,116 @@
+"""Row K1 on the work queues of a cluster: subscriptions with leaders of their own, which are killed one after another.
+
+Consumers of each ask every node, and a consumer group commits beside them. The checker judges as in ``test_work_queue``.
+"""
+
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, Final
+
+import httpx
+import pytest
+
+from sprawl._native import slot_of
+from tests.faults.cluster import Cluster
+from tests.faults.consumers import Consumers
+from tests.faults.faults import Kill9
+from tests.faults.node import NodeProcess
+from tests.faults.scene import per_form
+
+pytestmark = [
+    pytest.mark.fault,
+    pytest.mark.K1,
+    pytest.mark.timeout(3_600),
+    pytest.mark.needs("namespaces"),
+]
+
+KILLS: Final = per_form(1, 1, 30)
+TOPIC: Final = "faults-0"
+# Their slots lie far apart, and with three leaders where each leads a third.
+NAMES: Final = [
+    next(
+        name
+        for name in map("work-{}".format, range(1_000))
+        if slot_of(name, 0) % 3 == third and slot_of(name, 0) // 1_366 == third
+    )
+    for third in range(3)
+]
+_LEASE_S: Final = 3
+# Acknowledged by each node between two steps.
+_ACKS: Final = 30
+
+
+def _asked(cluster: Cluster, method: str, path: str, body: object = None) -> Any:
+    """The answer of the first node, once somebody leads."""
+    answers: list[httpx.Response] = []
+
+    def is_answered() -> bool:
+        answers[:] = [httpx.request(method, cluster.nodes[0].url + path, json=body, timeout=60)]
+        return answers[0].status_code not in {503, 504}
+
+    cluster.wait_until(is_answered)
+    return answers[0].raise_for_status().json()
+
+
+def _leaders(cluster: Cluster) -> list[NodeProcess]:
+    """Who leads the subscriptions, as far as somebody does."""
+    rows = _asked(cluster, "GET", "/v1/slots")["slots"]
+    slots = [slot_of(name, 0) for name in NAMES]
+    names = [row["leader"] for row in rows for slot in slots if row["start"] <= slot < row["end"]]
+    return [node for name in names for node in cluster.nodes if node.node_id == name]
+
+
+def _has_settled(consumers: Consumers, end: int) -> bool:
+    return consumers.settled() >= end
+
+
+@pytest.mark.parametrize("program", ["spread", "restless"][: per_form(1, 1, 2)])
+def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -> None:
+    is_calm = cluster.program == "spread"
+    if is_calm:
+        # Slots are spread once, and change their leaders by deaths alone from then on.
+        for node in cluster.nodes[1:]:
+            node.program = "sprawl"
+    cluster.begin(topics=1, partitions=1, readers=1, group="readers")
+    if is_calm:
+        cluster.wait_until(lambda: len(set(_leaders(cluster))) == len(NAMES))
+        cluster.nodes[0].program = "sprawl"
+    config = {"topics": [TOPIC], "from": "earliest", "hold_retention": True}
+    with ExitStack() as stack:
+        asking = []
+        for name in NAMES:
+            _asked(cluster, "PUT", f"/v1/subscriptions/{name}", config)
+            for node in cluster.nodes:
+                consumers = Consumers(
+                    node.url,
+                    cluster.history,
+                    subscription=name,
+                    topic=TOPIC,
+                    count=1,
+                    pull_count=25,
+                    lease_s=_LEASE_S,
+                    name=f"{name}-at-{node.name}",
+                )
+                consumers.start()
+                stack.callback(consumers.stop)
+            asking.append(consumers)
+        for _ in range(KILLS):
+            cluster.wait_for(_ACKS)
+            node = cluster.draw.choice(_leaders(cluster) or cluster.nodes)
+            with Kill9(cluster.history).active(node):
+                cluster.wait_for(_ACKS, cluster.others(node))
+            cluster.start_all()
+        cluster.rest()
+        (partition,) = _asked(cluster, "GET", f"/v1/topics/{TOPIC}")["partitions"]
+        for consumers in asking:
+            cluster.wait_until(partial(_has_settled, consumers, partition["high_offset"]))
+    report = cluster.verdict()
+    # What is in flight when its slot moves is given again, and a history does not have the moves.
+    after_moves = 0 if is_calm else report.counts.pop("given-early", 0)
+    assert report.is_good, report.lines()
+    again = (
+        report.figures["given again after a death"] + report.figures["given again after a lease"]
+    )
+    title = "leaders of three subscriptions killed under their consumers"
+    figures = {"given_again": again + after_moves, "commits": report.figures["commits"]}
+    cluster.note("K1-queues", title, report, times=KILLS, **figures, lost=0)
