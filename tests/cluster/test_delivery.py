@@ -8,6 +8,7 @@ import httpx
 
 from sprawl._native import slot_of
 from sprawl.delivery.groups import slot_of_group
+from sprawl.limits import SLOTS_COUNT
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until
 from tests.faults.node import NodeProcess
 
@@ -179,7 +180,7 @@ def spread(nodes: Nodes) -> dict[str, NodeProcess]:
 
 def _has_three_leaders(node: NodeProcess) -> bool:
     rows = ask(node, "/v1/slots")["slots"]
-    return [row["leader"] for row in rows] == [NAMES[at % 3] for at in range(len(rows))]
+    return [row["leader"] for row in rows] == [NAMES[at % 3] for at in range(SLOTS_COUNT)]
 
 
 def served_count(node: NodeProcess) -> int:
