@@ -33,6 +33,11 @@ def first_start(now_ns: int) -> int:
     return now_ns // 1_000_000 * _STARTS_COUNT_MAX + 1
 
 
+def first_start_after(number: int) -> int:
+    """The lowest first start of a directory that is later than the one of this start."""
+    return (number // _STARTS_COUNT_MAX + 1) * _STARTS_COUNT_MAX + 1
+
+
 def is_of_one_directory(number: int, other: int) -> bool:
     """Whether two starts are of the same data directory."""
     return number // _STARTS_COUNT_MAX == other // _STARTS_COUNT_MAX

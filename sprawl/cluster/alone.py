@@ -12,12 +12,19 @@ from sprawl.log.place import sync_folder
 
 _FOLDER_NAME: Final = "raft"
 _NOTE_NAME: Final = "alone"
+ANSWER_NAME: Final = "introduced"
+"""Who took this node in: how it finds its cluster again if it ends before it knows more."""
 
 
 def is_alone(directory: Path) -> bool:
     """True when the node never had a cluster, or is the only member of its own."""
     folder = directory / _FOLDER_NAME
     return not folder.exists() or (folder / _NOTE_NAME).exists()
+
+
+def has_joined(directory: Path) -> bool:
+    """Whether the cluster of the node is one that another node founded."""
+    return (directory / _FOLDER_NAME / ANSWER_NAME).exists()
 
 
 def note_alone(directory: Path) -> None:

@@ -6,33 +6,36 @@ whole and synced, and not before a start has found all it needs; a directory tha
 ``StartError``. Source: docs/design/node.md.
 
 Layout: ``LOCK`` (locked by flock, holds the pid for people), ``node.json`` (format 2; format 1, which
-lacks ``clean`` and ``log_start``, is read and replaced), ``log/`` (the disk tier's, docs/design/disk.md).
+lacks ``clean`` and ``log_start``, is read and replaced), ``log/`` (the disk tier's, docs/design/disk.md),
+``old.N/`` (what was here when the cluster knew a later start, docs/design/cluster.md).
 """
 
 import contextlib
 import errno
 import fcntl
+import itertools
 import json
 import os
 import re
 import secrets
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+import msgspec
 from msgspec import Struct
 
 from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
-from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
+from sprawl.limits import GOSSIP_SEEDS_MAX, NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.journal import JOURNAL_NAME
 from sprawl.log.place import is_rocksdb, require_room, sync_folder
 from sprawl.log.store import DATA_NAME, FOLDER_NAME
-from sprawl.model import first_start
+from sprawl.model import first_start, first_start_after
 
 FORMAT: Final = 2
 FORMATS_READ: Final = (1, 2)
@@ -44,6 +47,20 @@ _CLUSTER_ID: Final = re.compile(r"(?:[0-9a-f]{32})?", re.ASCII)
 _NEUTRAL_NAMES: Final = frozenset({LOCK_NAME, _FRESH_NAME, "lost+found"})
 # Starts that asked a cluster to take them in, and have no answer; with more nothing is known of them.
 _TOLD_STARTS_MAX: Final = 16
+# All that a start takes for the node's log, or for its part in the agreement.
+_OLD_NAMES: Final = (FOLDER_NAME, "copied", "log.damaged", "memory", "raft")
+
+
+@dataclass(frozen=True, slots=True)
+class Resync:
+    """The cluster knows this node by ``start``, which was with another disk: ``seeds`` are to take it in anew.
+
+    ``aside`` numbers the folder to which what is here has yet to go; 0 once it has.
+    """
+
+    start: int
+    seeds: tuple[str, ...]
+    aside: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +70,7 @@ class Identity:
     ``clean`` is false while a node runs and true after an orderly stop. ``log_start`` is the last
     start that had the log under ``log/``, 0 when none was made: one that is gone or older is missed.
     ``cluster_id`` is made once; a bucket holds each cluster's objects under its own. ``told_starts`` are those of which a cluster may
-    know; none where an older version did not note them.
+    know; none where an older version did not note them. ``resync`` is written only while there is one.
     """
 
     format: int
@@ -65,6 +82,7 @@ class Identity:
     log_start: int
     cluster_id: str
     told_starts: tuple[int, ...] = ()
+    resync: Resync | None = None
 
 
 class Directory(Struct):
@@ -110,6 +128,35 @@ class Directory(Struct):
             told = ()
         if told != self.identity.told_starts:
             self._sign(replace(self.identity, told_starts=told))
+
+    def has_missed(self, start: int) -> bool:
+        """Whether that start was with another disk, and later than the last one that is known for certain."""
+        return not self.may_have_told(start) and start > self.identity.told_starts[0]
+
+    @property
+    def replaces(self) -> int:
+        """The start that the cluster has to remove, since this directory took the place of an old one; else 0."""
+        return self.identity.resync.start if self.identity.resync else 0
+
+    def seeds(self, given: Sequence[str]) -> tuple[str, ...]:
+        """Those that are given, and those that are to take this node in anew."""
+        if self.identity.resync is None:
+            return tuple(given)
+        return tuple(dict.fromkeys((*self.identity.resync.seeds, *given)))[:GOSSIP_SEEDS_MAX]
+
+    def note_old(self, start: int, seeds: Sequence[str]) -> Path:
+        """Has the next start set all aside, and ask ``seeds`` to be taken in for ``start``; gives where it will lie.
+
+        Synced on return. Raises StartError.
+        """
+        number = next(n for n in itertools.count(1) if not _aside(self.path, n).exists())
+        self._sign(replace(self.identity, resync=Resync(start, tuple(seeds), number)))
+        return _aside(self.path, number)
+
+    def note_taken_in(self) -> None:
+        """Notes that nothing is to be replaced any more; synced on return. Raises StartError."""
+        if self.identity.resync is not None:
+            self._sign(replace(self.identity, resync=None))
 
     def sign_clean(self) -> None:
         """Notes an orderly end, as its last act; synced on return. Raises StartError."""
@@ -164,6 +211,11 @@ def open_directory(
                 if found is not None and found.node_id != identity.node_id:
                     _refuse_another_member(chosen, found.node_id)
                 warnings += _differences(chosen, found, identity)
+                if found is not None and found.resync is not None and found.resync.aside:
+                    aside = _aside(chosen, found.resync.aside)
+                    _set_aside(chosen, aside, found)
+                    warnings.append(f"the old log and journal are in {aside}; nothing removes them")
+                    identity, found = _successor(identity, found.resync), None
                 if found is None:
                     _write_identity(chosen, identity)
             except BaseException:
@@ -196,7 +248,8 @@ def looked_at(path: str, bind_port: int) -> Iterator[tuple[Path, str]]:
             require_room(chosen)
         except OSError as error:
             raise _unusable(path, error) from error
-        yield chosen, found.cluster_id if found is not None else ""
+        is_new = found is None or (found.resync is not None and found.resync.aside > 0)
+        yield chosen, "" if found is None or is_new else found.cluster_id
 
 
 def new_directory(
@@ -417,6 +470,44 @@ def _identity_of(file: Path, members: dict[str, object]) -> Identity:
         log_start,
         cluster_id,
         told_starts=tuple(told),
+        resync=_resync_of(file, members.get("resync")),
+    )
+
+
+def _resync_of(file: Path, member: object) -> Resync | None:
+    try:
+        return msgspec.convert(member, Resync | None)
+    except msgspec.ValidationError as error:
+        raise _unreadable(file, f"resync is not understood: {error}") from error
+
+
+def _aside(path: Path, number: int) -> Path:
+    return path / f"old.{number}"
+
+
+def _set_aside(path: Path, aside: Path, found: Identity) -> None:
+    """Makes a data directory of its own of what is here, from wherever a crash left that; synced on return."""
+    aside.mkdir(mode=0o700, exist_ok=True)
+    _write_identity(aside, replace(found, resync=None))
+    sync_folder(path)
+    for name in _OLD_NAMES:
+        if os.path.lexists(path / name):
+            (path / name).rename(aside / name)
+    sync_folder(aside)
+    sync_folder(path)
+
+
+def _successor(old: Identity, resync: Resync) -> Identity:
+    """The same node with a new directory, which has no start in common with those before, whatever the clock says."""
+    latest = max(old.boot_counter, resync.start)
+    number = max(first_start(SystemClock().now_ns()), first_start_after(latest))
+    return replace(
+        old,
+        boot_counter=number,
+        log_start=0,
+        cluster_id=_new_cluster_id(),
+        told_starts=(number,),
+        resync=replace(resync, aside=0),
     )
 
 
@@ -472,7 +563,7 @@ def _write_identity(path: Path, identity: Identity) -> None:
     """Replaces ``node.json`` whole: after a crash there is the old one or the new one."""
     fresh = path / _FRESH_NAME
     with fresh.open("w", encoding="utf-8") as stream:
-        members = asdict(identity)
+        members = {name: value for name, value in asdict(identity).items() if value is not None}
         json.dump(members | {"check": _check_of(members)}, stream, separators=(",", ":"))
         stream.write("\n")
         stream.flush()

@@ -21,7 +21,7 @@ from sprawl import limits
 from sprawl.broker.engine import Stats
 from sprawl.broker.find_topic import listed_topics
 from sprawl.clock import Clock
-from sprawl.cluster.alone import is_alone
+from sprawl.cluster.alone import has_joined, is_alone
 from sprawl.cluster.balance import Meter, Plan
 from sprawl.cluster.load import Load
 from sprawl.cluster.rates import Rates
@@ -245,7 +245,8 @@ def build_rooms(
     is_volatile = not settings.has_disk
     _require_same_tier(directory, view.clock, has_disk=settings.has_disk)
     is_new = not has_volatile(directory.path) and is_alone(directory.path)
-    if is_volatile and is_new and not settings.seeds:
+    seeds = directory.seeds(settings.seeds)
+    if is_volatile and is_new and not seeds:
         # It never had company, so it needs no log: one begins with the first other node.
         engine = new_engine()
 
@@ -318,7 +319,14 @@ def build_rooms(
     if contact is not None:
         worker = contact.hand_over(tasks)
         cloud = _cloud_tier(
-            settings, view, worker, identity.cluster_id, engine, disk, lambda: joining.moves
+            settings,
+            view,
+            worker,
+            identity.cluster_id,
+            engine,
+            disk,
+            lambda: joining.moves,
+            may_join=bool(seeds) or has_joined(directory.path),
         )
     records = Records(engine, has_disk=True, now_ns=view.now_ns)
     # Those of a replica are loaded by who leads.
@@ -421,7 +429,8 @@ class _Joining:
             forecasts,
         )
         is_replica = held is not None and held.is_replica
-        self.is_alone: Final = not settings.seeds and not is_replica and is_alone(directory.path)
+        self._seeds: Final = directory.seeds(settings.seeds)
+        self.is_alone: Final = not self._seeds and not is_replica and is_alone(directory.path)
         if not self.is_alone:
             # Nothing is served before it is known who leads.
             from sprawl._native import SlotTable
@@ -456,7 +465,7 @@ class _Joining:
                 port=view.bind_port,
                 http_port=view.http_port,
                 starts=self._directory,
-                seeds=settings.seeds,
+                seeds=self._seeds,
             ),
             sockets,
             KeyRing(self._secrets),
@@ -471,6 +480,7 @@ class _Joining:
             failed=self._tasks.fail,
             log=self._held,
             begin_log=self._begin_log,
+            start_again=self._tasks.start_again,
             cloud=self._cloud,
             now_ns=view.now_ns,
             certificates=self._certificates,
@@ -664,6 +674,8 @@ def _cloud_tier(
     engine: "Engine",
     disk: "DiskTier",
     others: Callable[[], "Moves | None"],
+    *,
+    may_join: bool,
 ) -> "CloudTier":
     from sprawl._native import Replicas
     from sprawl.log.cloud.host import CloudTier
@@ -692,7 +704,7 @@ def _cloud_tier(
         stands=Replicas(engine).stands,
         others=others,
         # One that may join a cluster gives up the bucket of its own for that of the cluster.
-        may_claim=lambda: not settings.seeds or engine.head_lsn() > 0,
+        may_claim=lambda: not may_join or engine.head_lsn() > 0,
     )
     disk.use_cloud(cloud.reads.read, cloud.make_room)
     return cloud

@@ -5,7 +5,6 @@ import shutil
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import httpx
 import pytest
@@ -271,37 +270,6 @@ def test_all_are_killed_at_once_and_come_back(three: list[NodeProcess]) -> None:
         assert payloads(node, "t") == publisher.sent
 
 
-def test_an_old_copy_of_a_disk_is_refused_however_often_it_is_started(
-    three: list[NodeProcess], tmp_path: Path
-) -> None:
-    one, two, three_ = three
-    three_.stop()
-    copy, last = tmp_path / "copy", tmp_path / "last"
-    shutil.copytree(three_.directory, copy)
-    three_.start()
-    until(lambda: starts(two)[three_.node_id] == 2)
-    # Others count on its disk from here on, and then are gone.
-    two.kill()
-    published = Publisher()
-    for _ in range(5):
-        assert published.publish(one)
-    three_.kill()
-    one.kill()
-    three_.directory.rename(last)
-    shutil.copytree(copy, three_.directory)
-    two.spawn()
-    for _ in range(3):
-        three_.spawn()
-        assert three_.wait(30) == 1
-        assert "is an old copy: start 2 of this node was with another one" in three_.log.read_text()
-    shutil.rmtree(three_.directory)
-    last.rename(three_.directory)
-    three_.start()
-    until(two.is_ready)
-    for node in (two, three_):
-        until(lambda: payloads(node, "t") == published.sent)  # noqa: B023 # it has run before the next
-
-
 def test_who_is_needed_for_a_majority_is_not_removed(three: list[NodeProcess]) -> None:
     one, two, three_ = three
     three_.kill()
@@ -316,33 +284,6 @@ def test_who_is_needed_for_a_majority_is_not_removed(three: list[NodeProcess]) -
         path = f"{two.url}/v1/cluster/members/{name}:remove"
         until(lambda: httpx.post(path, timeout=60).is_success)  # noqa: B023 # it has run before the next
     assert Publisher().publish(two)
-
-
-def test_a_disk_from_before_its_node_was_removed_is_refused(
-    three: list[NodeProcess], tmp_path: Path
-) -> None:
-    one, two, three_ = three
-    three_.stop()
-    before, last = tmp_path / "before", tmp_path / "last"
-    three_.directory.rename(before)
-    removed = httpx.post(f"{one.url}/v1/cluster/members/three:remove", timeout=60)
-    assert removed.json() == {"node_id": "three", "status": "removed"}
-    three_.start()
-    until(lambda: all(replicas(node) == {3} for node in three))
-    assert starts(two)[three_.node_id] == 1
-    published = Publisher()
-    for _ in range(5):
-        assert published.publish(one)
-    three_.stop()
-    three_.directory.rename(last)
-    before.rename(three_.directory)
-    three_.spawn()
-    assert three_.wait(30) == 1
-    assert "is an old copy: start 1 of this node was with another one" in three_.log.read_text()
-    shutil.rmtree(three_.directory)
-    last.rename(three_.directory)
-    three_.start()
-    until(lambda: payloads(three_, "t") == published.sent)
 
 
 def test_the_last_of_three_founds_a_cluster_of_its_own(three: list[NodeProcess]) -> None:

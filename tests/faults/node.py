@@ -124,6 +124,8 @@ _PROGRAMS: Final = {
     ],
     # Learns one by one what was agreed on before it came.
     "plodding": ["-m", "tests.cluster.plodding"],
+    # Is killed on its way back from an old disk.
+    "stumbling": ["-m", "tests.cluster.stumbling"],
     # Says after a moment, not after half a minute, that it has found nobody.
     "lonely": [
         "-c",

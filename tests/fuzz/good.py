@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 import orjson
+from msgspec import structs
 
 from sprawl.cluster import load
 from sprawl.cluster.control.commands import encode_request
@@ -152,8 +153,14 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     return {
         "load": {"stuck": load.encode(stuck)},
         "rates": {"busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots))},
-        "question": {"was-a-member": introduction.encode(question)},
-        "answer": {"known": introduction.encode(answer)},
+        "question": {
+            "was-a-member-2": introduction.encode(question),
+            "replaces": introduction.encode(structs.replace(question, replaces=7)),
+        },
+        "answer": {
+            "known-2": introduction.encode(answer),
+            "may-resync": introduction.encode(structs.replace(answer, may_resync=True)),
+        },
         "stands": {"two": encode_stands([Stand(7, 3, 2, 9), Stand(8, 3, 0, 0, is_doubtful=True)])},
         "gifts": {"two": encode_gifts("node-b", [(7, 3), (4_095, 9)])},
         "copy": {

@@ -22,7 +22,7 @@ from msgspec import structs
 
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS, Clock
-from sprawl.cluster.alone import is_alone, note_alone, note_company
+from sprawl.cluster.alone import ANSWER_NAME, is_alone, note_alone, note_company
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import (
@@ -65,6 +65,7 @@ from sprawl.cluster.membership.quorum import (
     missing_voters,
 )
 from sprawl.cluster.membership.renewal import renew
+from sprawl.cluster.membership.resync import Witnesses, obstacle, refusal
 from sprawl.cluster.moves import Cloud, Moves
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import HeldLog, Replication
@@ -90,8 +91,6 @@ from sprawl.security import Certificates, KeyRing
 _log: Final = logging.getLogger("sprawl.cluster")
 
 _FOLDER_NAME: Final = "raft"
-# Who took this node in: how it finds its cluster again if it ends before it knows more.
-_ANSWER_NAME: Final = "introduced"
 # This node ended since another cluster missed one at its address: so do its next starts.
 _MISSED_NAME: Final = "missed"
 _ASK_TIMEOUT_S: Final = 2.0
@@ -159,6 +158,19 @@ class Starts(Protocol):
     def tell_start(self, known: int | None = None) -> None:
         """Notes that others are told of this start, before they are; ``known`` is the one that they know."""
 
+    def has_missed(self, start: int) -> bool:
+        """Whether that start was with another disk, and later than the last one that is known for certain."""
+
+    @property
+    def replaces(self) -> int:
+        """The start that the cluster has to remove, since this directory took the place of an old one; else 0."""
+
+    def note_old(self, start: int, seeds: Sequence[str]) -> Path:
+        """Has the next start set all aside, and ask ``seeds`` to be taken in for ``start``; gives where it will lie."""
+
+    def note_taken_in(self) -> None:
+        """Notes that nothing is to be replaced any more."""
+
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
     """Who this node is, and whom it looks for.
@@ -183,7 +195,7 @@ class Cluster:
     ``records()`` says in words which records of users lie here, or nothing; ``listed()`` counts the topics
     here, with names of them; ``load()`` is what this node has to do. ``show`` gets each new sight,
     ``failed`` the error after which the node cannot go on. ``log`` can be held by several nodes; without one ``begin_log`` starts
-    the node again with one. ``cloud`` is its cloud tier; ``now_ns`` is node time.
+    the node again with one, ``start_again`` as it is. ``cloud`` is its cloud tier; ``now_ns`` is node time.
     """
 
     def __init__(
@@ -203,6 +215,7 @@ class Cluster:
         failed: Callable[[SprawlError], None],
         log: HeldLog | None = None,
         begin_log: Callable[[str], None],
+        start_again: Callable[[str], None],
         cloud: Cloud | None = None,
         now_ns: Callable[[], int],
         certificates: Certificates | None = None,
@@ -223,6 +236,7 @@ class Cluster:
         self._failed: Final = failed
         self._log: Final = log
         self._begin_log: Final = begin_log
+        self._start_again: Final = start_again
         self._cloud: Final = cloud
         self._now_ns: Final = now_ns
         self._is_insecure: Final = is_insecure
@@ -279,6 +293,9 @@ class Cluster:
         self._forming: Forming | None = None
         # Where another process with this node's id lives, in words.
         self._rival = ""
+        # Until it is known that its journal is no old one; and, in words, that it is.
+        self._witnesses: Witnesses | None = None
+        self._old = ""
         self._watching: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -317,7 +334,8 @@ class Cluster:
         await self._links.start(self._tcp)
         if self._certificates is not None:
             self._spawn("cluster.certificates", renew(self._certificates, self._clock))
-        is_new = not (self._place.directory / _FOLDER_NAME).exists()
+        has_journal = (self._place.directory / _FOLDER_NAME).exists()
+        is_new = not has_journal or bool(self._place.starts.replaces)
         if is_new:
             # A cluster that it founds, or that takes it in, knows it by this start.
             self._place.starts.tell_start()
@@ -325,11 +343,19 @@ class Cluster:
             await self._open()
             is_new = await self._is_renamed()
         if self._place.seeds and (is_new or self._is_alone()):
-            await self._form(self._links)
+            is_new = await self._form(self._links) or is_new
         elif is_new:
             await self._open()
         assert self._control is not None, "whoever has a cluster takes part in its agreement"
         self._is_new = is_new
+        if not is_new:
+            self._witnesses = Witnesses(
+                self._me,
+                self._links,
+                spawn=self._spawn,
+                has_missed=self._place.starts.has_missed,
+                found=self._meet_witness,
+            )
         is_replica = self._log is not None and self._log.is_replica
         self._is_coming = not is_replica and self._introduced() is not None
         self._serve(self._links, self._control)
@@ -356,7 +382,7 @@ class Cluster:
     async def leave(self) -> None:
         """Has others go on without this node, where they can; it goes on forwarding."""
         control, replication = self._control, self._replication
-        if control is None:
+        if control is None or self._old:
             return
         if replication is not None and replication.has_partner:
             # Without the other one the process ends as if it was killed, and nothing is lost.
@@ -417,8 +443,8 @@ class Cluster:
         """Why this node has no cluster yet, as far as its seeds tell, or whom its cluster misses; else empty."""
         if not self._has_served.is_set():
             return str(self._obstacles)
-        if self._rival:
-            return self._rival
+        if why := self._old or self._rival:
+            return why
         missing = self._missing()
         return missing and f"missing: {missing}"
 
@@ -688,11 +714,12 @@ class Cluster:
         await self._log.inherit()
         return 1 + max(last_epoch for _, _, last_epoch, *_ in replicas.stands())
 
-    async def _form(self, links: Links) -> None:
-        """Asks the seeds until there is a cluster."""
+    async def _form(self, links: Links) -> bool:
+        """Asks the seeds until there is a cluster; whether it is one of theirs."""
         records = self._records()
         now_ns = self._clock.monotonic_ns()
-        forming = Forming(self._me.node_id, self._place.seeds, bool(records), now_ns)
+        was_member = bool(self._place.starts.replaces)
+        forming = Forming(self._me.node_id, self._place.seeds, bool(records), now_ns, was_member)
         told = asyncio.Event()
 
         def called(address: str) -> None:
@@ -708,12 +735,12 @@ class Cluster:
                 if isinstance(decision, Serve):
                     if self._control is None:
                         await self._open()
-                    return
+                    return False
                 if isinstance(decision, Refuse):
                     raise StartError(_refusal(records, decision.seed), code="cannot_join")
                 if decision is not None:
                     if await self._join(links, decision):
-                        return
+                        return True
                     forming.refused(decision.seed)
                     continue
                 for seed in seeds:
@@ -768,7 +795,10 @@ class Cluster:
         self._place.starts.tell_start()
         try:
             is_volatile = self._log is not None and self._log.is_volatile
-            question = encode(Question(VERSION, self._me, joins=True, is_volatile=is_volatile))
+            replaces = self._place.starts.replaces
+            question = encode(
+                Question(VERSION, self._me, joins=True, is_volatile=is_volatile, replaces=replaces)
+            )
             answer = answer_of(await links.ask(_address(to.seed), question, _JOIN_TIMEOUT_S))
             if not answer.cluster_id:
                 raise Unavailable("it is stopping")
@@ -776,6 +806,7 @@ class Cluster:
             self._obstacles.met(to.seed, error.detail, asyncio.get_running_loop().time())
             return False
         await asyncio.to_thread(self._begin_anew, answer)
+        self._place.starts.note_taken_in()
         await self._open()
         _log.info("Taken into cluster %s by %s", answer.cluster_id, to.seed)
         return True
@@ -817,18 +848,18 @@ class Cluster:
         forget_cluster(self._place.directory)
         folder = self._place.directory / _FOLDER_NAME
         folder.mkdir(mode=0o700)
-        fresh = folder / f"{_ANSWER_NAME}.new"
+        fresh = folder / f"{ANSWER_NAME}.new"
         with fresh.open("wb") as file:
             file.write(encode(answer))
             file.flush()
             os.fsync(file.fileno())
-        fresh.replace(folder / _ANSWER_NAME)
+        fresh.replace(folder / ANSWER_NAME)
         sync_folder(folder)
         sync_folder(self._place.directory)
 
     def _introduced(self) -> Answer | None:
         try:
-            return answer_of((self._place.directory / _FOLDER_NAME / _ANSWER_NAME).read_bytes())
+            return answer_of((self._place.directory / _FOLDER_NAME / ANSWER_NAME).read_bytes())
         except FileNotFoundError:
             return None
 
@@ -891,6 +922,8 @@ class Cluster:
                     # Nobody is told how its log stands: others would lead by that.
                     self._failed(error)
                     return
+                if self._old:
+                    return
                 if self._has_booted:
                     self._spawn("cluster.silent", self._suspect_silent())
                     if self._replication is not None:
@@ -922,15 +955,16 @@ class Cluster:
                 known = control.state.members.get(self._me.node_id)
                 if known is not None:
                     if not self._place.starts.may_have_told(known.boot_count):
-                        what = (
-                            _taken(known)
-                            if self._is_new
-                            else _old_copy(self._place, known.boot_count)
-                        )
-                        raise StartError(what, code="cannot_join")
+                        if self._is_new:
+                            raise StartError(_taken(known), code="cannot_join")
+                        self._step_out(known.boot_count, ())
+                        return False
                     self._place.starts.tell_start(known.boot_count)
-                self._has_told_start = True
+                self._has_told_start, self._witnesses = True, None
             outcome = await control.propose(Boot(self._me))
+            if outcome.is_ok:
+                # A journal notes what is agreed on with its next entry: so a majority knows this start after a crash, too.
+                await control.propose(Look())
         except (Unavailable, Timeout):
             return False
         if outcome.code == "unknown_member":
@@ -954,6 +988,79 @@ class Cluster:
             if answer.cluster_id == self._state.cluster_id:
                 return all(known.node_id != self._me.node_id for known in answer.members)
         return False
+
+    def _meet_witness(self, start: int, answer: Answer) -> None:
+        """A member knows a start that was with another disk."""
+        if self._witnesses is not None:
+            self._step_out(start, answer.members)
+
+    def _step_out(self, start: int, members: Sequence[Member]) -> None:
+        """Takes no part any more, since this disk is older than that start: the others go on as if the node was gone."""
+        links, gossip, watching = self._links, self._gossip, self._watching
+        if not self._is_serving or links is None or gossip is None or watching is None:
+            return
+        self._old = _old_copy(self._place, start)
+        _log.warning("%s", self._old)
+        known = (*members, *self._state.members.values())
+        addresses = [self._address(m) for m in known if m.node_id != self._me.node_id]
+        self._show(self._sight(replace(self._state, leader_id=None), links))
+        self._is_serving, self._gossip = False, None
+        gossip.stop()
+        links.join("")
+        for node_id in self._members:
+            links.forget(node_id)
+        watching.cancel()
+        seeds = [*map(_seed, addresses), *self._place.seeds]
+        self._watching = self._spawn("cluster.resync", self._resync(links, start, seeds))
+
+    async def _resync(self, links: Links, start: int, seeds: Sequence[str]) -> None:
+        """Asks until the others can do without this node, which starts again as a new one then; or ends it."""
+        try:
+            while True:
+                reasons = []
+                for seed in dict.fromkeys(seeds):
+                    why, start = await self._ask_to_resync(links, seed, start)
+                    if not why:
+                        return
+                    reasons.append(f"{seed}: {why}")
+                self._old = (
+                    f"{_old_copy(self._place, start)}. Start it with that, or it gets the log anew once the others "
+                    f"can do without it; {'; '.join(reasons)}"
+                )
+                if self._told.is_news("old", self._old, asyncio.get_running_loop().time()):
+                    # It ends with what is missing, so the log gets an error: text would be cut.
+                    _log.warning("waiting: %s", Unavailable(self._old))
+                await asyncio.sleep(_AGAIN_S)
+        except StartError as error:
+            self._failed(error)
+
+    async def _ask_to_resync(self, links: Links, seed: str, start: int) -> tuple[str, int]:
+        """Why not yet, or nothing once this node starts again; and the start by which it is known. Raises StartError."""
+        question = encode(Question(VERSION, self._me, is_member=True, replaces=start))
+        try:
+            answer = answer_of(await links.ask(_address(seed), question, _JOIN_TIMEOUT_S))
+        except SprawlError as error:
+            if error.code != "cannot_join":
+                return error.detail, start
+            what = f"{_old_copy(self._place, start)}, and only that one can be used: {error.detail}"
+            raise StartError(what, code="cannot_join") from error
+        if not answer.cluster_id or answer.cluster_id != self._state.cluster_id:
+            return "it takes no part in this cluster now", start
+        known = answer.known_start(self._me.node_id)
+        if known is None:
+            raise StartError(_removed(self._place.directory), code="cannot_join")
+        if known != start and self._place.starts.may_have_told(known):
+            self._start_again("who took its disk for an old one did not know all that was agreed")
+        elif known != start:
+            return "it knows a later start", known
+        elif answer.may_resync:
+            voters = set(answer.voters) - {self._me.node_id}
+            others = [_seed((m.host, m.port)) for m in answer.members if m.node_id in voters]
+            aside = self._place.starts.note_old(start, (seed, *others))
+            self._start_again(f"to get the log anew; the old one goes to {aside}")
+        else:
+            return "its version cannot do that", start
+        return "", start
 
     def _have_lead(self, node_id: str) -> None:
         """Asks a node to lead the agreement instead of this one, which goes on taking publishes meanwhile."""
@@ -1127,6 +1234,8 @@ class Cluster:
                 self._lost.remove(peer.node_id)
                 self._route_anew(peer.node_id)
             forwarding.link_up(peer.node_id)
+            if self._witnesses is not None:
+                self._witnesses.ask(peer.node_id)
             if self._replication is not None:
                 self._replication.up(peer.node_id)
             self._changed(self._state)
@@ -1137,6 +1246,8 @@ class Cluster:
             self._route_anew(node_id)
             self._route_reads()
             forwarding.link_down(node_id)
+            if self._witnesses is not None:
+                self._witnesses.forget(node_id)
             if self._replication is not None:
                 self._replication.down(node_id)
             self._changed(self._state)
@@ -1196,7 +1307,7 @@ class Cluster:
         if (known_id := next(here, None)) is None:
             # It was here before, and is elsewhere.
             return
-        seed = f"{_shown(address[0])}:{address[1]}"
+        seed = _seed(address)
         if self._called is not None:
             self._called(seed)
         elif self._is_founder():
@@ -1263,7 +1374,9 @@ class Cluster:
         return msgspec.msgpack.encode(self._listed())
 
     def _agree(self, node_id: str, body: bytes) -> None:
-        if self._control is not None:
+        # An old journal may have forgotten votes and entries. What is dropped is sent again.
+        is_trusted = self._witnesses is None or self._witnesses.ask(node_id)
+        if self._control is not None and is_trusted:
             self._control.receive(node_id, body)
 
     def _send(self, node_id: str, channel: Channel, body: bytes) -> bool:
@@ -1302,7 +1415,9 @@ class Cluster:
             has_records, found = bool(self._records()), tuple(sorted(named))
             return encode(Answer(VERSION, "", seeds, has_records, (self._me,), found))
         if question.joins:
-            return self._take_in(question.member, is_volatile=question.is_volatile)
+            return self._take_in(question)
+        if question.replaces:
+            return self._let_resync(question)
         return self._known_by_now() if question.is_member else self._known()
 
     async def _introduce_soon(self, node_id: str, body: bytes) -> bytes:
@@ -1319,14 +1434,66 @@ class Cluster:
         await self._control.propose(Look())
         return self._known()
 
-    async def _take_in(self, member: Member, *, is_volatile: bool) -> bytes:
+    async def _let_resync(self, question: Question) -> bytes:
+        """For a node with an old disk, before it sets that aside."""
+        return self._known(may_resync=await self._is_replaceable(question))
+
+    async def _is_replaceable(self, question: Question) -> bool:
+        """Whether who asks is known by the start that it replaces, by all that was agreed on.
+
+        Raises StartError where the others cannot do without that, Unavailable and Timeout while they cannot.
+        """
+        control, links, old = self._control, self._links, question.member.node_id
+        assert control is not None, "who serves takes part in the agreement"
+        assert links is not None, "and has links"
+        if why := refusal(control.state, old):
+            raise StartError(why, code="cannot_join")
+        if control.state.leader_id is None:
+            missing = missing_voters(control.state, (old, *links.node_ids))
+            detail = "nobody leads the cluster" + (missing and f"; missing: {missing}")
+            raise Unavailable(detail, code="no_leader", retry_after_s=1)
+        await control.propose(Look())
+        loads = await self.loads()
+        if old in loads:
+            # Who asks has no link. If it waited, it would take the other one's place as soon as that is away for a moment.
+            raise StartError(f"another node with the id {old} lives", code="cannot_join")
+        known = control.state.members.get(old)
+        if known is None or known.boot_count != question.replaces:
+            return False
+        if old in links.node_ids or self._lives_elsewhere(question.member):
+            raise Unavailable(_in_use(old), retry_after_s=1)
+        sound = [node_id for node_id, load in loads.items() if not load.is_stuck]
+        if why := refusal(control.state, old) or obstacle(control.state, old, sound):
+            raise Unavailable(why, retry_after_s=1)
+        return True
+
+    async def _take_out(self, control: Control, question: Question) -> None:
+        """Removes the start that who asks replaces; on return it is agreed on that its id has no vote."""
+        old = question.member.node_id
+        if await self._is_replaceable(question):
+            left = await control.propose(Leave(old))
+            if not left.is_ok:
+                raise Unavailable(left.detail, retry_after_s=1)
+            _log.warning("Node %s came with an old disk: it is taken in anew", short_id(old))
+        if old in control.state.holders:
+            raise StartError(lost_disk(old), code="cannot_join")
+        # Its new journal knows nothing of the votes of the others. Voters are those of the last entry, agreed on or not.
+        while True:
+            await control.wait(lambda state: old not in state.voters)
+            await control.propose(Look())
+            if old not in control.state.voters:
+                return
+
+    async def _take_in(self, question: Question) -> bytes:
         assert self._control is not None, "who serves takes part in the agreement"
+        member, is_volatile = question.member, question.is_volatile
         if self._lives_elsewhere(member):
-            detail = f"another node with the id {member.node_id} is there, or was a moment ago"
-            raise StartError(detail, code="cannot_join")
+            raise StartError(_in_use(member.node_id), code="cannot_join")
         await asyncio.to_thread(note_company, self._place.directory)
         if self._log is None:
             self._begin_log_for(member)
+        if question.replaces:
+            await self._take_out(self._control, question)
         # All that was agreed on before it asked is known then.
         await self._control.propose(Look())
         if member.node_id in self._state.holders:
@@ -1364,15 +1531,21 @@ class Cluster:
         place = member.host, member.port
         return known is not None and known.state == "alive" and known.address != place
 
-    def _known(self) -> bytes:
+    def _known(self, *, may_resync: bool = False) -> bytes:
         state = self._state
         members, voters = tuple(state.members.values()), tuple(sorted(state.voters))
-        return encode(Answer(VERSION, state.cluster_id, members=members, voters=voters))
+        return encode(
+            Answer(VERSION, state.cluster_id, members=members, voters=voters, may_resync=may_resync)
+        )
 
 
 def _address(seed: str) -> tuple[str, int]:
     host, _, port = seed.rpartition(":")
     return host.removeprefix("[").removesuffix("]"), int(port)
+
+
+def _seed(address: tuple[str, int]) -> str:
+    return f"{_shown(address[0])}:{address[1]}"
 
 
 def _shown(host: str) -> str:
@@ -1402,11 +1575,12 @@ def _taken(known: Member) -> str:
     return f"another node with the id {known.node_id} is there, at {_shown(known.host)}:{known.port}: give each its own with -nodeId"
 
 
+def _in_use(node_id: str) -> str:
+    return f"another node with the id {node_id} is there, or was a moment ago"
+
+
 def _old_copy(place: Place, start: int) -> str:
-    return (
-        f"{place.directory} is an old copy: start {start_of(start)} of this node was with another one, and messages may be there alone. Start it "
-        f"with that or, when it is lost: sprawlctl cluster remove {place.node_id}, and start it with an empty one"
-    )
+    return f"{place.directory} is an old copy: start {start_of(start)} of this node was with another one"
 
 
 def _removed(directory: Path) -> str:

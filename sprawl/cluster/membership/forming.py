@@ -60,12 +60,16 @@ class _Seed(Struct):
 
 @dataclass(slots=True)
 class Forming:
-    """One search of the node ``me``; ``has_records``: topics, subscriptions or groups of this node are at stake."""
+    """One search of the node ``me``; ``has_records``: topics, subscriptions or groups of this node are at stake.
+
+    ``was_member``: it has a cluster, which is to take it in anew; it founds none.
+    """
 
     me: str
     seeds: Sequence[str]
     has_records: bool
     now_ns: int
+    was_member: bool = False
     _known: dict[str, _Seed] = field(init=False)
     _majority_ns: int | None = field(init=False, default=None)
     _patience_ends_ns: int = field(init=False)
@@ -104,6 +108,8 @@ class Forming:
 
         By its own list such a node never founds a cluster.
         """
+        if self.was_member:
+            return frozenset()
         ids = {self.me}
         for seed in self._known.values():
             if seed.is_self or seed.answer is None or not seed.answer.members:
@@ -180,7 +186,7 @@ class Forming:
             is_any_slow = any(seed.is_asked for seed in others)
             is_over = self.now_ns >= self._patience_ends_ns and not is_any_slow
             return Serve() if has_heard_all or is_over else None
-        if any(seed.is_caller for seed in self._known.values()):
+        if self.was_member or any(seed.is_caller for seed in self._known.values()):
             # There is a cluster that knows this node.
             return None
         if not others:

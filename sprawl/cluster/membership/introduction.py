@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from sprawl.cluster.control.commands import Member, NodeId
+from sprawl.cluster.control.commands import Count, Member, NodeId
 from sprawl.errors import LinkBroken
 from sprawl.limits import GOSSIP_SEEDS_MAX, MEMBERS_COUNT_MAX, SETTING_BYTES_MAX
 
@@ -24,7 +24,8 @@ class Question(Struct, frozen=True, array_like=True):
     """Who asks; with ``joins`` it wants to be taken in, else to know what there is.
 
     ``is_volatile``: it has no disk tier, so whatever it held may be gone. ``is_member``: it has been one, and only what is agreed on
-    by now says whether it still is; older versions answer by what they knew when they stopped.
+    by now says whether it still is; older versions answer by what they knew when they stopped. ``replaces``: the cluster knows it by this
+    start, which was with another disk; it asks whether it may be removed and taken in anew or, with ``joins``, to be.
     """
 
     version: _Version
@@ -32,13 +33,15 @@ class Question(Struct, frozen=True, array_like=True):
     joins: bool = False
     is_volatile: bool = False
     is_member: bool = False
+    replaces: Count = 0
 
 
 class Answer(Struct, frozen=True, array_like=True):
     """The cluster of who answers, empty while it serves none; then ``seeds`` are those it asks itself.
 
     Then it is the only one of ``members``, too, and ``voters`` are ``Forming.named``: older versions say neither.
-    ``has_records``: it serves in a moment, alone if nobody has a cluster for it.
+    ``has_records``: it serves in a moment, alone if nobody has a cluster for it. ``may_resync``: the others can do without the
+    start that who asked replaces; older versions never say so.
     """
 
     version: _Version
@@ -47,6 +50,11 @@ class Answer(Struct, frozen=True, array_like=True):
     has_records: bool = False
     members: Annotated[tuple[Member, ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
     voters: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
+    may_resync: bool = False
+
+    def known_start(self, node_id: str) -> int | None:
+        """The boot counter by which a node is known; None when it is no member."""
+        return next((known.boot_count for known in self.members if known.node_id == node_id), None)
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -287,6 +287,7 @@ def test_the_last_start_that_had_the_log_stays_noted(tmp_path: Path) -> None:
         assert first.identity.log_start == 0
         first.sign_start(with_log=True)
         noted = json.loads(json.dumps(dataclasses.asdict(first.identity)))
+        assert noted.pop("resync") is None
         assert identity(tmp_path) == {"check": ANY, **noted}
         first.sign_clean()
     with opened(tmp_path) as second:
@@ -411,3 +412,35 @@ def test_an_id_that_is_given_is_kept_and_a_changed_one_is_told(tmp_path: Path) -
         assert kept.identity.node_id == "node1"
     with opened(tmp_path, node_id="node2") as changed:
         assert changed.warnings == (f"{tmp_path} was node node1's and is node node2's now",)
+
+
+def test_what_is_noted_as_old_is_set_aside_by_the_next_start_and_nothing_else(
+    tmp_path: Path,
+) -> None:
+    # Of a directory that was made when the clock was far ahead.
+    later = 4_000_000_000_000_000_002
+    with opened(tmp_path) as old:
+        for name in ("log", "raft", "old.1", "7947"):
+            (tmp_path / name).mkdir()
+        assert old.has_missed(later)
+        assert not old.has_missed(old.identity.boot_counter - 1)
+        assert old.note_old(later, ["a:1"]) == tmp_path / "old.2"
+    with looked_at(str(tmp_path), 7946) as (_, cluster_id):
+        assert cluster_id == ""
+    with opened(tmp_path) as new:
+        assert {path.name for path in tmp_path.iterdir()} == {
+            "LOCK",
+            "node.json",
+            "old.1",
+            "old.2",
+            "7947",
+        }
+        assert (new.identity.node_id, started(new)) == (old.identity.node_id, (1, 0))
+        assert new.identity.boot_counter > later
+    with opened(tmp_path) as again:
+        assert (again.replaces, again.seeds(["b:1", "a:1"])) == (later, ("a:1", "b:1"))
+        again.note_taken_in()
+        assert (again.replaces, again.seeds([])) == (0, ())
+    assert "resync" not in identity(tmp_path)
+    with opened(tmp_path / "old.2") as kept:
+        assert (kept.identity.boot_counter, kept.replaces) == (old.identity.boot_counter + 1, 0)

@@ -249,3 +249,15 @@ def test_who_names_others_founds_nothing_while_one_of_them_names_more() -> None:
 
 def replace_seeds(*seeds: str) -> Answer:
     return Answer(VERSION, seeds=seeds)
+
+
+def test_who_was_a_member_founds_no_cluster() -> None:
+    search = Forming("me", SEEDS, has_records=False, now_ns=0, was_member=True)
+    search.take()
+    search.is_self("a:1")
+    search.answered("b:1", FRESH)
+    search.answered("c:1", FRESH)
+    pass_time(search, 60)
+    assert decision(search) is None
+    search.answered("c:1", SETTLED)
+    assert decision(search) == JoinBy("c:1")

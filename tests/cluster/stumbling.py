@@ -1,0 +1,34 @@
+"""A node with an old disk that is killed once it has made the step of its way back that ``STUMBLES`` names."""
+
+import os
+import signal
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from sprawl.cli.node import main
+from sprawl.cluster.membership.cluster import Cluster
+from sprawl.node import directory
+
+STEPS: Final[dict[str, tuple[object, str]]] = {
+    "noted": (directory.Directory, "note_old"),
+    "half set aside": (Path, "rename"),
+    "set aside": (directory, "_set_aside"),
+    "signed anew": (directory.Directory, "sign_start"),
+    "introduced": (Cluster, "_begin_anew"),
+    "taken in": (directory.Directory, "note_taken_in"),
+}
+
+
+def _fatal(step: Callable[..., object]) -> Callable[..., None]:
+    def last(*arguments: Any, **named: Any) -> None:
+        step(*arguments, **named)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    return last
+
+
+if __name__ == "__main__":
+    owner, name = STEPS[os.environ["STUMBLES"]]
+    setattr(owner, name, _fatal(getattr(owner, name)))
+    raise SystemExit(main())

@@ -1,0 +1,253 @@
+"""A node that is started with an old copy of its directory: it gets the log anew, where the others can do without it."""
+
+import shutil
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, until, until_both_hold
+from tests.cluster.stumbling import STEPS
+from tests.cluster.test_replicas import Publisher, starts
+from tests.faults.node import NodeProcess
+
+pytestmark = pytest.mark.timeout(180)
+
+
+def three_of(nodes: Nodes, **settings: str) -> list[NodeProcess]:
+    """Three nodes, each of which holds every slot; the first one has no seeds."""
+    first = nodes.start("one", **settings)
+    made = [first, nodes.start("two", first, **settings), nodes.start("three", first, **settings)]
+    until_all_count(made)
+    until(lambda: publish(first, "t", "before").is_success)
+    return made
+
+
+def until_all_count(made: list[NodeProcess]) -> None:
+    """Returns once each node knows that all hold all slots, and vote."""
+
+    def is_so(node: NodeProcess) -> bool:
+        if not node.is_ready():
+            return False
+        try:
+            members = ask(node, "/v1/cluster")["members"]
+        except httpx.TransportError:
+            # It starts itself again.
+            return False
+        return [(m["replicas"], m["voter"]) for m in members] == [(4_096, True)] * len(made)
+
+    until(lambda: all(map(is_so, made)))
+
+
+def copy_of(node: NodeProcess, witness: NodeProcess) -> Path:
+    """A copy of its directory, from before the start with which it runs on return."""
+    copy = node.directory.with_suffix(".copy")
+    before = starts(node)[node.node_id]
+    node.stop()
+    shutil.copytree(node.directory, copy)
+    node.start()
+    until(lambda: starts(witness)[node.node_id] > before)
+    return copy
+
+
+def put_back(node: NodeProcess, copy: Path) -> Path:
+    """Kills the node, and gives it the copy; where the directory is that it had."""
+    node.kill()
+    last = node.directory.rename(node.directory.with_suffix(".last"))
+    copy.rename(node.directory)
+    return last
+
+
+def until_taken_in(made: list[NodeProcess], node: NodeProcess) -> None:
+    """Returns once the node counts again, with a new directory."""
+
+    def is_new() -> bool:
+        assert node.is_running(), node.log.read_text()
+        is_aside = (node.directory / "old.1").exists()
+        return is_aside and "resync" not in (node.directory / "node.json").read_text()
+
+    until(is_new)
+    until_all_count(made)
+
+
+def why_not_ready(node: NodeProcess) -> str:
+    assert node.is_running(), node.log.read_text()
+    try:
+        return httpx.get(f"{node.url}/ready", timeout=60).text
+    except httpx.TransportError:
+        return ""
+
+
+@pytest.mark.parametrize("kind", ["disk", "memory", "cloud"])
+def test_an_old_disk_is_set_aside_and_its_node_gets_all_anew(
+    nodes: Nodes, tmp_path: Path, kind: str
+) -> None:
+    cloud = {"SPRAWL_STORAGE_CLOUD_ENABLED": "true", "MINIO_ENDPOINT": f"file://{tmp_path}/objects"}
+    made = three_of(nodes, **{"disk": {}, "memory": DOOR, "cloud": cloud}[kind])
+    one, two, three = made
+    copy = copy_of(one, two)
+    published, is_over = Publisher(), threading.Event()
+
+    def go_on() -> None:
+        while not is_over.is_set():
+            published.publish(two)
+
+    with ThreadPoolExecutor(1) as pool:
+        publishing = pool.submit(go_on)
+        try:
+            until(lambda: len(published.sent) > 20)
+            put_back(one, copy)
+            one.spawn()
+            until_taken_in(made, one)
+        finally:
+            is_over.set()
+        publishing.result()
+    aside = one.directory / "old.1"
+    log = "memory" if kind == "memory" else "log"
+    assert {path.name for path in aside.iterdir()} == {"node.json", "raft", log}
+    assert f"the old log and journal are in {aside}" in one.log.read_text()
+    # Nothing is answered without it from here on.
+    two.kill()
+    published.publish(three)
+    for node in (one, three):
+        assert payloads(node, "t") == published.sent
+
+
+def test_it_is_killed_after_each_step_and_goes_on(nodes: Nodes) -> None:
+    made = three_of(nodes)
+    one, two, three = made
+    copy, published = copy_of(one, two), Publisher()
+    published.publish(one)
+    put_back(one, copy)
+    one.program = "stumbling"
+    for step in STEPS:
+        one.settings["STUMBLES"] = step
+        one.spawn()
+        assert one.wait(60) == -signal.SIGKILL, one.log.read_text()
+        published.publish(two)
+    one.program = "sprawl"
+    one.spawn()
+    until_taken_in(made, one)
+    assert [path.name for path in one.directory.glob("old.*")] == ["old.1"]
+    two.kill()
+    published.publish(three)
+    assert payloads(one, "t") == published.sent
+
+
+@pytest.mark.parametrize("comes", ["the right disk", "the third node"])
+def test_it_waits_and_does_not_vote_while_only_who_is_away_has_everything(
+    nodes: Nodes, comes: str
+) -> None:
+    made = three_of(nodes)
+    one, two, three = made
+    copy, published = copy_of(three, two), Publisher()
+    published.publish(three)
+    # Others count on its disk from here on, and then are gone.
+    two.kill()
+    for _ in range(5):
+        published.publish(one)
+    last = put_back(three, copy)
+    one.kill()
+    two.spawn()
+    terms = two.log.read_text().count("Became leader")
+    for _ in range(3):
+        three.kill()
+        three.spawn()
+        until(lambda: "nobody leads the cluster; missing: node one" in why_not_ready(three))
+        assert "is an old copy: start 2 of this node was with another one" in why_not_ready(three)
+    assert two.log.read_text().count("Became leader") == terms
+    assert not list(three.directory.glob("old.*"))
+    if comes == "the right disk":
+        assert three.stop() == 0
+        shutil.rmtree(three.directory)
+        last.rename(three.directory)
+        three.start()
+    else:
+        one.spawn()
+        until_taken_in(made, three)
+    until(two.is_ready)
+    for node in (two, three):
+        until(lambda: payloads(node, "t") == published.sent)  # noqa: B023 # it has run before the next
+
+
+def test_a_copy_that_waits_ends_when_the_node_is_back_with_its_right_disk(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    made = three_of(nodes)
+    one, two, three = made
+    settings = {"SPRAWL_NODE_ID": "three", "SPRAWL_ADVERTISE_ADDR": "127.0.0.2"}
+    copy = NodeProcess(
+        copy_of(three, two),
+        tmp_path / "copy.log",
+        settings,
+        address="127.0.0.2",
+        bind_port=three.bind_port,
+    )
+    nodes.all.append(copy)
+    one.kill()
+    three.kill()
+    copy.spawn()
+    until(lambda: "is an old copy" in why_not_ready(copy))
+    three.start()
+    assert copy.wait(60) == 1
+    assert "another node with the id three lives" in copy.log.read_text()
+    assert not list(copy.directory.glob("old.*"))
+    assert Publisher().publish(three)
+
+
+def test_one_of_two_is_refused_and_its_right_disk_still_counts(nodes: Nodes) -> None:
+    one = nodes.start("one")
+    two = nodes.start("two", one)
+    until_both_hold((one, two))
+    copy = copy_of(two, one)
+    until_both_hold((one, two))
+    assert publish(one, "t", "0").status_code == 201
+    last = put_back(two, copy)
+    for _ in range(2):
+        two.spawn()
+        assert two.wait(60) == 1
+    assert "node one has no majority without it" in two.log.read_text()
+    assert "sprawlctl cluster remove two --force" in two.log.read_text()
+    assert not list(two.directory.glob("old.*"))
+    shutil.rmtree(two.directory)
+    last.rename(two.directory)
+    two.start()
+    assert payloads(two, "t") == ["0"]
+
+
+def test_one_of_two_that_had_left_all_to_the_other_one_gets_it_anew(nodes: Nodes) -> None:
+    one = nodes.start("one")
+    two = nodes.start("two", one)
+    until_both_hold((one, two))
+    copy = copy_of(two, one)
+    until_both_hold((one, two))
+    assert publish(one, "t", "0").status_code == 201
+    two.stop()
+    put_back(two, copy)
+    two.spawn()
+    until_taken_in([one, two], two)
+    one.stop()
+    assert payloads(two, "t") == ["0"]
+
+
+def test_a_disk_from_before_its_node_was_removed_is_an_old_one(nodes: Nodes) -> None:
+    made = three_of(nodes)
+    one, two, three = made
+    three.stop()
+    before = three.directory.rename(three.directory.with_suffix(".before"))
+    removed = httpx.post(f"{one.url}/v1/cluster/members/three:remove", timeout=60)
+    assert removed.json() == {"node_id": "three", "status": "removed"}
+    three.start()
+    until_all_count(made)
+    published = Publisher()
+    published.publish(one)
+    put_back(three, before)
+    three.spawn()
+    until_taken_in(made, three)
+    assert "is an old copy: start 1 of this node was with another one" in three.log.read_text()
+    one.kill()
+    published.publish(two)
+    assert payloads(three, "t") == published.sent
