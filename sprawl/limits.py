@@ -229,6 +229,11 @@ CONNECTIONS_MAX: Final = 20_000
 # Open client connections of one address, so that one client cannot take them all; one more: 503 and
 # closed.
 CONNECTIONS_PER_ADDRESS_MAX: Final = 2_000
+# Connections above these two bounds that are kept until their request shows whether it is a probe's
+# `GET /status`, which is answered; for one more the oldest gets its 503.
+RESERVE_CONNECTIONS_MAX: Final = 32
+# Seconds that such a connection has to ask and to take its answer.
+RESERVE_TIMEOUT_S: Final = 2
 # Messages a second that one address or topic may be bounded to.
 PUBLISH_RATE_MAX: Final = 1_000_000_000
 # Open connections of the health port, counted apart: it answers when the node is full, or drains.

@@ -112,6 +112,9 @@ class Listener:
     ) -> None:
         """Connects the disk tier: who is woken when a tick left something, who reads pages."""
 
+    def use_reserve(self, take: Callable[[asyncio.Transport], None]) -> None:
+        """``take`` gets the connections of clients that are above the bounds, instead of their refusal."""
+
     def use_forwarder(self, open_stream: OpenStream) -> None:
         """Connects the other nodes: who opens a stream to one of them for a client."""
 

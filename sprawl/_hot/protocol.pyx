@@ -173,6 +173,7 @@ cdef class Listener:
     cdef object host
     cdef object loop
     cdef object caps
+    cdef object reserve
     cdef bint is_hot
     cdef bint is_draining
     cdef bint tick_scheduled
@@ -218,6 +219,7 @@ cdef class Listener:
         self.host = host
         self.loop = loop
         self.caps = caps
+        self.reserve = None
         self.is_hot = is_hot
         self.is_draining = False
         self.tick_scheduled = False
@@ -263,6 +265,10 @@ cdef class Listener:
 
     def _accept(self):
         return Protocol(self)
+
+    def use_reserve(self, take):
+        """``take(transport)`` gets the connections of clients that are above the bounds, instead of their refusal."""
+        self.reserve = take
 
     def histograms(self):
         """Time spent per stage: name → (counts, sum in ns)."""
@@ -712,6 +718,9 @@ cdef class Protocol:
         self.address = peer[:2] if isinstance(peer, tuple) else ("unknown", 0)
         self.hops = transport.get_extra_info("hops") or 0
         if listener.is_draining or not listener.caps.admit(self.address[0], self.hops > 0):
+            if listener.reserve is not None and not listener.is_draining and not self.hops:
+                listener.reserve(transport)
+                return
             # Where nothing was looked at, another node that forwards asks elsewhere, or says that nothing was done.
             if not self.hops or not isinstance(peer, tuple):
                 transport.write(listener.caps.refusal)

@@ -2,7 +2,8 @@
 
 In: an address as each connection opens and closes. Out: whether it is admitted. Invariants: at most
 ``CONNECTIONS_MAX`` in all and ``CONNECTIONS_PER_ADDRESS_MAX`` of one address; a connection above
-gets ``REFUSAL`` and is closed; one entry is held per address that has connections, none otherwise.
+gets ``REFUSAL`` and is closed, unless it is a probe (``reserve.py``); one entry is held per address that
+has connections, none otherwise.
 """
 
 import asyncio

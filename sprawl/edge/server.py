@@ -31,9 +31,11 @@ from sprawl.edge.call import Context, ListenerStats
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.host import ColdHost
 from sprawl.edge.node_view import NodeView
+from sprawl.edge.original.node import status_of
 from sprawl.edge.original.subscriptions import log_delivery
 from sprawl.edge.own import NOBODY, own_connections
 from sprawl.edge.peers import Peers
+from sprawl.edge.reserve import Reserve
 from sprawl.edge.seam import Listener, NewListener, Spawn
 from sprawl.errors import Timeout, Unavailable
 from sprawl.limits import (
@@ -93,6 +95,7 @@ class EdgeServer:
         self._peers = peers
         self._predictor = predictor
         self._health_caps = ConnectionCaps(HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX)
+        self._reserve = Reserve(lambda: bytes(status_of(view).body), view.now_ns)
         self._ports: list[_Port] = []
         self._timers: list[asyncio.Task[None]] = []
         self._disk = DiskWaits(find_key)
@@ -120,6 +123,7 @@ class EdgeServer:
     ) -> None:
         """Begins to accept on bound sockets; after return a client is answered."""
         main = self._port(is_health_port=False)
+        main.listener.use_reserve(self._reserve.take)
         self._subscriptions.attach(main.listener)
         self._disk.attach(main.listener)
         self._delivery.attach(main.listener)
@@ -142,6 +146,7 @@ class EdgeServer:
         main, *health = self._ports
         self._delivery.drain()
         main.stop_accepting()
+        self._reserve.clear()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._pushing.drain()

@@ -14,6 +14,7 @@ from sprawl.broker.find_topic import all_topics, listed_topics
 from sprawl.cluster.sight import ClusterSight, SlotSight
 from sprawl.edge.call import Call
 from sprawl.edge.formats import go_duration, json_response, rfc3339
+from sprawl.edge.node_view import NodeView
 from sprawl.edge.query import flag
 from sprawl.errors import error_for
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
@@ -63,7 +64,12 @@ def ready(call: Call) -> Response:
 
 def status(call: Call) -> Response:
     """Who this node is and who leads the agreement of the cluster."""
-    view, cluster = call.view, call.view.cluster
+    return status_of(call.view)
+
+
+def status_of(view: NodeView) -> Response:
+    """The answer to ``GET /status``, which depends on nothing in the request."""
+    cluster = view.cluster
     return json_response(
         {
             "address": view.address,

@@ -1,0 +1,73 @@
+"""A node with all the connections that it may have: a probe is answered, and nobody else."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from sprawl.edge.caps import REFUSAL
+from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX
+from tests.contract.outside.conftest import StartNode
+from tests.contract.outside.running_node import RunningNode, until
+from tests.contract.outside.wire import Answer, Wire
+
+PROBE = b"GET /status HTTP/1.1\r\nHost: node\r\nUser-Agent: kube-probe/1.37\r\n\r\n"
+PUBLISH = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\nContent-Length: 1\r\n\r\nx"
+READ = b"GET /v1/topics/t HTTP/1.1\r\nHost: node\r\n\r\n"
+
+Full = tuple[RunningNode, Wire]
+
+
+def answer_to(wire: Wire, request: bytes) -> Answer:
+    wire.send(request)
+    answer = wire.answer()
+    assert answer is not None
+    return answer
+
+
+@pytest.fixture(params=["SPRAWL_CONNECTIONS_MAX", "SPRAWL_CONNECTIONS_PER_ADDRESS_MAX"])
+def full(request: pytest.FixtureRequest, start_node: StartNode) -> Iterator[Full]:
+    """A node, and the one connection that it admits."""
+    node = start_node(**{request.param: "1"})
+    with ExitStack() as stack:
+        tried: list[Wire] = []
+
+        def is_admitted() -> bool:
+            tried.append(stack.enter_context(Wire(node.port)))
+            return answer_to(tried[-1], READ).status == 404
+
+        until(is_admitted, "the connection that waited for the start is gone")
+        yield node, tried[-1]
+    assert " ERROR " not in node.log, node.log
+
+
+def test_a_probe_gets_the_status_and_nothing_more(full: Full) -> None:
+    node, admitted = full
+    with Wire(node.port) as probe:
+        answer = answer_to(probe, PROBE + PUBLISH)
+        assert probe.rest() == b""
+    assert (answer.status, answer.body) == (200, answer_to(admitted, PROBE).body)
+    assert answer_to(admitted, READ).status == 404
+
+
+def test_all_else_is_refused(full: Full) -> None:
+    node, _ = full
+    endless = PROBE[:-4].ljust(HEAD_BYTES_MAX, b"x")
+    for request in (PUBLISH, READ, PROBE.replace(b"status", b"statuses"), endless, PROBE[:-1], b""):
+        with Wire(node.port) as wire:
+            wire.send(request)
+            assert wire.rest() == REFUSAL
+
+
+def test_silent_connections_do_not_keep_a_probe_out(full: Full) -> None:
+    node, _ = full
+    with ExitStack() as stack:
+        silent = [stack.enter_context(Wire(node.port)) for _ in range(3 * RESERVE_CONNECTIONS_MAX)]
+        probe = stack.enter_context(Wire(node.port))
+        assert answer_to(probe, PROBE).status == 200
+        # The oldest made room, and did not wait for their time to end.
+        for wire in silent[:-RESERVE_CONNECTIONS_MAX]:
+            wire.socket.setblocking(False)
+            assert wire.socket.recv(len(REFUSAL)) == REFUSAL
+        assert node.stop() == 0
+        assert silent[-1].rest() == REFUSAL
