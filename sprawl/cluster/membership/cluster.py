@@ -55,6 +55,7 @@ from sprawl.cluster.membership.introduction import (
     encode,
     question_of,
 )
+from sprawl.cluster.membership.knocking import Knocking
 from sprawl.cluster.membership.lookout import Lookout
 from sprawl.cluster.membership.obstacles import Obstacles
 from sprawl.cluster.membership.quorum import (
@@ -94,6 +95,8 @@ _FOLDER_NAME: Final = "raft"
 _ANSWER_NAME: Final = "introduced"
 # This node ended since another cluster missed one at its address: so do its next starts.
 _MISSED_NAME: Final = "missed"
+# This node is its own seed, and ended since the member of another cluster that is named here looked for it: its next starts ask that one.
+_CALLER_NAME: Final = "caller"
 _ASK_TIMEOUT_S: Final = 2.0
 # Has a member give up what it leads; an older version answers with its topics.
 _DRAIN: Final = b"drain"
@@ -275,7 +278,7 @@ class Cluster:
         # Whether it has yet to learn what was agreed on before it came: that may name an earlier node of its id, which led.
         self._is_coming = False
         # While it looks for a cluster: what it does about a member of one that looks for it.
-        self._called: Callable[[str], None] | None = None
+        self._called: Callable[[str, bool], None] | None = None
         self._forming: Forming | None = None
         # Where another process with this node's id lives, in words.
         self._rival = ""
@@ -329,6 +332,7 @@ class Cluster:
         elif is_new:
             await self._open()
         assert self._control is not None, "whoever has a cluster takes part in its agreement"
+        (self._place.directory / _FOLDER_NAME / _CALLER_NAME).unlink(missing_ok=True)
         self._is_new = is_new
         is_replica = self._log is not None and self._log.is_replica
         self._is_coming = not is_replica and self._introduced() is not None
@@ -695,10 +699,13 @@ class Cluster:
         forming = Forming(self._me.node_id, self._place.seeds, bool(records), now_ns)
         told = asyncio.Event()
 
-        def called(address: str) -> None:
-            forming.called(address)
+        def called(address: str, is_awaited: bool) -> None:
+            forming.called(address, is_awaited=is_awaited)
             told.set()
 
+        noted = self._place.directory / _FOLDER_NAME / _CALLER_NAME
+        if noted.exists() and (caller := noted.read_text()):
+            forming.called(caller, is_awaited=True)
         self._called, self._forming = called, forming
         lonely = asyncio.get_running_loop().call_later(_LONELY_S, _tell_lonely)
         try:
@@ -735,6 +742,7 @@ class Cluster:
             answer = answer_of(await links.ask(_address(seed), question, _SEED_TIMEOUT_S))
         except LinkRefused as error:
             if error.members.get("reason") == "self":
+                forming.tick(self._clock.monotonic_ns())
                 forming.is_self(seed)
             else:
                 self._obstacles.met(seed, error.detail, now_s)
@@ -745,6 +753,7 @@ class Cluster:
         else:
             if not answer.cluster_id and not answer.has_records:
                 self._obstacles.met(seed, self._looking(forming, answer.seeds), now_s)
+            forming.tick(self._clock.monotonic_ns())
             forming.answered(seed, answer)
         told.set()
 
@@ -876,6 +885,10 @@ class Cluster:
         self._changed(state)
         self._watching = self._spawn("cluster.watch", self._watch(links, control))
         self._spawn("cluster.look", self._watch_others())
+        # Who never had company has no more right to a seed than the node that is there.
+        knocking = Knocking(self._me, links, lambda: self._is_serving and not self._is_founder())
+        for seed in self._place.seeds:
+            self._spawn("cluster.knock", knocking.run(_address(seed)))
         if self._replication is not None:
             self._spawn("cluster.replicate", self._replication.run())
         if self._balancing is not None:
@@ -1164,16 +1177,16 @@ class Cluster:
         links.on_request(Channel.TABLE, self._tell)
         return links
 
-    def _meet_caller(self, address: tuple[str, int]) -> None:
-        """A member of another cluster looks for one of its own where this node is."""
+    def _meet_caller(self, address: tuple[str, int], *, is_knock: bool = False) -> None:
+        """A member of another cluster looks for one of its own where this node is, or knocks at its seed."""
         if self._called is not None or self._is_founder():
-            self._spawn("cluster.caller", self._ask_caller(address))
+            self._spawn("cluster.caller", self._ask_caller(address, is_knock=is_knock))
 
     def _is_founder(self) -> bool:
         """Whether it serves alone, and was never with others: one with the log of a cluster was left alone on purpose."""
         return self._is_serving and self._is_alone() and not (self._log and self._log.is_replica)
 
-    async def _ask_caller(self, address: tuple[str, int]) -> None:
+    async def _ask_caller(self, address: tuple[str, int], *, is_knock: bool) -> None:
         """Asks whether that is no accident: this node has lost its disk, and shall not found a second cluster, or ends."""
         assert self._links is not None, "who is called has links"
         try:
@@ -1182,6 +1195,49 @@ class Cluster:
         except SprawlError:
             # It calls again.
             return
+        known_id = None
+        if is_knock:
+            if answer.cluster_id in ("", self._state.cluster_id):
+                # It stops, or was removed from this very cluster.
+                return
+        elif (known_id := self._missed_id(answer)) is None:
+            # It was here before, and is elsewhere.
+            return
+        seed = f"{_shown(address[0])}:{address[1]}"
+        folder = self._place.directory / _FOLDER_NAME
+        if await self._is_own_seed(self._links):
+            if self._called is not None:
+                self._called(seed, True)
+            elif self._is_founder():
+                (folder / _CALLER_NAME).write_text(seed)
+                self._failed(StartError(_second(seed, self._records()), code="cannot_join"))
+        elif known_id is None:
+            # It has no seeds and shall be alone, or others that lead it to its cluster.
+            return
+        elif self._called is not None:
+            self._called(seed, False)
+        elif self._is_founder():
+            other = "-nodeId" if known_id == self._me.node_id else "-bindPort"
+            what = _lost(known_id, seed, other, self._records())
+            (folder / _MISSED_NAME).touch()
+            self._failed(StartError(what, code="cannot_join"))
+
+    async def _is_own_seed(self, links: Links) -> bool:
+        """Whether it has seeds, and all of them lead to this node now."""
+        if self._forming is not None:
+            return not self._forming.names_others
+        question = encode(Question(VERSION, self._me))
+        for seed in self._place.seeds:
+            try:
+                await links.ask(_address(seed), question, _ASK_TIMEOUT_S)
+            except SprawlError as error:
+                if error.members.get("reason") == "self":
+                    continue
+            return False
+        return bool(self._place.seeds)
+
+    def _missed_id(self, answer: Answer) -> str | None:
+        """The id of the member of that cluster in whose place this node is, if there is one."""
         me = self._me
         # Without its disk it has a new id, unless it is given one; with other seeds it looks for another cluster.
         missed = self._place.directory / _FOLDER_NAME / _MISSED_NAME
@@ -1193,17 +1249,7 @@ class Cluster:
             if known.node_id == me.node_id
             or (may_be_it and (known.host, known.port) == (me.host, me.port))
         )
-        if (known_id := next(here, None)) is None:
-            # It was here before, and is elsewhere.
-            return
-        seed = f"{_shown(address[0])}:{address[1]}"
-        if self._called is not None:
-            self._called(seed)
-        elif self._is_founder():
-            other = "-nodeId" if known_id == me.node_id else "-bindPort"
-            what = _lost(known_id, seed, other, self._records())
-            missed.touch()
-            self._failed(StartError(what, code="cannot_join"))
+        return next(here, None)
 
     def _meet_rival(self, node_id: str, seconds: float) -> None:
         """A member refuses this node, since it has a link to another process with the same id."""
@@ -1295,6 +1341,10 @@ class Cluster:
         if question.member.node_id != node_id:
             raise LinkBroken("a node asks for another one")
         seeds = self._place.seeds
+        if question.is_knock:
+            if seeds:
+                self._meet_caller((question.member.host, question.member.port), is_knock=True)
+            return encode(Answer(VERSION, self._state.cluster_id, members=(self._me,)))
         if not seeds and not self._has_served.is_set():
             return self._introduce_soon(node_id, body)
         if not self._is_serving:
@@ -1396,6 +1446,11 @@ def _lost(node_id: str, seed: str, other: str, records: str) -> str:
         f"the cluster of {seed} has a node {node_id} here, and this one came without its disk. Start it with that or, when it is lost: "
         f"sprawlctl cluster remove {node_id}, and start it with an empty -diskStoragePath and -seeds={seed}{kept if records else ''}"
     )
+
+
+def _second(seed: str, records: str) -> str:
+    way_on = _refusal(records, seed) if records else "start it again, and it asks to join that"
+    return f"the cluster of {seed} looks for this node, which has founded a second one; {way_on}"
 
 
 def _taken(known: Member) -> str:

@@ -2,7 +2,7 @@
 
 In: answers of the seeds, the time. Out: by ``take``, which seeds to ask now, and in the end one
 decision. Invariants: nobody founds a cluster while a seed may have one, but the first of a list that
-all share, or of nodes that name each other, nor while one knows this node; a node with records of its own never joins another cluster. No socket, clock or
+all share, or of nodes that name each other, nor while one knows this node or has it as its seed; a node with records of its own never joins another cluster. No socket, clock or
 randomness. Source: docs/design/cluster.md.
 """
 
@@ -20,7 +20,7 @@ _PAUSE_NS_MIN: Final = SECOND_NS // 10
 _PAUSE_NS_MAX: Final = SECOND_NS
 # A node with records waits so long for a word of the seeds, and for each that was reached and is slow.
 _PATIENCE_NS: Final = 2 * SECOND_NS
-# Whoever names only itself waits so long for members of a cluster that knows it: a try to reach it may take as long.
+# Whoever finds that it names only itself waits so long for members of a cluster that look for it: a try to reach it may take as long.
 _CALL_NS: Final = 5 * SECOND_NS
 # A majority of the list waits so long for the others.
 _GRACE_NS: Final = SECOND_NS
@@ -51,6 +51,7 @@ class _Seed(Struct):
     is_asked: bool = False
     is_self: bool = False
     is_caller: bool = False
+    is_awaited: bool = False
     answer: Answer | None = None
 
     @property
@@ -115,13 +116,15 @@ class Forming:
         """What a seed said."""
         if self._known[seed].is_caller and not answer.cluster_id:
             del self._known[seed]
+            # It may only stop or start, and call again.
+            self._calls_end_ns = self.now_ns + _CALL_NS
             return
         self._known[seed].answer = answer
         self._ask_later(seed)
 
     def failed(self, seed: str) -> None:
         """A seed said nothing, or nothing of use."""
-        if self._known[seed].is_caller:
+        if self._known[seed].is_caller and not self._known[seed].is_awaited:
             # It calls again.
             del self._known[seed]
             return
@@ -135,11 +138,17 @@ class Forming:
     def is_self(self, seed: str) -> None:
         """The seed is this node."""
         self._known[seed].is_self = True
+        # Its name may lead here only now, for others as well.
+        self._calls_end_ns = self.now_ns + _CALL_NS
 
-    def called(self, address: str) -> None:
-        """A cluster has a member with this node's id, and looks for it here: it is as good as a seed while it is there."""
+    def called(self, address: str, *, is_awaited: bool = False) -> None:
+        """A member of a cluster looks for this node here: it is as good as a seed while it is there.
+
+        With ``is_awaited`` also while it is not, until it says that it has no cluster: nothing else would tell of that one.
+        """
         if len(self._known) < MEMBERS_COUNT_MAX:
-            self._known.setdefault(address, _Seed(self.now_ns, is_caller=True))
+            seed = self._known.setdefault(address, _Seed(self.now_ns, is_caller=True))
+            seed.is_awaited |= is_awaited and seed.is_caller
 
     def tick(self, now_ns: int) -> None:
         """The time is this now."""
@@ -174,6 +183,8 @@ class Forming:
                 if self.has_records:
                     return Refuse(name)
                 return JoinBy(name)
+        if any(seed.is_awaited for seed in self._known.values()):
+            return None
         others = self._others()
         has_heard_all = all(seed.answer is not None for seed in others)
         if self.has_records:

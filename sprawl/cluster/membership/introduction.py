@@ -24,7 +24,8 @@ class Question(Struct, frozen=True, array_like=True):
     """Who asks; with ``joins`` it wants to be taken in, else to know what there is.
 
     ``is_volatile``: it has no disk tier, so whatever it held may be gone. ``is_member``: it has been one, and only what is agreed on
-    by now says whether it still is; older versions answer by what they knew when they stopped.
+    by now says whether it still is; older versions answer by what they knew when they stopped. ``is_knock``: it is in a cluster, and
+    has who is asked as a seed; the answer names that one alone, with its cluster.
     """
 
     version: _Version
@@ -32,6 +33,7 @@ class Question(Struct, frozen=True, array_like=True):
     joins: bool = False
     is_volatile: bool = False
     is_member: bool = False
+    is_knock: bool = False
 
 
 class Answer(Struct, frozen=True, array_like=True):

@@ -77,6 +77,30 @@ def test_whoever_is_known_to_a_cluster_founds_none() -> None:
     assert decision(search) == JoinBy("b:1")
 
 
+def test_the_wait_for_callers_begins_when_the_seed_leads_to_this_node() -> None:
+    search = forming(seeds=("a:1",))
+    pass_time(search, 60)
+    search.is_self("a:1")
+    assert decision(search) is None
+    search.tick(search.deadline_ns)
+    assert decision(search) == Serve()
+
+
+@pytest.mark.parametrize("has_records", [False, True])
+def test_an_awaited_caller_counts_until_it_says_that_it_has_no_cluster(has_records: bool) -> None:
+    search = forming(has_records=has_records, seeds=("a:1",))
+    search.is_self("a:1")
+    search.called("b:1", is_awaited=True)
+    for _ in range(2):
+        assert search.take() == (["b:1"], None)
+        search.failed("b:1")
+        pass_time(search, 60)
+    search.answered("b:1", FRESH)
+    assert decision(search) == (Serve() if has_records else None)
+    search.tick(search.deadline_ns)
+    assert decision(search) == Serve()
+
+
 def test_a_cluster_that_is_gone_is_waited_for_no_more() -> None:
     search = forming()
     search.take()
