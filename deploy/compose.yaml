@@ -20,7 +20,8 @@ x-environment: &environment
   SPRAWL_HTTP_PORT: "8080"
   SPRAWL_BIND_PORT: "7946"
   SPRAWL_RAFT_PORT: "8300"
-  SPRAWL_CLUSTER_SEEDS: sprawl1:7946,sprawl2:7946,sprawl3:7946
+  # After sprawl1 lost its volume, start it while another node runs, or name all three: docs/operations.md.
+  SPRAWL_CLUSTER_SEEDS: sprawl1:7946
   SPRAWL_CLUSTER_SECRET_FILE: /secret/cluster
   SPRAWL_DATA_DIR: /data
   # With true messages move on to MinIO. Decide before the first start: it cannot be changed after that.

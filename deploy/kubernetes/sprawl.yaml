@@ -3,7 +3,7 @@
 #   kubectl apply -f deploy/kubernetes
 #   kubectl -n sprawl create secret generic sprawl-cluster --from-literal=secret="$(openssl rand -hex 32)"
 #
-# `image` is that of the Dockerfile, wherever your cluster finds it. Begin with another number of nodes: `replicas`, and as many seeds.
+# `image` is that of the Dockerfile, wherever your cluster finds it. Begin with another number of nodes: `replicas`.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -106,11 +106,9 @@ spec:
             - { name: SPRAWL_BIND_PORT, value: "7946" }
             - { name: SPRAWL_HTTP_PORT, value: "8080" }
             - { name: SPRAWL_HEALTH_PORT, value: "8081" }
-            # All of the first start: they found the cluster together, and one that lost its volume finds the others.
+            # After sprawl-0 lost its volume, start it while another pod is ready, or name all three: docs/operations.md.
             - name: SPRAWL_CLUSTER_SEEDS
-              value: "sprawl-0.sprawl.sprawl.svc.cluster.local:7946,\
-                sprawl-1.sprawl.sprawl.svc.cluster.local:7946,\
-                sprawl-2.sprawl.sprawl.svc.cluster.local:7946"
+              value: sprawl-0.sprawl.sprawl.svc.cluster.local:7946
             - { name: SPRAWL_DATA_DIR, value: /data }
             - { name: SPRAWL_CLUSTER_SECRET_FILE, value: /secret/cluster }
           lifecycle:
@@ -126,8 +124,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
           livenessProbe:
-            # Of this port: clients may use up the connections of the other one.
-            httpGet: { path: /metrics, port: health }
+            # Answered also while clients have all the connections that they may have.
+            httpGet: { path: /status, port: http }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6

@@ -1,11 +1,14 @@
 """The cluster of ``deploy/compose.yaml``: each container a process with an address of its own."""
 
 import os
+import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.cluster.conftest import ask, payloads, publish, until
@@ -92,3 +95,64 @@ def test_the_nodes_of_the_compose_file_hold_every_message(containers: list[Conta
         return receipt.headers.get("Sprawl-Durability") == "quorum-disk"
 
     until(is_held_by_all)
+
+
+def lose_the_first(containers: list[Container]) -> None:
+    """Starts all and publishes; then the seed of all loses its volume, and is removed."""
+    first, second, _ = containers
+    for node in containers:
+        node.spawn()
+    for node in containers:
+        until(node.is_ready)
+    until(lambda: [m["voter"] for m in ask(second, "/v1/cluster")["members"]] == [True] * 3)
+    until(lambda: publish(first, "t", "kept").headers.get("Sprawl-Durability") == "quorum-disk")
+    first.kill()
+    shutil.rmtree(first.directory)
+    url = f"{second.url}/v1/cluster/members/node1:remove"
+    until(lambda: httpx.post(url, timeout=60).status_code == 200)
+    for node in containers[1:]:
+        until(lambda node=node: "node1" not in ask(node, "/status")["cluster_members"])
+
+
+def test_the_seed_joins_anew_after_it_lost_its_volume_and_was_removed(
+    containers: list[Container],
+) -> None:
+    lose_the_first(containers)
+    first = containers[0]
+    first.spawn()
+    until(first.is_ready)
+    assert len({ask(node, "/v1/cluster")["cluster_id"] for node in containers}) == 1
+    assert "kept" in payloads(first, "t")
+
+
+@pytest.mark.parametrize("has_taken", [False, True])
+def test_a_second_cluster_that_the_seed_founded_unseen_ends_once_it_is_found(
+    containers: list[Container], has_taken: bool
+) -> None:
+    def signal_others(number: signal.Signals) -> None:
+        for node in containers[1:]:
+            node.signal(number)
+
+    lose_the_first(containers)
+    first = containers[0]
+    signal_others(signal.SIGSTOP)
+    first.spawn()
+    until(first.is_ready)
+    if has_taken:
+        assert publish(first, "t", "apart").status_code == 201
+    signal_others(signal.SIGCONT)
+    assert first.wait(60) == 1
+    assert "has founded a second one" in first.log.read_text()
+
+    # It does not go on with that, though nobody calls.
+    signal_others(signal.SIGSTOP)
+    first.spawn()
+    until(lambda: first.is_ready() or "gave no answer" in first.log.read_text())
+    assert publish(first, "t", "lost").status_code == 503
+    signal_others(signal.SIGCONT)
+    if has_taken:
+        assert first.wait(60) == 1
+        assert "holds 1 message in 1 topic" in first.log.read_text().splitlines()[-1]
+    else:
+        until(first.is_ready)
+        assert "kept" in payloads(first, "t")

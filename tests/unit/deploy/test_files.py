@@ -18,8 +18,7 @@ from tests.compose import Compose
 ROOT = Path(__file__).resolve().parents[3]
 SCHEMAS = Path(__file__).parent / "schemas"
 COMPOSE = Compose(ROOT / "deploy/compose.yaml")
-# The contract names the first alone; ADR 0036 says why there are all.
-SEEDS = ("sprawl1:7946", "sprawl2:7946", "sprawl3:7946")
+SEEDS = ("sprawl1:7946",)
 RESOURCES: list[dict[str, Any]] = [
     resource
     for path in sorted((ROOT / "deploy/kubernetes").glob("*.yaml"))
@@ -118,7 +117,7 @@ def test_the_services_lead_to_the_pods() -> None:
     probes = [container[f"{name}Probe"]["httpGet"] for name in ("readiness", "liveness")]
     assert [(probe["path"], ports[probe["port"]]) for probe in probes] == [
         ("/ready", 8081),
-        ("/metrics", 8081),
+        ("/status", 8080),
     ]
 
 
@@ -135,9 +134,8 @@ def test_the_pods_find_each_other() -> None:
             environment[variable["name"]] = variable["value"]
     settings = settings_of(environment)
     name, space = stateful["spec"]["serviceName"], stateful["metadata"]["namespace"]
-    assert settings.seeds == tuple(
-        f"{stateful['metadata']['name']}-{number}.{name}.{space}.svc.cluster.local:7946"
-        for number in range(stateful["spec"]["replicas"])
+    assert settings.seeds == (
+        f"{stateful['metadata']['name']}-0.{name}.{space}.svc.cluster.local:7946",
     )
     assert (settings.bind_addr, settings.advertise_addr) == ("10.1.2.3", "10.1.2.3")
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
