@@ -85,6 +85,7 @@ def test_a_member_that_is_sent_to_another_cluster_stays(nodes: Nodes) -> None:
     until(lambda: is_logged(other, f"127.0.0.1:{second.bind_port}", "another cluster"))
     assert members(second) == members(first) == ["one", "two"]
     assert members(other) == ["other"]
+    assert other.stop() == 0
 
 
 def test_clocks_that_differ_are_told_on_both_sides(nodes: Nodes) -> None:

@@ -118,7 +118,13 @@ def test_the_seed_joins_anew_after_it_lost_its_volume_and_was_removed(
     containers: list[Container],
 ) -> None:
     lose_the_first(containers)
-    first = containers[0]
+    first, *others = containers
+    # They know of their seed also after a start without it.
+    for node in others:
+        node.kill()
+        node.spawn()
+    for node in others:
+        until(node.is_ready)
     first.spawn()
     until(first.is_ready)
     assert len({ask(node, "/v1/cluster")["cluster_id"] for node in containers}) == 1

@@ -195,14 +195,18 @@ def test_a_node_that_lost_its_disk_founds_no_second_cluster(nodes: Nodes) -> Non
 
 def test_a_seed_that_lost_its_disk_is_refused_at_another_address_too(nodes: Nodes) -> None:
     """As a pod: where the others knew it there is nobody, and their seed leads elsewhere now."""
-    first, again = nodes.start("one"), nodes.make("again", SPRAWL_NODE_ID="one")
-    again.settings["SPRAWL_CLUSTER_SEEDS"] = f"localhost:{again.bind_port}"
-    others = [nodes.start(name, first, again) for name in ("two", "three")]
+    first = nodes.make("one", SPRAWL_ADVERTISE_ADDR="127.0.0.2")
+    first.bind_address = "0.0.0.0"
+    first.start()
+    others = [nodes.start(name, first) for name in ("two", "three")]
     until(lambda: [m["voter"] for m in ask(others[0], "/v1/cluster")["members"]] == [True] * 3)
     first.kill()
-    again.spawn()
-    until(lambda: "came without its disk" in again.log.read_text() or again.is_ready())
-    assert publish(again, "t", "lost").status_code == 503
+    shutil.rmtree(first.directory)
+    first.bind_address = first.settings["SPRAWL_ADVERTISE_ADDR"] = "127.0.0.1"
+    first.settings["SPRAWL_CLUSTER_SEEDS"] = f"localhost:{first.bind_port}"
+    first.spawn()
+    until(lambda: "came without its disk" in first.log.read_text() or first.is_ready())
+    assert publish(first, "t", "lost").status_code == 503
 
 
 def test_a_node_that_comes_back_empty_does_not_lead_as_it_once_did(nodes: Nodes) -> None:

@@ -97,6 +97,8 @@ _ANSWER_NAME: Final = "introduced"
 _MISSED_NAME: Final = "missed"
 # This node is its own seed, and ended since the member of another cluster that is named here looked for it: its next starts ask that one.
 _CALLER_NAME: Final = "caller"
+# The seeds at which this node has met its cluster.
+_MET_NAME: Final = "met"
 _ASK_TIMEOUT_S: Final = 2.0
 # Has a member give up what it leads; an older version answers with its topics.
 _DRAIN: Final = b"drain"
@@ -885,10 +887,12 @@ class Cluster:
         self._changed(state)
         self._watching = self._spawn("cluster.watch", self._watch(links, control))
         self._spawn("cluster.look", self._watch_others())
-        # Who never had company has no more right to a seed than the node that is there.
-        knocking = Knocking(self._me, links, lambda: self._is_serving and not self._is_founder())
+        met = self._place.directory / _FOLDER_NAME / _MET_NAME
+        knocking = Knocking(
+            self._me, links, met, lambda: self._is_serving and not self._is_founder()
+        )
         for seed in self._place.seeds:
-            self._spawn("cluster.knock", knocking.run(_address(seed)))
+            self._spawn("cluster.knock", knocking.run(seed, _address(seed)))
         if self._replication is not None:
             self._spawn("cluster.replicate", self._replication.run())
         if self._balancing is not None:
@@ -1342,7 +1346,7 @@ class Cluster:
             raise LinkBroken("a node asks for another one")
         seeds = self._place.seeds
         if question.is_knock:
-            if seeds:
+            if seeds and question.has_met:
                 self._meet_caller((question.member.host, question.member.port), is_knock=True)
             return encode(Answer(VERSION, self._state.cluster_id, members=(self._me,)))
         if not seeds and not self._has_served.is_set():

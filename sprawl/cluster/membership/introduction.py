@@ -25,7 +25,8 @@ class Question(Struct, frozen=True, array_like=True):
 
     ``is_volatile``: it has no disk tier, so whatever it held may be gone. ``is_member``: it has been one, and only what is agreed on
     by now says whether it still is; older versions answer by what they knew when they stopped. ``is_knock``: it is in a cluster, and
-    has who is asked as a seed; the answer names that one alone, with its cluster.
+    has who is asked as a seed; the answer names that one alone, with its cluster. ``has_met``: it has once met a node of its own cluster
+    at that seed, which is no slip of whoever named it.
     """
 
     version: _Version
@@ -34,6 +35,7 @@ class Question(Struct, frozen=True, array_like=True):
     is_volatile: bool = False
     is_member: bool = False
     is_knock: bool = False
+    has_met: bool = False
 
 
 class Answer(Struct, frozen=True, array_like=True):
