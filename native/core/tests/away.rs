@@ -219,18 +219,28 @@ fn what_is_about_no_single_slot_goes_to_the_leader_of_the_first() {
     }
 }
 
-/// Where "a" sends a request: `None` when it serves it, and `Some(None)` when it has it wait.
-fn way_of(edge: &mut Edge, line: &str, body: &str) -> Option<Option<u16>> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Way {
+    Served,
+    Waits,
+    To(u16),
+}
+
+/// What a node does with a request.
+fn way_of(edge: &mut Edge, line: &str, body: &str) -> Way {
     let mut client = Connection::new(1, true);
     let request = format!("{line} HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     let step = edge.receive(&mut client, request.as_bytes(), NOW, &mut Vec::new());
-    (!matches!(step, Step::Cold(_))).then(|| client.take_away().map(|(member, _)| member))
+    match step {
+        Step::Cold(_) => Way::Served,
+        _ => client.take_away().map_or(Way::Waits, |(member, _)| Way::To(member)),
+    }
 }
 
 #[test]
 fn a_subscription_and_a_group_are_served_by_the_leader_of_their_name() {
     let mut edge = edge("a", 1, &table(None));
-    for (member, expected) in [(0, None), (1, Some(Some(1)))] {
+    for (member, expected) in [(0, Way::Served), (1, Way::To(1))] {
         let name = topic(member, 0);
         let shared = |group: &String| format!("group-{:032x}", xxhash_rust::xxh3::xxh3_128(group.as_bytes()));
         let mut groups = (0..).map(|i| format!("g:{i}"));
@@ -260,16 +270,16 @@ fn a_request_waits_until_the_subscriptions_of_its_slot_are_loaded() {
     let mut edge = edge("a", 1, &Arc::new(SlotTable::single("a", 1).unwrap()));
     let (loaded, other) = (topic(0, 0), topic(0, 1));
     edge.log.set_delivering(&[slot_of(loaded.as_bytes(), 0)]);
-    assert_eq!(way_of(&mut edge, &format!("GET /v1/subscriptions/{loaded}"), ""), None);
-    assert_eq!(way_of(&mut edge, &format!("PUT /v1/topics/{other}"), ""), None);
+    assert_eq!(way_of(&mut edge, &format!("GET /v1/subscriptions/{loaded}"), ""), Way::Served);
+    assert_eq!(way_of(&mut edge, &format!("PUT /v1/topics/{other}"), ""), Way::Served);
     let waiting =
         [format!("GET /v1/subscriptions/{other}"), "GET /consumer-groups".into(), "GET /topics".into()];
     for line in &waiting {
-        assert_eq!(way_of(&mut edge, line, ""), Some(None), "{line}");
+        assert_eq!(way_of(&mut edge, line, ""), Way::Waits, "{line}");
     }
     edge.log.set_delivering(&(0u16..).take(SLOTS_COUNT).collect::<Vec<_>>());
     for line in &waiting {
-        assert_eq!(way_of(&mut edge, line, ""), None, "{line}");
+        assert_eq!(way_of(&mut edge, line, ""), Way::Served, "{line}");
     }
 }
 

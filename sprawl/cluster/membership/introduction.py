@@ -26,6 +26,8 @@ class Question(Struct, frozen=True, array_like=True):
     ``is_volatile``: it has no disk tier, so whatever it held may be gone. ``is_member``: it has been one, and only what is agreed on
     by now says whether it still is; older versions answer by what they knew when they stopped. ``replaces``: the cluster knows it by this
     start, which was with another disk; it asks whether it may be removed and taken in anew or, with ``joins``, to be.
+    ``is_knock``: it is in a cluster, and has who is asked as a seed; the answer names that one alone, with its cluster. ``has_met``: it has
+    once met a node of its own cluster at that seed, which is no slip of whoever named it.
     """
 
     version: _Version
@@ -34,6 +36,8 @@ class Question(Struct, frozen=True, array_like=True):
     is_volatile: bool = False
     is_member: bool = False
     replaces: Count = 0
+    is_knock: bool = False
+    has_met: bool = False
 
 
 class Answer(Struct, frozen=True, array_like=True):
