@@ -230,7 +230,7 @@ CONNECTIONS_MAX: Final = 20_000
 # closed.
 CONNECTIONS_PER_ADDRESS_MAX: Final = 2_000
 # Connections above these two bounds that are kept until their request shows whether it is a probe's
-# `GET /status`, which is answered; for one more the oldest gets its 503.
+# `GET /status`, which is answered; for one more the oldest of the address with most gets its 503.
 RESERVE_CONNECTIONS_MAX: Final = 32
 # Seconds that such a connection has to ask and to take its answer.
 RESERVE_TIMEOUT_S: Final = 2

@@ -121,6 +121,8 @@ spec:
             failureThreshold: 720
           readinessProbe:
             httpGet: { path: /ready, port: health }
+            # Name servers may give the old address of sprawl-0 for 30 s. An empty one gets no clients before the others have found it.
+            initialDelaySeconds: 40
             periodSeconds: 2
             timeoutSeconds: 3
           livenessProbe:

@@ -7,6 +7,7 @@ engine. Source: ADR 0047.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
@@ -25,14 +26,17 @@ class Reserve:
         self._status: Final = status
         self._now_ns: Final = now_ns
         self._dates: Final = DateCache()
-        self._guests: Final[dict[_Guest, None]] = {}
+        # With their addresses, the oldest first.
+        self._guests: Final[dict[_Guest, str]] = {}
 
     def take(self, transport: asyncio.Transport) -> None:
-        """Takes over a connection of which nothing was read; at the bound the oldest is refused for it."""
+        """Takes over a connection of which nothing was read; at the bound the oldest of the address that has most is refused for it."""
         if len(self._guests) >= RESERVE_CONNECTIONS_MAX:
-            next(iter(self._guests)).end()
+            # Clients that come again and again push out each other, and not a probe from elsewhere.
+            counts = Counter(self._guests.values())
+            max(self._guests, key=lambda guest: counts[self._guests[guest]]).end()
         guest = _Guest(transport, self._answer, lambda gone: self._guests.pop(gone, None))
-        self._guests[guest] = None
+        self._guests[guest] = (transport.get_extra_info("peername") or ("",))[0]
         transport.set_protocol(guest)
 
     def clear(self) -> None:

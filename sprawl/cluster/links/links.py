@@ -186,7 +186,9 @@ class Links:
         """The node belongs to this cluster now; links to nodes of another one end."""
         who = self._identity
         self._identity = Identity(who.node_id, who.boot, who.address, cluster_id)
-        for connection in tuple(self._links.values()):
+        # Also those that were admitted, and are about to be links.
+        coming = [connection for connection in self._strangers if not connection.is_ask]
+        for connection in (*self._links.values(), *coming):
             if connection.peer and connection.peer.cluster_id != cluster_id:
                 connection.close(refused(Refusal.WRONG_CLUSTER))
 

@@ -735,6 +735,11 @@ class Cluster:
         noted = self._place.directory / _FOLDER_NAME / _CALLER_NAME
         if noted.exists() and (caller := noted.read_text()):
             forming.called(caller, is_awaited=True)
+            _log.warning(
+                "This node waits for the cluster of %s, which looked for it; when that is gone for good, remove %s",
+                caller,
+                noted,
+            )
         self._called, self._forming = called, forming
         lonely = asyncio.get_running_loop().call_later(_LONELY_S, _tell_lonely)
         try:
@@ -1500,9 +1505,12 @@ class Cluster:
         control, links, old = self._control, self._links, question.member.node_id
         assert control is not None, "who serves takes part in the agreement"
         assert links is not None, "and has links"
-        if why := refusal(control.state, old):
-            raise StartError(why, code="cannot_join")
         if control.state.leader_id is None:
+            known = control.state.members.get(old)
+            # Who knows another start may know other voters, too.
+            is_current = known is not None and known.boot_count == question.replaces
+            if is_current and (why := refusal(control.state, old)):
+                raise StartError(why, code="cannot_join")
             missing = missing_voters(control.state, (old, *links.node_ids))
             detail = "nobody leads the cluster" + (missing and f"; missing: {missing}")
             raise Unavailable(detail, code="no_leader", retry_after_s=1)
@@ -1516,8 +1524,11 @@ class Cluster:
             return False
         if old in links.node_ids or self._lives_elsewhere(question.member):
             raise Unavailable(_in_use(old), retry_after_s=1)
-        sound = [node_id for node_id, load in loads.items() if not load.is_stuck]
-        if why := refusal(control.state, old) or obstacle(control.state, old, sound):
+        if why := refusal(control.state, old):
+            raise StartError(why, code="cannot_join")
+        # One that has just started may be named as a leader, and lack what it had in memory.
+        sound = [name for name, load in loads.items() if load.is_in_sync and not load.is_stuck]
+        if why := obstacle(control.state, old, sound):
             raise Unavailable(why, retry_after_s=1)
         return True
 

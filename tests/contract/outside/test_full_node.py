@@ -1,5 +1,6 @@
 """A node with all the connections that it may have: a probe is answered, and nobody else."""
 
+import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 
@@ -71,3 +72,14 @@ def test_silent_connections_do_not_keep_a_probe_out(full: Full) -> None:
             assert wire.socket.recv(len(REFUSAL)) == REFUSAL
         assert node.stop() == 0
         assert silent[-1].rest() == REFUSAL
+
+
+def test_clients_that_come_again_and_again_push_out_no_probe_from_elsewhere(full: Full) -> None:
+    node, _ = full
+    with ExitStack() as stack:
+        place = "127.0.0.1", node.port
+        probe = stack.enter_context(socket.create_connection(place, 60, ("127.0.0.2", 0)))
+        others = [stack.enter_context(Wire(node.port)) for _ in range(2 * RESERVE_CONNECTIONS_MAX)]
+        assert others[0].rest() == REFUSAL
+        probe.sendall(PROBE)
+        assert probe.recv(12) == b"HTTP/1.1 200"
