@@ -25,9 +25,11 @@ wait "$minio" || true
 say "pytest (tests/contract; tests/unit, tests/sim and the others beside it, shown after it)"
 mkdir -p build && rm -f build/tests-*.log
 status=0
-"$VENV/bin/python" -m pytest tests/unit tests/sim >build/tests-unit.log 2>&1 &
+slow=(tests/cluster/test_{cloud_replicas,compose,old_disk}.py)
+"$VENV/bin/python" -m pytest tests/unit tests/sim "${slow[@]}" >build/tests-unit.log 2>&1 &
 unit=$!
-"$VENV/bin/python" -m pytest --ignore=tests/unit --ignore=tests/sim --ignore=tests/contract >build/tests-others.log 2>&1 &
+"$VENV/bin/python" -m pytest --ignore=tests/unit --ignore=tests/sim --ignore=tests/contract "${slow[@]/#/--ignore=}" \
+  >build/tests-others.log 2>&1 &
 others=$!
 "$VENV/bin/python" -m pytest tests/contract 2>&1 | tee build/tests-contract.log || status=$?
 wait "$unit" || status=$?

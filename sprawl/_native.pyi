@@ -680,8 +680,11 @@ class Engine:
     def set_slots(self, table: SlotTable) -> None:
         """Routes by this table from now on; requests for other members are given to the driver."""
 
-    def set_delivering(self, slots: Sequence[int]) -> None:
-        """This node has the subscriptions and groups of these slots; requests about those of others that it leads wait."""
+    def set_delivering(self, slots: Sequence[int], by_name: bool) -> None:
+        """This node has the subscriptions and groups of these slots; requests about those of others that it leads wait.
+
+        Unless ``by_name``, all such requests go to the home.
+        """
 
     def expect_answers(self, nodes: Sequence[tuple[str, int]]) -> None:
         """Other nodes that may be asked for reads that any replica answers, each with the nanoseconds until it does."""
@@ -1355,7 +1358,7 @@ class Subscription:
         id: int,
         topics: Sequence[str],
         *,
-        slot: int,
+        slot: int | None,
         dead_letter: str,
         ack_seal: AckSeal,
         in_flight_max: int,
@@ -1367,7 +1370,7 @@ class Subscription:
     ) -> Subscription:
         """A subscription that begins with the first record of every topic that matches.
 
-        ``slot``: where its records lie.
+        ``slot``: where its records lie; None: with the home, as earlier versions have them.
         ``dead_letter``: the topic of its dead letters, which only a name matches, no pattern.
         ``ack_seal``: what signs its ack ids.
         ``attempts_max`` 0: no bound. ``drops_oldest``: at ``in_flight_max`` a new record takes the place of the

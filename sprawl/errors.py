@@ -83,6 +83,7 @@ _RECORDS: Final = (
     Record("subscription_conflict", 409, False, "Subscription configuration conflict"),
     Record("last_replica", 409, False, "Last replica"),
     Record("cannot_force", 409, False, "Removal cannot be forced"),
+    Record("older_version", 409, False, "Older version"),
     Record("no_majority", 409, False, "No majority"),
     Record("stale_generation", 409, False, "Stale generation"),
     Record("operation_in_progress", 409, False, "Operation already in progress"),

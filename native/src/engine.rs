@@ -221,8 +221,10 @@ impl Engine {
         self.lock().edge.log.set_slots(Arc::clone(&table.0), &self.node_id);
     }
 
-    fn set_delivering(&self, slots: Vec<u16>) {
-        self.lock().edge.log.set_delivering(&slots);
+    fn set_delivering(&self, slots: Vec<u16>, by_name: bool) {
+        let log = &mut self.lock().edge.log;
+        log.delivers_by_name = by_name;
+        log.set_delivering(&slots);
     }
 
     #[pyo3(signature = (topic, query, form, last_event_id, now_ns))]

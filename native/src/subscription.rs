@@ -14,6 +14,7 @@ use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::{self, From};
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::Edge;
+use sprawl_core::envelope::HOME_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
 use sprawl_core::log::replica::{key_in_slot, PROGRESS};
 use sprawl_core::log::Log;
@@ -67,8 +68,8 @@ impl AckSeal {
 pub struct Subscription {
     engine: Py<Engine>,
     id: u64,
-    /// Where its records lie.
-    slot: u16,
+    /// Where its records lie; `None`: with the home, as earlier versions have them.
+    slot: Option<u16>,
     seal: Py<AckSeal>,
     inner: Mutex<State>,
 }
@@ -101,7 +102,13 @@ impl Subscription {
     /// Key in `$sys.subscriptions` of its progress in a partition.
     fn key(&self, topic_id: u64, partition: u16) -> Vec<u8> {
         let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());
-        [&key_in_slot(self.slot)[..], &[PROGRESS], &self.id.to_be_bytes()[..], &topic_id, &partition].concat()
+        let head = self.slot.map(key_in_slot);
+        let head = head.as_ref().map_or(&[][..], |head| head);
+        [head, &[PROGRESS], &self.id.to_be_bytes()[..], &topic_id, &partition].concat()
+    }
+
+    fn slot(&self) -> u16 {
+        self.slot.unwrap_or(HOME_SLOT)
     }
 
     /// Records with what is to be written.
@@ -144,7 +151,7 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
         let mut state = subscription.lock();
         if log.has_disk() {
             let records = subscription.records(state.subscription.take_states(all));
-            by_slot.entry(subscription.slot).or_default().extend(records);
+            by_slot.entry(subscription.slot()).or_default().extend(records);
         } else if state.subscription.is_holding() {
             state.subscription.take_states(all);
         }
@@ -181,7 +188,7 @@ impl Subscription {
         engine: Py<Engine>,
         id: u64,
         topics: Vec<String>,
-        slot: u16,
+        slot: Option<u16>,
         dead_letter: String,
         ack_seal: Py<AckSeal>,
         in_flight_max: usize,
@@ -272,7 +279,7 @@ impl Subscription {
 
     fn raise_held(&self) -> bool {
         let mut inner = self.engine.get().lock();
-        self.lock().subscription.raise_held(&mut inner.edge.log, self.slot)
+        self.lock().subscription.raise_held(&mut inner.edge.log, self.slot())
     }
 
     fn let_go(&self) {
@@ -434,7 +441,7 @@ impl Subscription {
             return Ok(());
         }
         let written: Vec<Unsaved> = self.lock().subscription.written().collect();
-        append(log, self.slot, &self.records(written).collect::<Vec<_>>(), now_ns)
+        append(log, self.slot(), &self.records(written).collect::<Vec<_>>(), now_ns)
     }
 
     #[getter]

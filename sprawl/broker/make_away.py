@@ -22,7 +22,7 @@ _LOOK_S: Final = 0.01
 async def make_away(engine: Engine, connection: Connection, name: str) -> None:
     """Has a topic with defaults made by whoever leads its slot. Raises Unavailable when that cannot be, or is not seen in time."""
     target = f"/v1/topics/{quote(name, safe='')}"
-    response = await ask_leader(connection, Request("PUT", target, _JSON, b"{}"), name)
+    response = await ask_leader(connection, Request("PUT", target, _JSON, b"{}"), f"topic {name}")
     if response.status not in {200, 201}:
         detail = orjson.loads(response.body).get("detail")
         raise Unavailable(f"topic {name} is not made: {detail}", retry_after_s=1)

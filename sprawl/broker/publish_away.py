@@ -20,15 +20,15 @@ _BATCH = (("Content-Type", "application/x-sprawl-batch"),)
 _MS_NS = 1_000_000
 
 
-async def ask_leader(connection: Connection, request: Request, topic: str) -> Response:
-    """What whoever leads a topic answers to the only request of a connection.
+async def ask_leader(connection: Connection, request: Request, what: str) -> Response:
+    """What whoever leads ``what`` answers to the only request of a connection.
 
     Raises Unavailable when nobody does: whether it was done is not known.
     """
     try:
         return await connection.send(request)
     except ConnectionFailed as error:
-        raise Unavailable(f"topic {topic} cannot be reached: {error.detail}") from error
+        raise Unavailable(f"{what} cannot be reached: {error.detail}") from error
     finally:
         connection.close()
 
@@ -58,7 +58,9 @@ async def publish_away(
         # A batch says nothing of the keys in it.
         name = idempotency_key.encode() if key is None else key
         target += f"?partition={partition_of_key(name, len(known['partitions']))}"
-    response = await ask_leader(connection, Request("POST", target, _BATCH, batch), topic)
+    response = await ask_leader(
+        connection, Request("POST", target, _BATCH, batch), f"topic {topic}"
+    )
     answer: dict[str, Any] = orjson.loads(response.body)
     results: list[dict[str, Any]] = answer.get("results", [answer])
     return results[0]

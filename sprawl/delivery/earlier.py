@@ -1,4 +1,4 @@
-"""Records of subscriptions and groups that earlier versions wrote, without a slot in their keys.
+"""Records of subscriptions and groups from before they lay in their slots: earlier versions know no others.
 
 In: all records. Out: those of a slot, written again there. Invariant: a slot has its mark behind all of them, and from then on the
 earlier ones count for nothing: a replica may get them after newer ones. Source: docs/design/subscription-slots.md.
@@ -10,6 +10,7 @@ from typing import Final
 from sprawl.delivery.groups import group_slots
 from sprawl.delivery.records import (
     ACK_KEYS_KEY,
+    IN_SLOTS_KEY,
     Records,
     SlotRecords,
     by_slot,
@@ -55,8 +56,11 @@ def with_earlier(
 
 
 def take_up_all(found: Mapping[bytes, bytes], records: Records) -> SlotRecords:
-    """What counts of all slots, and the keys of ack ids, on a node that holds its log alone."""
+    """What counts of all slots, and the keys of ack ids, on a node that holds its log alone; tells ``records`` where they lie."""
     own, unslotted = by_slot(found)
+    records.in_slots = IN_SLOTS_KEY in unslotted
+    if not records.in_slots:
+        return unslotted
     for slot, earlier in earlier_by_slot(unslotted).items():
         own[slot] = with_earlier(slot, own.get(slot, {}), earlier, records)
     counting = {key: value for of_slot in own.values() for key, value in of_slot.items()}

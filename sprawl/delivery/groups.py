@@ -149,6 +149,11 @@ class Groups:
             self._counts.pop(name, None)
         self._offsets = {at: one for at, one in self._offsets.items() if at[0] not in gone}
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is neither a group nor an offset."""
+        return not self._groups and not self._offsets
+
     def __iter__(self) -> Iterator[Group]:
         return iter(self._groups.values())
 

@@ -41,7 +41,7 @@ class Holders:
             return
         before = None if known is None else self._by_number.pop(number)[1]
         if listed is not None and listed.config.hold_retention:
-            native = new_native(self._engine, self._seal, number, listed.slot, listed.config)
+            native = new_native(self._engine, self._seal, number, None, listed.config)
             native.hold()
             # One that begins to hold has all of its progress written anew.
             for state in () if before is None else before.states():

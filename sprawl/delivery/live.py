@@ -113,9 +113,9 @@ class _Turn(asyncio.Future[bool]):
 
 
 def new_native(
-    engine: Engine, ack_seal: AckSeal, number: int, slot: int, config: SubscriptionConfig
+    engine: Engine, ack_seal: AckSeal, number: int, slot: int | None, config: SubscriptionConfig
 ) -> Subscription:
-    """The compiled subscription of this id, without progress."""
+    """The compiled subscription of this id, without progress; ``slot`` None: its records lie with the home."""
     return Subscription(
         engine,
         number,

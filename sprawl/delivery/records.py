@@ -1,7 +1,7 @@
 """What of subscriptions lasts: records of ``$sys.subscriptions``.
 
 In: the records that a start found, by key. Out: keys, values, and subscriptions as they were. Invariants: a key in the log
-begins with ``/`` and its slot u16, but for the last one here; behind that keys differ in their first byte; they differ in length from
+begins with ``/`` and its slot u16, but for the last two here and until ``u`` was written; behind that keys differ in their first byte; they differ in length from
 those of the log's other topics. Source: docs/design/delivery.md, docs/design/subscription-slots.md.
 
 | key | value |
@@ -14,6 +14,7 @@ those of the log's other topics. Source: docs/design/delivery.md, docs/design/su
 | ``p``, subscription u64, topic u64, partition u16 | its progress there, written and read by compiled code |
 | ``m``, 0 u16 | that the slot has the records of earlier versions, ``earlier`` |
 | ``k``, 0 u16 | the keys that sign ack ids, ``ack_keys`` |
+| ``u``, 0 u16 | that the others lie in their slots from here on |
 """
 
 import struct
@@ -31,7 +32,9 @@ from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.model import HOME_SLOT
 
 ACK_KEYS_KEY: Final = b"k\0\0"
-"""Of the one record that is about all slots."""
+"""Of the record of the keys that sign ack ids, for all slots."""
+IN_SLOTS_KEY: Final = b"u\0\0"
+"""Of the record in slot 0 behind which all others lie in their slots."""
 
 _IN_SLOT: Final = struct.Struct(">cH")
 _CONFIG: Final = struct.Struct(">cQ")
@@ -57,6 +60,8 @@ class Records:
     def __init__(self, engine: Appending, *, has_disk: bool, now_ns: Callable[[], int]) -> None:
         self._engine = engine
         self.has_disk: Final = has_disk
+        self.in_slots = False
+        """Else all lie in slot 0 and name none, as earlier versions have them."""
         self._now_ns = now_ns
 
     def write(self, slot: int, key: bytes, value: bytes | None) -> None:
@@ -65,8 +70,15 @@ class Records:
 
     def write_all(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         """The same of several, in their order; of a few small ones all last, or none."""
-        head = key_in_slot(slot)
-        self._append(slot, [(head + key, value) for key, value in records])
+        if self.in_slots:
+            head = key_in_slot(slot)
+            self._append(slot, [(head + key, value) for key, value in records])
+        else:
+            self._append(HOME_SLOT, records)
+
+    def write_in_slots(self) -> None:
+        """Appends that records lie in their slots from here on; the home does, and ``in_slots`` is so once that lasts."""
+        self._append(HOME_SLOT, [(IN_SLOTS_KEY, b"\1")])
 
     def write_keys(self, keys: AckKeys) -> None:
         """Appends the keys that sign ack ids; the home does."""
@@ -98,7 +110,7 @@ def key_in_slot(slot: int) -> bytes:
 
 
 def split_key(key: bytes) -> tuple[int | None, bytes]:
-    """The slot that a key of the log names, and the rest of it; None for that of ack ids, and those of earlier versions."""
+    """The slot that a key of the log names, and the rest of it; None where it names none."""
     if key[:1] != b"/":
         return None, key
     return _IN_SLOT.unpack_from(key)[1], key[_IN_SLOT.size :]

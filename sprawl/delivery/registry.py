@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.groups import Group
+from sprawl.delivery.groups import Group, slot_of_group
 
 
 class Listed(NamedTuple):
@@ -30,7 +30,7 @@ class Registry:
         self._names: Final[list[str]] = []
         # By topic or pattern: the slots of those that name it, by their ids.
         self._naming: Final[dict[str, dict[int, int]]] = {}
-        self._groups: Final[dict[tuple[int, bytes], Group]] = {}
+        self._groups: Final[dict[bytes, Group]] = {}
 
     def __len__(self) -> int:
         return len(self._by_number)
@@ -60,12 +60,12 @@ class Registry:
             for topic in listed.config.topics:
                 self._naming.setdefault(topic, {})[number] = listed.slot
 
-    def put_group(self, slot: int, key: bytes, group: Group | None) -> None:
+    def put_group(self, key: bytes, group: Group | None) -> None:
         """The same of the group that has a record under this key."""
         if group is None:
-            self._groups.pop((slot, key), None)
+            self._groups.pop(key, None)
         else:
-            self._groups[slot, key] = group
+            self._groups[key] = group
 
     def listed(self, first: str, besides: Container[int]) -> Iterator[Listed]:
         """Subscriptions by their names, from this one on."""
@@ -78,4 +78,4 @@ class Registry:
 
     def groups(self, besides: Container[int]) -> Iterator[Group]:
         """Groups in no order."""
-        return (group for (slot, _), group in self._groups.items() if slot not in besides)
+        return (one for one in self._groups.values() if slot_of_group(one.name) not in besides)

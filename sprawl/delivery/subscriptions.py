@@ -273,7 +273,7 @@ class Subscriptions:
                 raise RateLimited(f"{SUBSCRIPTIONS_MAX} subscriptions exist; delete one first")
             live = self._live(secrets.randbits(64), name, config)
             self._seek(live, config.start)
-        self._renew_keys()
+        self.renew_keys()
         record = self._record(live)
         if known is not None:
             # What was said in this tick is not written yet, and the next one takes it up as if it were.
@@ -479,9 +479,8 @@ class Subscriptions:
         """Work of which each tick does a share, one kind a step; True: another kind follows in the same tick."""
         backlogs = self._sum_backlogs()
         while True:
-            # Who serves other slots needs keys before its first subscription.
-            if self._by_name or len(self.slots) < SLOTS_COUNT:
-                self._renew_keys()
+            if self._by_name or self.registry:
+                self.renew_keys()
             self._end_idle(self._now_ns())
             yield True
             next(backlogs)
@@ -547,7 +546,7 @@ class Subscriptions:
         self._keys = keys
         self._seal.use(keys.signing_last())
 
-    def _renew_keys(self) -> None:
+    def renew_keys(self) -> None:
         """As the home: has the next key sign once the present one did for its term."""
         now_ns = self._now_ns()
         if HOME_SLOT in self.slots and self._keys.is_due(now_ns):
@@ -561,7 +560,7 @@ class Subscriptions:
         live.in_flight_count = in_flight
         counts = live.native.take_counts()
         if any(counts):
-            self._delivered[live.slot] += counts[0]
+            self._delivered[live.slot if self._records.in_slots else HOME_SLOT] += counts[0]
             for name, count in zip(_COUNTED, counts, strict=True):
                 self.counters[name] += count
 
@@ -626,7 +625,8 @@ class Subscriptions:
         self._ending.pop(live, None)
 
     def _live(self, number: int, name: str, config: SubscriptionConfig) -> Live:
-        native = new_native(self._engine, self._seal, number, slot_of_subscription(name), config)
+        slot = slot_of_subscription(name) if self._records.in_slots else None
+        native = new_native(self._engine, self._seal, number, slot, config)
         return Live(number, name, config, native, self._busy, self.counters, self._now_ns)
 
     def _seek(self, live: Live, start: str | Offsets) -> None:

@@ -15,12 +15,13 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.subscribe import Subscriptions
 from sprawl.broker.tiers import Cloud, Disk
+from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.live import Live
 from sprawl.delivery.push.pushing import Pushing
 from sprawl.delivery.subscriptions import Subscriptions as Delivery
 from sprawl.edge.node_view import NodeView
-from sprawl.edge.peers import Peers
+from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.seam import Body
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 from sprawl.metrics.cloud import cloud_counters, cloud_gauges
@@ -53,7 +54,10 @@ class Context:
     tier: Disk | None = None
     cloud: Cloud | None = None
     peers: Peers | None = None
+    upgrade: Upgrade | None = None
     predictor: Predictor | None = None
+    # Opens a connection of this node to itself.
+    connect: Callable[[], Connection] | None = None
     # Has a topic made by whoever leads its slot.
     make_topic: Callable[[str], Awaitable[None]] | None = None
     # Stores so many of the messages that a subscription has given up.

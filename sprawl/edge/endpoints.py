@@ -332,6 +332,17 @@ def _v1() -> Iterator[Endpoint]:
     )
     yield Endpoint(
         method="POST",
+        path="/v1/cluster:upgrade",
+        name="finish_upgrade",
+        summary="Finish an upgrade: there is no way back to the version before. Answered to this host only.",
+        answered="cold",
+        handler=cluster.upgrade,
+        answers={200: "Upgrade"},
+        errors=("forbidden", "older_version", "last_replica", "no_leader"),
+        guard="local",
+    )
+    yield Endpoint(
+        method="POST",
         path="/v1/cluster/members/{id}:remove",
         name="remove_member",
         summary="Take a member out for good. Answered to this host only.",

@@ -1,6 +1,6 @@
 """What answers need of the other nodes beyond what is known without waiting.
 
-In: nothing. Out: ``Peers``, implemented by the composition root.
+In: nothing. Out: ``Peers`` and ``Upgrade``, implemented by the composition root.
 """
 
 from collections.abc import Mapping, Sequence
@@ -37,3 +37,13 @@ class Peers(Protocol):
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: which slots would get another leader, and why; without ``is_dry`` they do."""
+
+
+class Upgrade(Protocol):
+    """Has subscriptions lie in the slots of their names, which ends the way back to earlier versions; asked of the home."""
+
+    async def begin_if_unused(self) -> bool:
+        """Where there is none yet, and all members can; whether a request for one may belong to another node now."""
+
+    async def finish(self) -> bool:
+        """Whatever there is; whether it had to be done, which lasts with the next mark. Raises Conflict, Unavailable."""

@@ -61,7 +61,7 @@ class _Guest(asyncio.Protocol):
         self,
         transport: asyncio.Transport,
         answer: Callable[[], bytes],
-        leave: Callable[["_Guest"], None],
+        leave: Callable[["_Guest"], object],
     ) -> None:
         self._transport: Final = transport
         self._answer: Final = answer

@@ -398,6 +398,7 @@ SCHEMAS: Final[dict[str, Schema]] = {
             ),
         }
     ),
+    "Upgrade": answer({"status": TEXT, "changed": FLAG}),
     "MemberMarked": answer({"node_id": TEXT, "status": TEXT}),
     "Clock": answer(
         {"node_time": TIME, "wall_time": TIME, "difference_s": NUMBER, "suspect": FLAG}

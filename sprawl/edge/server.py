@@ -34,7 +34,7 @@ from sprawl.edge.node_view import NodeView
 from sprawl.edge.original.node import status_of
 from sprawl.edge.original.subscriptions import log_delivery
 from sprawl.edge.own import NOBODY, own_connections
-from sprawl.edge.peers import Peers
+from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.reserve import Reserve
 from sprawl.edge.seam import Listener, NewListener, Spawn
 from sprawl.errors import Timeout, Unavailable
@@ -78,6 +78,7 @@ class EdgeServer:
         find_key: FindKey | None = None,
         cloud: Cloud | None = None,
         peers: Peers | None = None,
+        upgrade: Upgrade | None = None,
         predictor: Predictor | None = None,
     ) -> None:
         self._engine = engine
@@ -93,6 +94,7 @@ class EdgeServer:
         self._tier = tier
         self._cloud = cloud
         self._peers = peers
+        self._upgrade = upgrade
         self._predictor = predictor
         self._health_caps = ConnectionCaps(HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX)
         self._reserve = Reserve(lambda: bytes(status_of(view).body), view.now_ns)
@@ -184,6 +186,8 @@ class EdgeServer:
             tier=self._tier,
             cloud=self._cloud,
             peers=self._peers,
+            upgrade=self._upgrade,
+            connect=self._connect,
             predictor=self._predictor,
             make_topic=self._make_topic,
             store_dead=self._store_dead,

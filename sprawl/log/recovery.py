@@ -46,7 +46,7 @@ from sprawl.log.lasting import (
     subscriptions_known,
 )
 from sprawl.log.starts import Starts, ended_in_order, start_state
-from sprawl.log.store import FORMAT, FORMAT_STATE, Item, LogStore, counter
+from sprawl.log.store import Item, LogStore
 from sprawl.log.windows import Window, newest_in, window_of
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -251,8 +251,7 @@ def restore(
         raise LogDamaged(
             f"the log holds messages of topic id {nameless:x}, and not what it is called"
         )
-    # An older version would pass over what this one writes of subscriptions, and take what it cleans for damage.
-    state = start_state(start) | lost | {FORMAT_STATE: counter(FORMAT)}
+    state = start_state(start) | lost
     forgotten: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states

@@ -63,7 +63,7 @@ Database = Literal["log", "index", "state"]
 """One of the named databases, for who copies all of it."""
 
 FORMAT: Final = 4
-"""Of a log that this version has started with: records of subscriptions lie in their slots. 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
+"""Of a log whose subscriptions lie in their slots; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
 
 FOLDER_NAME: Final = "log"
 DATA_NAME: Final = "data.mdb"
@@ -71,6 +71,7 @@ CUT_STATE: Final = b"cut"
 """Name of the state that holds the newest log position that was cut away (``counter``)."""
 
 FORMAT_STATE: Final = b"format"
+_FORMAT_CLEANED: Final = 3
 _FORMAT_WITH_JOURNAL: Final = 2
 _FORMAT_WITHOUT_JOURNAL: Final = 1
 PIECE_HEAD_BYTES: Final = 16
@@ -403,7 +404,10 @@ class LogStore:
         What a crash leaves between two steps is whole: the index names batches that nobody needs
         and that are gone. All of it may be done again.
         """
-        self.state_put(cleaning.states)
+        # An older version would take what was cleaned for damage.
+        known = counter_of(FORMAT_STATE, self.state_get(FORMAT_STATE) or counter(0))
+        raised = {FORMAT_STATE: counter(_FORMAT_CLEANED)} if known < _FORMAT_CLEANED else {}
+        self.state_put(raised | dict(cleaning.states))
         yield
         for states in cleaning.known:
             self.state_put(states)

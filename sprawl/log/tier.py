@@ -80,7 +80,7 @@ from sprawl.log.retention import ColdSpan
 from sprawl.log.scrub import Scrubber
 from sprawl.log.sent import find_sent
 from sprawl.log.starts import Starts, start_state
-from sprawl.log.store import Item, LogStore, Stretch
+from sprawl.log.store import FORMAT, FORMAT_STATE, Item, LogStore, Stretch, counter
 from sprawl.log.streams import read_stream
 from sprawl.log.times import Lapse, known_time, time_state
 from sprawl.log.windows import Found, IndexDamaged, Window, Windows, window_of
@@ -342,6 +342,10 @@ class DiskTier:
             alone = (CLUSTER_STATE,) if self.catalogue is None else ()
             await self.put_states({REPLICA_STATE: b"1"}, alone)
             self.is_replica = True
+
+    async def note_slots(self) -> None:
+        """Notes for good that subscriptions lie in their slots: an older version would pass over them."""
+        await self.put_states({FORMAT_STATE: counter(FORMAT)})
 
     async def note_shared(self, *, is_shared: bool) -> None:
         """Notes whether other nodes have all that was answered: else a start never sets this log aside."""

@@ -341,17 +341,19 @@ def build_rooms(
     groups = Groups(found, records, engine, now_ns=view.now_ns)
     records_held = partial(user_records, engine, delivery, groups)
     pushing = new_pushing(delivery)
+    succession = Succession(
+        engine,
+        records,
+        delivery,
+        groups,
+        sealed=disk.subscriptions_sealed,
+        note_slots=disk.note_slots,
+        changed=pushing.follow,
+    )
     held = HeldLog(
         engine,
         disk,
-        Succession(
-            engine,
-            records,
-            delivery,
-            groups,
-            sealed=disk.subscriptions_sealed,
-            changed=pushing.follow,
-        ),
+        succession,
         cloud=cloud,
         start_again=tasks.start_again,
         is_volatile=is_volatile,
@@ -389,6 +391,7 @@ def build_rooms(
         find_key=disk.find_key,
         cloud=cloud,
         peers=joining,
+        upgrade=succession,
         predictor=predictor,
     )
     return Rooms(

@@ -7,21 +7,24 @@ docs/design/subscription-slots.md.
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 from sprawl._native import Engine, Replicas
 from sprawl.delivery.ack_keys import AckKeys
-from sprawl.delivery.earlier import EARLIER_PREFIXES, MARK_KEY, earlier_by_slot, with_earlier
-from sprawl.delivery.groups import Groups, is_group, read_group
+from sprawl.delivery.earlier import EARLIER_PREFIXES, earlier_by_slot, with_earlier
+from sprawl.delivery.groups import Groups, is_group, read_group, subscription_of
 from sprawl.delivery.holders import Holders
-from sprawl.delivery.live import Watcher
+from sprawl.delivery.live import Watcher, led_elsewhere
 from sprawl.delivery.records import (
     ACK_KEYS_KEY,
+    IN_SLOTS_KEY,
     Records,
     SlotRecords,
     by_slot,
+    config_key,
     config_number,
     is_config,
     key_in_slot,
@@ -32,11 +35,15 @@ from sprawl.delivery.records import (
 )
 from sprawl.delivery.registry import Listed
 from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.errors import Conflict, SprawlError
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import HOME_SLOT
 
-# Seconds between two looks at whether something can be loaded.
+_log: Final = logging.getLogger("sprawl.delivery")
+
+# Seconds between two looks at whether this node holds all slots.
 _LOOK_S: Final = 0.02
+_ALL: Final = frozenset(range(SLOTS_COUNT))
 # What takes long pauses after so many seconds.
 _TURN_S: Final = 0.005
 # Slots that are read at once, and records that are looked at between two looks at the time.
@@ -49,7 +56,8 @@ Told = Iterable[tuple[bytes, bytes | None]]
 class Succession:
     """Made with the node; ``run`` begins once others hold its log.
 
-    ``sealed`` reads the records that windows have under keys that begin so. ``changed`` is told the name of each subscription that comes or goes.
+    ``sealed`` reads the records that windows have under keys that begin so. ``note_slots`` keeps earlier versions from the log.
+    ``changed`` is told the name of each subscription that comes or goes.
     """
 
     def __init__(
@@ -60,8 +68,13 @@ class Succession:
         groups: Groups,
         *,
         sealed: Callable[[Sequence[bytes]], Awaitable[dict[bytes, bytes]]],
+        note_slots: Callable[[], Awaitable[None]],
         changed: Callable[[str], None],
     ) -> None:
+        self.older: Callable[[], Sequence[str]] = tuple
+        """Gives the members that cannot serve subscriptions in their slots."""
+        self._note_slots: Final = note_slots
+        self._is_noted = records.in_slots
         self._engine: Final = engine
         self._replicas: Final = Replicas(engine)
         self._records: Final = records
@@ -75,21 +88,29 @@ class Succession:
         # Until all that was there is read: the newest records, which windows may not have yet.
         self._newest: dict[bytes, bytes | None] | None = {}
         self._is_doubting = True
-        self._knows_home = False
         self._keys: AckKeys | None = None
-        # Slots that ever had a record.
+        # Slots that ever had a record of their own.
         self._used: Final[set[int]] = set()
-        # Of earlier versions: records by their slots, None while they are yet to be read; the slots of those that hold retention;
-        # the slots that have theirs.
-        self._earlier: dict[int, SlotRecords] | None = {}
-        self._earlier_holders: Final[dict[bytes, int]] = {}
-        self._marked: Final[set[int]] = set()
-        self._led: frozenset[int] = frozenset()
+        # Of records that name no slot: whether there were any; those of subscriptions and groups that still count, with their slots
+        # and by them; all of them by their slots, once they were read for good.
+        self._has_earlier = False
+        self._earlier_slots: Final[dict[bytes, int]] = {}
+        self._earlier_keys: Final[dict[int, set[bytes]]] = {}
+        self._earlier: dict[int, SlotRecords] | None = None
+        # None while it holds the log alone.
+        self._led: frozenset[int] | None = None
+        # As the home it has written that records lie in their slots, and that is not committed yet.
+        self._is_closed = False
         # Those that were led all the time since they began to be loaded.
         self._loading: frozenset[int] = frozenset()
         self._pause_s = 0.0
         self._is_due: Final = asyncio.Event()
-        engine.set_delivering(list(delivery.slots))
+        self._route()
+
+    @property
+    def in_slots(self) -> bool:
+        """Whether subscriptions lie in the slots of their names; else all are the home's."""
+        return self._records.in_slots
 
     @property
     def holds_retention(self) -> bool:
@@ -104,12 +125,80 @@ class Succession:
     def lead(self, slots: frozenset[int]) -> None:
         """This node leads these slots, and all that it found there is committed; to be called while the log still leads the others."""
         self._led = slots
-        self._loading &= slots
-        if lost := self._delivery.slots - slots:
+        self._is_closed &= HOME_SLOT in slots
+        self._keep_wanted()
+
+    async def begin_if_unused(self) -> bool:
+        """As the home: has subscriptions lie in their slots from now on, where there is none and all members can.
+
+        True when it did so just now, and a request for one may belong to another node.
+        """
+        if not self._is_unused():
+            return self._is_closed
+        await self._note()
+        if self._is_unused():
+            self._close()
+        return self._led is not None
+
+    async def finish(self) -> bool:
+        """The same where there are some, once that is committed; whether it had to be done.
+
+        Raises Conflict while a member cannot, or nobody else holds the log; Unavailable unless this node is the home.
+        """
+        if self.in_slots:
+            return False
+        self._check_able()
+        await self._note()
+        if not self.in_slots and not self._is_closed:
+            self._check_able()
+            self._close()
+        return True
+
+    def _is_unused(self) -> bool:
+        has_all = not self.in_slots and len(self._delivery.slots) == SLOTS_COUNT
+        return has_all and not self._delivery and self._groups.is_empty and not self.older()
+
+    def _check_able(self) -> None:
+        if older := self.older():
+            detail = f"node {', '.join(older)} has an older version: start it with this one first"
+            raise Conflict(detail, code="older_version")
+        if self._led is None and not self._is_unused():
+            detail = "no other node holds the messages of this one: say it again once one does"
+            raise Conflict(detail, code="last_replica")
+        if len(self._delivery.slots) < SLOTS_COUNT:
+            raise led_elsewhere()
+
+    async def _note(self) -> None:
+        if not self._is_noted:
+            await self._note_slots()
+            self._is_noted = True
+
+    def _close(self) -> None:
+        """Writes the last record that names no slot. With others nothing is served until that is committed."""
+        self._delivery.renew_keys()
+        self._is_closed = self._led is not None
+        if self._is_closed:
+            self._keep_wanted()
+        self._records.write_in_slots()
+        self._records.in_slots = not self._is_closed
+        self._show()
+
+    def _wanted(self) -> frozenset[int]:
+        """The slots whose subscriptions this node is to have."""
+        led = self._led or frozenset()
+        if self.in_slots:
+            return led
+        return _ALL if HOME_SLOT in led and not self._is_closed else frozenset()
+
+    def _keep_wanted(self) -> None:
+        """Gives up the others, and has those loaded that it lacks."""
+        wanted = self._wanted()
+        self._loading &= wanted
+        if lost := self._delivery.slots - wanted:
             self._groups.give_up(lost)
             for name in self._delivery.give_up(lost):
                 self._changed(name)
-            self._engine.set_delivering(list(self._delivery.slots))
+            self._route()
         self._is_due.set()
 
     def doubt(self) -> None:
@@ -129,11 +218,10 @@ class Succession:
     def look(self) -> None:
         """Lets retention go on once it is known who holds; to be called ten times a second."""
         self.learn()
-        is_read = self._newest is None and self._has_had_home()
-        if self._is_doubting and is_read and self._replicas.knows_committed(0, SLOTS_COUNT):
-            self._is_doubting = not self._marked.issuperset(self._earlier_holders.values())
-            if not self._is_doubting:
-                self._replicas.know_holders()
+        may_know = self._is_doubting and self._newest is None
+        if may_know and self._replicas.knows_committed(0, SLOTS_COUNT):
+            self._is_doubting = False
+            self._replicas.know_holders()
 
     async def run(self) -> None:
         """Finds out what there is, then loads each slot that comes, until it is cancelled. Raises LogDamaged."""
@@ -141,8 +229,7 @@ class Succession:
         while True:
             await self._is_due.wait()
             self._is_due.clear()
-            while self._led - self._delivery.slots and not await self.load():  # noqa: ASYNC110 # the log tells nobody
-                await asyncio.sleep(_LOOK_S)
+            await self.load()
 
     async def gather(self) -> None:
         """Reads all that is committed; ``learn`` goes on from there."""
@@ -162,12 +249,18 @@ class Succession:
                 await self._pause()
         self._newest = None
 
-    async def load(self) -> bool:
-        """Serves the slots that are led and not served yet; False when something of slot 0 has to come first."""
+    async def load(self) -> None:
+        """Serves the slots that are wanted and not served yet."""
         self.learn()
-        if not self._has_had_home() or (self._keys is None and HOME_SLOT not in self._led):
-            return False
-        slots = self._loading = self._led - self._delivery.slots
+        if self.in_slots:
+            try:
+                await self._note()
+            except SprawlError as error:
+                # It is tried again with the next slots; other nodes keep an earlier version out, too.
+                _log.warning("The format of this log cannot be noted: %s", error)
+        slots = self._loading = self._wanted() - self._delivery.slots
+        if not slots:
+            return
         earlier = await self._read_earlier()
         if HOME_SLOT in self._loading:
             self._delivery.use_keys(self._keys)
@@ -176,19 +269,17 @@ class Succession:
         self._show()
         if used:
             await self._take_over(sorted(used), earlier)
-        return True
 
     async def _read_earlier(self) -> dict[int, SlotRecords]:
-        """Records of earlier versions by their slots, but for those that are known to have theirs."""
-        while self._earlier is None:
-            # One that comes meanwhile has them read again.
-            found = self._earlier = {}
-            unsealed = self._unsealed()
-            _, unslotted = by_slot({**await self._sealed(EARLIER_PREFIXES), **unsealed})
-            found |= earlier_by_slot(unslotted)
-            for slot in self._marked:
-                found.pop(slot, None)
-        return self._earlier
+        """Records that name no slot, by the slots of their names."""
+        if self._earlier is not None or not self._has_earlier:
+            return self._earlier or {}
+        is_final, unsealed = self.in_slots, self._unsealed()
+        _, unslotted = by_slot({**await self._sealed(EARLIER_PREFIXES), **unsealed})
+        found = earlier_by_slot(unslotted)
+        if is_final:
+            self._earlier = found
+        return found
 
     async def _take_over(self, slots: Sequence[int], earlier: dict[int, SlotRecords]) -> None:
         """Serves slots one by one; others have their turns between."""
@@ -208,7 +299,7 @@ class Succession:
             self._show()
 
     def _serve(self, slot: int, own: SlotRecords, earlier: SlotRecords) -> None:
-        records = with_earlier(slot, own, earlier, self._records)
+        records = with_earlier(slot, own, earlier, self._records) if self.in_slots else earlier
         self._groups.take_over(records)
         for name in self._delivery.take_over([slot], records):
             self._changed(name)
@@ -227,52 +318,70 @@ class Succession:
 
     def _show(self) -> None:
         """Lets requests through to what is served."""
-        self._engine.set_delivering(list(self._delivery.slots))
+        self._route()
         self._wake()
 
-    def _has_had_home(self) -> bool:
-        """Whether this node has had all of slot 0 since its start, where earlier versions have their records."""
-        if not self._knows_home:
-            self._knows_home = self._replicas.knows_committed(HOME_SLOT, HOME_SLOT + 1)
-        return self._knows_home
+    def _route(self) -> None:
+        self._engine.set_delivering(list(self._delivery.slots), self.in_slots)
 
     def _go_on(self, told: Told) -> None:
         for whole_key, value in told:
             slot, key = split_key(whole_key)
             if slot is None:
                 self._go_on_unslotted(key, value)
-            elif (place := progress_place(key)) is None:
+                continue
+            if slot not in self._used:
+                # Those that still count are written there again, before all others.
                 self._used.add(slot)
-                self._register(slot, key, value)
-            elif value is not None:
-                self._holders.follow(*place, value)
+                for earlier in self._earlier_keys.pop(slot, ()):
+                    del self._earlier_slots[earlier]
+                    self._register(earlier, None)
+            self._register(key, value)
 
-    def _register(self, slot: int, key: bytes, value: bytes | None) -> None:
+    def _register(self, key: bytes, value: bytes | None) -> None:
         registry = self._delivery.registry
-        if is_config(key):
-            stored = None if value is None else stored_of(value)
-            listed = None if stored is None else Listed(stored.name, stored.config, slot)
+        if (place := progress_place(key)) is not None and value is not None:
+            self._holders.follow(*place, value)
+        elif is_config(key):
+            listed = None
+            if value is not None:
+                stored = stored_of(value)
+                listed = Listed(stored.name, stored.config, slot_of_subscription(stored.name))
             registry.put(config_number(key), listed)
             self._holders.replace(config_number(key), listed)
         elif is_group(key):
-            registry.put_group(slot, key, None if value is None else read_group(value))
-        elif key == MARK_KEY:
-            self._marked.add(slot)
-            if self._earlier:
-                self._earlier.pop(slot, None)
+            registry.put_group(key, None if value is None else read_group(value))
 
     def _go_on_unslotted(self, key: bytes, value: bytes | None) -> None:
         if key == ACK_KEYS_KEY:
             self._keys = None if value is None else AckKeys.decode(value)
             if HOME_SLOT not in self._delivery.slots:
                 self._delivery.use_keys(self._keys)
-            return
-        self._earlier = None
-        self._earlier_holders.pop(key, None)
-        if is_config(key) and value is not None:
-            stored = stored_of(value)
-            if stored.config.hold_retention:
-                self._earlier_holders[key] = slot_of_subscription(stored.name)
+        elif key == IN_SLOTS_KEY:
+            self._records.in_slots, self._is_closed = True, False
+            self._route()
+            self._is_due.set()
+        else:
+            self._has_earlier = True
+            self._go_on_earlier(key, value)
+
+    def _go_on_earlier(self, key: bytes, value: bytes | None) -> None:
+        """Takes up a record that names no slot, unless its slot has records of its own: a replica may get these first."""
+        if (place := progress_place(key)) is not None:
+            if config_key(place[0]) in self._earlier_slots:
+                self._register(key, value)
+        elif value is None:
+            if (slot := self._earlier_slots.pop(key, None)) is not None:
+                self._earlier_keys[slot].remove(key)
+                self._register(key, None)
+        elif is_config(key) or is_group(key):
+            name = (
+                stored_of(value).name if is_config(key) else subscription_of(read_group(value).name)
+            )
+            if (slot := slot_of_subscription(name)) not in self._used:
+                self._earlier_slots[key] = slot
+                self._earlier_keys.setdefault(slot, set()).add(key)
+                self._register(key, value)
 
 
 def _is_no_config(record: tuple[bytes, bytes | None]) -> bool:

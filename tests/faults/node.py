@@ -139,7 +139,7 @@ _PROGRAMS: Final = {
         "-c",
         (
             "from sprawl.cluster.links.hello import Hello; "
-            "Hello.__init__.__defaults__ = (False, (2, 2), 8); "
+            "Hello.__init__.__defaults__ = (False, (3, 3), 8); "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -52,7 +52,7 @@ def test_nodes_of_an_older_revision_get_this_one_and_go_back(tmp_path: Path, see
     with _cluster(tmp_path, seed, "sprawl") as cluster:
         for node in cluster.nodes:
             change(node, False)
-        cluster.begin()
+        cluster.begin(group="readers")
         _go_and_come_back(cluster, change, rounds=2, kills=True)
         title = f"three nodes of revision {OLDER} get this one, one after another, and go back"
         cluster.judge("N6-older", title, 12)

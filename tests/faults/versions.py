@@ -1,6 +1,6 @@
 """``sprawl`` as the version before it was, and as the next one may be, for a cluster whose nodes are not all of one.
 
-The former one has feature level 2: it knows nothing of level `quorum`, and ends a link on which it is told of that. The next one
+The former one has feature level 2: it knows nothing of level `quorum`, ends a link on which it is told of that, and speaks the first version of links alone. The next one
 has a higher feature level, speaks a newer version of the links, too, and says more than this one knows where that is allowed.
 """
 
@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from sprawl.cli.node import main
-from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_UPLOADS
+from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_SUBSCRIPTIONS
 from sprawl.cluster.links.hello import Hello
 from sprawl.cluster.load import Load
 from sprawl.cluster.membership import cluster
@@ -28,23 +28,26 @@ _receive: Final = Replicator.receive
 def former() -> int:
     """Runs the version before."""
     _set_feature_level(FEATURE_HOLDERS)
+    Hello.__init__.__defaults__ = (False, (1, 1), 8)
     Replicator.receive = _receive_as_former  # type: ignore[method-assign]
     return main()
 
 
 def following() -> int:
     """Runs the next version."""
-    _set_feature_level(FEATURE_UPLOADS + 1)
+    _set_feature_level(FEATURE_SUBSCRIPTIONS + 1)
     encode = Hello.encode
-    Hello.__init__.__defaults__ = (False, (1, 2), 9)
+    Hello.__init__.__defaults__ = (False, (1, 3), 9)
     Hello.encode = lambda self: encode(self) + b"more"  # type: ignore[method-assign]
     cluster.encode_load = _encode_more  # type: ignore[attr-defined]
     return main()
 
 
 def _set_feature_level(level: int) -> None:
-    assert cluster.FEATURE_UPLOADS == FEATURE_UPLOADS, "it is what a node says of itself"  # type: ignore[attr-defined]
-    cluster.FEATURE_UPLOADS = level  # type: ignore[attr-defined]
+    assert cluster.FEATURE_SUBSCRIPTIONS == FEATURE_SUBSCRIPTIONS, (
+        "it is what a node says of itself"
+    )  # type: ignore[attr-defined]
+    cluster.FEATURE_SUBSCRIPTIONS = level  # type: ignore[attr-defined]
 
 
 def _encode_more(load: Load) -> bytes:

@@ -113,10 +113,10 @@ def _links() -> dict[str, Mapping[str, bytes]]:
     return {
         # The first ones did not say which channels a node knows.
         "greeting": {
-            "dial-2": dial,
-            "ask-2": ask,
-            "accept-2": accept,
-            "proof-2": proof,
+            "dial-3": dial,
+            "ask-3": ask,
+            "accept-3": accept,
+            "proof-3": proof,
             "refusal": link_refusal(Refusal.WRONG_CLUSTER),
         },
         "record": {"frames": RecordSealer(RECORD_KEYS.opening).seal(b"".join(frames))},

@@ -30,6 +30,7 @@ fn edge(node_id: &str, seed: u64, table: &Arc<SlotTable>) -> Edge {
     };
     let mut edge = Edge::new(Log::new(setup, Arc::new(SlotTable::single(node_id, 1).unwrap())));
     edge.log.set_slots(Arc::clone(table), node_id);
+    edge.log.delivers_by_name = true;
     edge
 }
 
@@ -263,6 +264,16 @@ fn a_subscription_and_a_group_are_served_by_the_leader_of_their_name() {
             assert_eq!(way_of(&mut edge, &line, &body), expected, "{line} {body}");
         }
     }
+}
+
+#[test]
+fn until_all_nodes_can_do_otherwise_every_subscription_is_the_homes() {
+    let mut edge = edge("b", 2, &table(None));
+    let line = format!("GET /v1/subscriptions/{}", topic(1, 0));
+    assert_eq!(way_of(&mut edge, &line, ""), Way::Served);
+    edge.log.delivers_by_name = false;
+    assert_eq!(way_of(&mut edge, &line, ""), Way::To(0));
+    assert_eq!(way_of(&mut edge, "POST /v1/cluster:upgrade", ""), Way::To(0));
 }
 
 #[test]

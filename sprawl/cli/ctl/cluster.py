@@ -151,6 +151,25 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
     run(work())
 
 
+@cluster.command("upgrade")
+@click.option("--finish", is_flag=True, required=True, help="There is no way back after that.")
+@nodes_option
+@output_option
+def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # it has to be said
+    """Use what the version before cannot, once all nodes have this one.
+
+    Subscriptions and groups that one node had are spread over all; what they have in flight is given again.
+    """
+
+    async def work() -> int:
+        async with Client(nodes) as client:
+            answer = await client.post("/v1/cluster:upgrade")
+        out.record(read(answer, dict[str, object]), output)
+        return exits.OK
+
+    run(work())
+
+
 class _Move(msgspec.Struct, frozen=True):
     source: str = msgspec.field(name="from")
     target: str = msgspec.field(name="to")

@@ -124,6 +124,8 @@ class Connection(asyncio.Protocol):
         self.expected: Final = expected
         self.stage = Stage.GREETING
         self.peer: Identity | None = None
+        # The newest version that the peer speaks.
+        self.version = 0
         self.host = ""
         self.error: SprawlError | None = None
         self.up: Final[asyncio.Future[None]] = asyncio.get_running_loop().create_future()
@@ -344,7 +346,7 @@ class Connection(asyncio.Protocol):
                 raise LinkBroken(f"a message {kind.name} of the handshake out of turn")
 
     def _prove(self, peer: Hello, keys: Keys) -> None:
-        self.peer = peer.identity
+        self.peer, self.version = peer.identity, peer.versions[1]
         self.stage = Stage.PROVED
         self._link = Link(keys, peer.channel_max)
         self._dialer = self._acceptor = None

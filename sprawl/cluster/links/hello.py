@@ -14,9 +14,10 @@ from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.errors import LinkBroken
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
 
-# Version 1 has all subscriptions with the leader of slot 0: two nodes would serve the same one.
-VERSION_MIN: Final = 2
+VERSION_MIN: Final = 1
 VERSION_MAX: Final = 2
+VERSION_SLOTS: Final = 2
+"""From this one on a node can serve subscriptions in their slots; the bytes are the same."""
 NONCE_BYTES: Final = 32
 PUBLIC_BYTES: Final = 32
 CLUSTER_ID_BYTES_MAX: Final = 64

@@ -19,7 +19,7 @@ from typing import Any, Final
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, Draw, refused
-from sprawl.cluster.links.hello import NONCE_BYTES, Hello, Identity, Refusal
+from sprawl.cluster.links.hello import NONCE_BYTES, VERSION_MIN, Hello, Identity, Refusal
 from sprawl.cluster.links.reach import is_this_host
 from sprawl.cluster.links.told import Told
 from sprawl.errors import (
@@ -119,6 +119,7 @@ class Links:
         self._told = Told()
         self._looking: asyncio.Task[None] | None = None
         self._is_stopped = False
+        self._version_min = VERSION_MIN
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -191,6 +192,17 @@ class Links:
         for connection in (*self._links.values(), *coming):
             if connection.peer and connection.peer.cluster_id != cluster_id:
                 connection.close(refused(Refusal.WRONG_CLUSTER))
+
+    def older(self, version: int) -> set[str]:
+        """Nodes with a link that do not speak this version."""
+        return {node_id for node_id, link in self._links.items() if link.version < version}
+
+    def require(self, version: int) -> None:
+        """Nodes that do not speak this version are refused from now on, and links to them end."""
+        self._version_min = version
+        for connection in (*self._links.values(), *self._strangers):
+            if connection.peer and connection.version < version:
+                connection.close(refused(Refusal.NO_COMMON_VERSION))
 
     def use_ring(self, ring: KeyRing) -> None:
         """Later handshakes use these secrets; links that are up stay."""
@@ -306,6 +318,8 @@ class Links:
                 raise refused(Refusal.SELF)
             place = f"it is node {short_id(who.node_id)}, as this one is, at {_text(who.address)}; "
             raise refused(Refusal.ID_IN_USE, place)
+        if peer.versions[1] < self._version_min:
+            raise refused(Refusal.NO_COMMON_VERSION)
         # Whoever only asks may want to be taken in anew, or to know who looks for it.
         if not connection.is_ask and self._is_removed(who.node_id):
             raise refused(Refusal.REMOVED)

@@ -26,7 +26,7 @@ from sprawl.cluster.alone import ANSWER_NAME, is_alone, note_alone, note_company
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import (
-    FEATURE_UPLOADS,
+    FEATURE_SUBSCRIPTIONS,
     SECRET_BYTES,
     Boot,
     Command,
@@ -252,7 +252,7 @@ class Cluster:
             place.port,
             place.http_port,
             place.boot_count,
-            feature_level=FEATURE_UPLOADS,
+            feature_level=FEATURE_SUBSCRIPTIONS,
         )
         self._links: Links | None = None
         self._control: Control | None = None

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -19,12 +19,14 @@ from sprawl.cluster.control.commands import (
     FEATURE_HOLDERS,
     FEATURE_PAIRS,
     FEATURE_QUORUM,
+    FEATURE_SUBSCRIPTIONS,
     Command,
     Join,
     SetFeatureLevel,
 )
 from sprawl.cluster.control.machine import Outcome
 from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links.hello import VERSION_SLOTS
 from sprawl.cluster.replication.copying import Copy, Lent, answer, fill
 from sprawl.cluster.replication.replicator import Replicator, Want
 from sprawl.errors import InvalidRequest, LinkBroken, LogDamaged, SprawlError, Unavailable
@@ -66,6 +68,13 @@ _RENEW_AGAIN_S: Final = 300.0
 
 class Succession(Protocol):
     """Who has which subscriptions; ``sprawl.node.succession.Succession``."""
+
+    older: Callable[[], Sequence[str]]
+    """Gives the members that cannot serve them in their slots."""
+
+    @property
+    def in_slots(self) -> bool:
+        """Whether they lie there."""
 
     @property
     def holds_retention(self) -> bool:
@@ -253,6 +262,7 @@ class Replication:
         self._renew_at_s = 0.0
         # Why who cannot hold slots, as it was last said.
         self._told: dict[str, str] = {}
+        log.succession.older = self._older
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
         links.on_request(Channel.ACKS, self._answer)
@@ -263,6 +273,9 @@ class Replication:
         if self._held.is_replica:
             await self._held.become_replica(self._changed)
         while True:
+            if self._held.succession.in_slots:
+                # As the home an older node would serve them a second time.
+                self._links.require(VERSION_SLOTS)
             await asyncio.sleep(REPLICA_TICK_S if self._replicator.is_on else _INVITE_S)
             if self._replicator.is_on:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
@@ -314,6 +327,12 @@ class Replication:
                 self._doubt()
             self._note()
             self._changed()
+
+    def _older(self) -> list[str]:
+        """Members that cannot serve subscriptions in their slots; of one that has just gone back only its link tells that."""
+        members = self._state.members.values()
+        agreed = {one.node_id for one in members if one.feature_level < FEATURE_SUBSCRIPTIONS}
+        return sorted(agreed | self._links.older(VERSION_SLOTS))
 
     def _learn_leaders(self, table: SlotTable) -> None:
         led: dict[str | None, set[int]] = {}

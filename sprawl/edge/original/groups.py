@@ -12,6 +12,7 @@ from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
+from sprawl.edge.first_use import may_be_first
 from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
 from sprawl.edge.query import integer
@@ -26,6 +27,7 @@ from sprawl.limits import (
 )
 
 
+@may_be_first
 async def put(call: Call) -> Response:
     """Makes or replaces a group: the one of the path, or of ``group_id``."""
     members = members_of(call.body)
@@ -72,6 +74,7 @@ async def delete(call: Call) -> Response:
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
 
+@may_be_first
 async def commit(call: Call) -> Response:
     """Commits an offset, or resets it when no generation is named."""
     members = members_of(call.body)

@@ -1,4 +1,4 @@
-"""``GET /v1/cluster``, ``GET /v1/slots``, ``POST /v1/cluster/members/{id}:drain|:remove`` and ``:rebalance``.
+"""``GET /v1/cluster``, ``GET /v1/slots``, ``POST /v1/cluster/members/{id}:drain|:remove``, ``:rebalance`` and ``:upgrade``.
 
 In: calls. Out: the cluster as this node knows it, what became of a member, and who shall lead what.
 """
@@ -126,6 +126,13 @@ async def drain(call: Call) -> Response:
     node_id = call.path["id"]
     await _peers(call).drain(node_id)
     return json_response({"node_id": node_id, "status": "draining"})
+
+
+async def upgrade(call: Call) -> Response:
+    """Has the cluster write what earlier versions cannot read."""
+    is_changed = call.context.upgrade is not None and await call.context.upgrade.finish()
+    await call.settled()
+    return json_response({"status": "finished", "changed": is_changed})
 
 
 async def rebalance(call: Call) -> Response:

@@ -51,16 +51,26 @@ class Node:
         self.all.attach(self)
         self.groups = Groups({}, records, self.engine, now_ns=lambda: log.now_ns)
         self.succession = Succession(
-            self.engine, records, self.all, self.groups, sealed=self._sealed, changed=lambda _: None
+            self.engine,
+            records,
+            self.all,
+            self.groups,
+            sealed=self._sealed,
+            note_slots=self._note_slots,
+            changed=lambda _: None,
         )
         self.succession.attach(self, lambda: None)
         self.led: frozenset[int] = frozenset()
         self.has_table = False
+        self.is_noted = False
 
     async def _sealed(self, _prefixes: Sequence[bytes]) -> dict[bytes, bytes]:
         """All is in memory; others have a turn meanwhile."""
         await asyncio.sleep(0)
         return {}
+
+    async def _note_slots(self) -> None:
+        self.is_noted = True
 
     @property
     def readers(self) -> set[object]:
@@ -161,22 +171,27 @@ class Node:
         """Has no subscriptions any more."""
         self.succession.lead(frozenset())
 
-    def load(self) -> bool:
-        """Has those of the slots that it leads, unless something of slot 0 has to come first."""
+    def load(self) -> None:
+        """Has those of the slots that it leads."""
         assert not self.replicas.unsettled()
         self.succession.lead(self.led)
-        return _done(self.succession.load())
+        _done(self.succession.load())
 
 
 class SharedLog:
-    """``leads`` says which slots another node than ``a`` leads."""
+    """``leads`` says which slots another node than ``a`` leads; unless ``in_slots`` that has all subscriptions, as in earlier versions."""
 
-    def __init__(self, leads: Mapping[int, str]) -> None:
+    def __init__(self, leads: Mapping[int, str], *, in_slots: bool = True) -> None:
         self.now_ns = START_NS
         self._epoch = 0
         self.nodes = {name: Node(name, self) for name in NAMES}
         self.agree(leads)
-        assert self.nodes["a"].load()
+        home = self.nodes["a"]
+        home.load()
+        if in_slots:
+            assert _done(home.succession.begin_if_unused())
+            self.talk()
+            home.load()
 
     def start_again(self, name: str) -> Node:
         """A node begins anew with what it has on disk; it takes part once something is agreed."""
@@ -192,10 +207,11 @@ class SharedLog:
         for number, node in enumerate(self.nodes.values()):
             is_new = not node.has_table
             node.has_table = True
+            before = node.led
             node.led = frozenset(at for at, name in enumerate(leaders) if name == node.name)
             node.succession.doubt()
             if warns:
-                node.succession.lead(node.led & node.all.slots)
+                node.succession.lead(node.led & before)
             node.engine.set_slots(table)
             for peer, name in enumerate(NAMES):
                 slots = [

@@ -9,9 +9,9 @@ from sprawl._native import decode_envelopes
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.groups import slot_of_group
-from sprawl.delivery.records import ACK_KEYS_KEY, by_slot, slot_of_subscription
+from sprawl.delivery.records import by_slot, slot_of_subscription
 from sprawl.delivery.registry import Listed, Registry
-from sprawl.errors import NotFound, Unavailable
+from sprawl.errors import Conflict, NotFound, Unavailable
 from tests.unit.delivery.shared_log import Node, SharedLog
 
 WORK: Final = slot_of_subscription("work")
@@ -28,12 +28,9 @@ def spread(leads: dict[int, str]) -> SharedLog:
 
 def load(log: SharedLog) -> None:
     log.talk()
-    for node in sorted(log.nodes.values(), key=lambda node: 0 not in node.led):
-        assert node.load() or not node.led
-        # The home writes the keys of ack ids.
-        while node.all.tick():
-            pass
-        log.talk()
+    for node in log.nodes.values():
+        node.load()
+    log.talk()
 
 
 def listed(node: Node, prefix: str = "", limit: int = 100, token: str = "") -> list[str]:
@@ -69,7 +66,7 @@ async def test_the_end_of_a_leader_holds_up_its_own_subscriptions_alone() -> Non
     log.talk()
     log.agree({WORK: "c", MAIL: "c"})
     log.talk("ab", "bc")
-    assert other.load()
+    other.load()
     # What it had given before is in flight as ever.
     assert not other.take("mail")
     await other.ack("mail", *mail)
@@ -85,23 +82,6 @@ async def test_an_ack_id_of_another_leader_is_foreign_and_not_forged() -> None:
     home.publish("jobs", "one")
     log.talk()
     assert await other.all.judge("mail", "ack", [leader.take("work")[0]["ack_id"]]) == ["foreign"]
-
-
-def test_nothing_is_served_before_slot_0_and_the_keys_of_ack_ids_are_there() -> None:
-    log = SharedLog({WORK: "b"})
-    home, leader, _ = log.nodes.values()
-    log.talk()
-    assert not leader.load()
-    while home.all.tick():
-        pass
-    log.talk()
-    assert leader.load()
-    leader = log.start_again("b")
-    log.agree({WORK: "b"})
-    log.talk("ab")
-    assert not leader.load()
-    log.talk()
-    assert leader.load()
 
 
 def test_every_node_lists_and_counts_those_of_all_leaders_once() -> None:
@@ -173,7 +153,7 @@ async def test_a_slot_that_goes_and_comes_back_while_it_is_read_is_read_again() 
     loading.send(None)
     log.agree({WORK: "b"})
     log.talk()
-    assert leader.load()
+    leader.load()
     await leader.ack("work", leader.take("work")[0])
     log.talk()
     log.agree({WORK: "c"})
@@ -182,7 +162,7 @@ async def test_a_slot_that_goes_and_comes_back_while_it_is_read_is_read_again() 
     with pytest.raises(StopIteration):
         loading.send(None)
     assert "work" not in heir.all
-    assert heir.load()
+    heir.load()
     assert heir.texts("work") == ["two"]
 
 
@@ -217,47 +197,95 @@ def test_deliveries_are_counted_by_the_slot_of_their_subscription() -> None:
     assert not home.all.take_delivered()
 
 
-async def _with_earlier_records(leads: dict[int, str]) -> SharedLog:
-    """A log that an earlier version wrote: one of three messages is settled in `work`, which holds retention."""
-    log = spread({})
+async def _as_earlier_versions(leads: dict[int, str]) -> SharedLog:
+    """All is with the home: a group, and `work`, which holds retention and has settled one of three messages."""
+    log = SharedLog(leads, in_slots=False)
+    load(log)
     home = log.nodes["a"]
     home.publish("jobs", *"123")
-    log.talk()
-    disks = {name: node.disk for name, node in log.nodes.items()}
     home.subscribe("work", "jobs", hold_retention=True)
     home.groups.put("readers", ["jobs"], [], None)
     home.groups.reset(("readers", "jobs", 0), 2)
+    log.talk()
+    home.engine.topic_put("jobs", {"retention": {"count": 1}})
     await home.ack("work", home.take("work")[0])
     log.talk()
-    own, unslotted = by_slot(dict(home.replicas.unsealed_subscriptions() or ()))
-    earlier = [*own[WORK].items(), *own[READERS].items(), (ACK_KEYS_KEY, unslotted[ACK_KEYS_KEY])]
-    for name, disk in disks.items():
-        log.nodes[name].disk = disk
-        log.start_again(name)
-    log.agree(leads)
-    log.nodes["a"].engine.record_subscriptions(0, earlier, log.now_ns)
-    log.nodes["a"].engine.topic_put("jobs", {"retention": {"count": 1}})
     return log
 
 
-async def test_records_of_earlier_versions_go_to_their_slots_and_hold_retention_meanwhile() -> None:
-    log = await _with_earlier_records({WORK: "b", READERS: "c"})
-    home, leader, other = log.nodes.values()
+def _kept(log: SharedLog) -> set[int]:
     log.talk()
-    assert [node.kept("jobs") for node in log.nodes.values()] == [3, 3, 3]
+    for node in log.nodes.values():
+        node.all.tick()
+    return {node.kept("jobs") for node in log.nodes.values()}
+
+
+async def test_until_an_upgrade_is_finished_all_is_with_the_home_and_written_as_before() -> None:
+    log = await _as_earlier_versions({WORK: "b"})
+    home, leader, heir = log.nodes.values()
+    assert not await home.succession.begin_if_unused()
+    assert (listed(leader), leader.all.slots, _kept(log)) == (["work"], set(), {2})
+    log.agree({WORK: "b"}, home="c")
     load(log)
-    assert listed(home) == ["work"]
-    assert (home.kept("jobs"), other.kept("jobs")) == (2, 2)
-    assert leader.texts("work") == ["2", "3"]
+    assert heir.texts("work") == ["2", "3"]
+    assert heir.groups.committed(("readers", "jobs", 0)).offset == 2
+    own, _ = by_slot(dict(heir.replicas.unsealed_subscriptions() or ()))
+    assert not own
+    assert not any(node.is_noted for node in log.nodes.values())
+
+
+async def test_nothing_new_is_written_while_a_member_has_an_older_version() -> None:
+    home = SharedLog({}, in_slots=False).nodes["a"]
+    home.succession.older = lambda: ["c"]
+    assert not await home.succession.begin_if_unused()
+    with pytest.raises(Conflict, match="node c has an older version"):
+        await home.succession.finish()
+    assert not home.is_noted
+
+
+async def test_a_finished_upgrade_takes_them_to_their_slots_and_they_hold_all_the_time() -> None:
+    log = await _as_earlier_versions({WORK: "b", READERS: "c"})
+    home, leader, other = log.nodes.values()
+    with pytest.raises(Unavailable):
+        await leader.succession.finish()
+    assert await home.succession.finish()
+    assert not home.all.slots
+    assert _kept(log) == {2}
+    load(log)
+    assert all(node.is_noted for node in log.nodes.values())
+    assert (listed(home), _kept(log)) == (["work"], {2})
+    assert [group.name for group in home.all.registry.groups(home.all.slots)] == ["readers"]
+    given = leader.take("work")
+    assert [message["payload"] for message in given] == ["2", "3"]
     assert other.groups.committed(("readers", "jobs", 0)).offset == 2
+    await leader.ack("work", *given)
+    assert _kept(log) == {1}
+    assert not await home.succession.finish()
+
+
+async def test_an_upgrade_that_is_cut_has_not_happened() -> None:
+    log = await _as_earlier_versions({WORK: "b"})
+    assert await log.nodes["a"].succession.finish()
+    log.agree({WORK: "b"}, home="c")
+    load(log)
+    assert not any(node.succession.in_slots for node in log.nodes.values())
+    assert log.nodes["c"].texts("work") == ["2", "3"]
 
 
 async def test_earlier_records_count_for_nothing_once_their_slot_has_them() -> None:
-    log = await _with_earlier_records({WORK: "b"})
-    load(log)
-    log.nodes["b"].all.delete("work")
+    log = await _as_earlier_versions({WORK: "b"})
+    home, leader, heir = log.nodes.values()
+    # One replica gets the last of them behind those of the slot.
+    home.all.pause("work", is_paused=True)
+    assert await home.succession.finish()
+    log.talk("ac")
+    leader.load()
+    leader.all.delete("work")
+    log.talk("ac")
     log.talk()
+    assert listed(heir) == []
     log.agree({WORK: "c"})
     load(log)
-    assert log.nodes["c"].all.serves("work")
+    assert heir.all.serves("work")
     assert [listed(node) for node in log.nodes.values()] == [[], [], []]
+    assert _kept(log) == {1}

@@ -25,6 +25,7 @@ class Unwritten(Records):
     """Records of a node without a disk tier."""
 
     has_disk = False
+    in_slots = False
 
     def __init__(self) -> None:
         """Needs no engine: nothing is written."""

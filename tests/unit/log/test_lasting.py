@@ -15,7 +15,7 @@ from sprawl.delivery.records import ACK_KEYS_KEY, Records, by_slot
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
 from sprawl.log import lasting as lasting_module
-from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter
+from sprawl.log.store import LogStore
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_recovery import overwrite
 
@@ -178,6 +178,9 @@ class Queue:
         self._offsets: dict[str, int] = {}
         records = Records(house.engine, has_disk=True, now_ns=lambda: house.now_ns)
         found = take_up_all(house.tier.subscriptions, records)
+        if not records.in_slots:
+            records.write_in_slots()
+            records.in_slots = True
         self.all = Subscriptions(house.engine, found, records, now_ns=lambda: house.now_ns)
         self.all.attach(self)
 
@@ -333,8 +336,7 @@ async def test_progress_in_topics_that_are_gone_for_good_is_forgotten_by_a_start
         assert len(progress) == left
         assert any(int.from_bytes(key[12:20], "big") == jobs for key in progress)
         assert len([*again.tier.store.state_iter(b"sub:" + progress[0][:4])]) == left
-        assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT)
-        assert len(again.tier.subscriptions) == left + 2
+        assert len(again.tier.subscriptions) == left + 3
         again.now_ns = now_ns = now_ns + 86_401 * 10**9
         again.engine.sweep(now_ns)
         await again.tier.keep()

@@ -401,7 +401,7 @@ impl Edge {
             "messages" => one()
                 .and_then(|one| ids::MessageId::parse(one.as_bytes()).ok())
                 .map(|id| self.log.slot_of_id(id.topic_id)),
-            "cluster:rebalance" => None,
+            "cluster:rebalance" | "cluster:upgrade" => None,
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
             _ => return None,
         };
@@ -441,6 +441,7 @@ impl Edge {
         body: &'a [u8],
     ) -> Result<Placed<'a>, Problem> {
         let delivery = if hot.is_none() { slot_of_delivery(head, body) } else { None };
+        let delivery = delivery.map(|slot| if self.log.delivers_by_name { slot } else { HOME_SLOT });
         let slot = match hot {
             Some(Hot::Publish(topic)) => match self.whose(connection.id, head, topic, body) {
                 Whose::Anybody => None,

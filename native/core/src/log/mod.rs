@@ -145,6 +145,8 @@ pub struct Log {
     slots_changes: u64,
     /// By slot whether this node has its subscriptions and groups; `None`: it has all.
     delivering: Option<Box<[bool]>>,
+    /// Whether they lie in the slots of their names; else all are the home's, as in earlier versions.
+    pub delivers_by_name: bool,
     /// When somebody asked first for a slot without a leader since the table came; 0: nobody has.
     vacant_ns: i64,
     routes: RouteCache,
@@ -219,6 +221,7 @@ impl Log {
             leads_all: true,
             slots_changes: 0,
             delivering: None,
+            delivers_by_name: false,
             vacant_ns: 0,
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             ends: ends::Ends::default(),
@@ -274,6 +277,7 @@ impl Log {
             delivering[usize::from(*slot) % limits::SLOTS_COUNT] = true;
         }
         self.delivering = Some(delivering).filter(|delivering| delivering.contains(&false));
+        self.vacant_ns = 0;
         self.slots_changes += 1;
     }
 

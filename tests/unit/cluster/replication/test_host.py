@@ -49,7 +49,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         claim=b"",
         refusal=AsyncMock(return_value=""),
         objection=AsyncMock(return_value=""),
-        **{"succession": Mock(holds_retention=False, run=AsyncMock())} | members,
+        **{"succession": Mock(holds_retention=False, in_slots=False, run=AsyncMock())} | members,
     )
     return Replication(
         node.node_id,
@@ -427,6 +427,7 @@ async def test_a_node_serves_what_it_leads_and_doubts_who_holds_when_leaders_cha
     said: list[int | str] = []
     succession = Mock(
         holds_retention=False,
+        in_slots=False,
         run=AsyncMock(),
         lead=lambda slots: said.append(len(slots)),
         doubt=lambda: said.append("doubts"),

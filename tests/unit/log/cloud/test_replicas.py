@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -149,10 +150,8 @@ async def test_who_sees_another_bucket_cannot_hold_the_log(
 
 
 def _held(house: House, cloud: CloudTier | None) -> HeldLog:
-    nobody: Any = None
-    return HeldLog(
-        house.engine, house.tier, nobody, nobody, nobody, cloud=cloud, start_again=lambda _: None
-    )
+    nobody = Mock()
+    return HeldLog(house.engine, house.tier, nobody, cloud=cloud, start_again=lambda _: None)
 
 
 async def test_a_cloud_tier_is_turned_on_or_off_for_no_replica(tmp_path: Path) -> None:
