@@ -32,8 +32,8 @@ from sprawl.log.catalogue import (
     window_ends,
 )
 from sprawl.log.damages import Claim
-from sprawl.log.lasting import Engine as Lasting
 from sprawl.log.lasting import (
+    IN_SLOTS_KEY,
     cleaned_state,
     cleaned_windows,
     cut_sequence,
@@ -45,8 +45,9 @@ from sprawl.log.lasting import (
     subscriptions_end,
     subscriptions_known,
 )
+from sprawl.log.lasting import Engine as Lasting
 from sprawl.log.starts import Starts, ended_in_order, start_state
-from sprawl.log.store import Item, LogStore
+from sprawl.log.store import FORMAT, FORMAT_STATE, Item, LogStore, counter
 from sprawl.log.windows import Window, newest_in, window_of
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -252,6 +253,9 @@ def restore(
             f"the log holds messages of topic id {nameless:x}, and not what it is called"
         )
     state = start_state(start) | lost
+    if IN_SLOTS_KEY in subscriptions:
+        # A log that was restored from a bucket has not noted that yet.
+        state[FORMAT_STATE] = counter(FORMAT)
     forgotten: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states

@@ -135,7 +135,7 @@ class Succession:
         """
         if not self._is_unused():
             return self._is_closed
-        await self._note()
+        await self._note_alone()
         if self._is_unused():
             self._close()
         return self._led is not None
@@ -148,7 +148,7 @@ class Succession:
         if self.in_slots:
             return False
         self._check_able()
-        await self._note()
+        await self._note_alone()
         if not self.in_slots and not self._is_closed:
             self._check_able()
             self._close()
@@ -167,6 +167,11 @@ class Succession:
             raise Conflict(detail, code="last_replica")
         if len(self._delivery.slots) < SLOTS_COUNT:
             raise led_elsewhere()
+
+    async def _note_alone(self) -> None:
+        """With others it is noted once the record is committed: it may be cut."""
+        if self._led is None:
+            await self._note()
 
     async def _note(self) -> None:
         if not self._is_noted:

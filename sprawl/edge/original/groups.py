@@ -12,7 +12,7 @@ from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
-from sprawl.edge.first_use import may_be_first
+from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response, rfc3339
 from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
 from sprawl.edge.query import integer
@@ -27,7 +27,6 @@ from sprawl.limits import (
 )
 
 
-@may_be_first
 async def put(call: Call) -> Response:
     """Makes or replaces a group: the one of the path, or of ``group_id``."""
     members = members_of(call.body)
@@ -45,6 +44,8 @@ async def put(call: Call) -> Response:
     metadata = members.get("metadata")
     if len(call.body) > GROUP_METADATA_BYTES_MAX:
         raise _refused("the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body))
+    if (answer := await answer_as_first(call)) is not None:
+        return answer
     count = call.context.delivery.registry.groups_count
     outcome = _groups(call, name).put(name, topics, consumers, metadata, registered_count=count)
     await call.settled()
@@ -74,7 +75,6 @@ async def delete(call: Call) -> Response:
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
 
-@may_be_first
 async def commit(call: Call) -> Response:
     """Commits an offset, or resets it when no generation is named."""
     members = members_of(call.body)
@@ -89,6 +89,8 @@ async def commit(call: Call) -> Response:
     place = (group, topic, _number(members, "partition", PARTITIONS_MAX - 1) or 0)
     generation = _number(members, "generation", OFFSET_MAX)
     if generation is None:
+        if (answer := await answer_as_first(call)) is not None:
+            return answer
         offsets = [(topic, place[2], offset)]
         if subscription_of(group) in call.context.delivery:
             await hear_of(call, offsets)

@@ -17,7 +17,7 @@ from sprawl.delivery.config import check_name, read_config
 from sprawl.delivery.groups import is_shared, subscription_of
 from sprawl.delivery.live import led_elsewhere
 from sprawl.edge.call import Call
-from sprawl.edge.first_use import may_be_first
+from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response
 from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
 from sprawl.edge.original.groups import check_group_name, go_on, hear_of
@@ -30,7 +30,6 @@ _NEW: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
 _log: Final = logging.getLogger("sprawl.subscribe")
 
 
-@may_be_first
 async def subscribe(call: Call) -> Response:
     """Interest in some topics; the same id again is the same subscription, with these topics, too.
 
@@ -50,6 +49,8 @@ async def subscribe(call: Call) -> Response:
     for topic in topics:
         if _is_made_elsewhere(call, topic) and call.context.make_topic is not None:
             await call.context.make_topic(topic)
+    if (answer := await answer_as_first(call)) is not None:
+        return answer
     delivery = call.context.delivery
     if subscription_id:
         delivery.check_here(subscription_id)

@@ -20,7 +20,7 @@ from sprawl.delivery.live import STALLED, Ask, Form, Given, Live
 from sprawl.delivery.standings import Standings, standings_of
 from sprawl.delivery.subscriptions import Offsets, Verb
 from sprawl.edge.call import Call
-from sprawl.edge.first_use import may_be_first
+from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.edge.origin import check_origin
 from sprawl.edge.query import flag, integer
@@ -152,7 +152,6 @@ VERDICTS: Final[dict[Verb, Object]] = {
 """What a consumer says of messages."""
 
 
-@may_be_first
 async def put(call: Call) -> Response:
     """``PUT /v1/subscriptions/{name}``: 201 when new, else 200."""
     name = call.path["name"]
@@ -164,6 +163,8 @@ async def put(call: Call) -> Response:
     replaces = flag(call.query, "replace")
     if config.push is not None:
         await call.context.pushing.check(name, config.push)
+    if (answer := await answer_as_first(call)) is not None:
+        return answer
     delivery = call.context.delivery
     outcome = await reach(call.engine, lambda: delivery.put(name, config, replaces=replaces))
     call.context.pushing.follow(name)
