@@ -10,7 +10,8 @@ if [ ! -e "$folder/built" ]; then
   say "building $revision"
   rm -rf "$folder"
   mkdir -p "$folder"
-  git archive "$revision" | tar -x -C "$folder"
+  # With the times of the revision the cache would take its sources for those of another one that it has built.
+  git archive "$revision" | tar -x -m -C "$folder"
   (cd "$folder" && "$python" setup.py --quiet build_ext --inplace) >&2
   touch "$folder/built"
 fi

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 _ROOT = Path(__file__).resolve().parents[1]
-# The oldest revision whose nodes can be in one cluster with those of this one: the keys of ack ids are kept since as they are now.
-OLDER = "ca7acaae"
+# The last revision that has all subscriptions with the home; those before 5d009121 have them in other slots, and are no company.
+OLDER = "26b48721"
 
 
 def _working(*candidates: str | Path) -> str | None:
