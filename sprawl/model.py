@@ -14,6 +14,9 @@ LEVELS: Final[tuple[Level, ...]] = get_args(Level)
 HOME_SLOT: Final = 0
 """Its leader, the home, does what is about no single slot."""
 
+IN_SLOTS_KEY: Final = b"u\0\0"
+"""Key of the record of ``$sys.subscriptions``, in that slot, behind which all others lie in their slots."""
+
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
 

@@ -10,7 +10,6 @@ from typing import Final
 from sprawl.delivery.groups import group_slots
 from sprawl.delivery.records import (
     ACK_KEYS_KEY,
-    IN_SLOTS_KEY,
     Records,
     SlotRecords,
     by_slot,
@@ -20,6 +19,7 @@ from sprawl.delivery.records import (
     slot_of_subscription,
     stored_of,
 )
+from sprawl.model import IN_SLOTS_KEY
 
 MARK_KEY: Final = b"m\0\0"
 """Of the record which says that a slot has its earlier ones."""

@@ -29,12 +29,10 @@ from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig, read_config
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.model import HOME_SLOT
+from sprawl.model import HOME_SLOT, IN_SLOTS_KEY
 
 ACK_KEYS_KEY: Final = b"k\0\0"
 """Of the record of the keys that sign ack ids, for all slots."""
-IN_SLOTS_KEY: Final = b"u\0\0"
-"""Of the record in slot 0 behind which all others lie in their slots."""
 
 _IN_SLOT: Final = struct.Struct(">cH")
 _CONFIG: Final = struct.Struct(">cQ")

@@ -27,9 +27,6 @@ from sprawl.limits import KNOWN_VALUES_PUT_MAX, STATES_PUT_MAX
 from sprawl.log.store import LogStore, counter, counter_of, epoch_of
 from sprawl.log.windows import Window
 
-IN_SLOTS_KEY: Final = b"u\0\0"
-"""Key in ``$sys.subscriptions`` of the record behind which all others lie in their slots."""
-
 TOPIC_STATE: Final = b"topic:"
 _LOW: Final = b"low:"
 _SLOT: Final = b"slot:"

@@ -32,8 +32,8 @@ from sprawl.log.catalogue import (
     window_ends,
 )
 from sprawl.log.damages import Claim
+from sprawl.log.lasting import Engine as Lasting
 from sprawl.log.lasting import (
-    IN_SLOTS_KEY,
     cleaned_state,
     cleaned_windows,
     cut_sequence,
@@ -45,10 +45,10 @@ from sprawl.log.lasting import (
     subscriptions_end,
     subscriptions_known,
 )
-from sprawl.log.lasting import Engine as Lasting
 from sprawl.log.starts import Starts, ended_in_order, start_state
 from sprawl.log.store import FORMAT, FORMAT_STATE, Item, LogStore, counter
 from sprawl.log.windows import Window, newest_in, window_of
+from sprawl.model import IN_SLOTS_KEY
 
 _log: Final = logging.getLogger("sprawl.log")
 _PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)

@@ -345,7 +345,9 @@ class DiskTier:
 
     async def note_slots(self) -> None:
         """Notes for good that subscriptions lie in their slots: an older version would pass over them."""
-        await self.put_states({FORMAT_STATE: counter(FORMAT)})
+        # A replica asks after each start.
+        if await self._run(partial(self.store.state_get, FORMAT_STATE)) != counter(FORMAT):
+            await self.put_states({FORMAT_STATE: counter(FORMAT)})
 
     async def note_shared(self, *, is_shared: bool) -> None:
         """Notes whether other nodes have all that was answered: else a start never sets this log aside."""

@@ -20,7 +20,6 @@ from sprawl.delivery.holders import Holders
 from sprawl.delivery.live import Watcher, led_elsewhere
 from sprawl.delivery.records import (
     ACK_KEYS_KEY,
-    IN_SLOTS_KEY,
     Records,
     SlotRecords,
     by_slot,
@@ -37,7 +36,7 @@ from sprawl.delivery.registry import Listed
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict, SprawlError
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import HOME_SLOT
+from sprawl.model import HOME_SLOT, IN_SLOTS_KEY
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
