@@ -544,8 +544,8 @@ class Replicas:
     def unsealed_subscriptions(self) -> list[tuple[bytes, bytes | None]] | None:
         """Of each key there the last committed record that no window has; None until this node holds all slots with others."""
 
-    def knows_committed(self, first: int, end: int) -> bool:
-        """Whether all these slots have leaders, and this node knows all that was committed when it began to lead or got level."""
+    def knows_committed(self) -> bool:
+        """Whether all slots have leaders, and this node knows all that was committed when it began to lead or got level."""
 
     def await_holders(self) -> None:
         """Who holds retention is not known any more, as after ``replay``: it takes nothing."""
@@ -1420,8 +1420,11 @@ class Subscription:
         Nothing for one that is none of its own. Raises ValueError for bytes that are no progress.
         """
 
+    def inherit(self, topic_id: int, partition: int, state: bytes, leases: bytes) -> None:
+        """The same where what was in flight stays so; ``leases`` is what was written beside it, or empty."""
+
     def follow(self, topic_id: int, partition: int, state: bytes) -> None:
-        """The same for one that holds retention, which goes on up to there; the state is committed."""
+        """As ``restore`` for one that holds retention, which goes on up to there; the state is committed."""
 
     def write_anew(self) -> None:
         """The next ``write_progress`` writes all of it, also what was written before."""

@@ -184,8 +184,8 @@ impl Replicas {
         Some(to_states(py, self.engine.get().lock().edge.log.unsealed_subscriptions()?))
     }
 
-    fn knows_committed(&self, first: u16, end: u16) -> bool {
-        self.engine.get().lock().edge.log.knows_committed(first..end)
+    fn knows_committed(&self) -> bool {
+        self.engine.get().lock().edge.log.knows_committed()
     }
 
     fn await_holders(&self) {

@@ -9,14 +9,16 @@ use pyo3::types::PyBytes;
 use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
 use sprawl_core::delivery::acks::ack_ids;
 use sprawl_core::delivery::progress::{Cause, Policy, Progress};
-use sprawl_core::delivery::subscription::{self as core, Ask, Counts, Given, Ineffective, Unsaved, Verdict};
+use sprawl_core::delivery::subscription::{
+    self as core, Ask, Counts, Given, Ineffective, Kept, Unsaved, Verdict,
+};
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::{self, From};
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::Edge;
 use sprawl_core::envelope::HOME_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
-use sprawl_core::log::replica::{key_in_slot, PROGRESS};
+use sprawl_core::log::replica::{key_in_slot, LEASES, PROGRESS};
 use sprawl_core::log::Log;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -99,21 +101,32 @@ pub struct Standing {
 }
 
 impl Subscription {
-    /// Key in `$sys.subscriptions` of its progress in a partition.
-    fn key(&self, topic_id: u64, partition: u16) -> Vec<u8> {
+    /// Key in `$sys.subscriptions` of what it keeps of a partition.
+    fn key(&self, kept: Kept, topic_id: u64, partition: u16) -> Vec<u8> {
+        let kind = match kept {
+            Kept::Progress => PROGRESS,
+            Kept::Leases => LEASES,
+        };
         let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());
         let head = self.slot.map(key_in_slot);
         let head = head.as_ref().map_or(&[][..], |head| head);
-        [head, &[PROGRESS], &self.id.to_be_bytes()[..], &topic_id, &partition].concat()
+        [head, &[kind], &self.id.to_be_bytes()[..], &topic_id, &partition].concat()
     }
 
     fn slot(&self) -> u16 {
         self.slot.unwrap_or(HOME_SLOT)
     }
 
+    /// Whether a later leader may go on with its leases.
+    fn keeps_leases(&self, log: &Log) -> bool {
+        self.slot.is_some() && log.has_replicas()
+    }
+
     /// Records with what is to be written.
-    fn records(&self, states: Vec<Unsaved>) -> impl Iterator<Item = Record> + '_ {
-        states.into_iter().map(|(topic_id, partition, state)| (self.key(topic_id, partition), state))
+    fn records(&self, log: &Log, states: Vec<Unsaved>) -> impl Iterator<Item = Record> + '_ {
+        let keeps_leases = self.keeps_leases(log);
+        let states = states.into_iter().filter(move |(kept, ..)| keeps_leases || *kept == Kept::Progress);
+        states.map(|(kept, topic_id, partition, state)| (self.key(kept, topic_id, partition), state))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -122,10 +135,12 @@ impl Subscription {
 }
 
 fn decode(state: &[u8]) -> PyResult<Progress> {
-    Progress::decode(state).ok_or_else(|| {
-        let length = state.len();
-        PyValueError::new_err(format!("progress of {length} bytes is not of a version this node reads"))
-    })
+    Progress::decode(state).ok_or_else(|| unreadable(state))
+}
+
+fn unreadable(state: &[u8]) -> PyErr {
+    let length = state.len();
+    PyValueError::new_err(format!("progress of {length} bytes is not of a version this node reads"))
 }
 
 /// Key and value of a record of `$sys.subscriptions`; `None`: forgotten.
@@ -150,10 +165,11 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
     for subscription in subscriptions.iter().map(Py::get) {
         let mut state = subscription.lock();
         if log.has_disk() {
-            let records = subscription.records(state.subscription.take_states(all));
+            let states = state.subscription.take_states(all, subscription.keeps_leases(log));
+            let records = subscription.records(log, states);
             by_slot.entry(subscription.slot()).or_default().extend(records);
         } else if state.subscription.is_holding() {
-            state.subscription.take_states(all);
+            state.subscription.take_states(all, false);
         }
     }
     by_slot.into_iter().try_for_each(|(slot, records)| append(log, slot, &records, now_ns))
@@ -237,6 +253,13 @@ impl Subscription {
 
     fn restore(&self, topic_id: u64, partition: u16, state: &[u8]) -> PyResult<()> {
         let progress = decode(state)?;
+        let inner = self.engine.get().lock();
+        self.lock().subscription.restore(&inner.edge.log, topic_id, partition, progress);
+        Ok(())
+    }
+
+    fn inherit(&self, topic_id: u64, partition: u16, state: &[u8], leases: &[u8]) -> PyResult<()> {
+        let progress = Progress::inherit(state, leases).ok_or_else(|| unreadable(state))?;
         let inner = self.engine.get().lock();
         self.lock().subscription.restore(&inner.edge.log, topic_id, partition, progress);
         Ok(())
@@ -441,7 +464,8 @@ impl Subscription {
             return Ok(());
         }
         let written: Vec<Unsaved> = self.lock().subscription.written().collect();
-        append(log, self.slot(), &self.records(written).collect::<Vec<_>>(), now_ns)
+        let records: Vec<_> = self.records(log, written).collect();
+        append(log, self.slot(), &records, now_ns)
     }
 
     #[getter]

@@ -12,6 +12,7 @@ those of the log's other topics. Source: docs/design/delivery.md, docs/design/su
 | ``o``, XXH3-128 of group, topic and partition | JSON: what the group committed there |
 | ``i``, the same | id of that topic u64, and when the record before was written i64 |
 | ``p``, subscription u64, topic u64, partition u16 | its progress there, written and read by compiled code |
+| ``l``, the same | when the leases end that this names, by the same code |
 | ``m``, 0 u16 | that the slot has the records of earlier versions, ``earlier`` |
 | ``k``, 0 u16 | the keys that sign ack ids, ``ack_keys`` |
 | ``u``, 0 u16 | that the others lie in their slots from here on |
@@ -89,12 +90,13 @@ class Records:
 
 @dataclass(slots=True)
 class Stored:
-    """One subscription as the log has it; ``progress`` by topic id and partition."""
+    """One subscription as the log has it; ``progress`` and ``leases`` by topic id and partition."""
 
     name: str
     config: SubscriptionConfig
     is_paused: bool
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
+    leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
 
 def slot_of_subscription(name: str) -> int:
@@ -175,11 +177,11 @@ def read_records(records: Mapping[bytes, bytes]) -> dict[int, Stored]:
         config_number(key): stored_of(value) for key, value in records.items() if is_config(key)
     }
     for key, value in records.items():
-        if (place := progress_place(key)) is not None:
-            subscription_id, topic_id, partition = place
+        if key[:1] in {b"p", b"l"}:
+            kind, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
             # A subscription that was deleted leaves those of its partitions to whoever cleans up.
             if (of := stored.get(subscription_id)) is not None:
-                of.progress[topic_id, partition] = value
+                (of.progress if kind == b"p" else of.leases)[topic_id, partition] = value
     return stored
 
 

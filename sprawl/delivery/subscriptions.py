@@ -135,17 +135,24 @@ class Subscriptions:
         self._seal = AckSeal(self._keys.signing_last())
         self.take_over(slots, found)
 
-    def take_over(self, slots: Iterable[int], found: Mapping[bytes, bytes]) -> list[str]:
+    def take_over(
+        self, slots: Iterable[int], found: Mapping[bytes, bytes], *, keeps_leases: bool = False
+    ) -> list[str]:
         """Serves these slots, too, whose records these are; gives the names of their subscriptions.
 
+        Where it ``keeps_leases``, what was in flight stays with consumers that say themselves what became of it.
         One whose pattern has many topics takes some milliseconds. Raises LogDamaged.
         """
         stored = sorted(read_records(found).items(), key=lambda item: item[1].name)
         for number, of in stored:
             live = self._live(number, of.name, of.config)
             live.is_paused = of.is_paused
-            for (topic_id, partition), state in of.progress.items():
-                live.native.restore(topic_id, partition, state)
+            inherits = keeps_leases and of.config.ack == "explicit" and of.config.push is None
+            for place, state in of.progress.items():
+                if inherits:
+                    live.native.inherit(*place, state, of.leases.get(place, b""))
+                else:
+                    live.native.restore(*place, state)
             self._hold(live)
             if self._watcher is not None:
                 live.attach(self._watcher)
@@ -159,13 +166,17 @@ class Subscriptions:
     def give_up(self, slots: Collection[int]) -> list[str]:
         """Serves these slots no more, and gives the names of their subscriptions: another node has them from now on.
 
-        Consumers are told to ask again.
+        What is in flight is written down for it, and consumers are told to ask again.
         """
         # Who settled something in this tick is answered once the next node has it, too.
         self._write()
         self.slots.difference_update(slots)
         # The last name goes first, so that few others have to move up.
         names = [name for name in reversed(self._names) if self._by_name[name].slot in slots]
+        try:
+            write_progress([self._by_name[name].native for name in names], True, self._now_ns())
+        except SprawlError as error:
+            _log.warning("What subscriptions gave in the last second may be given again: %s", error)
         for name in names:
             live = self._by_name[name]
             self._let_go(live)
@@ -606,7 +617,8 @@ class Subscriptions:
         if live.config.hold_retention:
             self.holding_count += 1
             live.native.hold()
-        if live.config.hold_retention or live.native.has_early or live.native.dead(1):
+        has_work = live.native.has_early or live.native.due_ns != _NEVER_NS or live.native.dead(1)
+        if live.config.hold_retention or has_work:
             self.active.setdefault(live, 0)
             self._busy.add(live)
 

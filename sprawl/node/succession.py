@@ -223,7 +223,7 @@ class Succession:
         """Lets retention go on once it is known who holds; to be called ten times a second."""
         self.learn()
         may_know = self._is_doubting and self._newest is None
-        if may_know and self._replicas.knows_committed(0, SLOTS_COUNT):
+        if may_know and self._replicas.knows_committed():
             self._is_doubting = False
             self._replicas.know_holders()
 
@@ -305,7 +305,7 @@ class Succession:
     def _serve(self, slot: int, own: SlotRecords, earlier: SlotRecords) -> None:
         records = with_earlier(slot, own, earlier, self._records) if self.in_slots else earlier
         self._groups.take_over(records)
-        for name in self._delivery.take_over([slot], records):
+        for name in self._delivery.take_over([slot], records, keeps_leases=self.in_slots):
             self._changed(name)
 
     def _unsealed(self) -> dict[bytes, bytes | None]:

@@ -216,14 +216,32 @@ def test_each_leader_serves_the_subscriptions_of_its_slots_and_its_end_ends_no_o
         assert [one["name"] for one in listed] == sorted(names.values())
         assert ask(node, f"/topics/{jobs}")["subscriber_count"] == 3
     home.kill()
-    assert texts(pull(other, 1, names["one"])) == ["2"]
-    for leader in ("two", "three"):
+    until(lambda: httpx.get(f"{other.url}/v1/subscriptions/{names['one']}", timeout=60).is_success)
+    for leader in NAMES:
         # Its lease goes on: nobody else is given what a consumer has.
         shown = ask(other, f"/v1/subscriptions/{names[leader]}")
         assert (shown["in_flight"], shown["backlog"]) == (1, 1)
+    judge(other, "nack", given[names["one"]][1], name=names["one"])
+    assert texts(pull(other, 1, names["one"])) == ["2"]
     listed = ask(other, "/v1/subscriptions")["subscriptions"]
     assert [one["name"] for one in listed] == sorted(names.values())
     assert served_count(other) + served_count(made["three"]) == 3
+
+
+def test_consumers_keep_their_messages_while_each_node_stops_in_turn(nodes: Nodes) -> None:
+    made = list(start(nodes).values())
+    subscribe(made[0], "jobs", lease_s=600)
+    for payload in "012":
+        assert publish(made[0], "jobs", payload).status_code == 201
+    given = pull(made[0], 3)
+    for node, other, message in zip(made, [*made[1:], made[0]], given, strict=True):
+        assert node.stop() == 0
+        answer = httpx.post(f"{other.url}/v1/subscriptions/work:pull", json={}, timeout=60)
+        assert answer.json()["messages"] == []
+        judge(other, "extend", message)
+        judge(other, "ack", message)
+        node.start()
+    assert ask(made[0], "/v1/subscriptions/work")["backlog"] == 0
 
 
 def test_groups_lie_with_their_leaders_and_any_node_answers_for_them(nodes: Nodes) -> None:
@@ -262,7 +280,7 @@ def test_an_upgrade_is_finished_once_all_can_and_keeps_earlier_versions_out(node
     assert old.stop() == 0
     old.program = "former"
     old.start()
-    subscribe(other, "jobs")
+    subscribe(other, "jobs", lease_s=2)
     for payload in "12":
         assert publish(home, "jobs", payload).status_code == 201
     judge(old, "ack", pull(old, 2)[0])

@@ -105,12 +105,10 @@ def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -
         for consumers in asking:
             cluster.wait_until(partial(_has_settled, consumers, partition["high_offset"]))
     report = cluster.verdict()
-    # What is in flight when its slot moves is given again, and a history does not have the moves.
-    after_moves = 0 if is_calm else report.counts.pop("given-early", 0)
     assert report.is_good, report.lines()
     again = (
         report.figures["given again after a death"] + report.figures["given again after a lease"]
     )
     title = "leaders of three subscriptions killed under their consumers"
-    figures = {"given_again": again + after_moves, "commits": report.figures["commits"]}
+    figures = {"given_again": again, "commits": report.figures["commits"]}
     cluster.note("K1-queues", title, report, times=KILLS, **figures, lost=0)

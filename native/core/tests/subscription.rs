@@ -228,7 +228,7 @@ impl Desk {
 
     /// Once it knows how far all is settled, retention takes everything up to there that is too much.
     fn retire(&mut self) {
-        self.subscription.take_states(true);
+        self.subscription.take_states(true, false);
         assert!(!self.subscription.raise_held(&mut self.log, 0), "nobody waits for a disk");
         assert!(!self.log.sweep(self.now_ns));
         for at in self.subscription.standings(&self.log, 0, usize::MAX) {

@@ -82,6 +82,8 @@ async def test_a_new_home_goes_on_where_the_last_one_was_with_topics_that_come_l
     log.agree({JOBS: "b"}, home="c")
     log.talk("bc")
     heir.load()
+    # The leases of the others are over.
+    log.now_ns += 31 * SECOND_NS
     before = heir.texts("work")
     log.talk()
     leader.publish("jobs", "new")

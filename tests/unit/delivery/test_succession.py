@@ -1,7 +1,7 @@
 """Subscriptions and groups lie with the leaders of their slots, and every replica knows which there are."""
 
 import asyncio
-from typing import Final
+from typing import Any, Final
 
 import pytest
 
@@ -71,7 +71,71 @@ async def test_the_end_of_a_leader_holds_up_its_own_subscriptions_alone() -> Non
     assert not other.take("mail")
     await other.ack("mail", *mail)
     await other.ack("work", late)
+    assert not other.take("work")
+    log.now_ns += 31 * SECOND_NS
     assert other.texts("work") == ["3"]
+
+
+def _given_by_b(*texts: str, **settings: object) -> tuple[SharedLog, list[dict[str, Any]]]:
+    log = spread({WORK: "b"})
+    log.nodes["b"].subscribe("work", "jobs", **settings)
+    log.nodes["a"].publish("jobs", *texts)
+    log.talk()
+    return log, log.nodes["b"].take("work")
+
+
+def _hand_over(log: SharedLog, to: str) -> Node:
+    """As a move: who has the slot gives it up, and the others get what it wrote."""
+    (giver,) = (node for node in log.nodes.values() if WORK in node.led)
+    giver.succession.lead(giver.led - {WORK})
+    log.talk()
+    log.agree({WORK: to})
+    load(log)
+    return log.nodes[to]
+
+
+@pytest.mark.parametrize("has_pulled", [False, True])
+async def test_messages_stay_with_their_consumers_when_their_slot_moves(has_pulled: bool) -> None:
+    log, given = _given_by_b("ack", "nack", "defer", "term", "extend", "left", retry=())
+    heir = _hand_over(log, "c")
+    assert not (has_pulled and heir.take("work"))
+    native = heir.all.get("work").native
+    assert [(one.in_flight, one.waiting) for one in native.standings(0, 1)] == [(6, 0)]
+    for message in given[:5]:
+        verb = message["payload"]
+        seconds = {"defer": 0, "extend": 100}.get(verb)
+        assert await heir.all.judge("work", verb, [message["ack_id"]], seconds) == ["ok"]
+    assert [dead[2] for dead in native.dead(9)] == [3]
+    again = heir.take("work")
+    assert [(one["payload"], one["attempt"]) for one in again] == [("nack", 2), ("defer", 1)]
+    await heir.ack("work", *again)
+    # Each lease has an end of its own, also at the leader after the next.
+    heir = _hand_over(log, "a")
+    log.now_ns += 29 * SECOND_NS
+    assert not heir.take("work")
+    log.now_ns += 2 * SECOND_NS
+    assert heir.texts("work") == ["left"]
+    await heir.ack("work", given[4])
+
+
+def test_what_the_node_itself_was_to_settle_is_given_again_at_once() -> None:
+    log, _ = _given_by_b("one", ack="auto")
+    assert _hand_over(log, "c").texts("work") == ["one"]
+
+
+async def test_a_subscription_that_is_deleted_leaves_no_record_of_its_leases() -> None:
+    log, given = _given_by_b("one", "two")
+    await log.nodes["b"].all.judge("work", "extend", [given[0]["ack_id"]], 100)
+    heir = _hand_over(log, "c")
+
+    def kinds() -> set[bytes]:
+        own, _ = by_slot(dict(heir.replicas.unsealed_subscriptions() or ()))
+        return {key[:1] for key in own.get(WORK, ())}
+
+    assert kinds() == {b"s", b"p", b"l"}
+    heir.all.delete("work")
+    log.talk()
+    assert not kinds()
 
 
 async def test_an_ack_id_of_another_leader_is_foreign_and_not_forged() -> None:
@@ -163,6 +227,7 @@ async def test_a_slot_that_goes_and_comes_back_while_it_is_read_is_read_again() 
         loading.send(None)
     assert "work" not in heir.all
     heir.load()
+    log.now_ns += 31 * SECOND_NS
     assert heir.texts("work") == ["two"]
 
 
@@ -255,6 +320,8 @@ async def test_a_finished_upgrade_takes_them_to_their_slots_and_they_hold_all_th
     assert all(node.is_noted for node in log.nodes.values())
     assert (listed(home), _kept(log)) == (["work"], {2})
     assert [group.name for group in home.all.registry.groups(home.all.slots)] == ["readers"]
+    assert not leader.take("work"), "their leases go on"
+    log.now_ns += 31 * SECOND_NS
     given = leader.take("work")
     assert [message["payload"] for message in given] == ["2", "3"]
     assert other.groups.committed(("readers", "jobs", 0)).offset == 2

@@ -4,7 +4,7 @@
 //! a later life of the node goes on from. Invariants: a record below `next` that is not open is settled; of a key only the
 //! oldest open record is not held; at most `in_flight_max` records are open and not held. Drawn in `docs/design/delivery.md`.
 
-use super::leb;
+use super::{leases, leb};
 use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::AddAssign;
@@ -116,7 +116,7 @@ enum Known {
     Open {
         attempts: Attempts,
         is_in_flight: bool,
-        /// It waits until then, ns since the Unix epoch; 0: it does not.
+        /// It waits until then, or its lease lasts; ns since the Unix epoch. 0: it is to be given now.
         until_ns: i64,
     },
     Terminated,
@@ -125,6 +125,16 @@ enum Known {
 }
 
 impl Known {
+    fn new(attempts: Attempts, status: Status) -> Self {
+        let (is_in_flight, until_ns) = match status {
+            Status::Dead(Cause::Terminated) => return Self::Terminated,
+            Status::InFlight { until_ns, .. } => (true, until_ns),
+            Status::Waiting { until_ns } => (false, until_ns),
+            Status::Ready | Status::Dead(Cause::Attempts) => (false, 0),
+        };
+        Self::Open { attempts, is_in_flight, until_ns }
+    }
+
     /// As a written state has it.
     fn code(self) -> u64 {
         match self {
@@ -158,9 +168,22 @@ impl Known {
     /// Until when it waits; 0: it does not.
     fn waits_until_ns(self) -> i64 {
         match self {
-            Self::Open { until_ns, .. } => until_ns,
-            Self::Terminated | Self::Settled => 0,
+            Self::Open { is_in_flight: false, until_ns, .. } => until_ns,
+            _ => 0,
         }
+    }
+
+    /// Of one that was in flight: until when it stays so; 0: it does not.
+    fn leased_until_ns(self) -> Option<i64> {
+        match self {
+            Self::Open { is_in_flight: true, until_ns, .. } => Some(until_ns),
+            _ => None,
+        }
+    }
+
+    /// The same of one that does.
+    fn lease_end_ns(self) -> Option<i64> {
+        self.leased_until_ns().filter(|until_ns| *until_ns != 0)
     }
 }
 
@@ -199,6 +222,8 @@ pub struct Progress {
     again_count: usize,
     free_count: usize,
     dead_count: usize,
+    /// How many of the open ones are in flight since an earlier life.
+    inherited_count: usize,
     /// No lease or wait ends before this.
     due_ns: i64,
     /// Whose records are in flight no more, and how many bytes they took, one entry a record.
@@ -266,6 +291,7 @@ impl Progress {
             again_count: 0,
             free_count: 0,
             dead_count: 0,
+            inherited_count: 0,
             due_ns: i64::MAX,
             released: Vec::new(),
             keyed_from: 0,
@@ -352,6 +378,18 @@ impl Progress {
         self.dead_count
     }
 
+    /// Records that are in flight since an earlier life: those that are open, and those that were not looked at yet.
+    #[must_use]
+    pub fn inherited_counts(&self) -> (usize, usize) {
+        (self.inherited_count, self.leases_ahead().count())
+    }
+
+    /// Offset and lease end of the latter.
+    fn leases_ahead(&self) -> impl Iterator<Item = (u64, i64)> + '_ {
+        let named = self.resumed.named.range(self.next..);
+        named.filter_map(|(offset, known)| Some((*offset, known.lease_end_ns()?)))
+    }
+
     /// Whether as many records are open, or held, as may be.
     #[must_use]
     pub fn is_full(&self, policy: &Policy) -> bool {
@@ -403,6 +441,9 @@ impl Progress {
         };
         let status = match known {
             Some(Known::Terminated) => Status::Dead(Cause::Terminated),
+            Some(Known::Open { is_in_flight: true, until_ns, .. }) if until_ns != 0 => {
+                Status::InFlight { until_ns, consumer: NOBODY }
+            }
             // Whoever has it may still settle it: there is no attempt after this one.
             Some(Known::Open { is_in_flight: true, .. }) if attempts.are_used_up(policy) => {
                 Status::InFlight { until_ns: leased_until_ns, consumer: NOBODY }
@@ -574,6 +615,7 @@ impl Progress {
     }
 
     fn count_in(&mut self, offset: u64, status: Status) {
+        self.inherited_count += usize::from(matches!(status, Status::InFlight { consumer: NOBODY, .. }));
         match status {
             Status::Ready => _ = self.ready.insert(offset),
             Status::Dead(_) => self.dead_count += 1,
@@ -585,6 +627,11 @@ impl Progress {
 
     /// Gives another status to a record that was in flight or waiting. A held one keeps it until its key is free.
     fn turn(&mut self, offset: u64, status: Status) {
+        if offset >= self.next {
+            let known = Known::new(*self.attempts(offset), status);
+            self.resumed.named.insert(offset, known);
+            return;
+        }
         if let Some(held) = self.held.get_mut(&offset) {
             held.status = status;
             self.due_ns = self.due_ns.min(status.until_ns());
@@ -660,10 +707,25 @@ impl Progress {
         offsets.len()
     }
 
-    fn in_flight(&mut self, offset: u64, attempt: u16) -> Result<&mut Open, Stale> {
-        self.find(offset)
-            .filter(|open| open.attempts.given == attempt && matches!(open.status, Status::InFlight { .. }))
-            .ok_or(Stale)
+    /// The attempts of a record that is in flight with this one.
+    fn in_flight(&mut self, offset: u64, attempt: u16) -> Result<&mut Attempts, Stale> {
+        let is_leased = if offset < self.next {
+            self.find(offset).is_some_and(|open| matches!(open.status, Status::InFlight { .. }))
+        } else {
+            self.resumed.named.get(&offset).is_some_and(|known| known.lease_end_ns().is_some())
+        };
+        is_leased.then(|| self.attempts(offset)).filter(|attempts| attempts.given == attempt).ok_or(Stale)
+    }
+
+    /// Those of a record that is open, or was so in an earlier life and was not looked at yet.
+    fn attempts(&mut self, offset: u64) -> &mut Attempts {
+        if offset < self.next {
+            return &mut self.find(offset).expect("it is open").attempts;
+        }
+        match self.resumed.named.get_mut(&offset) {
+            Some(Known::Open { attempts, .. }) => attempts,
+            _ => unreachable!("record {offset} is named as open"),
+        }
     }
 
     /// Settles a record that is in flight, or one that an earlier life gave until `until_ns`.
@@ -749,7 +811,7 @@ impl Progress {
         delay_ns: Option<i64>,
         now_ns: i64,
     ) -> Result<(), Stale> {
-        let count = self.in_flight(offset, attempt)?.attempts.count();
+        let count = self.in_flight(offset, attempt)?.count();
         let step = usize::from(count).min(policy.retry_ns.len());
         let scheduled_ns = step.checked_sub(1).map_or(0, |step| policy.retry_ns[step]);
         self.fail(policy, offset, now_ns.saturating_add(delay_ns.unwrap_or(scheduled_ns)), now_ns);
@@ -768,7 +830,7 @@ impl Progress {
         delay_ns: i64,
         now_ns: i64,
     ) -> Result<(), Stale> {
-        let attempts = &mut self.in_flight(offset, attempt)?.attempts;
+        let attempts = self.in_flight(offset, attempt)?;
         attempts.untried = attempts.untried.saturating_add(1).min(attempts.given);
         self.fail(policy, offset, now_ns.saturating_add(delay_ns), now_ns);
         Ok(())
@@ -779,8 +841,13 @@ impl Progress {
     /// # Errors
     /// When this attempt is over.
     pub fn extend(&mut self, offset: u64, attempt: u16, until_ns: i64) -> Result<(), Stale> {
-        let open = self.in_flight(offset, attempt)?;
-        if let Status::InFlight { until_ns: ends_ns, .. } = &mut open.status {
+        self.in_flight(offset, attempt)?;
+        if offset >= self.next {
+            self.turn(offset, Status::InFlight { until_ns, consumer: NOBODY });
+            self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
+        } else if let Some(Open { status: Status::InFlight { until_ns: ends_ns, .. }, .. }) =
+            self.find(offset)
+        {
             *ends_ns = until_ns;
         }
         self.due_ns = self.due_ns.min(until_ns);
@@ -799,14 +866,14 @@ impl Progress {
 
     fn release(&mut self, before: Status, size: u32) {
         match before {
-            Status::InFlight { consumer, .. } if consumer != NOBODY => self.released.push((consumer, size)),
+            Status::InFlight { consumer: NOBODY, .. } => self.inherited_count -= 1,
+            Status::InFlight { consumer, .. } => self.released.push((consumer, size)),
             _ => {}
         }
     }
 
     fn fail(&mut self, policy: &Policy, offset: u64, until_ns: i64, now_ns: i64) {
-        let open = self.find(offset).expect("a record that fails is open");
-        let status = if open.attempts.are_used_up(policy) {
+        let status = if self.attempts(offset).are_used_up(policy) {
             Status::Dead(Cause::Attempts)
         } else if until_ns <= now_ns {
             Status::Ready
@@ -839,6 +906,15 @@ impl Progress {
                 _ => {}
             }
         }
+        let mut due_ns = self.due_ns;
+        for (offset, until_ns) in self.leases_ahead() {
+            if until_ns > now_ns {
+                due_ns = due_ns.min(until_ns);
+            } else {
+                over.push((offset, true));
+            }
+        }
+        self.due_ns = due_ns;
         for (offset, is_lease) in &over {
             if *is_lease {
                 self.fail(policy, *offset, now_ns, now_ns);
@@ -906,24 +982,32 @@ impl Progress {
     /// The state that a later life goes on from.
     #[must_use]
     pub fn encode(&self, policy: &Policy) -> Vec<u8> {
-        let end = self.next.max(self.resumed.end);
-        // Without the order of keys those that were looked at are settled in any order: all that are open are named.
-        let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
-        let mut leased_until_ns = self.resumed.leased_until_ns;
-        let early = self.held.range(..self.keyed_from);
-        let open = self.open.iter().chain(early).map(|(offset, open)| {
-            let (is_in_flight, until_ns) = match open.status {
-                Status::Dead(Cause::Terminated) => return (*offset, Known::Terminated),
-                Status::InFlight { until_ns, .. } => {
-                    leased_until_ns = leased_until_ns.max(until_ns);
-                    (true, 0)
-                }
-                Status::Waiting { until_ns } => (false, until_ns),
-                Status::Ready | Status::Dead(Cause::Attempts) => (false, 0),
-            };
-            (*offset, Known::Open { attempts: open.attempts, is_in_flight, until_ns })
-        });
-        let mut named: Vec<_> = open.collect();
+        self.write(policy, &self.named())
+    }
+
+    /// The same, and what [`Progress::inherit`] needs beside it, if anything.
+    #[must_use]
+    pub fn encode_with_leases(&self, policy: &Policy) -> (Vec<u8>, Option<Vec<u8>>) {
+        let named = self.named();
+        let state = self.write(policy, &named);
+        let ends = named.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
+        let leases = leases::encode(&state, self.last_lease_ns(&named), ends);
+        (state, leases)
+    }
+
+    /// When the last lease ends.
+    fn last_lease_ns(&self, named: &[(u64, Known)]) -> i64 {
+        named
+            .iter()
+            .filter_map(|(_, known)| known.leased_until_ns())
+            .fold(self.resumed.leased_until_ns, i64::max)
+    }
+
+    /// What a state says of single records, in their order.
+    fn named(&self) -> Vec<(u64, Known)> {
+        let open = self.open.iter().chain(self.held.range(..self.keyed_from));
+        let mut named: Vec<_> =
+            open.map(|(offset, open)| (*offset, Known::new(open.attempts, open.status))).collect();
         if self.early_count > 0 || self.free_count > 0 || !self.resumed.named.is_empty() {
             named.extend(self.resumed.named.iter().map(|(offset, known)| (*offset, *known)));
             named.extend(self.settled_before_rests().map(|offset| (offset, Known::Settled)));
@@ -931,12 +1015,19 @@ impl Progress {
             // One that was settled may be named for both.
             named.dedup_by_key(|(offset, _)| *offset);
         }
+        named
+    }
+
+    fn write(&self, policy: &Policy, named: &[(u64, Known)]) -> Vec<u8> {
+        let end = self.next.max(self.resumed.end);
+        // Without the order of keys those that were looked at are settled in any order: all that are open are named.
+        let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
         let mut out = (self.seeks << 8 | VERSION).to_le_bytes().to_vec();
         out.extend_from_slice(&(named.len() as u32).to_le_bytes());
         out.extend_from_slice(&end.to_le_bytes());
         out.extend_from_slice(&keyed_from.to_le_bytes());
         out.extend_from_slice(&self.since_ns.to_le_bytes());
-        out.extend_from_slice(&leased_until_ns.to_le_bytes());
+        out.extend_from_slice(&self.last_lease_ns(named).to_le_bytes());
         for count in [self.totals.dead, self.totals.lost, self.totals.dropped] {
             leb::write(&mut out, count);
         }
@@ -1002,6 +1093,20 @@ impl Progress {
         let keyed_from = u64::from_le_bytes(*keyed_from);
         let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
         Some(Self { keyed_from, resumed, since_ns, seeks, totals, ..Self::new(next) })
+    }
+
+    /// The same where what was in flight stays so until its lease ends; `leases` is what was written beside it, or empty.
+    #[must_use]
+    pub fn inherit(bytes: &[u8], leases: &[u8]) -> Option<Self> {
+        let mut progress = Self::decode(bytes)?;
+        let ends = leases::Ends::decode(bytes, progress.resumed.leased_until_ns, leases);
+        for (offset, known) in &mut progress.resumed.named {
+            if let Known::Open { is_in_flight: true, until_ns, .. } = known {
+                *until_ns = ends.of(*offset);
+            }
+        }
+        progress.due_ns = progress.leases_ahead().map(|(_, until_ns)| until_ns).min().unwrap_or(i64::MAX);
+        Some(progress)
     }
 }
 
@@ -1089,5 +1194,5 @@ const HELD_SHARE: usize = 8;
 const SETTLED: u64 = 0;
 const TERMINATED: u64 = 1;
 const OPEN: u64 = 2;
-/// Has what an earlier life gave for the last time.
+/// Has what is in flight since an earlier life.
 const NOBODY: u32 = 0;

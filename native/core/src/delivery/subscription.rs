@@ -49,6 +49,8 @@ struct Source {
     unwritten: Unwritten,
     /// Whether the log has a state of it.
     is_written: bool,
+    /// Whether it may have a record of its leases.
+    has_leases: bool,
     /// The floor that the log knows, where retention is held.
     held: u64,
 }
@@ -88,8 +90,22 @@ enum Unwritten {
 /// last.
 type Gaps = BTreeMap<(u64, u16, &'static str), (u64, u64)>;
 
-/// What is to be written of a partition: its topic id, number and state; `None`: it is to be forgotten.
-pub type Unsaved = (u64, u16, Option<Vec<u8>>);
+/// What a record says of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kept {
+    /// How far the subscription came.
+    Progress,
+    /// When the leases end that this names.
+    Leases,
+}
+
+/// What is to be written of a partition, with its topic id and number; `None`: it is to be forgotten.
+pub type Unsaved = (Kept, u64, u16, Option<Vec<u8>>);
+
+/// What forgets all of a partition.
+fn forgetting((topic_id, number): (u64, u16)) -> [Unsaved; 2] {
+    [Kept::Progress, Kept::Leases].map(|kept| (kept, topic_id, number, None))
+}
 
 /// What a consumer asks for.
 #[derive(Clone, Copy, Debug)]
@@ -624,6 +640,7 @@ impl Subscription {
                     is_cold: false,
                     unwritten: Unwritten::Nothing,
                     is_written: false,
+                    has_leases: false,
                     held: 0,
                 });
                 at
@@ -646,7 +663,7 @@ impl Subscription {
                 source.progress.give_up(u64::MAX);
                 counts.released += count_out(in_flight, &mut source.progress);
                 if source.is_written {
-                    forgotten.push((source.topic_id, source.number, None));
+                    forgotten.extend(forgetting((source.topic_id, source.number)));
                 }
             }
             is_known
@@ -679,8 +696,9 @@ impl Subscription {
         }
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
+        source.has_leases = progress.inherited_counts().1 > 0;
         (source.progress, source.is_written) = (progress, true);
-        self.news.push(at);
+        self.changed(at, Unwritten::Nothing);
     }
 
     /// Whether it knows of progress in partitions that are not known here yet.
@@ -691,7 +709,7 @@ impl Subscription {
 
     /// Forgets that: those topics are gone for good.
     pub fn forget_early(&mut self) {
-        self.forgotten.extend(self.early.drain().map(|((topic_id, number), _)| (topic_id, number, None)));
+        self.forgotten.extend(self.early.drain().flat_map(|(place, _)| forgetting(place)));
     }
 
     /// Handles of its partitions, for whoever waits for new records.
@@ -951,7 +969,9 @@ impl Subscription {
             _ if done.is_err() => {}
             Verdict::Ack => self.counts.acked += 1,
             Verdict::Nack(_) => self.counts.nacked += 1,
-            Verdict::Defer(_) | Verdict::Extend(_) | Verdict::Term => {}
+            // Also where nobody has looked at it yet.
+            Verdict::Term => self.dead.push(at),
+            Verdict::Defer(_) | Verdict::Extend(_) => {}
         }
         self.changed(at, unwritten);
         done.map_err(|Stale| Ineffective::Stale)
@@ -1033,19 +1053,26 @@ impl Subscription {
     }
 
     /// What must be written down now: of each partition in which something was settled, and of those that are forgotten;
-    /// with `all` also of those that only gave records.
-    pub fn take_states(&mut self, all: bool) -> Vec<Unsaved> {
+    /// with `all` also of those that only gave records. When leases end is among it only `with_leases`.
+    pub fn take_states(&mut self, all: bool, with_leases: bool) -> Vec<Unsaved> {
         let mut states = std::mem::take(&mut self.forgotten);
         while let Some(at) = self.settled.pop().or_else(|| if all { self.given.pop() } else { None }) {
             let source = &mut self.sources[at as usize];
             // One that gave records may have been written with what was settled since.
             if source.unwritten != Unwritten::Nothing {
                 (source.unwritten, source.is_written) = (Unwritten::Nothing, true);
-                let state = source.progress.encode(&self.policy);
+                let (state, leases) = if with_leases {
+                    source.progress.encode_with_leases(&self.policy)
+                } else {
+                    (source.progress.encode(&self.policy), None)
+                };
                 if let Some(holding) = &mut self.holding {
                     holding.written.insert((source.topic_id, source.number), source.progress.kept_from());
                 }
-                states.push((source.topic_id, source.number, Some(state)));
+                states.push((Kept::Progress, source.topic_id, source.number, Some(state)));
+                if std::mem::replace(&mut source.has_leases, leases.is_some()) || leases.is_some() {
+                    states.push((Kept::Leases, source.topic_id, source.number, leases));
+                }
             }
         }
         states
@@ -1065,9 +1092,8 @@ impl Subscription {
     /// What was written and must be forgotten with the subscription.
     pub fn written(&self) -> impl Iterator<Item = Unsaved> + '_ {
         let written = self.sources.iter().filter(|source| source.is_written);
-        let written = written.map(|source| (source.topic_id, source.number, None));
-        let early = self.early.keys().map(|&(topic_id, number)| (topic_id, number, None));
-        written.chain(early).chain(self.forgotten.iter().cloned())
+        let places = written.map(|source| (source.topic_id, source.number)).chain(self.early.keys().copied());
+        places.flat_map(forgetting).chain(self.forgotten.iter().cloned())
     }
 
     /// Partitions that it has.
@@ -1163,6 +1189,7 @@ fn standing(log: &Log, source: &Source, is_held: bool) -> Standing {
     let (backlog, readable) = (backlog(log, source), log.readable(source.part));
     let bytes = u128::from(part.bytes) * u128::from(backlog) / u128::from(readable.max(1));
     let dead = progress.dead_count();
+    let (inherited, ahead) = progress.inherited_counts();
     let mut standing = Standing {
         topic: source.topic,
         partition: source.number,
@@ -1171,8 +1198,8 @@ fn standing(log: &Log, source: &Source, is_held: bool) -> Standing {
         behind: end.saturating_sub(floor).min(readable),
         backlog,
         is_counted: progress.is_counted(),
-        in_flight: source.in_flight,
-        waiting: (progress.unsettled_count() - dead) as u64 - source.in_flight,
+        in_flight: source.in_flight + (inherited + ahead) as u64,
+        waiting: (progress.unsettled_count() - dead - inherited) as u64 - source.in_flight,
         held: progress.held_count(),
         dead: dead as u64,
         bytes: u64::try_from(bytes).unwrap_or(u64::MAX),

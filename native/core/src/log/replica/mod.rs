@@ -14,7 +14,7 @@ mod wire;
 
 pub use follow::Heard;
 pub use lead::Want;
-pub use told::{key_in_slot, State, Written, PROGRESS};
+pub use told::{key_in_slot, State, Written, LEASES, PROGRESS};
 
 use super::durable::Shows;
 use super::ends::Ends;

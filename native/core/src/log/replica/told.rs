@@ -10,7 +10,6 @@ use super::{Held, Role, Stream};
 use crate::batch;
 use crate::envelope::{ENVELOPE_LEN, HOME_SLOT, KIND_SUBSCRIPTIONS};
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 /// Key and value; `None`: forgotten.
 pub type State = (Vec<u8>, Option<Vec<u8>>);
@@ -21,6 +20,8 @@ const IN_SLOT: u8 = b'/';
 const CONFIG: u8 = b's';
 /// Behind the slot: the key is that of how far a subscription came in a partition.
 pub const PROGRESS: u8 = b'p';
+/// Behind the slot: the key is that of when the leases of a subscription end in a partition.
+pub const LEASES: u8 = b'l';
 
 /// What the keys of the records of a slot begin with.
 #[must_use]
@@ -47,6 +48,12 @@ pub struct Written {
 }
 
 impl Log {
+    /// Whether another node may lead its slots next.
+    #[must_use]
+    pub fn has_replicas(&self) -> bool {
+        self.replicas.is_some()
+    }
+
     /// Where the records of a slot end that were written until now.
     #[must_use]
     pub fn written(&self, slot: u16) -> Written {
@@ -61,7 +68,7 @@ impl Log {
     }
 
     /// Takes the records that became committed since the last call, in whichever slot. How far subscriptions came is among them only
-    /// when somebody holds retention, or may.
+    /// when somebody holds retention, or may; when their leases end never is.
     pub fn take_told(&mut self) -> Vec<State> {
         self.read_committed();
         self.replicas.as_mut().map(|replicas| std::mem::take(&mut replicas.told)).unwrap_or_default()
@@ -77,7 +84,7 @@ impl Log {
         for held in unread {
             self.read_states(held, |key, value| {
                 may_hold |= kind_of(key) == Some(CONFIG);
-                if kind_of(key).is_some_and(|kind| may_hold || kind != PROGRESS) {
+                if kind_of(key).is_some_and(|kind| kind != LEASES && (may_hold || kind != PROGRESS)) {
                     told.push((key.to_vec(), value.map(<[u8]>::to_vec)));
                 }
             });
@@ -85,10 +92,10 @@ impl Log {
         self.replicas.as_mut().expect("it was there").told = told;
     }
 
-    /// Whether this node knows all that is committed in these slots: where it leads, once what it found is; where it follows, once it
+    /// Whether this node knows all that is committed in all slots: where it leads, once what it found is; where it follows, once it
     /// has had all that its leader had, and that is committed or cut.
     #[must_use]
-    pub fn knows_committed(&self, mut slots: Range<u16>) -> bool {
+    pub fn knows_committed(&self) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return false };
         let knows = |stream: &Stream| {
             let has_all = match &stream.role {
@@ -98,8 +105,7 @@ impl Log {
             };
             has_all && stream.open.front().is_none_or(|open| open.sequence >= stream.begun)
         };
-        slots
-            .all(|slot| replicas.streams.get(usize::from(slot)).and_then(Option::as_deref).is_some_and(knows))
+        replicas.streams.iter().all(|stream| stream.as_deref().is_some_and(knows))
     }
 
     /// Of each key the last record that no window has and that is committed. `None` until this node holds all slots with others.

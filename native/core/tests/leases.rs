@@ -1,0 +1,220 @@
+//! Leases that go from leader to leader, under random consumers and clocks.
+//!
+//! Held after each step: every verdict on a lease that runs counts, whether the present leader has looked at its record or not; no
+//! record is given before its lease ends; none stays in flight beyond the second in which that does, however often it moves.
+
+use proptest::prelude::*;
+use sprawl_core::delivery::progress::{Policy, Progress};
+use sprawl_core::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, TOPIC_STATE_BYTES_MAX};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SECOND_NS: i64 = 1_000_000_000;
+const START_NS: i64 = 1_700_000_000 * SECOND_NS + 1;
+
+fn policy(by_key: bool, attempts_max: u16) -> Policy {
+    Policy { in_flight_max: 6, held_max: 99, by_key, retry_ns: vec![], attempts_max, drops_oldest: false }
+}
+
+fn moved(progress: &Progress, policy: &Policy) -> Progress {
+    let (state, leases) = progress.encode_with_leases(policy);
+    assert_eq!(state, progress.encode(policy), "earlier versions read it");
+    Progress::inherit(&state, &leases.unwrap_or_default()).expect("what was written can be read")
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Verdict {
+    Ack,
+    Nack,
+    Defer,
+    Extend(i64),
+    Term,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Op {
+    Look,
+    Give(i64),
+    Say(usize, Verdict),
+    Wait(i64),
+    Move,
+}
+
+fn op() -> impl Strategy<Value = Op> {
+    let lease = || 1..9 * SECOND_NS;
+    let verdict = prop_oneof![
+        Just(Verdict::Ack),
+        Just(Verdict::Nack),
+        Just(Verdict::Defer),
+        lease().prop_map(Verdict::Extend),
+        Just(Verdict::Term),
+    ];
+    prop_oneof![
+        6 => Just(Op::Look),
+        6 => lease().prop_map(Op::Give),
+        3 => (0..99_usize, verdict).prop_map(|(at, verdict)| Op::Say(at, verdict)),
+        2 => (1..2 * SECOND_NS).prop_map(Op::Wait),
+        2 => Just(Op::Move),
+    ]
+}
+
+struct Twin {
+    policy: Policy,
+    keys: Vec<u64>,
+    progress: Progress,
+    now_ns: i64,
+    /// Attempt and end, as its consumer was told.
+    leases: BTreeMap<u64, (u16, i64)>,
+    /// Those of them that another leader gave.
+    inherited: BTreeSet<u64>,
+    settled: BTreeSet<u64>,
+}
+
+impl Twin {
+    fn apply(&mut self, op: Op) {
+        match op {
+            Op::Look => {
+                let next = self.progress.next();
+                if self.progress.has_room(&self.policy) && (next as usize) < self.keys.len() {
+                    self.progress.offer(&self.policy, next, self.keys[next as usize], self.now_ns);
+                }
+            }
+            Op::Give(lease_ns) => self.give(self.now_ns + lease_ns),
+            Op::Say(at, verdict) => self.say(at, verdict),
+            Op::Wait(ns) => self.wait(ns),
+            Op::Move => {
+                self.progress = moved(&self.progress, &self.policy);
+                self.inherited.extend(self.leases.keys());
+            }
+        }
+        for offset in self.progress.dead().map(|(offset, ..)| offset).collect::<Vec<_>>() {
+            assert!(!self.leases.contains_key(&offset), "record {offset} is somebody's");
+            assert!(self.progress.bury(offset));
+            self.settled.insert(offset);
+        }
+        self.inherited.retain(|offset| self.leases.contains_key(offset));
+        let (open, ahead) = self.progress.inherited_counts();
+        assert_eq!(open + ahead, self.inherited.len());
+    }
+
+    fn give(&mut self, until_ns: i64) {
+        let Some(offset) = self.progress.first_ready(0) else { return };
+        assert!(!self.settled.contains(&offset), "record {offset} is settled");
+        let attempt = self.progress.deliver(offset, until_ns, 1).given;
+        assert_eq!(self.leases.insert(offset, (attempt, until_ns)), None, "record {offset} is somebody's");
+    }
+
+    fn say(&mut self, at: usize, verdict: Verdict) {
+        let Some((&offset, &(attempt, until_ns))) = self.leases.iter().cycle().nth(at) else { return };
+        let (policy, now_ns) = (&self.policy, self.now_ns);
+        let say = |progress: &mut Progress, attempt| match verdict {
+            Verdict::Ack => progress.ack(offset, attempt, until_ns, now_ns),
+            Verdict::Nack => progress.nack(policy, offset, attempt, None, now_ns),
+            Verdict::Defer => progress.defer(policy, offset, attempt, 0, now_ns),
+            Verdict::Extend(lease_ns) => progress.extend(offset, attempt, now_ns + lease_ns),
+            Verdict::Term => progress.terminate(offset, attempt),
+        };
+        assert!(say(&mut self.progress, attempt - 1).is_err(), "{verdict:?} of an earlier attempt");
+        assert_eq!(say(&mut self.progress, attempt), Ok(()), "{verdict:?} of record {offset}");
+        if let Verdict::Extend(lease_ns) = verdict {
+            self.leases.insert(offset, (attempt, now_ns + lease_ns));
+            return;
+        }
+        assert!(say(&mut self.progress, attempt).is_err(), "{verdict:?} counts twice");
+        self.leases.remove(&offset);
+        if matches!(verdict, Verdict::Ack) {
+            self.settled.insert(offset);
+        }
+    }
+
+    /// Up to a whole second, when rounded ends are over, too.
+    fn wait(&mut self, ns: i64) {
+        let is_open =
+            |twin: &Self| twin.leases.values().filter(|(_, until_ns)| *until_ns > twin.now_ns).count();
+        let count = self.leases.len();
+        self.now_ns += ns;
+        let mut over = self.progress.expire(&self.policy, self.now_ns);
+        assert!(over <= count - is_open(self), "a lease ended early");
+        self.now_ns += SECOND_NS - self.now_ns % SECOND_NS;
+        over += self.progress.expire(&self.policy, self.now_ns);
+        assert_eq!(over, count - is_open(self), "leases that ended");
+        self.leases.retain(|_, (_, until_ns)| *until_ns > self.now_ns);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_lease_lasts_as_long_whoever_leads(
+        keys in prop::collection::vec(0..5_u64, 1..20),
+        by_key in any::<bool>(),
+        attempts_max in 0..3_u16,
+        ops in prop::collection::vec(op(), 1..150),
+    ) {
+        let mut twin = Twin {
+            policy: policy(by_key, attempts_max),
+            keys,
+            progress: Progress::new(0),
+            now_ns: START_NS,
+            leases: BTreeMap::new(),
+            inherited: BTreeSet::new(),
+            settled: BTreeSet::new(),
+        };
+        ops.into_iter().for_each(|op| twin.apply(op));
+        twin.apply(Op::Wait(9 * SECOND_NS));
+        for _ in 0..3 * twin.keys.len() {
+            [Op::Look, Op::Give(SECOND_NS), Op::Say(0, Verdict::Ack)].into_iter().for_each(|op| twin.apply(op));
+        }
+        prop_assert_eq!(twin.settled.len(), twin.keys.len(), "{:?}", twin.progress);
+    }
+
+    #[test]
+    fn no_bytes_make_a_lease_longer_than_the_last_one(bytes in prop::collection::vec(any::<u8>(), 0..30)) {
+        let policy = policy(false, 0);
+        let (state, leases) = leased(&policy, &[5, 60]).encode_with_leases(&policy);
+        let record = [&leases.expect("they differ")[..9], &bytes].concat();
+        let mut progress = Progress::inherit(&state, &record).expect("the progress is whole");
+        progress.expire(&policy, START_NS + 60 * SECOND_NS);
+        prop_assert_eq!(progress.inherited_counts(), (0, 0));
+    }
+}
+
+/// Records that are in flight for so many seconds.
+fn leased(policy: &Policy, leases_s: &[i64]) -> Progress {
+    let mut progress = Progress::new(0);
+    for (offset, lease_s) in (0..).zip(leases_s) {
+        progress.offer(policy, offset, 0, START_NS);
+        progress.deliver(offset, START_NS + lease_s * SECOND_NS, 1);
+    }
+    progress
+}
+
+#[test]
+fn leases_of_one_second_need_no_record() {
+    let policy = policy(false, 0);
+    let progress = leased(&policy, &[30, 30, 30]);
+    assert_eq!(progress.encode_with_leases(&policy).1, None);
+    assert_eq!(moved(&progress, &policy).due_ns(), START_NS + 30 * SECOND_NS);
+}
+
+#[test]
+fn a_record_from_before_an_earlier_version_led_ends_no_lease() {
+    let policy = policy(false, 0);
+    let mut progress = leased(&policy, &[5, 60]);
+    let leases = progress.encode_with_leases(&policy).1.expect("they differ");
+    progress.extend(0, 1, START_NS + 90 * SECOND_NS).unwrap();
+    let progress = Progress::inherit(&progress.encode(&policy), &leases).unwrap();
+    assert_eq!(progress.due_ns(), START_NS + 90 * SECOND_NS);
+}
+
+#[test]
+fn the_most_leases_fit_a_record() {
+    let policy = Policy { in_flight_max: SUBSCRIPTION_IN_FLIGHT_MAX, ..policy(false, 0) };
+    let mut progress = Progress::new(0);
+    for at in 0..SUBSCRIPTION_IN_FLIGHT_MAX as u64 {
+        progress.offer(&policy, at << 50, 0, 0);
+        progress.deliver(at << 50, if at % 2 == 0 { 1 } else { i64::MAX }, 1);
+    }
+    assert!(progress.encode_with_leases(&policy).1.unwrap().len() <= TOPIC_STATE_BYTES_MAX);
+    assert_eq!(moved(&progress, &policy).inherited_counts(), (0, SUBSCRIPTION_IN_FLIGHT_MAX));
+}
