@@ -173,15 +173,19 @@ class Subscriptions:
         self.slots.difference_update(slots)
         # The last name goes first, so that few others have to move up.
         names = [name for name in reversed(self._names) if self._by_name[name].slot in slots]
-        try:
-            write_progress([self._by_name[name].native for name in names], True, self._now_ns())
-        except SprawlError as error:
-            _log.warning("What subscriptions gave in the last second may be given again: %s", error)
+        self.write_down(self._by_name[name] for name in names)
         for name in names:
             live = self._by_name[name]
             self._let_go(live)
             live.move()
         return names
+
+    def write_down(self, lives: Iterable[Live]) -> None:
+        """Appends what these gave since they were last written, for whoever has them next."""
+        try:
+            write_progress([live.native for live in lives], True, self._now_ns())
+        except SprawlError as error:
+            _log.warning("What subscriptions gave in the last second may be given again: %s", error)
 
     def use_keys(self, keys: AckKeys | None) -> None:
         """Signs ack ids with the keys that are committed; where none are, with that which signs now."""

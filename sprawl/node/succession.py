@@ -127,6 +127,10 @@ class Succession:
         self._is_closed &= HOME_SLOT in slots
         self._keep_wanted()
 
+    def write_down(self) -> None:
+        """Appends what is in flight, before slots go that are given to nobody: what follows the end of an epoch no replica takes."""
+        self._delivery.write_down(self._delivery)
+
     async def begin_if_unused(self) -> bool:
         """As the home: has subscriptions lie in their slots from now on, where there is none and all members can.
 

@@ -158,7 +158,7 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
 def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # it has to be said
     """Use what the version before cannot, once all nodes have this one.
 
-    Subscriptions and groups that one node had are spread over all; what they have in flight is given again.
+    Subscriptions and groups that one node had are spread over all.
     """
 
     async def work() -> int:

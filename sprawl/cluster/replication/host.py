@@ -83,6 +83,9 @@ class Succession(Protocol):
     def lead(self, slots: frozenset[int]) -> None:
         """This node is to have those of these slots, and no others."""
 
+    def write_down(self) -> None:
+        """Appends what subscriptions have in flight."""
+
     def doubt(self) -> None:
         """Retention takes nothing until ``look`` finds that it is known who holds it; so it is after a start."""
 
@@ -353,6 +356,7 @@ class Replication:
 
     def leave(self) -> bool:
         """Gives up what this node leads; whether others have it."""
+        self._held.succession.write_down()
         gives = self._replicator.leave()
         self._changed()
         return gives

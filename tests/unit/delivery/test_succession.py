@@ -105,7 +105,7 @@ async def test_messages_stay_with_their_consumers_when_their_slot_moves(has_pull
         verb = message["payload"]
         seconds = {"defer": 0, "extend": 100}.get(verb)
         assert await heir.all.judge("work", verb, [message["ack_id"]], seconds) == ["ok"]
-    assert [dead[2] for dead in native.dead(9)] == [3]
+    assert [dead[2:] for dead in native.dead(9)] == [(3, 1, True)]
     again = heir.take("work")
     assert [(one["payload"], one["attempt"]) for one in again] == [("nack", 2), ("defer", 1)]
     await heir.ack("work", *again)
@@ -116,6 +116,27 @@ async def test_messages_stay_with_their_consumers_when_their_slot_moves(has_pull
     log.now_ns += 2 * SECOND_NS
     assert heir.texts("work") == ["left"]
     await heir.ack("work", given[4])
+
+
+async def test_a_last_attempt_that_fails_at_the_next_leader_is_dead_though_nobody_pulls() -> None:
+    log, given = _given_by_b("refused", "left", max_attempts=1)
+    heir = _hand_over(log, "c")
+    assert await heir.all.judge("work", "nack", [given[0]["ack_id"]]) == ["ok"]
+    native = heir.all.get("work").native
+    assert [dead[2:] for dead in native.dead(9)] == [(0, 1, False)]
+    heir.all.tick()
+    log.now_ns += 31 * SECOND_NS
+    heir.all.tick()
+    assert [dead[2:] for dead in native.dead(9)] == [(0, 1, False), (1, 1, False)]
+
+
+def test_a_leader_that_stops_without_an_heir_has_written_down_what_it_gave() -> None:
+    log, _ = _given_by_b("one")
+    log.nodes["b"].succession.write_down()
+    log.talk()
+    log.agree({WORK: "c"})
+    load(log)
+    assert not log.nodes["c"].take("work")
 
 
 def test_what_the_node_itself_was_to_settle_is_given_again_at_once() -> None:

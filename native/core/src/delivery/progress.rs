@@ -119,7 +119,8 @@ enum Known {
         /// It waits until then, or its lease lasts; ns since the Unix epoch. 0: it is to be given now.
         until_ns: i64,
     },
-    Terminated,
+    /// A written state has the attempts only of one that has used them up, and that one is found dead when it is looked at.
+    Dead(Attempts, Cause),
     /// Only its key matters: later records of this key may be open.
     Settled,
 }
@@ -127,10 +128,10 @@ enum Known {
 impl Known {
     fn new(attempts: Attempts, status: Status) -> Self {
         let (is_in_flight, until_ns) = match status {
-            Status::Dead(Cause::Terminated) => return Self::Terminated,
+            Status::Dead(cause) => return Self::Dead(attempts, cause),
             Status::InFlight { until_ns, .. } => (true, until_ns),
             Status::Waiting { until_ns } => (false, until_ns),
-            Status::Ready | Status::Dead(Cause::Attempts) => (false, 0),
+            Status::Ready => (false, 0),
         };
         Self::Open { attempts, is_in_flight, until_ns }
     }
@@ -139,7 +140,8 @@ impl Known {
     fn code(self) -> u64 {
         match self {
             Self::Settled => SETTLED,
-            Self::Terminated => TERMINATED,
+            Self::Dead(_, Cause::Terminated) => TERMINATED,
+            Self::Dead(attempts, Cause::Attempts) => Self::new(attempts, Status::Ready).code(),
             Self::Open { attempts, is_in_flight, .. } => {
                 let (given, untried) = (u64::from(attempts.given), u64::from(attempts.untried));
                 OPEN + (untried << 17 | given << 1 | u64::from(is_in_flight))
@@ -150,7 +152,7 @@ impl Known {
     fn of(code: u64) -> Option<Self> {
         match code {
             SETTLED => Some(Self::Settled),
-            TERMINATED => Some(Self::Terminated),
+            TERMINATED => Some(Self::Dead(Attempts::default(), Cause::Terminated)),
             code => {
                 let open = code - OPEN;
                 let attempts =
@@ -436,11 +438,11 @@ impl Progress {
         self.go_on(offset + 1);
         let attempts = match known {
             Some(Known::Settled) => return Offer::Settled,
-            Some(Known::Open { attempts, .. }) => attempts,
-            Some(Known::Terminated) | None => Attempts::default(),
+            Some(Known::Open { attempts, .. } | Known::Dead(attempts, _)) => attempts,
+            None => Attempts::default(),
         };
         let status = match known {
-            Some(Known::Terminated) => Status::Dead(Cause::Terminated),
+            Some(Known::Dead(_, cause)) => Status::Dead(cause),
             Some(Known::Open { is_in_flight: true, until_ns, .. }) if until_ns != 0 => {
                 Status::InFlight { until_ns, consumer: NOBODY }
             }
@@ -745,7 +747,7 @@ impl Progress {
             }
             // Given since that was written.
             Some(Known::Open { attempts, .. }) => (attempts.given < attempt, until_ns),
-            Some(Known::Terminated | Known::Settled) => (false, until_ns),
+            Some(Known::Dead(..) | Known::Settled) => (false, until_ns),
             None => {
                 let has_room = self.resumed.named.len() < SUBSCRIPTION_IN_FLIGHT_MAX;
                 (offset >= self.resumed.end && has_room, until_ns)
@@ -925,20 +927,29 @@ impl Progress {
         over.iter().filter(|(_, is_lease)| *is_lease).count()
     }
 
+    /// Whether [`Progress::dead`] has any.
+    #[must_use]
+    pub fn has_dead(&self) -> bool {
+        self.dead_count > 0 || !self.resumed.named.is_empty() && self.dead().next().is_some()
+    }
+
     /// Dead records: offset, attempts and why.
     pub fn dead(&self) -> impl Iterator<Item = (u64, u16, Cause)> + '_ {
         let dead = self.open.iter().filter_map(|(offset, open)| match open.status {
             Status::Dead(cause) => Some((*offset, open.attempts.count(), cause)),
             _ => None,
         });
-        // What a consumer gave up in an earlier life is not looked at before somebody pulls.
-        let ahead = self.resumed.named.range(self.next..).filter(|(_, known)| **known == Known::Terminated);
-        dead.take(self.dead_count).chain(ahead.map(|(offset, _)| (*offset, 0, Cause::Terminated)))
+        // What an earlier life left is not looked at before somebody pulls.
+        let ahead = self.resumed.named.range(self.next..).filter_map(|(offset, known)| match known {
+            Known::Dead(attempts, cause) => Some((*offset, attempts.count(), *cause)),
+            _ => None,
+        });
+        dead.take(self.dead_count).chain(ahead)
     }
 
     /// Settles a dead record; `false` for one that is not dead any more, which stays as it is.
     pub fn bury(&mut self, offset: u64) -> bool {
-        if self.resumed.named.get(&offset) == Some(&Known::Terminated) {
+        if matches!(self.resumed.named.get(&offset), Some(Known::Dead(..))) {
             self.resumed.named.insert(offset, Known::Settled);
             return true;
         }

@@ -454,7 +454,7 @@ impl Subscription {
             source.due_ns = source.progress.due_ns();
             self.due.push(Reverse((source.due_ns, at)));
         }
-        if source.progress.dead_count() > 0 {
+        if source.progress.has_dead() {
             self.dead.push(at);
         }
         if unwritten > source.unwritten {
@@ -475,9 +475,6 @@ impl Subscription {
             let source = &mut self.sources[at];
             (source.due_ns, source.is_cold) = (i64::MAX, false);
             let unwritten = std::mem::replace(&mut source.unwritten, Unwritten::Nothing);
-            if source.progress.dead().next().is_some() {
-                self.dead.push(at as u32);
-            }
             self.changed(at as u32, unwritten);
         }
     }
@@ -691,9 +688,6 @@ impl Subscription {
         // this one may know less than there is.
         let is_known = log.check_leads(part.slot).is_ok();
         let progress = if is_known { progress.up_to(part.end) } else { progress };
-        if progress.dead().next().is_some() {
-            self.dead.push(at);
-        }
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
         source.has_leases = progress.inherited_counts().1 > 0;
@@ -969,9 +963,7 @@ impl Subscription {
             _ if done.is_err() => {}
             Verdict::Ack => self.counts.acked += 1,
             Verdict::Nack(_) => self.counts.nacked += 1,
-            // Also where nobody has looked at it yet.
-            Verdict::Term => self.dead.push(at),
-            Verdict::Defer(_) | Verdict::Extend(_) => {}
+            Verdict::Defer(_) | Verdict::Extend(_) | Verdict::Term => {}
         }
         self.changed(at, unwritten);
         done.map_err(|Stale| Ineffective::Stale)
@@ -1316,7 +1308,7 @@ impl Visit<'_> {
         // What an earlier life left is looked at first: what waited for its key is known only then.
         let is_new = progress.is_new_from(progress.next());
         let is_sure = self.filter.is_empty() && progress.since_ns == 0 && is_new;
-        if progress.next() < low && is_sure && progress.dead().next().is_none() {
+        if progress.next() < low && is_sure && !progress.has_dead() {
             let from = progress.floor();
             let count = progress.give_up(low);
             self.drop(from, low, count);
