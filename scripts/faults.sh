@@ -23,20 +23,13 @@ if [ -n "${T:-}" ] || [ "$SPRAWL_FAULTS" = long ]; then
   exit
 fi
 
-# Three runs beside each other, each about as long as the next: tests of whole nodes wait for processes most of the time.
-files=(tests/faults/test_{damage,compaction,crashes}.py)
-clusters=(tests/faults/test_{cluster,five_nodes,network}.py)
+# Four runs that take about as long as each other.
+run_tests() { faults "$@" -m fault; }
 status=0
 began=$SECONDS
-faults files -m fault "${files[@]}" >build/faults/files.log 2>&1 &
-first=$!
-faults clusters -m fault "${clusters[@]}" >build/faults/clusters.log 2>&1 &
-second=$!
-faults others -m fault tests/faults "${files[@]/#/--ignore=}" "${clusters[@]/#/--ignore=}" 2>&1 |
-  tee build/faults/others.log || status=$?
-wait "$first" || status=$?
-wait "$second" || status=$?
-cat build/faults/files.log build/faults/clusters.log
-say_lacking build/faults/*.log
+beside build/faults/files.log tests/faults/test_{damage,compaction}.py
+beside build/faults/three.log tests/faults/test_{cluster,network}.py
+beside build/faults/five.log tests/faults/test_{five_nodes,lost_disks,replicated_cloud,replicated_queues,versions,crashes}.py
+and_the_rest build/faults/others.log tests/faults || status=$?
 "$VENV/bin/python" -m tests.faults.gate "$((SECONDS - began))" "$status"
 exit "$status"

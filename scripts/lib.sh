@@ -26,6 +26,26 @@ say_lacking() { # LOG...
   fi
 }
 
+# Tests of whole nodes wait for processes much of the time, so several runs of pytest go beside each other: `beside` begins one in the
+# background, `and_the_rest` runs all that these leave out, shows their logs after its own, and fails if any did. Both call `run_tests NAME OPTIONS...`.
+runs=() logs=() left_out=()
+beside() { # LOG PATH...
+  local log=$1
+  shift
+  run_tests "$(basename "$log" .log)" "$@" >"$log" 2>&1 &
+  runs+=($!) logs+=("$log") left_out+=("${@/#/--ignore=}")
+}
+and_the_rest() { # LOG PATH
+  local run status=0
+  run_tests "$(basename "$1" .log)" "$2" "${left_out[@]}" 2>&1 | tee "$1" || status=$?
+  for run in "${runs[@]}"; do
+    wait "$run" || status=$?
+  done
+  cat "${logs[@]}"
+  say_lacking "$1" "${logs[@]}"
+  return "$status"
+}
+
 # Prints the command of the newest usable Python, else ends with what to install. A name on PATH is not enough
 # (version managers put names there that answer with an error), so each candidate is asked.
 find_python() {

@@ -18,10 +18,12 @@ DOOR = {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
 
 def until(condition: Callable[[], Any], seconds: float = DEADLINE_S) -> Any:
     """What the condition gives once that is true; it is asked again and again until then."""
-    end_s = time.monotonic() + seconds
+    began_s = time.monotonic()
     while not (found := condition()):
-        assert time.monotonic() < end_s, f"not so within {seconds} s"
-        time.sleep(0.01)
+        waited_s = time.monotonic() - began_s
+        assert waited_s < seconds, f"not so within {seconds} s"
+        # A question takes milliseconds of the processors that the nodes need.
+        time.sleep(min(0.01 + waited_s / 5, 0.05))
     return found
 
 
