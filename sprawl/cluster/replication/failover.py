@@ -9,6 +9,7 @@ are counted, and those of volatile logs wait for all replicas. Source: docs/desi
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from functools import cache, partial
 from typing import NamedTuple
 
 from sprawl.cluster.control.commands import TakeLeadership
@@ -26,7 +27,7 @@ class Vacancy(NamedTuple):
 
     def is_sure(self, heard: Mapping[str, Stand]) -> bool:
         """Whether one of those that were heard has whatever was answered at ``quorum``."""
-        sure_count = sum(not stand.is_doubtful for stand in heard.values())
+        sure_count = [stand.is_doubtful for stand in heard.values()].count(False)
         return 2 * sure_count > len(self.replicas) or (self.is_pair and sure_count > 0)
 
 
@@ -84,24 +85,24 @@ class Failover:
         """
         able: dict[int, list[str]] = {}
         doubtful = []
+        # Publishes wait meanwhile, and of thousands of slots most have the same replicas.
+        order = cache(partial(sorted, key=draining.__contains__))
         for slot, heard in list(self._heard.items()):
             vacancy = self._vacant[slot]
-            is_sure = vacancy.is_sure(heard)
-            replicas = sorted(vacancy.replicas, key=draining.__contains__)
-            missing = {replicas[0]}.intersection(awaited)
-            if not is_sure and self._is_volatile:
-                # Who has lost its memory has nothing, not only the last moments less.
-                missing |= set(replicas)
-            elif not is_sure and look - self._since[slot] < REPLICA_DOUBT_TICKS:
-                missing |= set(replicas).intersection(there)
-            if 2 * len(heard) > len(replicas) and missing <= heard.keys():
-                del self._heard[slot]
+            replicas = order(vacancy.replicas)
+            first = replicas[0]
+            if 2 * len(heard) <= len(replicas) or (first in awaited and first not in heard):
+                continue
+            if not vacancy.is_sure(heard):
+                if self._may_know_more(slot, there, look):
+                    continue
                 # One volatile replica alone never promised what it could have lost.
-                if not is_sure and (len(replicas) > 1 or not self._is_volatile):
+                if len(replicas) > 1 or not self._is_volatile:
                     doubtful.append(slot)
-                ends = {name: (heard[name].last_epoch, heard[name].end) for name in heard}
-                most = max(ends.values())
-                able[slot] = [name for name in replicas if ends.get(name) == most]
+            del self._heard[slot]
+            ends = {name: (stand.last_epoch, stand.end) for name, stand in heard.items()}
+            most = max(ends.values())
+            able[slot] = [name for name in replicas if ends.get(name) == most]
         self.doubtful = tuple(doubtful)
         if 0 in able:
             count = Counter(name for names in able.values() for name in names)
@@ -110,3 +111,11 @@ class Failover:
         for slot, names in able.items():
             led.setdefault(names[0], []).append((slot, self._vacant[slot].epoch))
         return [TakeLeadership(node_id, tuple(slots)) for node_id, slots in led.items()]
+
+    def _may_know_more(self, slot: int, there: Collection[str], look: int) -> bool:
+        """Of a slot of which no majority is sure: whether a replica is still awaited that was not heard."""
+        unheard = set(self._vacant[slot].replicas) - self._heard[slot].keys()
+        if self._is_volatile:
+            # Who has lost its memory has nothing, not only the last moments less.
+            return bool(unheard)
+        return look - self._since[slot] < REPLICA_DOUBT_TICKS and not unheard.isdisjoint(there)
