@@ -266,6 +266,8 @@ class Succession:
             except SprawlError as error:
                 # It is tried again with the next slots; other nodes keep an earlier version out, too.
                 _log.warning("The format of this log cannot be noted: %s", error)
+            # Slots may have come meanwhile, and nobody tells of what a sync of this node has committed.
+            self.learn()
         slots = self._loading = self._wanted() - self._delivery.slots
         if not slots:
             return

@@ -894,6 +894,9 @@ class Replicator:
 
     def _settle(self) -> None:
         """Serves what it leads once all that it found is committed."""
+        if self._is_back:
+            # Its log leads nothing yet, and so finds nothing to be settled.
+            return
         if self._unsettled:
             left = self._unsettled.intersection(self._log.unsettled())
             if left == self._unsettled:

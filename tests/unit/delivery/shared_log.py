@@ -70,6 +70,7 @@ class Node:
         return {}
 
     async def _note_slots(self) -> None:
+        await asyncio.sleep(0)
         self.is_noted = True
 
     @property

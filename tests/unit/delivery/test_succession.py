@@ -270,6 +270,27 @@ async def test_slots_are_loaded_as_they_come() -> None:
     running.cancel()
 
 
+async def test_a_slot_that_comes_while_the_format_is_noted_has_its_subscriptions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = SharedLog({WORK: "b"})
+    _, leader, heir = log.nodes.values()
+    leader.load()
+    loading = asyncio.ensure_future(heir.succession.load())
+    await asyncio.sleep(0)
+    assert not heir.is_noted
+    with monkeypatch.context() as patch:
+        # Nobody tells it of what its own sync has committed.
+        patch.setattr(heir.succession, "learn", lambda: None)
+        leader.subscribe("work", "jobs")
+        log.talk()
+        log.agree({WORK: "c"})
+        log.talk()
+    heir.succession.lead(heir.led)
+    await loading
+    assert "work" in heir.all
+
+
 def test_deliveries_are_counted_by_the_slot_of_their_subscription() -> None:
     log = spread({})
     home = log.nodes["a"]

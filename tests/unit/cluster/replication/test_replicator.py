@@ -5,7 +5,7 @@ import pytest
 from sprawl.cluster.replication import replicator
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.replication import nodes
-from tests.unit.cluster.replication.nodes import World
+from tests.unit.cluster.replication.nodes import Node, World
 
 
 @pytest.mark.parametrize("seed", range(24))
@@ -84,3 +84,12 @@ def test_who_never_stepped_back_goes_on_feeding_its_followers() -> None:
     for _ in range(20):
         world.turn()
     assert not world.nodes[home].waiting
+
+
+def test_who_starts_again_has_no_subscriptions_of_what_it_led_before() -> None:
+    world = World(1)
+    home = world.heal()
+    back = world.nodes[home] = Node(home, world, world.nodes[home].disk)
+    world.learn(home)
+    back.replicator.flush()
+    assert not back.served
