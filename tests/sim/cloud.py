@@ -54,6 +54,7 @@ from sprawl.log.store import LogStore
 from sprawl.log.windows import Window, Windows, window_of
 from sprawl.worker.frames import Body
 from sprawl.worker.work import Answer, Call
+from tests.sim.loop import Loop
 
 if TYPE_CHECKING:
     from sprawl.cluster.links import Links
@@ -181,71 +182,6 @@ class _Objects(ObjectWork):
         return Answer()
 
 
-class _Loop(asyncio.AbstractEventLoop):
-    """The event loop of one process, on the virtual clock: what it was to do is gone with the process."""
-
-    def __init__(self, host: "Host") -> None:
-        self._host: Final = host
-
-    def time(self) -> float:
-        return self._host.world.now_ns / SECOND_NS
-
-    def get_debug(self) -> bool:
-        return False
-
-    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.TimerHandle:
-        return self.call_at(self.time(), callback, *args, context=context)
-
-    def call_later(
-        self, delay: float, callback: Any, *args: Any, context: Any = None
-    ) -> asyncio.TimerHandle:
-        return self.call_at(self.time() + delay, callback, *args, context=context)
-
-    def call_at(
-        self, when: float, callback: Any, *args: Any, context: Any = None
-    ) -> asyncio.TimerHandle:
-        handle = asyncio.TimerHandle(when, callback, args, self, context)
-        delay_ns = max(0, round((when - self.time()) * SECOND_NS))
-        self._host.world.at(self._host, delay_ns, self._run, handle)
-        return handle
-
-    def _run(self, handle: asyncio.TimerHandle) -> None:
-        if not handle.cancelled():
-            self.within(handle._run)
-
-    def within(self, act: Callable[[], Any]) -> Any:
-        """Does something as a callback of this loop."""
-        asyncio._set_running_loop(self)
-        try:
-            return act()
-        finally:
-            asyncio._set_running_loop(None)
-
-    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """It is passed over when its time comes."""
-
-    def create_future(self) -> "asyncio.Future[Any]":
-        return asyncio.Future(loop=self)
-
-    def create_task(
-        self, coro: Any, *, name: str | None = None, context: Any = None
-    ) -> "asyncio.Task[Any]":
-        return asyncio.Task(coro, loop=self, name=name, context=context)
-
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":
-        """What the product has a thread do is done at once."""
-        future = self.create_future()
-        try:
-            future.set_result(func(*args))
-        except SprawlError as error:
-            future.set_exception(error)
-        return future
-
-    def call_exception_handler(self, context: dict[str, Any]) -> None:
-        if isinstance(error := context.get("exception"), Exception):
-            raise error
-
-
 class Shelf:
     """The windows of a node's log as its cloud tier has them, with all states; outlives the process."""
 
@@ -346,7 +282,7 @@ class _Worker:
 
     is_stopped = False
 
-    def __init__(self, host: "Host", loop: _Loop, bucket: Bucket) -> None:
+    def __init__(self, host: "Host", loop: Loop, bucket: Bucket) -> None:
         self._world: Final = host.world
         self._host: Final = host
         self._loop: Final = loop
@@ -382,7 +318,7 @@ class _Worker:
 class _Links:
     """Requests between nodes on the channel of the cloud tier."""
 
-    def __init__(self, host: "Host", loop: _Loop, bucket: Bucket) -> None:
+    def __init__(self, host: "Host", loop: Loop, bucket: Bucket) -> None:
         self._host: Final = host
         self._loop: Final = loop
         self._bucket: Final = bucket
@@ -439,7 +375,7 @@ class Cloud:
 
     def __init__(self, host: "Host", bucket: Bucket, shelf: Shelf) -> None:
         self._host: Final = host
-        self._loop: Final = _Loop(host)
+        self._loop: Final = Loop(host)
         self._links: Final = _Links(host, self._loop, bucket)
         self._worker: Final = _Worker(host, self._loop, bucket)
         self._disk: Final = _Disk(host, bucket, shelf)

@@ -8,7 +8,9 @@ import struct
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from sprawl._native import Engine, Lifespans, build_window, decode_batches, seal_window
+from sprawl._native import Engine, Lifespans, Page, build_window, decode_batches, seal_window
+from sprawl.log.lasting import subscription_records
+from sprawl.log.reads import Want
 from tests.models.envelope import HEAD, REST
 
 if TYPE_CHECKING:
@@ -135,6 +137,26 @@ class Disk:
             found += envelope
         return found, end
 
+    def page(self, want: Want, batches_max: int) -> Page:
+        """Batches of a partition that memory has let go of."""
+        topic_id, partition, first, _, end, _ = want
+        found: list[bytes] = []
+        for envelope in chain.from_iterable(self.slots):
+            _, _, kind, _, _, _, part, _, _, topic, _, _, count, _ = _ENVELOPE.unpack_from(envelope)
+            if (kind, topic, part) == (_BATCH, topic_id, partition):
+                offset = int.from_bytes(envelope[_ENVELOPE.size : _ENVELOPE.size + 8])
+                if first < offset + count and offset < end:
+                    if len(found) == batches_max:
+                        return Page(want, offset, found, [])
+                    found.append(envelope)
+        return Page(want, end, found, [])
+
+    def subscriptions(self) -> dict[bytes, bytes]:
+        """What ``$sys.subscriptions`` holds, as far as windows have it."""
+        values = (value for window in self.windows for value in window.sections.get(_SNAPSHOT, ()))
+        records = subscription_records(values)
+        return {key: record for key, record in records.items() if record is not None}
+
     def offsets(self, first_lsn: int, end_lsn: int) -> set[tuple[int, int, int]]:
         """Topic id, partition and offset of all messages in a range of the log that are not void."""
         found, at = set(), first_lsn
@@ -176,6 +198,12 @@ def _window(first_lsn: int, end_lsn: int, pairs: Any) -> Window:
     for key, value in pairs:
         sections.setdefault(key[8], []).append(bytes(value))
     return Window(first_lsn, end_lsn, sections)
+
+
+def epoch_of(envelope: bytes) -> int:
+    """That of its slot when it was appended."""
+    epoch: int = _ENVELOPE.unpack_from(envelope)[5]
+    return epoch
 
 
 def offsets_of(envelope: bytes | bytearray, value: bytes) -> list[int]:

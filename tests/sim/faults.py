@@ -163,6 +163,8 @@ def _hand_over(world: "World") -> None:
     """A node stops in order: it gives up what it leads, and is away for a moment."""
     home = world.home()
     if home is not None:
+        if home.delivery is not None:
+            home.delivery.succession.write_down()
         home.replicator.leave()
         world.later(world.rng.uniform(0.1, 0.7), _stop, world, home.name)
         world.later(world.rng.uniform(1, 3), world.restart, home.name)

@@ -7,10 +7,11 @@ In: messages of peers, publishes, the time. Out: messages, answers. What is here
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import orjson
 
+from sprawl._native import Replicas
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control.commands import (
@@ -32,9 +33,10 @@ from sprawl.cluster.replication.apart import decode_apart, encode_apart
 from sprawl.cluster.replication.replicator import Want
 from sprawl.limits import REPLICA_RUNS_BYTES
 from tests.sim.cloud import Cloud
+from tests.sim.delivery import Delivery
 from tests.sim.disk import Disk
 from tests.sim.net import Link
-from tests.sim.slots import FewSlots
+from tests.sim.slots import FewReplicas, FewSlots
 from tests.unit.cluster.gossip.network import MS
 from tests.unit.cluster.replication.nodes import Holder
 
@@ -122,7 +124,13 @@ class Host(Holder):
         self.cloud: Cloud | None = None
         if world.bucket is not None and disk.shelf is not None:
             self.cloud = Cloud(self, world.bucket, disk.shelf)
+        self.delivery: Final = None if world.consumers is None else Delivery(self)
         world.oracle.watch(self)
+
+    def new_log(self) -> Replicas:
+        if self.world.consumers is None:
+            return super().new_log()
+        return cast("Replicas", FewReplicas(self.engine))
 
     def node_ns(self) -> int:
         """The time of its log; gossip and the agreement go by a clock that nobody sets."""
@@ -152,6 +160,8 @@ class Host(Holder):
     def stop(self) -> None:
         """The process ends; whoever waits does not know."""
         self.turn_away()
+        if self.delivery is not None:
+            self.delivery.stop()
         self.consensus.close()
 
     # --- The agreement, as ``Control`` drives it. ---
@@ -356,7 +366,18 @@ class Host(Holder):
         if self.cloud is not None:
             self.cloud.follow()
 
+    def lead(self, slots: frozenset[int]) -> None:
+        super().lead(slots)
+        if self.delivery is not None:
+            self.delivery.lead(slots)
+
+    def shown(self, woken: list[int]) -> None:
+        if self.delivery is not None:
+            self.delivery.heard(woken)
+
     def turn_away(self) -> None:
+        if self.delivery is not None:
+            self.delivery.turn_away()
         while self.waiting:
             self.world.unknown(self.waiting.popleft().message)
 
@@ -367,6 +388,8 @@ class Host(Holder):
 
     def _tick(self) -> None:
         self._keep_time()
+        if self.delivery is not None:
+            self.delivery.tick()
         if self.replicator.is_on:
             self.replicator.tick()
             self.turn()
@@ -419,12 +442,17 @@ class Host(Holder):
 
     def turn(self) -> None:
         """What was appended goes to the disk, what there is to say is said, what may be answered is."""
-        self.engine.end_tick(self.node_ns())
+        woken, born, _ = self.engine.end_tick(self.node_ns())
+        delivery = self.delivery
+        if delivery is not None:
+            delivery.introduce(born)
+            delivery.progress(woken)
         if self.world.memory_bytes < COMMIT_BYTES:
             self.seal(self.world.memory_bytes // 8)
         self._commit()
         if self.replicator.is_on and not self._is_flushing:
-            self._is_flushing = self.replicator.flush()
+            tells = delivery is not None and delivery.succession.holds_retention
+            self._is_flushing = self.replicator.flush(tells=tells)
             if self._is_flushing:
                 self.world.at(self, 0, self._flush_on)
         self._answer()
@@ -444,7 +472,9 @@ class Host(Holder):
         end_lsn, mark, data = self.writing
         self.writing = None
         self.world.oracle.look_at_cuts(self, self.disk.write(data))
-        self.engine.synced(end_lsn, mark)
+        woken = self.engine.synced(end_lsn, mark)
+        if self.delivery is not None:
+            self.delivery.progress(woken)
         self.turn()
         self.world.oracle.look(self)
 
@@ -461,6 +491,8 @@ class Host(Holder):
         line = {"payload": message.value}
         if message.key:
             line["idempotency_key"] = message.key
+        if message.order_key:
+            line["key"] = message.order_key
         data, mark = self.engine.publish_json(
             message.topic, orjson.dumps(line), self.node_ns(), None
         )

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication.failover import Vacancy
-from tests.sim.disk import offsets_of, values_of
+from tests.sim.disk import epoch_of, offsets_of, values_of
 
 if TYPE_CHECKING:
     from tests.sim.host import Host, Waiting
-    from tests.sim.world import World
+    from tests.sim.world import Message, World
 
 # For so long at least a slot waits for who may have what others have forgotten.
 PATIENCE_NS: Final = 4 * SECOND_NS
@@ -34,7 +34,8 @@ class Oracle:
         """Who took writes for which slot and epoch."""
         self.committed: list[list[bytes]] = [[] for _ in range(slots_count)]
         """What was below a high watermark anywhere."""
-        self._values: set[bytes] = set()
+        # The envelope of each message among that.
+        self._values: dict[bytes, bytes] = {}
         self.newest: dict[int, int] = defaultdict(int)
         """The newest epoch of each slot in which something was answered."""
         self._promised: dict[int, list[Waiting]] = defaultdict(list)
@@ -135,8 +136,9 @@ class Oracle:
     def look(self, host: "Host") -> None:
         """Memory is within its bound, high watermarks rise, and all below them is the same everywhere."""
         held_bytes = host.engine.head_lsn() - host.engine.tail_lsn()
-        # What a leader sends, or is appended once more, may lie above it until it is sealed.
-        assert held_bytes <= self._world.memory_bytes * 5 // 4, (
+        # What a leader sends, or is appended once more, may lie above it until it is sealed; so may records of subscriptions.
+        quarters = 5 if host.delivery is None else 6
+        assert held_bytes <= self._world.memory_bytes * quarters // 4, (
             f"{host.name} holds {held_bytes} bytes"
         )
         stands = host.log.stands()
@@ -174,7 +176,7 @@ class Oracle:
         """No message is committed twice, however often it was published."""
         for value in values_of(envelope):
             assert value not in self._values, f"{value.decode()} is stored twice"
-            self._values.add(value)
+            self._values[value] = envelope
 
     # --- Answers. ---
 
@@ -193,9 +195,7 @@ class Oracle:
         replicas = {table.members[at] for at in table.entries()[slot][2]}
         disks = self._world.disks
         having = {name for name in disks if disks[name].has(slot, sequence, envelope)}
-        # Who has just been removed may have been of the majority.
-        before = replicas | self._world.removed
-        assert any(2 * len(having & seats) > len(seats) for seats in (replicas, before)), (
+        assert self._is_majority(having, replicas), (
             f"{message} is answered by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
         )
         assert waiting.epoch >= message.seen_epoch or self._is_repeated(waiting), (
@@ -246,6 +246,34 @@ class Oracle:
         reader = host.engine.reader(message.topic, place, "ndjson", None, now_ns)
         return value in (reader.pull(1 << 20, 1, now_ns) or b"")
 
+    def look_at_delivery(self, host: "Host", message: "Message", offset: int) -> None:
+        """What a subscription gives is committed, or synced on a majority of the replicas and about to be known so."""
+        if offset in self.offsets(message):
+            return
+        table, slot = host.table, message.slot
+        assert table is not None
+        disks = self._world.disks
+        having = {name for name in disks if _lies_in(disks[name].slots[slot], message, offset)}
+        replicas = {table.members[at] for at in table.entries()[slot][2]}
+        assert self._is_majority(having, replicas), (
+            f"{message} is given by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
+        )
+
+    def offsets(self, message: "Message") -> list[int]:
+        """Where a message was below a high watermark anywhere: at one offset, or nowhere."""
+        value = message.value.encode()
+        return offsets_of(self._values[value], value) if value in self._values else []
+
+    def has_committed(self, slot: int, end: int, epoch: int) -> bool:
+        """Whether all of a slot was committed that a log had, which ended here with an envelope of this epoch."""
+        committed = self.committed[slot]
+        return end <= len(committed) and epoch_of(committed[end - 1]) == epoch
+
+    def _is_majority(self, having: set[str], replicas: set[str]) -> bool:
+        # Who has just been removed may have been of the majority.
+        before = replicas | self._world.removed
+        return any(2 * len(having & seats) > len(seats) for seats in (replicas, before))
+
     def forget(self, host: "Host") -> None:
         """Its process has ended."""
         self.look(host)
@@ -254,3 +282,8 @@ class Oracle:
     def forget_log(self, name: str) -> None:
         """What a node had is gone."""
         self._checked.pop(name, None)
+
+
+def _lies_in(envelopes: list[bytes], message: "Message", offset: int) -> bool:
+    value = message.value.encode()
+    return any(value in each and offset in offsets_of(each, value) for each in envelopes)

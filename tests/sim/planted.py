@@ -3,14 +3,17 @@
 In: a name. Out: this process has that defect, for good. Invariant: nothing of this is in the product; the runner alone calls ``plant``.
 """
 
+import asyncio
 import dataclasses
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import product
 from typing import Any, Final
 
 from msgspec import structs
 
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.cluster.control import machine
 from sprawl.cluster.control.commands import SlotChange
 from sprawl.cluster.control.consensus import Consensus
@@ -22,13 +25,18 @@ from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.places import Group
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.stands import Stand
+from sprawl.delivery import records, subscriptions
+from sprawl.delivery.live import Live
+from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.log.cloud.building import SegmentWork
 from sprawl.log.cloud.grants import Grants
 from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.mover import Listed, Mover
 from sprawl.log.cloud.recorder import Recorder
+from sprawl.node import succession
+from sprawl.node.succession import Succession
 from sprawl.worker.work import Answer
-from tests.sim import cloud, world
+from tests.sim import cloud, consumers, world
 from tests.unit.cluster.replication import nodes
 
 _TOOK: Final = struct.Struct("<HHIQQ")
@@ -367,6 +375,98 @@ def _uploads_cleared() -> None:
     Grants.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
 
 
+def _ack_before_commit() -> None:
+    """What is said to a subscription is answered once it is appended."""
+    consumers.every = 1
+    when_synced = DiskWaits.when_synced
+
+    def hasty(self: DiskWaits, mark: int, callback: Callable[[bool], None], **named: bool) -> None:
+        when_synced(self, mark, lambda _: None, **named)
+        callback(True)
+
+    DiskWaits.when_synced = hasty  # type: ignore[method-assign]
+
+
+def _ack_unwritten() -> None:
+    """What is settled is written once a second, as what was only given is."""
+    consumers.every = 1
+
+    def never(_self: Subscriptions, _live: Live) -> "asyncio.Future[None]":
+        written = asyncio.get_running_loop().create_future()
+        written.set_result(None)
+        return written
+
+    Subscriptions._write_soon = never  # type: ignore[assignment,method-assign]
+
+
+def _progress_not_restored() -> None:
+    """The next leader of a subscription knows what it is, and not how far it came."""
+    consumers.every = 1
+    take_over = Subscriptions.take_over
+
+    def anew(
+        self: Subscriptions, slots: Iterable[int], found: Mapping[bytes, bytes], **named: bool
+    ) -> list[str]:
+        rest = {key: value for key, value in found.items() if not records.progress_place(key)}
+        return take_over(self, slots, rest, **named)
+
+    Subscriptions.take_over = anew  # type: ignore[method-assign]
+
+
+def _served_from_windows() -> None:
+    """A slot is served without its committed records that no window has."""
+    consumers.every = 1
+    Succession._unsealed = lambda _: {}  # type: ignore[assignment,method-assign]
+
+
+def _earlier_not_copied() -> None:
+    """Records of earlier versions are served, and not written to their slot."""
+    consumers.every = 1
+    succession.with_earlier = lambda _slot, own, earlier, _records: own or earlier  # type: ignore[attr-defined,assignment]
+
+
+def _in_flight_settled() -> None:
+    """Who gives a subscription away takes what is in flight for done."""
+    consumers.every = 1
+    give_up = Subscriptions.give_up
+
+    def tidy(self: Subscriptions, slots: Collection[int]) -> list[str]:
+        going = [live.native for live in self if live.slot in slots]
+        for native, consumer in product(going, range(1, self._consumers + 1)):
+            native.ack_all(consumer)
+        return give_up(self, slots)
+
+    Subscriptions.give_up = tidy  # type: ignore[method-assign]
+
+
+def _leases_unwritten() -> None:
+    """Who gives a subscription away writes what was settled, and not what it has given since."""
+    consumers.every = 1
+    give_up, write = Subscriptions.give_up, subscriptions.write_progress  # type: ignore[attr-defined]
+
+    def hasty(self: Subscriptions, slots: Collection[int]) -> list[str]:
+        self._write()
+        subscriptions.write_progress = lambda *_: None  # type: ignore[attr-defined]
+        names = give_up(self, slots)
+        subscriptions.write_progress = write  # type: ignore[attr-defined]
+        return names
+
+    Subscriptions.give_up = hasty  # type: ignore[method-assign]
+
+
+def _order_not_restored() -> None:
+    """The next leader of a subscription gives messages whatever their keys are."""
+    consumers.every = 1
+    stored_of = records.stored_of
+
+    def unordered(value: bytes) -> records.Stored:
+        stored = stored_of(value)
+        stored.config = dataclasses.replace(stored.config, order="none")
+        return stored
+
+    records.stored_of = unordered
+
+
 BUGS: Final[dict[str, Callable[[], None]]] = {
     "answer-before-quorum": partial(_count_followers, False),
     "followers-count": partial(_count_followers, True),
@@ -395,6 +495,14 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "grant-outlives": _grant_outlives,
     "windows-passed": _windows_passed,
     "uploads-cleared": _uploads_cleared,
+    "ack-before-commit": _ack_before_commit,
+    "ack-unwritten": _ack_unwritten,
+    "progress-not-restored": _progress_not_restored,
+    "served-from-windows": _served_from_windows,
+    "earlier-not-copied": _earlier_not_copied,
+    "in-flight-settled": _in_flight_settled,
+    "leases-unwritten": _leases_unwritten,
+    "order-not-restored": _order_not_restored,
 }
 
 
@@ -405,6 +513,7 @@ COMMON: Final = (
     "fencing-off",
     "journal-unsynced",
     "asks-once",
+    "progress-not-restored",
 )
 
 

@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 import traceback
+import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
@@ -55,6 +56,10 @@ class Report:
     lost: int = 0
     unknown: int = 0
     leader_changes: int = 0
+    subscribed: int = 0
+    """Seeds with subscriptions."""
+    deliveries: int = 0
+    settled: int = 0
     virtual_s: float = 0
     cpu_s: float = 0
     twice: int = 0
@@ -111,6 +116,8 @@ def begin(bug: str = "", lines: Path | None = None) -> None:
     engine.own_copy = _library.own_copy
     # What nodes say of crashes and elections, and the library's debug lines.
     logging.disable(logging.CRITICAL)
+    # A process may end before the first step of a task.
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
     if bug:
         from tests.sim.planted import plant
 
@@ -175,6 +182,9 @@ def run_seed(seed: int) -> tuple[Report, str]:
         result.lost,
         result.unknown,
         result.leader_changes,
+        int(result.deliveries > 0),
+        result.deliveries,
+        result.settled,
         result.virtual_s,
         faults=Counter(result.faults),
     )

@@ -7,21 +7,22 @@ table that a log gets has the others as well, each as slot 0, and no topic of a 
 import struct
 from collections.abc import Iterable, Sequence
 from functools import cache
-from typing import Final
+from typing import Any, Final
 
 import xxhash
 
-from sprawl._native import SlotTable, slot_of
+from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster import moves
 from sprawl.cluster.control import consensus, machine
 from sprawl.cluster.replication import replicator, seats
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node import held_log
+from sprawl.node import held_log, succession
 
 COUNT: Final = 64
 Entry = tuple[int | None, int, list[int], int]
 _HEAD: Final = struct.Struct("<BxHHxxQ")
 _NOBODY: Final = 0xFFFF
+_OTHERS: Final = [(slot, 0) for slot in range(COUNT, SLOTS_COUNT)]
 
 
 class FewSlots:
@@ -100,6 +101,31 @@ class FewSlots:
         return SlotTable.decode(data + xxhash.xxh3_64_intdigest(data).to_bytes(8, "little"))
 
 
+class FewReplicas:
+    """A log that may hold the other slots, too, and says nothing of them."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.__dict__["_log"] = Replicas(engine)
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._log, name)
+        if callable(found):
+            # The next call finds it at once.
+            self.__dict__[name] = found
+        return found
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._log, name, value)
+
+    def stands(self, slots: Sequence[int] = range(COUNT)) -> Any:
+        return self._log.stands(slots)
+
+
+def hold_others(engine: Engine, now_ns: int) -> None:
+    """Has a log hold the other slots, without a leader: it tells of subscriptions only once it holds all."""
+    Replicas(engine).rest(_OTHERS, now_ns)
+
+
 # By table epoch: nodes that agree have the same one, and lives begin alike.
 _newest: Final[dict[int, FewSlots]] = {}
 
@@ -120,8 +146,9 @@ def _wanted_seats(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]
 
 def few() -> None:
     """From now on this process has 64 slots; call it before anything of a cluster is made."""
-    for module in (machine, replicator, held_log, moves):
+    for module in (machine, replicator, held_log, moves, succession):
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
+    succession._ALL = frozenset(range(COUNT))
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]
     replicator.wanted_seats = _wanted_seats  # type: ignore[attr-defined]
 

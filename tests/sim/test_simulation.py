@@ -17,6 +17,7 @@ def test_clusters_keep_their_promises_whatever_befalls_them() -> None:
     assert not report.failures, told(report)
     assert report.seeds == SEEDS_COUNT
     assert report.pairs
+    assert report.deliveries >= report.settled >= 100 * report.subscribed > 0
     assert report.publishes >= 300 * report.seeds
     assert report.virtual_s >= 30 * report.seeds
 

@@ -32,8 +32,9 @@ from sprawl.cluster.control.machine import Outcome
 from sprawl.cluster.gossip import Pace
 from sprawl.cluster.replication import apart, failover, replicator
 from sprawl.log.cloud import mover
-from tests.sim import cloud, load, slots
+from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
+from tests.sim.consumers import Consumers
 from tests.sim.disk import Disk
 from tests.sim.host import Host, Waiting, member_of
 from tests.sim.net import Net
@@ -73,6 +74,8 @@ class Message:
     slot: int
     value: str
     key: str
+    order_key: str = ""
+    """Subscriptions give those of a topic that have the same one after one another."""
     offset: int | None = None
     """Where the answer says that it is."""
     may_be_stored: bool = False
@@ -104,6 +107,9 @@ class Result(NamedTuple):
     """Of these, after most who had them lost their memory."""
     unknown: int
     leader_changes: int
+    deliveries: int
+    settled: int
+    """Messages of which a subscription has answered an ack."""
     faults: tuple[str, ...]
     virtual_s: float
 
@@ -141,6 +147,10 @@ class World(Net):
         self.disks: Final = {name: self._new_disk(name) for name in names}
         self.oracle: Final = Oracle(self, slots.COUNT)
         self.messages: list[Message] = []
+        self.consumers: Final = (
+            Consumers(self, dict(_topics())) if seed % consumers.every == 0 else None
+        )
+        """Those of a life with subscriptions."""
         self.outcomes: Counter[str] = Counter()
         self.faults: list[str] = []
         # In every other life memory has all of it.
@@ -304,6 +314,8 @@ class World(Net):
         if len(self.names) > 3 or self.rng.random() < 0.8:
             self._agree(founder, SetFeatureLevel(FEATURE_QUORUM))
         self.burst(3)
+        if self.consumers is not None:
+            self.consumers.begin()
         for name in sorted(self.awaited):
             self.later(self.rng.uniform(2, 15), self.arrive, name)
         for name in sorted(set(others) - self.awaited):
@@ -362,6 +374,8 @@ class World(Net):
         if home is not None and home.replicator.may_spread:
             topics = self.rng.sample(_topics(), self.rng.randint(2, TOPICS_COUNT))
             moved = [slot for _, slot in topics]
+            if self.consumers is not None:
+                moved = sorted({*moved, *self.consumers.some_slots()})
             if self.rng.random() < 0.8:
                 home.replicator.move(moved, self.rng.choice(self.names))
             else:
@@ -383,6 +397,8 @@ class World(Net):
             is_keyed = self.rng.random() < 0.6 and 2 * self.clock_s < _DEDUP_WINDOW_S
             key = f"k{value}" if is_keyed else ""
             found.append(Message(topic, slot, f"<{value}>", key))
+            if self.consumers is not None:
+                self.consumers.expect(found[-1])
         self.messages += found
         return found
 
@@ -481,10 +497,15 @@ class World(Net):
         befall(self)
         self.play(END_S - (self.now_ns - begin_ns) / SECOND_NS)
         self.heal_all()
+        if self.consumers is not None:
+            self.consumers.drain()
+            self.heal_all()
         if self.bucket is not None and any(disk.is_replica for disk in self.disks.values()):
             # One of two that was removed before it held anything leaves a node alone: its tier never began.
             self.move_all(self.bucket)
         self.check_end()
+        if self.consumers is not None:
+            self.consumers.ledger.check_end()
         for host in list(self.hosts.values()):
             host.consensus.close()
         slots_count = len({slot for slot, _ in self.oracle.served})
@@ -499,6 +520,8 @@ class World(Net):
             sum(message.is_lost for message in self.messages),
             sum(message.offset is None for message in self.messages),
             changes,
+            self.outcomes["given"],
+            self.outcomes["settled"],
             tuple(self.faults),
             (self.now_ns - begin_ns) / SECOND_NS,
         )

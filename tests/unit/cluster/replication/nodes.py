@@ -69,7 +69,7 @@ class Holder:
         self.restore()
         if is_back:
             replay(self.engine, kept, now_ns())
-        self.log = Replicas(self.engine)
+        self.log = self.new_log()
         self.replicator = Replicator(name, self.log, self, now_ns=now_ns, is_back=is_back)
 
     @property
@@ -82,6 +82,10 @@ class Holder:
 
     def restore(self) -> None:
         """What a start does before it replays: nothing without windows."""
+
+    def new_log(self) -> Replicas:
+        """The log as its replicator has it."""
+        return Replicas(self.engine)
 
     # --- What a replicator has done for it. ---
 

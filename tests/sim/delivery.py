@@ -1,0 +1,250 @@
+"""The subscriptions of a simulated node: the product's own, on the virtual clock.
+
+In: the slots that it leads, requests of consumers, progress of its log. Out: messages, answers. Real are ``Succession``,
+``Subscriptions`` and all below them, down to the compiled subscription. What is here takes the place of the listener, of the
+endpoints and of the disk tier's reads; no rule of subscriptions is here. Source: docs/design/subscription-slots.md.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from random import Random
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from sprawl._native import Page
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.clock import SECOND_NS
+from sprawl.delivery import ack_keys, subscriptions
+from sprawl.delivery.earlier import take_up_all
+from sprawl.delivery.groups import Groups
+from sprawl.delivery.live import Live, led_elsewhere
+from sprawl.delivery.records import Records, slot_of_subscription
+from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.errors import NotFound, Timeout, Unavailable
+from sprawl.log.reads import Want
+from sprawl.model import HOME_SLOT
+from sprawl.node import succession
+from sprawl.node.succession import Succession
+from tests.sim import slots
+from tests.sim.loop import Loop
+from tests.unit.cluster.gossip.network import MS
+
+if TYPE_CHECKING:
+    from tests.sim.host import Host
+
+_T = TypeVar("_T")
+# Of a page: few, so that a subscription asks for several.
+_BATCHES_MAX: Final = 8
+
+
+def draw_from(rng: Random) -> None:
+    """Leaves nothing of subscriptions to chance but for this generator."""
+    secrets = SimpleNamespace(randbits=rng.getrandbits, token_bytes=rng.randbytes)
+    subscriptions.secrets = ack_keys.secrets = secrets  # type: ignore[attr-defined,assignment]
+    # Records are written in the order of sets of these.
+    Live.__hash__ = lambda live: live.number  # type: ignore[method-assign,assignment,misc,attr-defined]
+    # Others have their turn wherever they may, however fast the machine is.
+    succession._TURN_S = 0
+
+
+class Delivery:
+    """Of one process; made as ``rooms.py`` makes it."""
+
+    def __init__(self, host: "Host") -> None:
+        self.host: Final = host
+        self._loop: Final = Loop(host)
+        self._watching: Final[dict[Any, Callable[[], None]]] = {}
+        self._parked: Final[set[object]] = set()
+        self._unsynced: list[tuple[int, Callable[[bool], None]]] = []
+        # Requests that have no answer yet, and who is told of it.
+        self._open: Final[dict[object, Callable[[Any], None]]] = {}
+        self._is_succeeding = False
+        self._is_turning = False
+        engine, disk, consumers = host.engine, host.disk, host.world.consumers
+        assert consumers is not None, "only a life with consumers has subscriptions"
+        self._ledger: Final = consumers.ledger
+        records = Records(engine, has_disk=True, now_ns=host.node_ns)
+        found = {} if disk.is_replica else take_up_all(disk.subscriptions(), records)
+        served = range(0 if disk.is_replica else slots.COUNT)
+        self.all: Final = Subscriptions(engine, found, records, now_ns=host.node_ns, slots=served)
+        self.succession: Final = Succession(
+            engine,
+            records,
+            self.all,
+            Groups(found, records, engine, now_ns=host.node_ns),
+            sealed=self._sealed,
+            note_slots=self._wait_for_disk,
+            changed=lambda _: None,
+        )
+        self.succession.older = lambda: consumers.older
+        if disk.is_replica:
+            self.succession.doubt()
+        self._waits: Final = DiskWaits()
+        self._waits.attach(self)
+        self.all.attach(self)
+        self.succession.attach(self, self._turn_soon)
+
+    @property
+    def waits_for_commit(self) -> bool:
+        """Whether some answer does."""
+        return bool(self._unsynced)
+
+    def stop(self) -> None:
+        """The process ends, and with it all connections."""
+        for request in list(self._open):
+            self._open.pop(request)(None)
+
+    # --- Requests. ---
+
+    def slot_for(self, name: str | None) -> int:
+        """The slot to whose leader this node sends requests about a subscription; None: about all of them."""
+        is_own = name is not None and self.succession.in_slots
+        return slot_of_subscription(name or "") if is_own else HOME_SLOT
+
+    def request(
+        self,
+        name: str | None,
+        work: Callable[["Delivery"], Awaitable[_T]],
+        done: Callable[[_T | None], None],
+    ) -> None:
+        """Does the ``work`` of an endpoint, if this node is to; ``done`` gets None for a refusal, and when nobody knows."""
+
+        async def answer() -> None:
+            try:
+                self._check_here(name)
+                outcome = await work(self)
+            except (Unavailable, Timeout, NotFound):
+                outcome = None
+            self._open.pop(request)(outcome)
+
+        request = object()
+        self._open[request] = done
+        world = self.host.world
+        world.at(self.host, world.rng.randrange(2 * MS), lambda: self._spawn(answer()))
+
+    def _check_here(self, name: str | None) -> None:
+        slot, table = self.slot_for(name), self.host.table
+        if table is None or table.leader_id(slot) != self.host.name or slot not in self.all.slots:
+            raise led_elsewhere()
+
+    async def settled(self) -> None:
+        """Returns once everything that was done up to now is committed, as ``Call.settled``."""
+        await self._waits.synced(self.host.engine.mark())
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        self._loop.create_task(work).add_done_callback(lambda task: task.result())
+
+    # --- What ``Replication`` and ``HeldLog`` do. ---
+
+    def lead(self, led: frozenset[int]) -> None:
+        had = list(self.all)
+        self.succession.lead(led)
+        for live in had:
+            if live.name not in self.all:
+                self._ledger.given_up(self, live)
+        if not self._is_succeeding:
+            self._is_succeeding = True
+            self._spawn(self._succeed())
+
+    async def _succeed(self) -> None:
+        slots.hold_others(self.host.engine, self.host.node_ns())
+        await self.succession.run()
+
+    def heard(self, woken: list[int]) -> None:
+        self.succession.learn()
+        self.progress(woken)
+
+    def tick(self) -> None:
+        while self.all.tick():
+            pass
+        if self.host.replicator.is_on:
+            self.succession.look()
+        else:
+            self._turn_soon()
+
+    # --- What the listener does. ---
+
+    def watch(self, reader: Any, callback: Callable[[], None]) -> None:
+        self._watching[reader] = callback
+        for handle in reader.handles:
+            self.host.engine.watch(handle, True)
+
+    def park(self, reader: object) -> None:
+        self._parked.add(reader)
+
+    def unpark(self, reader: object) -> None:
+        self._parked.discard(reader)
+
+    def unwatch(self, reader: object) -> None:
+        del self._watching[reader]
+        self._parked.discard(reader)
+
+    def introduce(self, born: list[int]) -> None:
+        """Topics are new."""
+        for reader in tuple(self._watching) if born else ():
+            handles = reader.adopt(born)
+            for handle in handles:
+                self.host.engine.watch(handle, True)
+            self._wake(handles)
+
+    def progress(self, woken: list[int]) -> None:
+        """Answers what may be answered, and wakes who waits for these partitions."""
+        if self._unsynced:
+            waiting, self._unsynced = self._unsynced, []
+            for mark, callback in waiting:
+                if self.host.engine.has_reached(mark):
+                    callback(True)
+                else:
+                    self._unsynced.append((mark, callback))
+        self._wake(woken)
+
+    def _wake(self, handles: list[int]) -> None:
+        for reader, callback in tuple(self._watching.items()) if handles else ():
+            if reader not in self._parked and not set(handles).isdisjoint(reader.handles):
+                callback()
+
+    def when_synced(
+        self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
+    ) -> None:
+        self._unsynced.append((mark, callback))
+        self._turn_soon()
+
+    def turn_away(self) -> None:
+        lost, self._unsynced = self._unsynced, []
+        for _, callback in lost:
+            callback(False)
+
+    def _turn_soon(self) -> None:
+        if not self._is_turning:
+            self._is_turning = True
+            self.host.world.at(self.host, 0, self._turn)
+
+    def _turn(self) -> None:
+        self._is_turning = False
+        self.host.turn()
+
+    # --- What the disk tier does. ---
+
+    def fetch(self, reader: Any, callback: Callable[[bool], None]) -> bool:
+        def feed(page: Page | None) -> None:
+            reader.feed(page)
+            callback(True)
+
+        if (want := reader.want) is not None:
+            self.read_page(want, feed)
+        return want is not None
+
+    def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
+        host = self.host
+        page = host.disk.page(want, _BATCHES_MAX)
+        host.world.at(host, host.world.rng.randint(*host.disk_ns), done, page)
+
+    async def _sealed(self, prefixes: Sequence[bytes]) -> dict[bytes, bytes]:
+        """A thread reads them: windows may be sealed before it does, and before the loop hears of it."""
+        await self._wait_for_disk()
+        found = self.host.disk.subscriptions()
+        await self._wait_for_disk()
+        return {key: value for key, value in found.items() if key.startswith(tuple(prefixes))}
+
+    async def _wait_for_disk(self) -> None:
+        await asyncio.sleep(self.host.world.rng.randint(*self.host.disk_ns) / SECOND_NS)
