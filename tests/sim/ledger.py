@@ -54,9 +54,6 @@ class Account:
     """Some node has taken an ack of these, whether that lasted or not."""
     settled: "dict[Message, Term]" = field(default_factory=dict)
     """Of these it was answered."""
-    out_of_turn: "set[Message]" = field(default_factory=set)
-    """One leader gave these, and another one took their ack, to whom an earlier one of their key may have been open: that is not
-    written down, and a third one gives them again (docs/design/delivery.md, Failures)."""
     newest: dict[tuple[Live, str, str], Lease] = field(default_factory=dict)
     """What was given last of a topic and a key."""
 
@@ -119,7 +116,7 @@ class Ledger:
         assert message.topic in config.topics, f"{what}, which does not want it"
         self._world.oracle.look_at_delivery(host, message, lease.offset)
         settled = account.settled.get(message)
-        assert settled is None or term < settled or message in account.out_of_turn, (
+        assert settled is None or term < settled, (
             f"{what}; its ack was answered at {settled}"
         )
         # The log goes by the newest time that it has seen.
@@ -201,9 +198,6 @@ class Ledger:
                     each.is_given_back = True
             elif result == "ok":
                 acked.append(lease.message)
-                is_inherited = lease.live is not live
-                if is_inherited and self._before(account, lease):
-                    account.out_of_turn.add(lease.message)
         account.acked.update(acked)
         return acked
 

@@ -26,6 +26,8 @@ enum Op {
     /// All that one consumer has.
     AckAll(u32),
     Restart,
+    /// A restart from what was written before the last so many verdicts, of which nobody was told that they count.
+    Cut(usize),
     /// The order of keys begins to matter, or does so no more.
     Order,
 }
@@ -44,6 +46,7 @@ fn op() -> impl Strategy<Value = Op> {
         2 => (1..60_i64).prop_map(Op::Wait),
         1 => (1..=CONSUMERS).prop_map(Op::AckAll),
         1 => Just(Op::Restart),
+        1 => (1..4_usize).prop_map(Op::Cut),
         1 => Just(Op::Order),
     ]
 }
@@ -74,6 +77,17 @@ struct Twin {
     /// Below which offset an earlier life had given records, and when the last of their leases ends; as written, too.
     leased: (u64, i64),
     written_leased: (u64, i64),
+    /// What was written in this life.
+    earlier: Vec<Earlier>,
+}
+
+/// A state, and what held when it was written.
+struct Earlier {
+    written: Vec<u8>,
+    leased: (u64, i64),
+    is_settled: Vec<bool>,
+    given_up: BTreeSet<u64>,
+    due: BTreeMap<u64, i64>,
 }
 
 impl Twin {
@@ -95,6 +109,7 @@ impl Twin {
             is_settled,
             leased: (0, 0),
             written_leased: (0, 0),
+            earlier: vec![],
         }
     }
 
@@ -104,6 +119,13 @@ impl Twin {
         let before = if next < self.leased.0 { self.leased } else { (next, 0) };
         let until_ns = self.given.values().copied().max().unwrap_or_default();
         self.written_leased = (before.0, before.1.max(until_ns));
+        self.earlier.push(Earlier {
+            written: self.written.clone(),
+            leased: self.written_leased,
+            is_settled: self.is_settled.clone(),
+            given_up: self.given_up.clone(),
+            due: self.due.clone(),
+        });
     }
 
     /// Finds what waited behind more of its key than is remembered.
@@ -178,10 +200,6 @@ impl Twin {
             Op::Give => self.give(),
             Op::Ack(at) => {
                 let Some(Token { offset, attempt, until_ns }) = self.token(at) else { return };
-                if offset >= self.progress.next().max(self.leased.0) && self.is_behind(offset) {
-                    // Given in an earlier life that wrote nothing of it: where keys matter, a third life may give it again.
-                    return;
-                }
                 if self.progress.ack(offset, attempt, until_ns, self.now_ns).is_ok() {
                     assert!(!self.is_settled[offset as usize], "record {offset} is settled twice");
                     self.is_settled[offset as usize] = true;
@@ -261,7 +279,16 @@ impl Twin {
                 }
                 self.write();
             }
+            Op::Cut(count) => {
+                let Some(at) = self.earlier.len().checked_sub(count + 1) else { return };
+                let Earlier { written, leased, is_settled, given_up, due } = self.earlier.swap_remove(at);
+                (self.written, self.written_leased) = (written, leased);
+                (self.is_settled, self.given_up, self.due) = (is_settled, given_up, due);
+                self.apply(Op::Restart);
+                return;
+            }
             Op::Restart => {
+                self.earlier.clear();
                 self.progress = Progress::decode(&self.written).expect("what was written can be read");
                 self.given.clear();
                 self.shares.clear();
@@ -470,7 +497,7 @@ fn what_is_settled_out_of_order_stays_so_when_keys_matter_no_more() {
     });
     let left = [(2, Offer::Ready), (3, Offer::Ready)];
     assert_eq!(offers[0], [&[(0, Offer::Ready), (1, Offer::Settled)], &left[..]].concat());
-    assert_eq!(offers[1], [&[(0, Offer::Settled), (1, Offer::Settled)], &left[..]].concat());
+    assert_eq!(offers[1], [&[(1, Offer::Settled)], &left[..]].concat());
 }
 
 #[test]
@@ -672,4 +699,32 @@ fn what_is_dead_is_not_dropped_before_it_is_stored() {
     progress.offer(&policy, 2, 0, 0);
     progress.offer(&policy, 3, 0, 0);
     assert_eq!(progress.drop_oldest(&policy), Some(1));
+}
+
+#[test]
+fn an_ack_lasts_though_that_of_an_earlier_record_of_its_key_was_lost() {
+    let policy = Policy {
+        in_flight_max: 9,
+        held_max: 99,
+        by_key: true,
+        retry_ns: vec![],
+        attempts_max: 0,
+        drops_oldest: false,
+    };
+    let life = |progress: &Progress| {
+        let mut progress = Progress::decode(&progress.encode(&policy)).unwrap();
+        let offers: Vec<_> = (progress.next()..4).map(|at| progress.offer(&policy, at, 1, 0)).collect();
+        (progress, offers)
+    };
+    // A life of which nothing lasted gave three, one after another.
+    let mut progress = Progress::new(0);
+    (1..3).for_each(|offset| progress.ack(offset, 1, 9, 0).unwrap());
+    for _ in 0..3 {
+        let offers;
+        (progress, offers) = life(&progress);
+        assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Settled, Offer::Kept]);
+    }
+    progress.settle(0);
+    progress.settle(3);
+    assert_eq!(life(&progress).1, []);
 }

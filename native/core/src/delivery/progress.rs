@@ -235,6 +235,9 @@ pub struct Progress {
     keyed_from: u64,
     /// How many of the held are below.
     early_count: usize,
+    /// Offsets and keys of records that are settled behind an open one of their key, as those are not that wait for it: an earlier
+    /// life gave them, and its word of that one was lost.
+    out_of_turn: BTreeMap<u64, u64>,
     resumed: Resumed,
     /// Only records appended from then on, ns since the Unix epoch, until one was found; 0: all.
     pub since_ns: i64,
@@ -298,6 +301,7 @@ impl Progress {
             released: Vec::new(),
             keyed_from: 0,
             early_count: 0,
+            out_of_turn: BTreeMap::new(),
             resumed: Resumed::default(),
             since_ns: 0,
             seeks: 0,
@@ -437,7 +441,10 @@ impl Progress {
         let leased_until_ns = self.resumed.leased_until_ns;
         self.go_on(offset + 1);
         let attempts = match known {
-            Some(Known::Settled) => return Offer::Settled,
+            Some(Known::Settled) => {
+                self.note_out_of_turn(offset, key);
+                return Offer::Settled;
+            }
             Some(Known::Open { attempts, .. } | Known::Dead(attempts, _)) => attempts,
             None => Attempts::default(),
         };
@@ -474,6 +481,13 @@ impl Progress {
             Offer::Ready
         } else {
             Offer::Kept
+        }
+    }
+
+    /// A record is settled that waits for no other any more. Where its key has an open one, a later life would take it to.
+    fn note_out_of_turn(&mut self, offset: u64, key: u64) {
+        if offset >= self.keyed_from && self.newest.contains_key(&key) {
+            self.out_of_turn.insert(offset, key);
         }
     }
 
@@ -772,6 +786,9 @@ impl Progress {
         if self.next < self.resumed.end {
             self.resumed.settle(offset, open.key);
         }
+        if !self.out_of_turn.is_empty() {
+            self.out_of_turn.retain(|at, key| *key != open.key || (1..*at).contains(&open.later));
+        }
         if open.later != 0 {
             let later = self.held.remove(&open.later).expect("it was held by this one");
             self.early_count -= usize::from(open.later < self.keyed_from);
@@ -782,7 +799,7 @@ impl Progress {
         }
     }
 
-    /// Takes a held record out. A later life knows that by its not being named: it was given before keys mattered.
+    /// Takes a held record out, which an earlier life gave.
     fn settle_held(&mut self, offset: u64) {
         let Some(Open { key, later, .. }) = self.held.remove(&offset) else { return };
         self.early_count -= usize::from(offset < self.keyed_from);
@@ -792,6 +809,7 @@ impl Progress {
         open.later = later;
         let before = *before;
         self.count_held_out(key);
+        self.note_out_of_turn(offset, key);
         if later == 0 {
             self.newest.get_mut(&key).expect("its key has open records").offset = before;
         }
@@ -1019,9 +1037,11 @@ impl Progress {
         let open = self.open.iter().chain(self.held.range(..self.keyed_from));
         let mut named: Vec<_> =
             open.map(|(offset, open)| (*offset, Known::new(open.attempts, open.status))).collect();
-        if self.early_count > 0 || self.free_count > 0 || !self.resumed.named.is_empty() {
+        let has_settled = self.free_count > 0 || !self.out_of_turn.is_empty();
+        if self.early_count > 0 || has_settled || !self.resumed.named.is_empty() {
             named.extend(self.resumed.named.iter().map(|(offset, known)| (*offset, *known)));
-            named.extend(self.settled_before_rests().map(|offset| (offset, Known::Settled)));
+            let settled = self.settled_before_rests().chain(self.out_of_turn.keys().copied());
+            named.extend(settled.map(|offset| (offset, Known::Settled)));
             named.sort_unstable_by_key(|(offset, _)| *offset);
             // One that was settled may be named for both.
             named.dedup_by_key(|(offset, _)| *offset);
@@ -1186,7 +1206,7 @@ impl Resumed {
     /// A record was settled before all was looked at: the next life must know that later ones of its key may be open, and
     /// earlier ones are not.
     fn settle(&mut self, offset: u64, key: u64) {
-        if let Some(newest) = self.keys.get_mut(&key) {
+        if let Some(newest) = self.keys.get_mut(&key).filter(|newest| **newest < Some(offset)) {
             if let Some(before) = newest.replace(offset) {
                 self.named.remove(&before);
             }
