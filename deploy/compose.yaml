@@ -24,7 +24,7 @@ x-environment: &environment
   SPRAWL_CLUSTER_SEEDS: sprawl1:7946
   SPRAWL_CLUSTER_SECRET_FILE: /secret/cluster
   SPRAWL_DATA_DIR: /data
-  # With true messages move on to MinIO. Decide before the first start: it cannot be changed after that.
+  # With true messages move on to MinIO. It may be turned on later, but not off again.
   SPRAWL_STORAGE_CLOUD_ENABLED: ${SPRAWL_STORAGE_CLOUD_ENABLED:-false}
   MINIO_ENDPOINT: http://minio:9000
   MINIO_ACCESS_KEY: ${MINIO_ROOT_USER:-minioadmin}

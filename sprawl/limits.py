@@ -651,6 +651,9 @@ CLOUD_PASSING_AGAIN_S: Final = 0.2
 CLOUD_HURRIED_WINDOWS_MAX: Final = 8
 # Seconds between two windows that a replica seals, while its disk needs room, to learn what others have moved.
 CLOUD_LEARN_S: Final = 5
+# Seconds for which others must have used the bucket and a node not, before it gives them its slots; and between two questions.
+CLOUD_ALONE_S: Final = 60
+CLOUD_ALONE_ASK_S: Final = 5
 # Times in a row that an object may read back different before the step counts as failed.
 CLOUD_DIFFERS_MAX: Final = 3
 # Seconds between two looks at what no manifest names, and the age at which it is removed.

@@ -46,6 +46,7 @@ class Load(Struct, frozen=True, array_like=True):
     ``clock_ahead_s`` is how far the node's time is ahead of that of whoever asked, ``round_trip_s`` how long
     the answer took: both are found by who asked. ``is_in_sync``: it has all that is committed of what it holds, and goes on answering.
     ``is_stuck``: its disk takes nothing, its log is about to be another one, or its clock is wrong, so it shall not lead.
+    ``lacks_store``: it gives its slots away, since others can use the object store and it cannot.
     ``appended_per_s`` and ``appended_bytes_per_s`` are of all slots that the node leads. ``slots`` are the busiest of them: only earlier
     versions send these, who asks takes them from ``Rates``.
     """
@@ -67,6 +68,7 @@ class Load(Struct, frozen=True, array_like=True):
     is_in_sync: bool = False
     round_trip_s: Figure = 0.0
     is_stuck: bool = False
+    lacks_store: bool = False
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Load)

@@ -1,12 +1,13 @@
 """What the cloud tier of a node needs of other nodes.
 
 In: links, the agreed slot table, the cloud tier of this node. Out: who uploads which slots, grants of the home, records
-of ``$sys.manifest`` in slots that others lead, batches that cannot be read here. Invariants: who does not lead slot 0 has
+of ``$sys.manifest`` in slots that others lead, batches that cannot be read here, which bucket each node sees. Invariants: who does not lead slot 0 has
 nothing recorded, nor does anybody under an older epoch of a slot; what is answered a majority has. Source:
 docs/design/cloud.md, Several nodes.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Final, Protocol, TypeVar
 
@@ -21,11 +22,16 @@ from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_ASK_TIMEOUT_S, SLOTS_COUNT
 from sprawl.model import short_id
 
+_log: Final = logging.getLogger("sprawl.cluster")
+
 Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values; without a value a key is taken back."""
 
 BySlot = Mapping[int, int]
 """Slots, each with an epoch or with a slot sequence."""
+
+Sight = tuple[str, str, str, str, bool]
+"""What a node says of its bucket, first of all why it cannot tell; ``sprawl.log.cloud.sights.Sight``."""
 
 T = TypeVar("T")
 
@@ -49,12 +55,23 @@ class Recorder(Protocol):
         """As the home: records what a node has put and read back; False when its grant has ended."""
 
 
+class Pledge(Protocol):
+    """What binds this node to a bucket, as others ask it."""
+
+    async def sight(self, cluster_id: str, claim: str) -> Sight:
+        """What it sees below the id of its cluster; where that is ``claim``, it is pledged to it first."""
+
+
 class Cloud(Protocol):
     """The cloud tier of this node, as others ask it."""
 
     @property
     def recorder(self) -> Recorder:
         """Its part that writes to the log."""
+
+    @property
+    def pledge(self) -> Pledge:
+        """Its part that agrees on a bucket."""
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """The batch that begins at an offset; empty where it is not there any more, or damaged."""
@@ -98,7 +115,11 @@ class _Hurry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=7)
     lasts: dict[SlotNumber, _Number]
 
 
-_Question = _Record | _Ends | _Read | _Grant | _Announce | _Commit | _Hurry
+class _See(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=8):
+    claim: Annotated[str, Meta(pattern=r"\A([0-9a-f]{64})?\Z")]
+
+
+_Question = _Record | _Ends | _Read | _Grant | _Announce | _Commit | _Hurry | _See
 _decoder: Final = msgspec.msgpack.Decoder(_Question)
 
 
@@ -109,19 +130,41 @@ def _answer_of(body: bytes, kind: type[T]) -> T:
         raise LinkBroken(f"an answer about a move to the cloud: {error}") from error
 
 
+def _blind(why: str) -> Sight:
+    return why, "", "", "", False
+
+
 class Moves:
-    """Asks other nodes, and answers them; ``state`` is the newest that was agreed on."""
+    """Asks other nodes, and answers them; ``state`` is the newest that was agreed on.
+
+    A node that ``has_disk`` may hold a log that goes to the cloud. Until it ``has_booted`` its state may be that of its last life.
+    """
 
     def __init__(
-        self, node_id: str, links: Links, state: Callable[[], ClusterState], cloud: Cloud | None
+        self,
+        node_id: str,
+        links: Links,
+        state: Callable[[], ClusterState],
+        cloud: Cloud | None,
+        *,
+        has_disk: bool = True,
+        has_booted: Callable[[], bool] = lambda: True,
     ) -> None:
         self.node_id: Final = node_id
         self._links: Final = links
         self._state: Final = state
         self._cloud: Final = cloud
+        self._has_disk: Final = has_disk
+        self._has_booted: Final = has_booted
         self._seen: ClusterState | None = None
         self._uploads: dict[str, dict[int, int]] = {}
         links.on_request(Channel.CLOUD, self._answer)
+
+    @property
+    def cluster_id(self) -> str:
+        """Of the cluster. Raises Unavailable while that is not known."""
+        self._table()
+        return self._state().cluster_id
 
     def is_elsewhere(self, slot: int) -> bool:
         """Whether this node does not lead a slot."""
@@ -175,6 +218,28 @@ class Moves:
         """The other nodes that move slots and can be asked to."""
         others = sorted(self._state().members.keys() - {self.node_id})
         return [node_id for node_id in others if self._knows(node_id) and self.uploads(node_id)]
+
+    async def sights(self, claim: str) -> dict[str, Sight]:
+        """What all other members see of their buckets, but those without a disk tier; who sees ``claim`` is pledged to it.
+
+        Raises Unavailable while members may have come of which this node has not heard.
+        """
+        if not self._has_booted():
+            raise Unavailable("it is not known yet who is in the cluster", retry_after_s=1)
+        self._table()
+        others = sorted(self._state().members.keys() - {self.node_id})
+        told = await asyncio.gather(*(self._sight(node_id, claim) for node_id in others))
+        return {name: one for name, one in zip(others, told, strict=True) if one is not None}
+
+    async def _sight(self, node_id: str, claim: str) -> Sight | None:
+        try:
+            told = _answer_of(await self._ask(node_id, _See(claim)), list[Sight])
+        except SprawlError as error:
+            _log.debug("node %s does not tell its bucket: %s", short_id(node_id), error.detail)
+            return _blind(
+                "it is away or of an earlier version, start it with this one (remove it if it is lost)"
+            )
+        return told[0] if told else None
 
     async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
         """Has records appended by who leads their slots; a majority has them on return.
@@ -257,6 +322,8 @@ class Moves:
             return await self._cloud.envelope(
                 question.topic_id, question.partition, question.offset
             )
+        if isinstance(question, _See):
+            return msgspec.msgpack.encode(await self._own_sight(question.claim))
         if self._cloud is None:
             raise NotAvailable("this node has no cloud tier")
         if isinstance(question, _Grant | _Announce | _Commit | _Hurry):
@@ -279,6 +346,13 @@ class Moves:
         except TimeoutError as error:
             raise Unavailable("no majority has the records yet", retry_after_s=1) from error
         return b""
+
+    async def _own_sight(self, claim: str) -> list[Sight]:
+        """One, or none of a node that never holds a log with a cloud tier."""
+        if self._cloud is not None:
+            return [await self._cloud.pledge.sight(self.cluster_id, claim)]
+        why = "its cloud tier is off, start it with SPRAWL_STORAGE_CLOUD_ENABLED=true"
+        return [_blind(why)] if self._has_disk else []
 
 
 async def _of_a_move(

@@ -10,7 +10,8 @@ belong on a pool's threads. Source: docs/design/cloud.md.
 | ``cold:`` | slot u16, last slot sequence u64, part u16, piece u16 | end of its window u64le, piece |
 | ``cover:`` | slot u16 | slot sequence up to which everything is in the cloud |
 | ``history`` | | 16 bytes: which log the objects in the bucket are of |
-| ``cluster`` | | 16 bytes: the cluster id below which they lie; put before other nodes hold the log |
+| ``cluster`` | | 16 bytes: the cluster id below which they lie; put before other nodes hold the log, or once all that do are pledged |
+| ``pledge`` | | 32 bytes: cluster id and history on which replicas have agreed that began without a cloud tier |
 | ``build`` | | the name of the build that a leader of several nodes is recording; empty: none |
 """
 
@@ -31,6 +32,7 @@ from sprawl.log.retention import ColdSpan
 from sprawl.log.store import (
     FOLDER_NAME,
     FORMAT_STATE,
+    REPLICA_STATE,
     LogStore,
     counter,
     counter_of,
@@ -43,6 +45,7 @@ COLD_STATE: Final = b"cold:"
 COVER_STATE: Final = b"cover:"
 HISTORY_STATE: Final = b"history"
 CLUSTER_STATE: Final = b"cluster"
+PLEDGE_STATE: Final = b"pledge"
 
 HEIR_STATE: Final = b"heir"
 """Of a log until the bucket is its own: the history of the log that had it before, and ``Held``."""
@@ -336,6 +339,10 @@ class Catalogue:
         """What the objects of this log carry: 32 hex digits, empty before a first start made them."""
         return _id_of(HISTORY_STATE, self._store.state_get(HISTORY_STATE))
 
+    def pledge(self) -> str:
+        """The claim to which a log is pledged that others held before it had a cloud tier: 64 hex digits; else empty."""
+        return (self._store.state_get(PLEDGE_STATE) or b"").hex()
+
     def heir(self) -> tuple[str, Held]:
         """Of a log that has not taken its bucket over yet: the history there, and what of that log lay here; else empty."""
         value = self._store.state_get(HEIR_STATE) or b""
@@ -381,24 +388,26 @@ class Claim(Struct, frozen=True):
     """What a log says of its bucket: its ``history`` (empty: none yet), and whether segments are there.
 
     They lie below ``cluster_id``, where that is not the directory's own (empty). ``heir_of`` is the history of the log
-    that a restored one has them from, until they are its own.
+    that a restored one has them from, until they are its own. One that ``is_waiting`` is a replica that has not begun with a bucket.
     """
 
     history: str
     has_segments: bool
     cluster_id: str = ""
     heir_of: str = ""
+    is_waiting: bool = False
 
 
 def claim_of(directory: Path) -> Claim:
     """The claim of a log that no process has open; none of its files changes."""
-    names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, HEIR_STATE]
-    history, segment, cluster, heir = first_states(directory, names)
+    names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, HEIR_STATE, REPLICA_STATE]
+    history, segment, cluster, heir, replica = first_states(directory, names)
     return Claim(
         _id_of(HISTORY_STATE, history and history[1]),
         has_segments=segment is not None,
         cluster_id=_id_of(CLUSTER_STATE, cluster and cluster[1]),
         heir_of=_id_of(HEIR_STATE, heir and heir[1][:_ID_BYTES]),
+        is_waiting=replica is not None and cluster is None,
     )
 
 

@@ -24,13 +24,12 @@ from sprawl.log.recovery import (
     DOUBTED_STATE,
     FORGOTTEN_STATE,
     LOST_REPLICA,
-    REPLICA_STATE,
     SHARED_REPLICA,
     damaged_ranges,
     find_log,
 )
 from sprawl.log.starts import START_STATE, Starts, start_state
-from sprawl.log.store import FOLDER_NAME, Database, LogStore
+from sprawl.log.store import FOLDER_NAME, REPLICA_STATE, Database, LogStore
 
 _COPY_NAME: Final = "copy"
 _COPIED_NAME: Final = "copied"

@@ -42,7 +42,7 @@ from sprawl.log.lasting import (
     states_of_topic,
     states_of_window,
 )
-from sprawl.log.recovery import log_end
+from sprawl.log.recovery import FLAWED_STATE, log_end
 from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, look
 from sprawl.log.retention import Engine as Knowing
 from sprawl.log.sent import excess_sent, sent_states
@@ -197,6 +197,8 @@ class Keeping:
             await self._retire()
             async with self._mending():
                 while not self._stays() and (window := await self._unneeded()) is not None:
+                    if self._cleaner.has_passed_damage:
+                        await self.put_states({FLAWED_STATE: b"1"})
                     await self._drop(window, self._engine.discard_value)
             async with self._mending():
                 await self._clean(looks_at_all=looks_at_all)

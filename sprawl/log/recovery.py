@@ -46,7 +46,7 @@ from sprawl.log.lasting import (
     subscriptions_known,
 )
 from sprawl.log.starts import Starts, ended_in_order, start_state
-from sprawl.log.store import FORMAT, FORMAT_STATE, Item, LogStore, counter
+from sprawl.log.store import FORMAT, FORMAT_STATE, REPLICA_STATE, Item, LogStore, counter
 from sprawl.log.windows import Window, newest_in, window_of
 from sprawl.model import IN_SLOTS_KEY
 
@@ -57,8 +57,8 @@ _SECTION: Final = struct.Struct(">QB")
 UNCLEAN_STATE: Final = b"unclean"
 """State: the ends of the log at which a process did not stop in order, and how often there."""
 
-REPLICA_STATE: Final = b"replica"
-"""State: other nodes hold slots of this log, too, so what no window has may have to be cut."""
+FLAWED_STATE: Final = b"flawed"
+"""State: a batch that was needed went with its window, since it could not be read; other nodes may have it."""
 
 FORGOTTEN_STATE: Final = b"forgotten"
 """State: what other nodes counted on went with the machine's memory, and is not here again yet."""

@@ -117,6 +117,8 @@ class Cleaner:
         now_ns: Callable[[], int],
         keeps_damaged: Callable[[], bool] = lambda: False,
     ) -> None:
+        self.has_passed_damage = False
+        """Whether a batch that was needed has not kept its window, since it cannot be read."""
         self._store = store
         self._windows = windows
         self._engine = engine
@@ -192,4 +194,8 @@ class Cleaner:
         except LogDamaged as error:
             data = Damage(lsn, lsn + length, error.detail)
         # Nobody can read it here: it keeps nothing, unless others may have it.
-        return None if isinstance(data, Damage) and self._keeps_damaged() else 0
+        if isinstance(data, Damage):
+            if self._keeps_damaged():
+                return None
+            self.has_passed_damage = True
+        return 0

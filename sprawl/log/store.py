@@ -70,6 +70,9 @@ DATA_NAME: Final = "data.mdb"
 CUT_STATE: Final = b"cut"
 """Name of the state that holds the newest log position that was cut away (``counter``)."""
 
+REPLICA_STATE: Final = b"replica"
+"""State: other nodes hold slots of this log, too, so what no window has may have to be cut."""
+
 FORMAT_STATE: Final = b"format"
 _FORMAT_CLEANED: Final = 3
 _FORMAT_WITH_JOURNAL: Final = 2

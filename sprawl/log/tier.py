@@ -34,6 +34,7 @@ from sprawl.log.catalogue import (
     CLUSTER_STATE,
     COLD_STATE,
     HISTORY_STATE,
+    PLEDGE_STATE,
     Catalogue,
     ColdRange,
     Learned,
@@ -63,9 +64,9 @@ from sprawl.log.reads import ColdWant, Parts, Want, read_page, read_parts
 from sprawl.log.recovery import (
     DAMAGED_STATE,
     DOUBTED_STATE,
+    FLAWED_STATE,
     FORGOTTEN_STATE,
     LOST_REPLICA,
-    REPLICA_STATE,
     SHARED_REPLICA,
     UNCLEAN_STATE,
     DamagedBytes,
@@ -80,7 +81,7 @@ from sprawl.log.retention import ColdSpan
 from sprawl.log.scrub import Scrubber
 from sprawl.log.sent import find_sent
 from sprawl.log.starts import Starts, start_state
-from sprawl.log.store import FORMAT, FORMAT_STATE, Item, LogStore, Stretch, counter
+from sprawl.log.store import FORMAT, FORMAT_STATE, REPLICA_STATE, Item, LogStore, Stretch, counter
 from sprawl.log.streams import read_stream
 from sprawl.log.times import Lapse, known_time, time_state
 from sprawl.log.windows import Found, IndexDamaged, Window, Windows, window_of
@@ -343,6 +344,10 @@ class DiskTier:
             await self.put_states({REPLICA_STATE: b"1"}, alone)
             self.is_replica = True
 
+    async def forget_history(self) -> None:
+        """Of a log without a cloud tier: it gets a new history with one, and leaves the bucket that it had to others."""
+        await self.put_states({}, (HISTORY_STATE,))
+
     async def note_slots(self) -> None:
         """Notes for good that subscriptions lie in their slots: an older version would pass over them."""
         # A replica asks after each start.
@@ -369,6 +374,12 @@ class DiskTier:
         return await self._run(
             lambda: self.store.cut_lsn() == 0 and not any(map(self.store.state_get, names))
         )
+
+    async def knows_damage(self) -> bool:
+        """Whether it has met damage, since the start or before: then not all that it lacks was given up."""
+        names = (DAMAGED_STATE, FLAWED_STATE)
+        is_noted = await self._run(lambda: any(map(self.store.state_get, names)))
+        return is_noted or self.damages.count > 0
 
     def new_copy(self, *, is_strict: bool) -> LogCopy:
         """Begins a log that is another node's, and takes the place of this one at the next start.
@@ -1044,7 +1055,8 @@ def _open_log(
         with store:
             if store.state_get(REPLICA_STATE) not in {LOST_REPLICA, SHARED_REPLICA}:
                 raise
-            found_states = {name: store.state_get(name) for name in (CLUSTER_STATE, HISTORY_STATE)}
+            names = (CLUSTER_STATE, HISTORY_STATE, PLEDGE_STATE)
+            found_states = {name: store.state_get(name) for name in names}
         _log.error("%s: this node gets all of it anew from the one that leads", error.detail)
     except BaseException:
         store.close()
@@ -1060,17 +1072,11 @@ def _open_log(
 
 
 def _require_agreement(store: LogStore, *, has_cloud: bool) -> None:
-    """Raises StartError where the nodes that hold a log began without a cloud tier, and this one has one, or the reverse."""
-    if store.state_get(REPLICA_STATE) in {None, LOST_REPLICA}:
+    """Raises StartError where the nodes that hold a log may move it to the cloud, and this one has no cloud tier."""
+    if has_cloud or store.state_get(REPLICA_STATE) in {None, LOST_REPLICA}:
         return
-    if has_cloud == (store.state_get(CLUSTER_STATE) is not None):
+    if not any(map(store.state_get, (CLUSTER_STATE, PLEDGE_STATE))):
         return
-    if has_cloud:
-        raise StartError(
-            f"other nodes hold the log in {store.path}, too, and began without a cloud tier, which "
-            "cannot be turned on for them yet: set SPRAWL_STORAGE_CLOUD_ENABLED=false",
-            location="SPRAWL_STORAGE_CLOUD_ENABLED",
-        )
     raise StartError(
         f"other nodes hold the log in {store.path}, too, and have a cloud tier, which is off here: "
         "set SPRAWL_STORAGE_CLOUD_ENABLED=true with its endpoint and keys",

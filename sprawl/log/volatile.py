@@ -65,8 +65,7 @@ def was_replica(directory: Path, clock: Clock) -> bool:
     if not path.exists():
         return False
     # Most nodes never need them here.
-    from sprawl.log.recovery import REPLICA_STATE
-    from sprawl.log.store import DATA_NAME, FOLDER_NAME, LogStore
+    from sprawl.log.store import DATA_NAME, FOLDER_NAME, REPLICA_STATE, LogStore
 
     if not (path / FOLDER_NAME / DATA_NAME).exists():
         return False

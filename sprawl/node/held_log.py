@@ -59,6 +59,9 @@ class Disk(Protocol):
     async def note_recalled(self) -> None:
         """Notes that it has again what others counted on."""
 
+    async def forget_history(self) -> None:
+        """Of a log without a cloud tier: leaves the bucket that it had to others."""
+
     async def is_whole(self) -> bool:
         """Whether its envelopes alone tell all of it."""
 
@@ -80,7 +83,15 @@ class Cloud(Protocol):
 
     @property
     def claim(self) -> str:
-        """Where the objects of this log lie, and which log that is."""
+        """Where the objects of this log lie, and which log that is; empty while others need no cloud tier."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether others hold the log that may have no cloud tier yet."""
+
+    @property
+    def relievers(self) -> frozenset[str]:
+        """Who had better lead, since they can use the bucket and this node cannot."""
 
     @property
     def recording(self) -> asyncio.Lock:
@@ -188,6 +199,11 @@ class HeldLog:
         """Whether its disk takes nothing."""
         return self._disk.is_stuck
 
+    @property
+    def relievers(self) -> frozenset[str]:
+        """Who had better lead, since they can move it to the cloud and this node cannot."""
+        return frozenset() if self._cloud is None else self._cloud.relievers
+
     async def let_go(self) -> None:
         """Lets memory go of everything that it has now."""
         await self._disk.let_go()
@@ -199,7 +215,7 @@ class HeldLog:
 
     async def is_whole(self) -> bool:
         """Whether its envelopes alone tell all of it; what lies in the cloud they do not."""
-        return self._cloud is None and await self._disk.is_whole()
+        return (self._cloud is None or not self._cloud.claim) and await self._disk.is_whole()
 
     @property
     def claim(self) -> bytes:
@@ -222,7 +238,8 @@ class HeldLog:
         if self._cloud is None:
             return "its cloud tier is off, and that of the cluster is on" if claim else ""
         if not claim:
-            return "its cloud tier is on, and that of the cluster is off"
+            why = "its cloud tier is on, and that of the cluster is off"
+            return "" if self._cloud.is_waiting else why
         if not _CLAIM.fullmatch(claim):
             raise InvalidRequest(f"{len(claim)} bytes are no claim on a bucket")
         asked = claim.decode()
@@ -236,6 +253,8 @@ class HeldLog:
         """Goes on without the nodes that held it, too: should they come back, they do not touch its bucket."""
         if self._cloud is not None:
             await self._cloud.inherit()
+        else:
+            await self._disk.forget_history()
 
     async def become_replica(self, changed: Callable[[], None]) -> None:
         """Notes for good that other nodes hold it, and tells of all progress from now on."""

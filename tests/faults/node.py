@@ -31,6 +31,14 @@ _PROGRAMS: Final = {
     "restless": ["-m", "tests.cluster.apart"],
     # Each of three nodes leads a third of them.
     "spread": ["-c", "from tests.cluster.apart import spread; raise SystemExit(spread())"],
+    # The same, and without contact to the bucket it gives them away after seconds, not after a minute.
+    "spread and yielding": [
+        "-c",
+        (
+            "from sprawl.log.cloud import host, relief; host.CLOUD_ALONE_ASK_S = relief.CLOUD_ALONE_S = 1; "
+            "from tests.cluster.apart import spread; raise SystemExit(spread())"
+        ),
+    ],
     # Who is away for two seconds, not for a minute, gives its places to others.
     "impatient": [
         "-c",

@@ -151,7 +151,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     records = [(1, client), (2, b"GET / HTTP/1.1\r\n\r\n"), (3, b"\0\1\0\0"), (4, bytes(8))]
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
-        "load": {"stuck": load.encode(stuck)},
+        "load": {"stuck-2": load.encode(structs.replace(stuck, lacks_store=True))},
         "rates": {"busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots))},
         "question": {
             "was-a-member-2": introduction.encode(question),
@@ -179,6 +179,8 @@ def _others() -> dict[str, Mapping[str, bytes]]:
             ),
             "commit": msgspec.msgpack.encode([6, 1]),
             "hurry": msgspec.msgpack.encode([7, {7: 9}]),
+            "see": msgspec.msgpack.encode([8, ""]),
+            "pledge": msgspec.msgpack.encode([8, "a" * 64]),
         },
         "forward": {"stream": stream},
     }

@@ -267,6 +267,14 @@ class _Log:
     def recorder(self) -> "_Log":
         return self
 
+    @property
+    def pledge(self) -> "_Log":
+        return self
+
+    async def sight(self, cluster_id: str, claim: str) -> tuple[str, str, str, str, bool]:
+        assert len(bytes.fromhex(claim)) in {0, 32}
+        return "", "bucket", claim, claim, False
+
     async def grant(
         self, node_id: str, epochs: Mapping[int, int], lasts: Mapping[int, int]
     ) -> tuple[int, Mapping[int, int]]:

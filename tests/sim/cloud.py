@@ -37,7 +37,7 @@ from sprawl.limits import LOWS_TAKEN_MAX
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE, Catalogue
 from sprawl.log.cloud.building import SegmentWork
 from sprawl.log.cloud.host import CloudTier
-from sprawl.log.cloud.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
+from sprawl.log.cloud.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Bytes, Deadline, ObjectInfo, Upload
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
@@ -84,7 +84,9 @@ class Bucket:
     def __init__(self, rng: Random, now_ns: Callable[[], int]) -> None:
         self._rng: Final = rng
         self._now_ns: Final = now_ns
-        self._objects: Final[dict[str, tuple[bytes, int]]] = {}
+        # As the first node has put it before others held its log.
+        history = f'{{"version":1,"cluster_id":"{CLUSTER_ID}","history":"{CLUSTER_ID}"}}'
+        self._objects: Final = {PREFIX + HISTORY_KEY: (history.encode(), 0)}
         self.trouble = 0.05
         """How often something goes wrong with a request."""
 

@@ -267,6 +267,7 @@ class Cluster:
             load=load,
             reports=lambda: self._gossip.reports() if self._gossip else {},
             is_log_stuck=lambda: self._replication is not None and self._replication.is_stuck,
+            lacks_store=lambda: log is not None and bool(log.relievers),
             now_ns=now_ns,
         )
         self._obstacles: Final = Obstacles()
@@ -317,7 +318,15 @@ class Cluster:
         )
         self._listener.use_forwarder(self._forwarding.open)
         self._links = self._new_links(self._forwarding)
-        self._moves = Moves(self._me.node_id, self._links, lambda: self._state, self._cloud)
+        has_disk = self._log is not None and not self._log.is_volatile
+        self._moves = Moves(
+            self._me.node_id,
+            self._links,
+            lambda: self._state,
+            self._cloud,
+            has_disk=has_disk,
+            has_booted=lambda: self._has_booted,
+        )
         if self._log is not None:
             self._replication = Replication(
                 self._me.node_id,

@@ -28,7 +28,10 @@ _TIMEOUT_S: Final = 1.0
 
 
 class Lookout:
-    """That of one node; ``is_log_stuck()`` says whether its log takes nothing, ``reports()`` are those of gossip, ``now_ns`` is node time."""
+    """That of one node; ``is_log_stuck()`` says whether its log takes nothing, ``reports()`` are those of gossip, ``now_ns`` is node time.
+
+    ``lacks_store()`` says whether it gives its slots away, since it cannot use the object store.
+    """
 
     def __init__(
         self,
@@ -37,6 +40,7 @@ class Lookout:
         load: Callable[[], Load],
         reports: Callable[[], Mapping[str, bytes]],
         is_log_stuck: Callable[[], bool],
+        lacks_store: Callable[[], bool],
         now_ns: Callable[[], int],
     ) -> None:
         self.stuck: frozenset[str] = frozenset()
@@ -45,9 +49,10 @@ class Lookout:
         """What this node has measured last."""
         self._me: Final = node_id
         self._reports: Final = reports
-        self._answering = frozenset({node_id})
+        self._willing = frozenset({node_id})
         self._load: Final = load
         self._is_log_stuck: Final = is_log_stuck
+        self._lacks_store: Final = lacks_store
         self._now_ns: Final = now_ns
         self._told: Final = Told()
         # Whether others had better lead, whose clocks agree.
@@ -56,7 +61,7 @@ class Lookout:
     def own(self) -> Load:
         """What this node answers."""
         is_stuck = self._is_log_stuck() or self._is_clock_wrong
-        return structs.replace(self._load(), is_stuck=is_stuck)
+        return structs.replace(self._load(), is_stuck=is_stuck, lacks_store=self._lacks_store())
 
     async def ask(self, links: Links) -> dict[str, Load]:
         """The load of this node, and of each that has a link and answers within a second."""
@@ -84,8 +89,8 @@ class Lookout:
         return loads
 
     def rates_of_able(self) -> dict[str, Rates]:
-        """Those of this node and of the others, without who cannot lead or did not answer the last time."""
-        able = self._answering - self.stuck
+        """Those of this node and of the others, without who cannot lead, lacks the object store or did not answer the last time."""
+        able = self._willing - self.stuck
         return {name: rates for name, rates in self._rates().items() if name in able}
 
     def _rates(self) -> dict[str, Rates]:
@@ -101,7 +106,7 @@ class Lookout:
         # Once it leads, all would go on from its time.
         far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others.values())
         self._is_clock_wrong = len(others) > 1 and 2 * far_count > len(others)
-        self._answering = frozenset(loads)
+        self._willing = frozenset(name for name, load in loads.items() if not load.lacks_store)
         before = self.stuck
         self.stuck = before.difference(loads).union(
             node_id for node_id, load in loads.items() if load.is_stuck

@@ -190,6 +190,10 @@ class HeldLog(Protocol):
     def is_stuck(self) -> bool:
         """Whether its disk takes nothing."""
 
+    @property
+    def relievers(self) -> frozenset[str]:
+        """Who had better lead, since they can move it to the cloud and this node cannot."""
+
     async def let_go(self) -> None:
         """Lets memory go of everything that it has now."""
 
@@ -284,6 +288,7 @@ class Replication:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
                 self._grown_bytes = self._head_lsn - before
                 rests, self._rests = self._rests, Counter()
+                self._replicator.relievers = self._held.relievers
                 # What a calm log grows by makes one rest at most.
                 self._replicator.tick([name for name, count in rests.items() if count > 1])
                 self._held.succession.look()

@@ -167,6 +167,8 @@ class Replicator:
         self._words: Mapping[str, frozenset[str] | None] = {}
         # They lead nothing that others can.
         self._stuck: frozenset[str] = frozenset()
+        self.relievers: frozenset[str] = frozenset()
+        """Who had better lead than this node, since they can use the object store."""
         self._apart = Apart()
         self._told_apart: frozenset[str] | None = None
         self._numbers: dict[str, int] = {}
@@ -404,11 +406,13 @@ class Replicator:
         return min(sorted(names), key=lambda name: self._log.behind(self._linked[name]))
 
     def _heirs(self) -> set[str]:
-        """While this node drains: who can lead in its place, and is not draining, too."""
-        if self._me not in self._draining or self._withdraws:
+        """While this node drains, or has relievers: who can lead in its place, and is not draining, too."""
+        is_draining = self._me in self._draining
+        if not (is_draining or self.relievers) or self._withdraws:
             return set()
+        able = self._able() if is_draining else self._able() & self.relievers
         # Who has no link to some would lose it again.
-        return {name for name in self._able() if self._late.get(name) == 0 and not self._word(name)}
+        return {name for name in able if self._late.get(name) == 0 and not self._word(name)}
 
     def _able(self) -> set[str]:
         """Who could lead what this node gives away, and would not be deposed for being stuck."""
@@ -418,7 +422,7 @@ class Replicator:
         return self._linked.keys() & self._places.holders - self._dead - self._draining - deposed
 
     def _spare(self) -> None:
-        """Gives away what this node leads although it drains: by what it had, nobody else could at that moment."""
+        """Gives away what this node leads although it drains (by what it had, nobody else could at that moment), or cannot move it to the cloud."""
         is_quiet = self._ticks >= REPLICA_STEP_TICKS and not self._proposed_count
         if is_quiet and self._me in self._places.replaceable and (heirs := self._heirs()):
             self._give(self._places.led, self._nearest(heirs))
@@ -1084,6 +1088,9 @@ class Replicator:
             if gift.ticks < (REPLICA_GIVE_TICKS if gift.paused else REPLICA_COME_TICKS):
                 return
             lacking = self._lacking(gift, peer)
+            if self.relievers and gift.paused and self._places.is_scant and 0 in lacking:
+                # This node stays the home, and would be given the others back.
+                lacking = gift.plans
         if not gift.paused:
             self._note_try(gift.to, is_done=not lacking)
         gift.is_proposed = True

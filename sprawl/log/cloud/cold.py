@@ -86,7 +86,8 @@ class ColdReads:
         self.damaged_count = 0
         self._damaged: dict[tuple[int, int, int], DamagedRange] = {}
         self._store = store
-        self._prefix = prefix
+        self.prefix = prefix
+        """Below which the objects lie; a replica that waits learns it later."""
         self._run = run
         self._look = look
         self._check_store = check_store
@@ -193,7 +194,7 @@ class ColdReads:
         topic_id, partition, offset, since_ns, _, records_max = cold.want
         first = max(offset, cold.found.first)
         asked = PageAsked(
-            prefix=self._prefix,
+            prefix=self.prefix,
             topic_id=topic_id,
             partition=partition,
             offset=first,

@@ -1,17 +1,25 @@
 """Whose the objects in a bucket are.
 
 In: a store, the prefix of a cluster, what the log says of its bucket. Out: nothing, or an error that
-names what a person has to change. Invariant: nothing is made or put on either side, but for the S3 bucket
+names what a person has to change. Invariant: a look makes or puts nothing on either side, but for the S3 bucket
 of a log that has nothing in it yet. Source: docs/design/cloud.md, First contact.
 """
 
+import re
+from typing import Final
+
 import orjson
 
-from sprawl.errors import ObjectNotFound, StartError
+from sprawl.errors import ObjectExists, ObjectNotFound, StartError
 from sprawl.log.catalogue import Claim
 from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
+
+CLAIM: Final = re.compile(r"[0-9a-f]{64}")
+"""What nodes tell each other of a bucket: a cluster id and a history."""
+
+_ID_LENGTH: Final = 32
 
 
 async def look(remote: RemoteStore, cluster_id: str, claim: Claim) -> None:
@@ -24,10 +32,11 @@ async def look(remote: RemoteStore, cluster_id: str, claim: Claim) -> None:
     prefix = cluster_prefix(claim.cluster_id or cluster_id)
     try:
         await remote.prepare(may_make=False)
-        if cluster_id:
+        # Which objects are those of a replica that waits, only its cluster can tell.
+        if cluster_id and not claim.is_waiting:
             await require_history(remote, prefix, claim.history, claim.heir_of)
     except ObjectNotFound:
-        if claim.has_segments:
+        if claim.has_segments and not claim.is_waiting:
             raise lost(remote.place, prefix) from None
         # The right to make it may lack.
         await remote.try_out()
@@ -59,8 +68,26 @@ async def history_of(remote: RemoteStore, prefix: str) -> str:
         return ""
 
 
+async def put_history(
+    remote: RemoteStore, cluster_id: str, history: str, *, create_only: bool = True
+) -> bool:
+    """Notes whose the objects below a cluster id are; False when that is noted already."""
+    note = {"version": 1, "cluster_id": cluster_id, "history": history}
+    key = cluster_prefix(cluster_id) + HISTORY_KEY
+    try:
+        await remote.put(key, orjson.dumps(note), create_only=create_only)
+    except ObjectExists:
+        return False
+    return True
+
+
+def claim_parts(claim: str) -> tuple[str, str]:
+    """Cluster id and history of a claim; both empty of an empty one."""
+    return claim[:_ID_LENGTH], claim[_ID_LENGTH:]
+
+
 def lost(place: StorePlace, prefix: str) -> StartError:
-    """The bucket has nothing of a log that has segments there."""
+    """The bucket has nothing of a log that has segments there, or that others hold, too."""
     return StartError(
         f"bucket {place.bucket} at {place.shown} is not the one of this log: it has no "
         f"{prefix}{HISTORY_KEY}; name the right one with SPRAWL_S3_BUCKET and "

@@ -5,8 +5,8 @@ the bucket, records of ``$sys.manifest`` in the log, windows that are gone from 
 one step at a time, each reported to the mover; a window's local bytes go after its objects were read
 back and its records are durable; nothing here blocks the loop; a store that cannot be reached stops
 no publish and no start; nothing is made, put or removed in a bucket that is not this log's; where
-several nodes hold the log, each uploads the slots that it leads, under a grant of the home (``recorder.py``).
-Source: docs/design/cloud.md.
+several nodes hold the log, each uploads the slots that it leads, under a grant of the home (``recorder.py``);
+where they began without a cloud tier, nothing moves before all have it (``pledge.py``). Source: docs/design/cloud.md.
 """
 
 import asyncio
@@ -18,13 +18,11 @@ from operator import itemgetter
 from typing import Final, TypeVar
 
 import msgspec
-import orjson
 
 from sprawl._native import SegmentManifest, sift_envelopes
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import (
     LogDamaged,
-    ObjectExists,
     ObjectNotFound,
     SprawlError,
     StartError,
@@ -32,6 +30,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import (
+    CLOUD_ALONE_ASK_S,
     CLOUD_BUILD_TIMEOUT_S,
     CLOUD_HURRIED_WINDOWS_MAX,
     CLOUD_LEARN_S,
@@ -55,12 +54,11 @@ from sprawl.log.catalogue import (
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
 from sprawl.log.cloud.cold import ColdReads, Run
-from sprawl.log.cloud.contact import history_of, lost, require_history
+from sprawl.log.cloud.contact import claim_parts, history_of, lost, put_history, require_history
 from sprawl.log.cloud.covered import CoveredWindows
 from sprawl.log.cloud.grants import Epochs, Sequences
 from sprawl.log.cloud.indexes import ALL_SLOTS, OWN_IDS_MAX, Indexes
 from sprawl.log.cloud.layout import (
-    HISTORY_KEY,
     SUBSCRIPTIONS_KEY,
     TOPICS_PREFIX,
     build_name,
@@ -69,8 +67,11 @@ from sprawl.log.cloud.layout import (
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow, Mover
 from sprawl.log.cloud.parts import Disk, Engine, Others, Stands
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.pledge import Pledge
 from sprawl.log.cloud.recorder import Recorder, packed_states
+from sprawl.log.cloud.relief import Relief
 from sprawl.log.cloud.remote import RemoteStore
+from sprawl.log.cloud.sights import Sight
 from sprawl.log.figures import CloudFigures
 from sprawl.log.lasting import subscriptions_known
 from sprawl.log.reads import ColdWant, Parts, Want
@@ -85,7 +86,6 @@ _log: Final = logging.getLogger("sprawl.log")
 _PAUSE_S: Final = 1.0
 # Topics asked for under one lock of the engine.
 _TOPICS_PER_LOCK: Final = 200
-_ID_LENGTH: Final = 32
 
 T = TypeVar("T")
 
@@ -180,7 +180,7 @@ class CloudTier:
             check_store=self.check_store,
             pass_over=self._pass_over,
         )
-        self._prefix: Final = cluster_prefix(cluster_id)
+        self._prefix = cluster_prefix(cluster_id)
         self._cluster_id = cluster_id
         self._history = catalogue.history()
         # Whose bucket this log is to take over, what of that log lay here, and which builds it does not lack.
@@ -198,6 +198,8 @@ class CloudTier:
         self._may_claim = may_claim
         # Whether others are to hold the log: it does not give itself up any more.
         self._is_offered = False
+        self.pledge: Final = Pledge(remote, catalogue, disk, others)
+        self._relief: Final = Relief()
         self._indexes = Indexes(store, windows, catalogue, disk)
         self.recorder: Final = Recorder(
             remote=remote,
@@ -233,6 +235,9 @@ class CloudTier:
         self._wanted_lsn = 0
         # Below this the disk needs the room; when it has last sealed a window to learn whether it may have it.
         self._pressed_lsn = self._learned_ns = 0
+        # What others last asked for of the slots that this node leads, and when it has looked whether that is gone here.
+        self._hurried: Sequences = {}
+        self._gone_ns = 0
         self._others_bell = asyncio.Event()
         self._told = ""
         self._failing: set[str] = set()
@@ -289,19 +294,26 @@ class CloudTier:
     async def _open(self) -> None:
         """Makes sure that the bucket is this log's.
 
-        It becomes so at the first contact of a log without segments, and at no other time.
+        It becomes so at the first contact of a log without segments that nobody else holds, and at no other time.
         """
+        if self.pledge.is_waiting:
+            raise Unavailable("it waits for the other nodes", retry_after_s=1)
         # Both may change meanwhile, and then are looked at again.
         history, heir_of = self._history, self._heir_of
         is_used = self._was_open or self.catalogue.segments_count > 0
-        is_claimed = is_used or self._is_offered or self._may_claim()
+        # With its history in a second bucket a replica would take that for the one of all.
+        is_marked = is_used or self._disk.is_replica
+        is_claimed = is_marked or self._is_offered or self._may_claim()
         try:
-            await self._remote.prepare(may_make=not is_used)
-            if is_claimed and (is_used or not await self._put_history(history)):
+            await self._remote.prepare(may_make=not is_marked)
+            if is_claimed and (is_marked or not await self._put_history(history)):
                 await self._require_history(history, heir_of)
         except ObjectNotFound:
             if is_used:
                 raise lost(self.place, self._prefix) from None
+            if is_marked:
+                # It names nothing there, so it can serve meanwhile.
+                raise Unavailable(lost(self.place, self._prefix).detail, retry_after_s=1) from None
             raise
         self._is_open, self._was_open = True, is_claimed
         self._show_state()
@@ -366,20 +378,46 @@ class CloudTier:
 
     async def _put_history(self, history: str, *, create_only: bool = True) -> bool:
         """Notes whose the bucket is; False when that is noted already."""
-        note = {"version": 1, "cluster_id": self._cluster_id, "history": history}
-        key = self._prefix + HISTORY_KEY
-        try:
-            await self._remote.put(key, orjson.dumps(note), create_only=create_only)
-        except ObjectExists:
-            return False
-        return True
+        return await put_history(self._remote, self._cluster_id, history, create_only=create_only)
+
+    async def _wait_for_all(self) -> None:
+        """Returns once this log has begun with the bucket of all that hold it; until then the tier says whom it waits for."""
+        while self.pledge.is_waiting:
+            try:
+                await self.pledge.require_agreed()
+                await self._begin()
+            except SprawlError as error:
+                self._fail(error.detail)
+                await asyncio.sleep(_PAUSE_S)
+
+    async def _begin(self) -> None:
+        """Goes on with the bucket to which the log is pledged."""
+        # A node that founds a cluster begins, too, and has another history from then on.
+        async with self.recording:
+            if self.pledge.is_waiting:
+                await self.pledge.begin()
+                self._cluster_id, self._history = claim_parts(self.pledge.claim)
+                self._prefix = cluster_prefix(self._cluster_id)
+                self.reads.prefix = self.recorder.prefix = self._prefix
+                self._heir_of, self._held = "", {}
+                # The start may be long ago.
+                self._whole_lsn = 0
+                _log.info("all nodes have the cloud tier on, and see the same bucket: moves begin")
 
     # --- Several nodes. ---
 
     @property
+    def is_waiting(self) -> bool:
+        """Whether others hold the log that may have no cloud tier yet."""
+        return self.pledge.is_waiting
+
+    @property
     def claim(self) -> str:
-        """Where the objects of this log lie, and which log that is: what nodes have to see that hold it, too."""
-        return self._cluster_id + self._history
+        """Where the objects of this log lie, and which log that is: what nodes have to see that hold it, too.
+
+        Empty while they need not have a cloud tier yet.
+        """
+        return self.pledge.claim if self.pledge.is_waiting else self._cluster_id + self._history
 
     async def inherit(self) -> None:
         """Has the log go on as another one, which takes the bucket over once this node has a cluster.
@@ -387,6 +425,14 @@ class CloudTier:
         Whoever held it before may come back, and would remove what he does not know. Raises StartError where
         that has moved there what this log lacks; while the store is away it is looked at later.
         """
+        if self.pledge.is_waiting:
+            if not self.pledge.claim:
+                # The others may begin with the one that it has put.
+                await self._disk.put_states({HISTORY_STATE: new_history()})
+                return
+            # The others may have begun, and this log may know of what they moved.
+            await self._begin()
+            await self._contact()
         if self._heir_of:
             return
         held = {slot: (last, end - 1) for slot, _, last, end, *_ in self._stands() if end > 0}
@@ -406,6 +452,9 @@ class CloudTier:
 
         Once it says so, the store is not asked any more: what nodes have to tell each other would wait for it.
         """
+        if self.pledge.is_waiting:
+            # Others may begin at any moment, and know nothing of a node that comes now.
+            return "its cloud tier is about to begin" if self.pledge.claim else ""
         if await asyncio.to_thread(self.catalogue.cluster_id):
             return ""
         # Whoever is to hold it looks for its history in the bucket.
@@ -444,8 +493,11 @@ class CloudTier:
         return None
 
     async def objection(self, claim: str) -> str:
-        """Why this node does not see the objects of a log with this claim; nothing when it does."""
-        cluster_id, history = claim[:_ID_LENGTH], claim[_ID_LENGTH:]
+        """Why this node does not see the objects of a log with this claim; nothing when it does.
+
+        One that waits is pledged to them then.
+        """
+        cluster_id, history = claim_parts(claim)
         await self._was_tried.wait()
         try:
             found = await history_of(self._remote, cluster_prefix(cluster_id))
@@ -454,6 +506,7 @@ class CloudTier:
         except SprawlError as error:
             return f"its object store cannot be used: {error.detail}"
         if found == history:
+            await self.pledge.give(claim)
             return ""
         return (
             f"its bucket {self.place.bucket} at {self.place.shown} is not the one of the cluster: name "
@@ -496,6 +549,41 @@ class CloudTier:
             await _rung(self._others_bell, _PAUSE_S)
             await self._telling(self._hurry_others())
             await self._telling(self._learn_covers())
+
+    @property
+    def relievers(self) -> frozenset[str]:
+        """Who had better lead the slots of this node: they have used the bucket for a while, and it cannot."""
+        return frozenset() if self._is_open else self._relief.nodes
+
+    async def _seek_relief(self) -> None:
+        """Every few seconds, while there is no contact with the bucket: asks whether others have it."""
+        while True:
+            await asyncio.sleep(CLOUD_ALONE_ASK_S)
+            if self._disk.is_replica and (self._error or self.recorder.grants.is_busy):
+                # What fails may be a step that does not ask for the history, or the commit of another node.
+                await self.check_store()
+            before, able = self.relievers, []
+            try:
+                able = await self._able()
+            except SprawlError as error:
+                _log.debug("it is not known who can use the bucket: %s", error.detail)
+            self._relief.learn(able, self._now_ns())
+            if self.relievers and not before:
+                _log.warning("others can use the bucket: they lead in the place of this node")
+
+    async def _able(self) -> list[str]:
+        """The other nodes that find the history of this log and whose moves do not fail, while this one has no contact.
+
+        All moves fail with the home, and for a while after it has given its slots away: that counts against nobody.
+        """
+        if self._is_open or not self._disk.is_replica or (others := self._others()) is None:
+            return []
+        sights = {node_id: Sight(*one) for node_id, one in (await others.sights("")).items()}
+        seeing = [name for name, one in sights.items() if one.uses(self.claim)]
+        if not others.is_elsewhere(0):
+            return seeing
+        known = self._relief.nodes
+        return [name for name in seeing if name in known or not await others.hurry(name, {})]
 
     async def _learn_covers(self) -> None:
         """Seals a window now and then while the disk waits for room: by windows alone others than the home learn of moves."""
@@ -543,6 +631,7 @@ class CloudTier:
         """Has those of some slots that this node leads move up to sequences, whatever their age; why moves fail here, or nothing."""
         slots = {} if self._duty is None else self._duty.slots
         ours = {slot: last for slot, last in lasts.items() if slot in slots}
+        self._hurried = ours
         end_lsn = await self._indexes.look(self._indexes.sealed_until, ours)
         if end_lsn is None or end_lsn > self._engine.tail_lsn():
             await self._disk.let_go()
@@ -580,6 +669,10 @@ class CloudTier:
 
     async def run(self) -> None:
         """Moves windows until it is cancelled."""
+        await asyncio.gather(self._work(), self._seek_relief())
+
+    async def _work(self) -> None:
+        await self._wait_for_all()
         await asyncio.gather(self._move(), self._tend(), self._urge())
 
     async def _move(self) -> None:
@@ -594,6 +687,8 @@ class CloudTier:
                 continue
             await self._take_back()
             self._look_at_duty()
+            if self.pledge.claim:
+                await self._telling(self._cover_gone())
             effect = self._mover.take()
             if effect is None:
                 await self._drop_meanwhile()
@@ -643,6 +738,38 @@ class CloudTier:
         except Unavailable:
             # Without a cluster it leads nothing.
             return _Duty({})
+
+    async def _cover_gone(self) -> None:
+        """Between two moves: has covers reach what others wait for, and this leader cut or cleaned away without a cloud tier.
+
+        What windows still have up to there is moved first. The others may have kept more, and let it go then.
+        Raises Unavailable where they may have the only sound copy.
+        """
+        duty, now_ns = self._duty, self._now_ns()
+        is_due = now_ns - self._gone_ns >= CLOUD_LEARN_S * SECOND_NS
+        if duty is None or not self._hurried or not is_due or self._mover.is_uploading:
+            return
+        asked = {slot: last for slot, last in self._hurried.items() if slot in duty.slots}
+        self._hurried = {}
+        if not await self._indexes.look(self._indexes.cuts, asked):
+            return
+        self._gone_ns = now_ns
+        if self.recorder.epoch is None:
+            # By windows alone it learns of its own moves.
+            await self._disk.seal_until_now()
+        gone, end_lsn = await self._indexes.look(self._indexes.gone, asked)
+        self._tell(plan.Asked(end_lsn))
+        if gone:
+            if await self._disk.knows_damage():
+                raise Unavailable(
+                    "others wait for messages that this node may have lost by damage: have them lead, with "
+                    "sprawlctl cluster drain",
+                    retry_after_s=1,
+                )
+            epochs = {slot: duty.slots[slot] for slot in gone}
+            number, _ = await self._at_home(self.recorder.grant, lambda at: at.grant, epochs, gone)
+            if await self._at_home(self.recorder.announce, lambda at: at.announce, number, []):
+                await self._at_home(self.recorder.commit, lambda at: at.commit, number)
 
     async def _take_back(self) -> None:
         """Removes what this node put for a build that it gave up before it asked for its records.

@@ -70,6 +70,35 @@ class Indexes:
         ends = self.window_ends(places).values()
         return max(ends, default=0) if all(ends) else None
 
+    def cuts(self, lasts: Sequences) -> dict[int, int]:
+        """Up to which sequence slots were cut or cleaned away, of those that were and whose cover is below ``lasts``."""
+        behind = (slot for slot, last in lasts.items() if self._catalogue.cover(slot) < last)
+        return {slot: cut for slot in behind if (cut := cut_sequence(self._store, slot)) >= 0}
+
+    def gone(self, lasts: Sequences) -> tuple[dict[int, int], int]:
+        """The sequences of such slots up to which no message is left to move, and where the windows end that have the next of the others.
+
+        Cleaning leaves messages in a window, and older windows as they are: what it names is not gone for that.
+        """
+        cuts, end_lsn = self.cuts(lasts), 0
+        gone: list[int] = []
+        for window in self._windows.all:
+            if not cuts:
+                break
+            # A missing piece of the index would hide messages.
+            self._windows.require_whole(window)
+            newest, unmoved = newest_sequences(self._store, window), self.lasts(window, cuts)
+            for slot in cuts.keys() & newest.keys():
+                is_beyond = lasts[slot] <= cuts[slot] < newest[slot]
+                if slot in unmoved and not is_beyond:
+                    end_lsn = window.end_lsn
+                    del cuts[slot]
+                elif lasts[slot] <= newest[slot]:
+                    gone.append(slot)
+                    del cuts[slot]
+        gone += [slot for slot, cut in cuts.items() if lasts[slot] <= cut]
+        return {slot: lasts[slot] for slot in gone}, end_lsn
+
     def lasts(self, window: Window, slots: Epochs = ALL_SLOTS) -> dict[int, int]:
         """The newest sequence in a window of those slots that have messages there, and no cover over them."""
         newest = newest_sequences(self._store, window)

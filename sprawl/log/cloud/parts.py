@@ -75,6 +75,9 @@ class Disk(Protocol):
     async def has_whole_index(self, window: Window) -> bool:
         """Whether the index of a window is whole; one that is not is built again."""
 
+    async def knows_damage(self) -> bool:
+        """Whether it has met damage, since the start or before."""
+
     async def durable(self, end_lsn: int) -> None:
         """Returns once the disk has everything below a position."""
 
@@ -104,6 +107,10 @@ class Others(Protocol):
     def node_id(self) -> str:
         """Of this node."""
 
+    @property
+    def cluster_id(self) -> str:
+        """Of the cluster, as it was agreed on."""
+
     def is_elsewhere(self, slot: int) -> bool:
         """Whether this node does not lead a slot."""
 
@@ -127,6 +134,9 @@ class Others(Protocol):
 
     async def hurry(self, node_id: str, lasts: Sequences) -> str:
         """``CloudTier.hurry`` of another node."""
+
+    async def sights(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
+        """``Pledge.sight`` of all other members but those without a disk tier; of one that does not tell, why."""
 
     async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
         """Has records appended to slots that others lead; a majority has them on return."""

@@ -102,7 +102,8 @@ class Recorder:
         tell: Callable[[plan.Event], None],
     ) -> None:
         self._remote: Final = remote
-        self._prefix: Final = prefix
+        self.prefix = prefix
+        """Below which the objects lie; a replica that waits learns it later."""
         self._engine: Final = engine
         self._disk: Final = disk
         self._store: Final = store
@@ -271,7 +272,7 @@ class Recorder:
     async def _manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
         """The copies of the manifests among the objects of a build, in order; raises LogDamaged unless they are all or none."""
         manifests = [
-            SegmentManifest(bytes(await self._remote.get(self._prefix + key)))
+            SegmentManifest(bytes(await self._remote.get(self.prefix + key)))
             for key in keys
             if build_of(key) is not None
         ]
@@ -388,7 +389,7 @@ class Recorder:
         """Puts what subscriptions have settled, unless it is there: it has one name, so one node writes it."""
         known = await asyncio.to_thread(subscriptions_known, self._store)
         data = await asyncio.to_thread(packed_states, list(known.items()))
-        digest, key = hashlib.sha256(data).digest(), self._prefix + SUBSCRIPTIONS_KEY
+        digest, key = hashlib.sha256(data).digest(), self.prefix + SUBSCRIPTIONS_KEY
         if digest == self._subscriptions:
             return
         if why := await self._check_store():
@@ -477,11 +478,11 @@ class Recorder:
         objects: list[ObjectInfo] = []
         after, is_last = "", False
         while not is_last:
-            page = await self._remote.page(self._prefix, after=after, limit=OBJECTS_PAGE_MAX)
+            page = await self._remote.page(self.prefix, after=after, limit=OBJECTS_PAGE_MAX)
             objects += page
             is_last = len(page) < OBJECTS_PAGE_MAX
             after = page[-1].key if page else ""
-        cut = len(self._prefix)
+        cut = len(self.prefix)
         return tuple(
             ObjectInfo(info.key[cut:], info.size_bytes, info.etag, info.modified_ns)
             for info in objects
@@ -495,7 +496,7 @@ class Recorder:
     async def delete(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
         """Removes objects, and aborts uploads in parts."""
         for key in keys:
-            await self._remote.delete(self._prefix + key)
+            await self._remote.delete(self.prefix + key)
         for upload in uploads:
             await self._remote.abort(upload)
 

@@ -15,7 +15,7 @@ from sprawl.log import copied as copied_module
 from sprawl.log import lending as lending_module
 from sprawl.log.copied import LogCopy, set_aside, take_copy
 from sprawl.log.lasting import TOPIC_STATE, subscriptions_known
-from sprawl.log.recovery import REPLICA_STATE
+from sprawl.log.store import REPLICA_STATE
 from tests.unit.log.test_cleaning import SECOND, House
 from tests.unit.log.test_recovery import LOST_OFFSETS
 

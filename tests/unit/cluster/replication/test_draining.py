@@ -37,6 +37,18 @@ def test_who_leads_by_what_it_has_gives_it_away_once_another_one_has_it_too() ->
     world.check_kept(other)
 
 
+def test_who_cannot_use_the_object_store_gives_its_slots_to_one_that_can_and_keeps_none() -> None:
+    world = World(1, copies=0)
+    home = world.heal()
+    _pump(world)
+    able = max(name for name in world.nodes if name != home)
+    world.nodes[home].replicator.relievers = frozenset({able})
+    for _ in range(2):
+        _pump(world)
+        assert _leaders(world) == {able}
+    world.check_kept(able)
+
+
 def test_two_that_drain_do_not_hand_slots_to_and_fro() -> None:
     world = World(1, copies=0)
     home = world.heal()

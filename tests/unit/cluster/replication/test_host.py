@@ -43,6 +43,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         is_lost=False,
         has_forgotten=False,
         is_doubted=False,
+        relievers=frozenset(),
         is_volatile=False,
         lent=None,
         head_lsn=0,

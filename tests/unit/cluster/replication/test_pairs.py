@@ -1,7 +1,11 @@
 """Two nodes hold everything, and one of them goes on alone when the other stops."""
 
+from itertools import count
+
 import pytest
 
+from sprawl._native import slot_of
+from sprawl.limits import REPLICA_STEP_TICKS
 from tests.unit.cluster.replication import nodes
 from tests.unit.cluster.replication.nodes import World
 
@@ -64,6 +68,24 @@ def test_who_stops_leaves_everything_to_the_other_one(pair: World, stops: str, s
     pair.turn()
     assert ("one", "Y") in pair.answered
     pair.check_kept(stays)
+
+
+def test_who_lacks_the_object_store_gives_nothing_away_without_slot_0(pair: World) -> None:
+    topic = next(name for name in map(str, count()) if slot_of(name, 0) == 0)
+    for _ in range(REPLICA_STEP_TICKS):
+        pair.turn()
+    # The other one keeps up, and then lacks the newest of that slot.
+    pair.nodes["a"].publish(topic, "X")
+    pair.turn()
+    pair.nodes["a"].publish(topic, "Y")
+    pair.nodes["a"].replicator.relievers = frozenset("b")
+    for _ in range(2 * REPLICA_STEP_TICKS):
+        pair.turn(slow={"ab"})
+        assert pair.nodes["a"].replicator.is_together
+    for _ in range(3 * REPLICA_STEP_TICKS):
+        pair.turn()
+    assert pair.nodes["b"].leads(topic)
+    assert pair.nodes["b"].replicator.is_together
 
 
 def test_of_two_that_stop_at_once_one_is_left_with_everything(pair: World) -> None:

@@ -400,6 +400,8 @@ async def test_who_is_deposed_removes_what_it_was_putting(
     worker: Worker, place: StorePlace, house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.open()
+    await _cloud_tier(house, worker, place).open()
+    await house.tier.put_states({CLUSTER_STATE: bytes(16)})
     await house.tier.become_replica()
     lead(house, 1, [])
     put = CloudTier._put

@@ -31,7 +31,7 @@ def _cloud_tier(
     return CloudTier(
         worker=worker,
         remote=RemoteStore(worker, place, timeout_s=30),
-        cluster_id="0" * 32,
+        cluster_id=tier.catalogue.cluster_id() or "0" * 32,
         engine=engine or house.engine,
         disk=tier,
         store=tier.store,

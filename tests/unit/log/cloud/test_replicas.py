@@ -16,7 +16,7 @@ from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of, topic_
 from sprawl.clock import SystemClock
 from sprawl.errors import InvalidRequest, StartError
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.catalogue import CLUSTER_STATE
+from sprawl.log.catalogue import CLUSTER_STATE, PLEDGE_STATE
 from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Deadline
@@ -154,22 +154,25 @@ def _held(house: House, cloud: CloudTier | None) -> HeldLog:
     return HeldLog(house.engine, house.tier, nobody, cloud=cloud, start_again=lambda _: None)
 
 
-async def test_a_cloud_tier_is_turned_on_or_off_for_no_replica(tmp_path: Path) -> None:
-    for has_cloud in (False, True):
-        directory = tmp_path / str(has_cloud)
-        directory.mkdir()
-        house = House(directory, 1, cloud_age_s=3_600 if has_cloud else None)
-        house.open()
-        if has_cloud:
-            await house.tier.put_states({CLUSTER_STATE: bytes(16)})
-        await house.tier.become_replica()
-        await house.tier.stop()
-        house.number, house.cloud_age_s = 2, None if has_cloud else 3_600
-        with pytest.raises(StartError, match="is off here" if has_cloud else "cannot be turned on"):
+@pytest.mark.parametrize("state", [{}, {PLEDGE_STATE: bytes(32)}, {CLUSTER_STATE: bytes(16)}])
+async def test_a_replica_turns_its_cloud_tier_off_until_others_may_have_moved(
+    tmp_path: Path, state: dict[bytes, bytes]
+) -> None:
+    house = House(tmp_path, 1)
+    house.open()
+    await house.tier.become_replica()
+    await house.tier.stop()
+    house.number, house.cloud_age_s = 2, 3_600
+    house.open()
+    await house.tier.put_states(state)
+    await house.tier.stop()
+    house.number, house.cloud_age_s = 3, None
+    if state:
+        with pytest.raises(StartError, match="is off here"):
             house.open()
-        house.cloud_age_s = 3_600 if has_cloud else None
-        house.open()
-        await house.tier.stop()
+        house.cloud_age_s = 3_600
+    house.open()
+    await house.tier.stop()
 
 
 @pytest.mark.parametrize("cloud_age_s", [None, 3_600])
@@ -183,6 +186,24 @@ async def test_what_was_offered_and_not_taken_up_is_offered_anew(
     house.number, house.cloud_age_s = 2, cloud_age_s
     house.open()
     assert house.tier.store.state_get(CLUSTER_STATE) is None
+    await house.tier.stop()
+
+
+async def test_a_start_knows_that_a_damaged_batch_was_cut_away(tmp_path: Path) -> None:
+    house = House(tmp_path, 1)
+    house.open()
+    line = b'{"payload": "the only one"}'
+    house.engine.publish_json("t", line, house.now_ns)
+    writing = asyncio.ensure_future(write(house))
+    await house.tier.let_go()
+    await ended(writing)
+    await damage(house, b"the only one")
+    assert not await house.tier.knows_damage()
+    assert await house.tier.keeping.step()
+    await house.tier.stop()
+    house.number = 2
+    house.open()
+    assert await house.tier.knows_damage()
     await house.tier.stop()
 
 

@@ -5,6 +5,7 @@ import dataclasses
 import random
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -217,3 +218,50 @@ async def test_who_waits_for_a_leader_without_a_store_names_it(
     del other.cloud._put
     await until(have_moved(one))
     assert is_there_once(place)
+
+
+async def test_only_who_uses_the_bucket_is_able_and_only_for_who_does_not(
+    pair: Pair, place: StorePlace
+) -> None:
+    one, other = pair
+    assert await other.cloud._able() == []
+    other.cloud._remote = RemoteStore(
+        other.cloud._remote._worker, dataclasses.replace(place, bucket="another"), timeout_s=30
+    )
+    assert await other.cloud.check_store()
+    assert await other.cloud._able() == [ONE]
+    (history,) = objects(place, "history")
+    history.unlink()
+    # It has not met that yet.
+    assert not one.cloud.figures().is_degraded
+    assert await other.cloud._able() == []
+
+
+@pytest.mark.parametrize("is_home", [True, False])
+async def test_moves_that_fail_count_against_nobody_where_the_home_has_no_contact(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, is_home: bool
+) -> None:
+    asks, asked = pair if is_home else pair[::-1]
+    monkeypatch.setattr(asks.cloud, "_open", AsyncMock(side_effect=StoreUnreachable("away")))
+    monkeypatch.setattr(asked.cloud, "hurry", AsyncMock(return_value="recording manifests: away"))
+    assert await asks.cloud.check_store()
+    assert await asks.cloud._able() == ([TWO] if is_home else [])
+    asks.cloud._relief.nodes = frozenset({asked.node.node_id})
+    assert await asks.cloud._able() == [asked.node.node_id]
+
+
+async def test_a_home_that_cannot_record_what_others_put_finds_that_it_has_no_contact(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, other = pair
+    has_put, goes_on = halt_after_puts(other)
+    one.cloud.ask()
+    await has_put.wait()
+    await until(lambda: have_moved(one, OURS)() and not one.cloud._mover.is_uploading)
+    monkeypatch.setattr(one.cloud._remote, "get", AsyncMock(side_effect=StoreUnreachable("away")))
+    monkeypatch.setattr("sprawl.log.cloud.host.CLOUD_ALONE_ASK_S", 0.05)
+    monkeypatch.setattr("sprawl.log.cloud.relief.CLOUD_ALONE_S", 0)
+    seeking = asyncio.ensure_future(one.cloud._seek_relief())
+    goes_on.set()
+    await until(lambda: one.cloud.relievers == {TWO})
+    await ended(seeking)

@@ -1,0 +1,129 @@
+"""Nodes that hold the same slots and get a cloud tier later, one after another or all at once."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_both_hold
+from tests.faults.bucket import BUCKET, rows_of, settings_of
+from tests.faults.node import NodeProcess, StartFailed
+
+pytestmark = [pytest.mark.needs("duckdb"), pytest.mark.timeout(300)]
+_OFF = {"SPRAWL_STORAGE_CLOUD_ENABLED": "false"}
+_SMALL = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(16 << 20)}
+_COUNTS = 'select count(*), count(distinct (topic_id, partition, "offset")) from messages'
+
+
+def cloud_of(node: NodeProcess) -> Any:
+    return ask(node, "/v1/tiers")["tiers"][-1]
+
+
+def until_told(node: NodeProcess, why: str) -> None:
+    until(lambda: why in (cloud_of(node)["last_error"] or ""))
+
+
+def restart(node: NodeProcess, settings: dict[str, str]) -> None:
+    assert node.stop() == 0
+    node.settings.update(settings)
+    node.start()
+
+
+def send(node: NodeProcess, sent: list[str]) -> None:
+    """One more message, until it is acknowledged."""
+    payload = str(len(sent))
+    until(lambda: publish(node, "t", payload, headers={"Idempotency-Key": payload}).is_success)
+    sent.append(payload)
+
+
+def move_all(made: Sequence[NodeProcess]) -> None:
+    """Returns once each node knows that the cloud has all of its windows."""
+
+    def is_moved(node: NodeProcess) -> bool:
+        body = {"topic": "t", "tier": "cloud"}
+        asked = httpx.post(f"{node.url}/store/tiers", json=body, timeout=60)
+        return (
+            asked.is_success
+            and cloud_of(node)["segments"] > 0
+            and not cloud_of(node)["waiting_windows"]
+        )
+
+    for node in made:
+        until(lambda node=node: is_moved(node))
+
+
+def test_three_nodes_get_a_cloud_tier_one_after_another(nodes: Nodes, tmp_path: Path) -> None:
+    objects, wrong = tmp_path / "objects", tmp_path / "wrong"
+    a = nodes.start("a")
+    made = _, b, c = a, nodes.start("b", a), nodes.start("c", a)
+    until(lambda: all(len(row["replicas"]) == 3 for row in ask(a, "/v1/slots")["slots"]))
+    sent: list[str] = []
+    send(a, sent)
+    restart(a, settings_of(objects))
+    until_told(a, "node b: its cloud tier is off")
+    send(a, sent)
+    assert c.stop() == 0
+    send(b, sent)
+    c.settings.update(settings_of(wrong))
+    c.start()
+    assert not objects.exists()
+    b.kill()
+    send(c, sent)
+    b.settings.update(settings_of(objects))
+    b.start()
+    until_told(b, f"node c: its bucket {BUCKET} at file://{wrong}")
+    asked = httpx.post(f"{b.url}/store/tiers", json={"topic": "t", "tier": "cloud"}, timeout=60)
+    assert asked.status_code == 503
+    send(b, sent)
+    restart(c, settings_of(objects))
+    move_all(made)
+    assert [payloads(node, "t") for node in made] == [sent] * 3
+    nodes.close()
+    assert rows_of(objects, _COUNTS) == [(len(sent), len(sent))]
+    assert not list(wrong.rglob("*.parquet"))
+    c.settings.update(_OFF)
+    with pytest.raises(StartFailed, match="SPRAWL_STORAGE_CLOUD_ENABLED=true"):
+        c.start()
+
+
+def test_two_nodes_begin_at_once_though_the_leader_has_dropped_what_the_other_has(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    objects = tmp_path / "objects"
+    small = nodes.start("a", **_SMALL)
+    pair = _, large = small, nodes.start("b", small)
+    until_both_hold(pair)
+    for topic in ("idle", "busy"):
+        made = httpx.put(f"{small.url}/v1/topics/{topic}", json={"discard": "old"}, timeout=60)
+        assert made.is_success
+    assert publish(small, "idle", "dropped").is_success
+
+    def has_dropped() -> bool:
+        publish(small, "busy", "x" * 500_000)
+        return not payloads(small, "idle")
+
+    until(has_dropped)
+    sent: list[str] = []
+    send(small, sent)
+    # It gives its places up when it stops, and gets them again while it waits.
+    restart(small, settings_of(objects))
+    until_both_hold(pair)
+    # So the small one leads from here on.
+    assert large.stop() == 0
+    until_told(small, "node b: it is away")
+    small.kill()
+    # It needs the room, and asks for it.
+    large.settings.update(settings_of(objects) | _SMALL)
+    for node in pair:
+        node.spawn()
+    for node in pair:
+        until(node.is_ready)
+    until(lambda: cloud_of(large)["moved_windows"])
+    send(large, sent)
+    move_all(pair)
+    assert [payloads(node, "t") for node in pair] == [sent] * 2
+    nodes.close()
+    ((messages, places),) = rows_of(objects, _COUNTS)
+    assert messages == places
