@@ -116,9 +116,7 @@ class Ledger:
         assert message.topic in config.topics, f"{what}, which does not want it"
         self._world.oracle.look_at_delivery(host, message, lease.offset)
         settled = account.settled.get(message)
-        assert settled is None or term < settled, (
-            f"{what}; its ack was answered at {settled}"
-        )
+        assert settled is None or term < settled, f"{what}; its ack was answered at {settled}"
         # The log goes by the newest time that it has seen.
         now_ns = max(host.node_ns(), host.engine.newest_ns())
         for other in account.leases.get(message, ()):

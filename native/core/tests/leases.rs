@@ -160,10 +160,14 @@ proptest! {
             inherited: BTreeSet::new(),
             settled: BTreeSet::new(),
         };
-        ops.into_iter().for_each(|op| twin.apply(op));
+        for op in ops {
+            twin.apply(op);
+        }
         twin.apply(Op::Wait(9 * SECOND_NS));
         for _ in 0..3 * twin.keys.len() {
-            [Op::Look, Op::Give(SECOND_NS), Op::Say(0, Verdict::Ack)].into_iter().for_each(|op| twin.apply(op));
+            twin.apply(Op::Look);
+            twin.apply(Op::Give(SECOND_NS));
+            twin.apply(Op::Say(0, Verdict::Ack));
         }
         prop_assert_eq!(twin.settled.len(), twin.keys.len(), "{:?}", twin.progress);
     }
