@@ -301,12 +301,12 @@ class CloudTier:
         # Both may change meanwhile, and then are looked at again.
         history, heir_of = self._history, self._heir_of
         is_used = self._was_open or self.catalogue.segments_count > 0
-        # With its history in a second bucket a replica would take that for the one of all.
-        is_marked = is_used or self._disk.is_replica
-        is_claimed = is_marked or self._is_offered or self._may_claim()
+        # With its history in a second bucket a replica would take that for the one of all. That of an heir is new, and nowhere yet.
+        is_marked = is_used or (self._disk.is_replica and not heir_of)
+        is_claimed = is_used or self._disk.is_replica or self._is_offered or self._may_claim()
         try:
             await self._remote.prepare(may_make=not is_marked)
-            if is_claimed and (is_marked or not await self._put_history(history)):
+            if is_claimed and (is_marked or not await self._put_history(history) or heir_of):
                 await self._require_history(history, heir_of)
         except ObjectNotFound:
             if is_used:

@@ -112,6 +112,21 @@ async def test_a_replica_without_segments_puts_its_history_into_no_other_bucket(
     assert await replica.cloud.check_store() == ""
 
 
+async def test_who_founds_a_cluster_of_a_log_without_segments_takes_a_new_bucket_once(
+    replica: Replica, remote: RemoteStore
+) -> None:
+    states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
+    await replica.house.tier.put_states(states)
+    await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
+    await replica.start()
+    await replica.cloud.inherit()
+    assert await replica.cloud._contact() == ""
+    assert replica.cloud.claim != CLAIM
+    await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
+    await replica.start()
+    assert "name the right one" in await replica.cloud.check_store()
+
+
 async def test_nobody_is_pledged_to_the_objects_of_another_log(
     replica: Replica, remote: RemoteStore
 ) -> None:
