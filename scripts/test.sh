@@ -29,5 +29,5 @@ say "cargo test and pytest, in runs that take about as long as each other; one i
 runs+=("$rust") logs+=(build/tests-rust.log)
 beside build/tests-unit.log tests/unit
 beside build/tests-sim.log tests/sim tests/cluster/test_[a-m]*.py
-beside build/tests-cluster.log tests/cluster/test_[n-z]*.py tests/contract/test_tier_restore.py
+beside build/tests-cluster.log tests/cluster/test_[n-z]*.py tests/contract/test_tier*.py
 and_the_rest build/tests-others.log tests
