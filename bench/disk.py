@@ -29,7 +29,7 @@ from statistics import median
 from bench.ceiling.commits import ceiling
 from bench.ceiling.halts import halts
 from bench.peers.machine import describe
-from bench.peers.measure import build_load, load_command, run_load
+from bench.peers.measure import Missing, build_load, load_command, run_load
 from bench.peers.process import Launch, Server, on_core
 from bench.peers.systems import ROOT, sprawl_binary, sprawl_disk
 from tests.ports import free_port
@@ -360,7 +360,10 @@ def take_figures(
         samples = []
         for _ in range(options.rounds):
             with tempfile.TemporaryDirectory(prefix="sprawl-bench-") as folder, on_core(1):
-                samples.append(take(Path(folder)))
+                try:
+                    samples.append(take(Path(folder)))
+                except Missing as error:
+                    raise SystemExit(f"bench: {error}") from error
         now = dt.datetime.now(dt.UTC)
         values = [sample["value"] for sample in samples]
         middle = {key: median(sample[key] for sample in samples) for key in samples[0]}
