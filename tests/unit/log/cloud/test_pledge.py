@@ -98,13 +98,18 @@ async def test_a_pledge_outlives_a_start_and_is_not_yet_a_beginning(replica: Rep
     assert replica.cloud.catalogue.cluster_id() + replica.cloud.catalogue.history() == CLAIM
 
 
-async def test_a_replica_without_segments_puts_its_history_into_no_other_bucket(
-    replica: Replica, remote: RemoteStore
-) -> None:
+async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> None:
+    """It has begun with one, and has moved nothing there."""
     states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
     await replica.house.tier.put_states(states)
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
+
+
+async def test_a_replica_without_segments_puts_its_history_into_no_other_bucket(
+    replica: Replica, remote: RemoteStore
+) -> None:
+    await _start_without_its_bucket(replica, remote)
     assert "name the right one" in await replica.cloud.check_store()
     assert not await remote.page("", limit=1)
     await put_history(remote, CLUSTER, HISTORY)
@@ -115,10 +120,7 @@ async def test_a_replica_without_segments_puts_its_history_into_no_other_bucket(
 async def test_who_founds_a_cluster_of_a_log_without_segments_takes_a_new_bucket_once(
     replica: Replica, remote: RemoteStore
 ) -> None:
-    states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
-    await replica.house.tier.put_states(states)
-    await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
-    await replica.start()
+    await _start_without_its_bucket(replica, remote)
     await replica.cloud.inherit()
     assert await replica.cloud._contact() == ""
     assert replica.cloud.claim != CLAIM
