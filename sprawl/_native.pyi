@@ -138,6 +138,25 @@ def cut_log(lsn: int, parts: Sequence[_Buffer]) -> list[tuple[bytes, Slice]]:
     LogDamaged when the bytes are no whole envelopes: nothing may be written then.
     """
 
+def thin_span(key: _Buffer, value: _Buffer, lsn: int) -> tuple[int, int, int | None] | None:
+    """Where a thin piece ends, up to where it goes on as at ``lsn``, and where in ``value`` that byte is.
+
+    The last is None where it was shed; all is None for another value, and for one whose table does not hold.
+    """
+
+def reshape_log(
+    values: Sequence[tuple[_Buffer, _Buffer]],
+    range: tuple[int, int],
+    shed: bytes,
+    fills: Sequence[tuple[int, _Buffer]],
+) -> tuple[list[tuple[bytes, bytes]], int] | None:
+    """Keys and values for the positions of ``values``, and how many more of these are shed than before.
+
+    Inside of ``range``, which begins and ends between envelopes, they lack the batches of the slots ``shed`` (512
+    bytes, a bit each, little-endian), and have ``fills``: envelopes by ascending position. None: nothing would change.
+    Runs without the interpreter. Raises LogDamaged for what does not hold, and for a fill where nothing was shed.
+    """
+
 @final
 class JournalFile:
     """The journal's file, open for writing, which needs a file that is there.
@@ -281,6 +300,14 @@ def all_entries(value: _Buffer) -> list[tuple[int, int, int, int, int, int]]:
     Raises LogDamaged.
     """
 
+def entries_of_slots(
+    value: _Buffer, slots: bytes
+) -> list[tuple[int, int, int, int, int, int, int]]:
+    """(position - the window's first, bytes, slot, topic id, partition, base offset, records) of each in these.
+
+    ``slots`` as with ``reshape_log``. Raises LogDamaged.
+    """
+
 def last_entries(value: _Buffer) -> list[tuple[int, int, int, int, int, int]]:
     """(topic id, partition, slot, base offset, records, append time) of each partition's last batch.
 
@@ -326,9 +353,9 @@ class LogScan:
     """Reads the values of ``log`` in order and says what is whole.
 
     Events are (what, start, end, reason, claim) with half-open ranges of positions. ``whole``,
-    ``cleaned``, ``damaged`` and the final ``torn`` tile the log: ``whole`` are verified envelopes and ends
+    ``cleaned``, ``thin``, ``damaged`` and the final ``torn`` tile the log: ``whole`` are verified envelopes and ends
     between two, ``damaged`` is to be fenced, ``torn`` is what follows the last whole envelope.
-    ``cleaned`` is what was needed no more and is gone. ``hole`` (no value has these bytes) and ``value`` (one does not hold its form) say more about
+    ``cleaned`` is what was needed no more and is gone, ``thin`` are verified envelopes and what was shed between them. ``hole`` (no value has these bytes) and ``value`` (one does not hold its form) say more about
     what the others cover. Envelopes after damage are found by lengths and by what later values say
     of their beginnings, never by searching inside batches.
     """
@@ -929,6 +956,19 @@ class Engine:
         ``batches`` follow the low offset: base offset, records, length, append time of each. As many
         go as the topic's retention does not cover. True when all went: the next may have to go, too.
         """
+
+    def discard(
+        self,
+        place: tuple[int, int],
+        batches: Sequence[tuple[int, int, int, int]],
+        lifespans: Lifespans,
+    ) -> None:
+        """Raises the low offset over batches as ``retire`` takes them, whatever their topic keeps."""
+
+    def stored_expiry(
+        self, place: tuple[int, int], batch: tuple[int, int, int, int], lifespans: Lifespans
+    ) -> int | None:
+        """What ``last_expiry`` says of such a batch, by its index alone."""
 
     def retire_cold(self, spans: Sequence[_PartitionRange]) -> bool:
         """The same over what lies in the cloud alone: ``spans`` of manifests, of one partition."""

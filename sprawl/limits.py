@@ -829,6 +829,17 @@ COPY_REST_S: Final = 10
 COPY_MEND_S: Final = 3_600
 # Seconds in which a home answers such a question: it may have to wait for its disk, and for other replicas.
 COPY_ANSWER_S: Final = 30.0
+# Positions of a window that one transaction sheds or refills, but for its last envelope.
+SHED_STEP_BYTES: Final = 2 * MIB
+# Seconds between two looks for windows to shed or refill, and after which one is tried again that could not be.
+SHED_LOOK_S: Final = 1.0
+SHED_AGAIN_S: Final = 5
+# Batches that one question asks another node for, and their bytes: those of such a step, or of a page. More are refused.
+BORROW_BATCHES_MAX: Final = 65_536
+BORROW_BYTES_MAX: Final = 20 * MIB
+# Seconds in which it answers, else the next one is asked; and after which all are asked again for a follower.
+BORROW_TIMEOUT_S: Final = 5.0
+BORROW_AGAIN_S: Final = 1.0
 
 # --- Requests that another node answers. ---
 

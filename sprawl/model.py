@@ -4,7 +4,8 @@ In: nothing. Out: functions over plain values. Invariant: nothing here reads a c
 randomness; the caller gives the bytes.
 """
 
-from typing import Final, Literal, get_args
+from enum import IntEnum
+from typing import Final, Literal, NamedTuple, get_args
 
 Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 """Durability of a publish, weakest first."""
@@ -47,6 +48,25 @@ def first_start_after(number: int) -> int:
 def is_of_one_directory(number: int, other: int) -> bool:
     """Whether two starts are of the same data directory."""
     return number // _STARTS_COUNT_MAX == other // _STARTS_COUNT_MAX
+
+
+class Share(NamedTuple):
+    """The slots of which a holder has every message, a bit each, by the table of an epoch; whether it may shed the others."""
+
+    table_epoch: int
+    slots: int
+    may_shed: bool
+
+
+class Absence(IntEnum):
+    """Why a node does not give what another one has shed; the numbers are on the wire."""
+
+    LACKING = 0
+    """It has shed that, too, or never had it."""
+    GONE = 1
+    """It has given that up."""
+    MOVED = 2
+    """The cloud has it."""
 
 
 def start_of(number: int) -> int:

@@ -125,6 +125,31 @@ fn check_log_value(key: View, value: View) -> PyResult<Option<u64>> {
 }
 
 #[pyfunction]
+fn thin_span(key: View, value: View, lsn: u64) -> Option<(u64, u64, Option<usize>)> {
+    let thin = disk::Thin::parse(&key, &value)?;
+    let (end, at) = thin.at(lsn);
+    Some((thin.end, end, at))
+}
+
+type PyReshaped<'py> = (Vec<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)>, i64);
+
+#[pyfunction]
+fn reshape_log(
+    py: Python<'_>,
+    values: Vec<(View, View)>,
+    range: (u64, u64),
+    shed: disk::SlotBits,
+    fills: Vec<(u64, View)>,
+) -> PyResult<Option<PyReshaped<'_>>> {
+    let values: Vec<_> = values.iter().map(|(key, value)| (&**key, &**value)).collect();
+    let fills: Vec<_> = fills.iter().map(|(lsn, bytes)| (*lsn, &**bytes)).collect();
+    let made = py.detach(|| disk::reshape(&values, &(range.0..range.1), &shed, &fills)).map_err(damaged)?;
+    let item =
+        |(lsn, value): (u64, Vec<u8>)| (PyBytes::new(py, &lsn.to_be_bytes()), PyBytes::new(py, &value));
+    Ok(made.map(|made| (made.values.into_iter().map(item).collect(), made.shed_bytes)))
+}
+
+#[pyfunction]
 fn bloom_place(topic_id: u64, partition: u16, bloom_bytes: u32) -> Option<(u16, u32)> {
     disk::bloom_place(topic_id, partition, bloom_bytes).map(|place| (place.number, place.byte))
 }
@@ -181,6 +206,18 @@ fn all_entries(value: View) -> PyResult<Vec<PyPlaced>> {
         (entry.topic_id, entry.partition, entry.base, entry.records, entry.lsn_rel, entry.length)
     };
     Ok((0..entries.len()).map(placed).collect())
+}
+
+type PyNamed = (u32, u32, u16, u64, u16, u64, u32);
+
+#[pyfunction]
+fn entries_of_slots(value: View, slots: disk::SlotBits) -> PyResult<Vec<PyNamed>> {
+    let entries = PartitionEntries::open(&value).map_err(damaged)?;
+    Ok((0..entries.len())
+        .map(|at| entries.get(at))
+        .filter(|one| disk::has_slot(&slots, one.slot))
+        .map(|one| (one.lsn_rel, one.length, one.slot, one.topic_id, one.partition, one.base, one.records))
+        .collect())
 }
 
 type PyLast = (u64, u16, u16, u64, u32, i64);
@@ -242,6 +279,7 @@ fn to_event(event: Event) -> PyEvent {
         Event::Damaged { start, end, reason, claim } => ("damaged", start, end, reason, claimed(claim)),
         Event::Hole { start, end } => ("hole", start, end, String::new(), None),
         Event::Cleaned { start, end } => ("cleaned", start, end, String::new(), None),
+        Event::Thin { start, end } => ("thin", start, end, String::new(), None),
         Event::Value { start, end, reason } => ("value", start, end, reason, None),
         Event::Torn { start, end, reason, claim } => ("torn", start, end, reason, claimed(claim)),
     }
@@ -301,6 +339,9 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(window_header, module)?)?;
     module.add_function(wrap_pyfunction!(check_index_value, module)?)?;
     module.add_function(wrap_pyfunction!(check_log_value, module)?)?;
+    module.add_function(wrap_pyfunction!(thin_span, module)?)?;
+    module.add_function(wrap_pyfunction!(reshape_log, module)?)?;
+    module.add_function(wrap_pyfunction!(entries_of_slots, module)?)?;
     module.add_function(wrap_pyfunction!(bloom_place, module)?)?;
     module.add_function(wrap_pyfunction!(bloom_admits, module)?)?;
     module.add_function(wrap_pyfunction!(find_entries, module)?)?;

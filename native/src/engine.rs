@@ -536,6 +536,17 @@ impl Engine {
         self.lock().edge.log.retire_stored(&stored_of(place, batches), &lifespans.inner)
     }
 
+    fn discard(&self, place: (u64, u16), batches: Vec<PyStored>, lifespans: &Lifespans) {
+        let log = &mut self.lock().edge.log;
+        for batch in stored_of(place, batches) {
+            log.discard_stored(&batch, &lifespans.inner, batch.append_ns);
+        }
+    }
+
+    fn stored_expiry(&self, place: (u64, u16), batch: PyStored, lifespans: &Lifespans) -> Option<i64> {
+        self.lock().edge.log.stored_expiry(&stored_of(place, vec![batch])[0], &lifespans.inner)
+    }
+
     fn retire_cold(&self, spans: Vec<PyRange>) -> bool {
         let ranges: Vec<_> = spans.into_iter().map(|span| cold_range(&from_range(span))).collect();
         self.lock().edge.log.retire_cold(&ranges)

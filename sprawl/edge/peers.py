@@ -35,6 +35,9 @@ class Peers(Protocol):
     async def drain(self, node_id: str) -> None:
         """Has others lead what a member leads, until it starts again; raises as ``remove`` does."""
 
+    async def finish_upgrade(self) -> bool:
+        """Has more than three holders keep three copies from now on; whether it had to be done. Raises Conflict."""
+
     def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: which slots would get another leader, and why; without ``is_dry`` they do."""
 

@@ -514,6 +514,8 @@ SCHEMAS: Final[dict[str, Schema]] = {
                         "path": TEXT,
                         "state": TEXT,
                         "windows": COUNT,
+                        "shed_bytes": COUNT,
+                        "lacking_slots": COUNT,
                         "unsynced_messages": COUNT,
                         "unsynced_bytes": COUNT,
                         "verified_bytes": COUNT,

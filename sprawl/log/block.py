@@ -13,7 +13,7 @@ from msgspec import Struct
 from sprawl._native import build_window, check_index_value, window_header
 from sprawl.errors import LogDamaged
 from sprawl.limits import WINDOW_BYTES_MAX
-from sprawl.log.store import Cleaned, Item, LogStore, Stretch
+from sprawl.log.store import Cleaned, Item, LogStore, Shed, Stretch
 
 if TYPE_CHECKING:
     # A shape that only the stub has.
@@ -56,7 +56,7 @@ def build_block(
 ) -> Block:
     """The block of the log bytes ``[first_lsn, end_lsn)``; ``damaged`` are ranges with no whole batch.
 
-    Raises LogDamaged when they are no window.
+    Raises LogDamaged when they are no window, or some were shed: only the index knew these.
     """
     if end_lsn - first_lsn > WINDOW_BYTES_MAX:
         raise LogDamaged(
@@ -69,6 +69,8 @@ def build_block(
         if isinstance(part, Stretch):
             parts.append(part.data)
             continue
+        if isinstance(part, Shed):
+            raise LogDamaged(f"the log has no index for what it has shed at {part.lsn}")
         # Something must stand for positions that are not read.
         parts.append(bytes(part.end_lsn - part.lsn))
         if isinstance(part, Cleaned):

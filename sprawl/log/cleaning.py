@@ -25,9 +25,8 @@ from sprawl.limits import (
 )
 from sprawl.log.lasting import cleaned_state, end_states, slot_states
 from sprawl.log.store import (
-    Cleaned,
+    Absent,
     Cleaning,
-    Damage,
     Item,
     LogStore,
     Piece,
@@ -266,7 +265,7 @@ def _read(store: LogStore, runs: Iterable[Run]) -> Iterator[bytes]:
     yield from _whole(store.read_ranges(ranges))
 
 
-def _whole(found: Iterable[bytes | Damage | Cleaned]) -> Iterator[bytes]:
+def _whole(found: Iterable[bytes | Absent]) -> Iterator[bytes]:
     for part in found:
         if not isinstance(part, bytes):
             raise LogDamaged(f"log positions {part.lsn} to {part.end_lsn} cannot be read")

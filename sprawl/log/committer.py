@@ -35,7 +35,7 @@ from sprawl.limits import (
     READER_CHECK_INTERVAL_S,
 )
 from sprawl.log.journal import Buffer
-from sprawl.log.store import Cleaning, Item, LogStore
+from sprawl.log.store import Cleaning, Item, LogStore, Rewrite
 
 _BUCKETS: Final = 40
 _END: Final = object()
@@ -99,7 +99,7 @@ class _Job(Struct):
     """Steps of one transaction each; ``begin`` again is harmless."""
 
     begin: Callable[[], Iterator[None]]
-    then: Callable[[], None]
+    then: Callable[[], object]
     steps: Iterator[None] | None = None
 
 
@@ -207,16 +207,31 @@ class Committer:
         was, and neither commits nor what makes room had to wait. Raises Unavailable when
         ``LOG_JOBS_MAX`` jobs wait.
         """
-        is_clean = True
+        self._try(lambda: self._store.clean_window(cleaning), then)
+
+    def rewrite(
+        self, rewrite: Rewrite, state: Mapping[bytes, bytes], then: Callable[[bool], object]
+    ) -> None:
+        """Puts pieces in the place of others, with states, in one transaction; else as ``clean_window``."""
 
         def steps() -> Iterator[None]:
-            nonlocal is_clean
-            try:
-                yield from self._store.clean_window(cleaning)
-            except DiskFull:
-                is_clean = False
+            self._store.rewrite(rewrite, state)
+            yield
 
-        self._submit(_Job(steps, lambda: then(is_clean)))
+        self._try(steps, then)
+
+    def _try(self, begin: Callable[[], Iterator[None]], then: Callable[[bool], object]) -> None:
+        """A job that ends where the disk has no room for it."""
+        is_done = True
+
+        def steps() -> Iterator[None]:
+            nonlocal is_done
+            try:
+                yield from begin()
+            except DiskFull:
+                is_done = False
+
+        self._submit(_Job(steps, lambda: then(is_done)))
 
     def do(self, act: Callable[[], None], then: Callable[[], None]) -> None:
         """Does something to the store between two commits, then calls ``then`` in the loop.
@@ -336,12 +351,14 @@ class Committer:
         self._jobs.append(job)
         self._signal.call()
 
-    def _call(self, callback: Callable[..., None], *arguments: object) -> None:
+    def _call(self, callback: Callable[..., object], *arguments: object) -> None:
         self._loop.call_soon_threadsafe(self._call_in_order, callback, arguments)
 
     # --- In the loop. ---
 
-    def _call_in_order(self, callback: Callable[..., None], arguments: tuple[object, ...]) -> None:
+    def _call_in_order(
+        self, callback: Callable[..., object], arguments: tuple[object, ...]
+    ) -> None:
         try:
             self._hear()
         finally:

@@ -25,12 +25,18 @@ class Damages:
         self._is_known = is_known
         self._known: Final[set[tuple[int, ...]]] = set()
         self._listed: Final[list[DamagedRange]] = []
+        self._everywhere_count = 0
         self._gate = threading.Lock()
 
     @property
     def count(self) -> int:
         """Ranges found, ``DAMAGED_KNOWN_MAX`` at most."""
         return len(self._known)
+
+    @property
+    def own_count(self) -> int:
+        """Those of them that another node may have."""
+        return len(self._known) - self._everywhere_count
 
     @property
     def listed(self) -> Sequence[DamagedRange]:
@@ -47,6 +53,12 @@ class Damages:
             if is_new and len(self._listed) < DAMAGED_LISTED_MAX:
                 self._listed.append(found)
             return is_new
+
+    def note_everywhere(self, found: DamagedRange) -> bool:
+        """The same of offsets that no node has: a copy of another log would not mend them. On the loop."""
+        is_new = self.note(found)
+        self._everywhere_count += is_new
+        return is_new
 
     def note_lost(self, lsn: int, claim: Claim | None, why: str) -> None:
         """Counts damage from a log position on that no index names; lists it where offsets can be told.

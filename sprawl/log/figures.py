@@ -50,6 +50,12 @@ class DiskFigures(Struct, frozen=True, kw_only=True):
     rebuilt_count: int
     dropped_windows: int
     cleaned_windows: int
+    shed_bytes: int = 0
+    """Of its positions those whose batches other nodes have."""
+    lacking_slots: int = 0
+    """Slots of its share of which it lacks something."""
+    borrowed_bytes: int = 0
+    """What it has got from others since the start, for readers or to keep it."""
 
 
 class CloudFigures(Struct, frozen=True, kw_only=True):

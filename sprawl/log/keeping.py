@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from sprawl._native import Lifespans
-from sprawl.errors import LogDamaged
+from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import (
     CLEAN_VALUES_MAX,
     DISK_AHEAD_PERCENT,
@@ -46,6 +46,7 @@ from sprawl.log.recovery import FLAWED_STATE, log_end
 from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, look
 from sprawl.log.retention import Engine as Knowing
 from sprawl.log.sent import excess_sent, sent_states
+from sprawl.log.shed import ALL_SLOTS, Slots
 from sprawl.log.store import LogStore
 from sprawl.log.times import Lapse, time_state
 from sprawl.log.windows import IndexDamaged, Window, Windows
@@ -128,6 +129,16 @@ class Run(Protocol):
         """Its result."""
 
 
+class Refilled(Protocol):
+    """Who has shed batches back that a cleaning needs; ``sprawl.log.shedding.Shedding``."""
+
+    def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
+        """Inside of it a window has all that is needed of some slots. Raises Unavailable, LogDamaged."""
+
+    async def forget(self, window: Window) -> None:
+        """A window that was whole has been cleaned."""
+
+
 class Keeping:
     """Retention, cleaning and the bound of one log."""
 
@@ -144,6 +155,7 @@ class Keeping:
         now_ns: Callable[[], int],
         is_lent: Callable[[], bool],
         keeps_damaged: Callable[[], bool],
+        refilled: Callable[[], Refilled],
         bytes_max: int,
         cold_ranges: Callable[[int, int, int], Sequence[ColdSpan]] | None,
     ) -> None:
@@ -163,6 +175,7 @@ class Keeping:
         self._now_ns = now_ns
         # Whether another node copies the log: then it stays as it is.
         self._is_lent = is_lent
+        self._refilled = refilled
         self._bytes_max = bytes_max
         self._cold_ranges = cold_ranges
         self._cleaner = Cleaner(store, windows, engine, now_ns, keeps_damaged)
@@ -386,11 +399,22 @@ class Keeping:
         while (sparse := await self._run(find)) is not None:
             # What was found to be below a low offset must stay there after a crash.
             await self.write_lows()
-            async with self._windows.rewriting:
-                if self._stays():
-                    return
-                if sparse.window in self._windows.all and not await self._clean_window(sparse):
-                    return
+            try:
+                # Its next block is built from the bytes of what stays.
+                async with self._refilled().whole(sparse.window, ALL_SLOTS):
+                    if not await self._clean_unless_changed(sparse):
+                        return
+            except IndexDamaged:
+                raise
+            except (Unavailable, LogDamaged) as error:
+                _log.debug("window %d is cleaned later: %s", sparse.window.first_lsn, error.detail)
+
+    async def _clean_unless_changed(self, sparse: Sparse) -> bool:
+        """False when no window can be cleaned now."""
+        async with self._windows.rewriting:
+            if self._stays():
+                return False
+            return sparse.window not in self._windows.all or await self._clean_window(sparse)
 
     async def _clean_window(self, sparse: Sparse) -> bool:
         """False when there is no room for it now."""
@@ -412,6 +436,7 @@ class Keeping:
             self._windows.replace(window, replace(window))
             return False
         self._windows.replace(window, cleaned)
+        await self._refilled().forget(cleaned)
         self.cleaned_windows += 1
         _log.debug("window cleaned", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         return True

@@ -42,7 +42,7 @@ _SECTION: Final = struct.Struct(">QB")
 _PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)
 _KEYS, _PRODUCERS = 6, 7
 # The greatest topic id of the log itself: $sys.topics has 1, $sys.manifest 2, $sys.subscriptions 3.
-_INTERNAL_ID_MAX: Final = 3
+INTERNAL_ID_MAX: Final = 3
 # Bytes of the keys of $sys.subscriptions; those of the other two have other lengths.
 _SUBSCRIPTION_KEYS: Final = (3, 9, 17, 19, 6, 12, 20, 22)
 # These begin with their slot, as in earlier versions none did.
@@ -276,7 +276,7 @@ def end_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
     for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _PARTITIONS)):
         for topic_id, partition, _slot, base, records, _at in last_entries(value):
             name = _LOW + _PLACE.pack(topic_id, partition)
-            if topic_id <= _INTERNAL_ID_MAX and base + records > newest.get(name, 0):
+            if topic_id <= INTERNAL_ID_MAX and base + records > newest.get(name, 0):
                 newest[name] = base + records
                 states[name] = counter(base + records)
     return states

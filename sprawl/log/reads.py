@@ -18,7 +18,7 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
 from sprawl.log.catalogue import ColdRange
 from sprawl.log.figures import DamagedRange
-from sprawl.log.store import Cleaned, Damage, LogStore
+from sprawl.log.store import Absent, Damage, LogStore, Shed
 from sprawl.log.windows import IndexDamaged, Located, Windows
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -48,7 +48,7 @@ class Parts(Struct, frozen=True):
 
     end: int
     located: list[Located]
-    data: list[bytes | Damage | Cleaned]
+    data: list[bytes | Absent]
     gaps: list[tuple[int, int]]
 
     @property
@@ -65,23 +65,28 @@ def read_page(
     *,
     note: Note,
     is_last: bool = True,
-) -> Page | ColdWant:
-    """The batches that ``want`` asks for, as many as a page takes, or where in the cloud they are.
+) -> Page | ColdWant | Parts:
+    """The batches that ``want`` asks for, as many as a page takes, or where in the cloud they are; their parts where some were shed.
 
     Where an index or the store itself is damaged, all that was asked for is a gap; unless the read
     ``is_last``, a damaged index raises IndexDamaged instead, so that it can be built again. Raises
     DiskFailed when the disk cannot be read.
     """
     found = read_parts(store, windows, want, find_cold, DISK_PAGE_BYTES, note=note, is_last=is_last)
-    if isinstance(found, ColdWant):
+    if isinstance(found, ColdWant) or any(isinstance(part, Shed) for part in found.data):
         return found
+    return page_of(windows, want, found, note)
+
+
+def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:
+    """The parts that hold, and gaps for those that are damaged."""
     gaps = found.gaps + [
         _damaged(want, batch, part.why, note)
         for batch, part in zip(found.located, found.data, strict=True)
         if isinstance(part, Damage) and not _was_dropped(windows, batch)
     ]
     try:
-        return Page(want, found.end, found.sound, gaps)
+        return Page(want, found.end, found.sound, sorted(gaps))
     except ValueError:
         # One of them does not hold: find out which.
         return _checked(want, found, gaps, note)

@@ -46,7 +46,7 @@ from sprawl.log.lasting import (
     subscriptions_known,
 )
 from sprawl.log.starts import Starts, ended_in_order, start_state
-from sprawl.log.store import FORMAT, FORMAT_STATE, REPLICA_STATE, Item, LogStore, counter
+from sprawl.log.store import FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore
 from sprawl.log.windows import Window, newest_in, window_of
 from sprawl.model import IN_SLOTS_KEY
 
@@ -255,7 +255,7 @@ def restore(
     state = start_state(start) | lost
     if IN_SLOTS_KEY in subscriptions:
         # A log that was restored from a bucket has not noted that yet.
-        state[FORMAT_STATE] = counter(FORMAT)
+        state |= store.raised_format(FORMAT_IN_SLOTS)
     forgotten: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states

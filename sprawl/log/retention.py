@@ -19,7 +19,7 @@ from sprawl.limits import (
     RETIRE_BATCHES_MAX,
     RETIRE_RECORDS_MAX,
 )
-from sprawl.log.store import Damage, LogStore
+from sprawl.log.store import Damage, LogStore, Shed
 from sprawl.log.windows import IndexDamaged, Located, Window, Windows
 
 _SECTION: Final = struct.Struct(">QB")
@@ -40,7 +40,16 @@ Needed = tuple[int, tuple[int, int, int], int, int]
 """Index in its value, (topic id, partition, end), position in the window, length."""
 
 
-class Engine(Protocol):
+class Expiring(Protocol):
+    """Who knows lifetimes."""
+
+    def stored_expiry(
+        self, place: tuple[int, int], batch: Stored, lifespans: Lifespans
+    ) -> int | None:
+        """When the last record of a batch is over, by its index; None for never."""
+
+
+class Engine(Expiring, Protocol):
     """Who knows what is still needed."""
 
     def first_needed(self, value: bytes, start: int) -> Needed | None:
@@ -87,6 +96,14 @@ def look(windows: Windows, due: Overdue, low: int) -> tuple[list[Stored], Lifesp
         return None
     stored = [(batch.base, batch.records, batch.length, batch.append_ns) for batch in found]
     return stored, windows.lifespans_of(*place, found)
+
+
+def indexed_expiry(
+    windows: Windows, engine: Expiring, place: tuple[int, int], batch: Located
+) -> int | None:
+    """When the last record of a batch is over, whose bytes need not be here; None for never. Raises IndexDamaged."""
+    stored = batch.base, batch.records, batch.length, batch.append_ns
+    return engine.stored_expiry(place, stored, windows.lifespans_of(*place, [batch]))
 
 
 class _Place(Struct):
@@ -169,7 +186,9 @@ class Cleaner:
             place.key, value = found
             while (needed := self._engine.first_needed(value, place.index)) is not None:
                 place.index, place.blocked, lsn, length = needed
-                place.until_ns = self._over_ns(window.first_lsn + lsn, length)
+                place.until_ns = self._over_ns(
+                    window, place.blocked, window.first_lsn + lsn, length
+                )
                 looks += 1
                 if self._is_held(place, now_ns) or looks > CLEAN_LOOKS_MAX:
                     return False
@@ -186,8 +205,17 @@ class Cleaner:
             return True
         return place.blocked is not None and self._engine.is_cold(*place.blocked[:2])
 
-    def _over_ns(self, lsn: int, length: int) -> int | None:
+    def _over_ns(
+        self, window: Window, ending: tuple[int, int, int], lsn: int, length: int
+    ) -> int | None:
+        """When the batch is over that ends at an offset of a partition, and lies at a position."""
         (data,) = self._store.read_ranges([(lsn, length)])
+        if isinstance(data, Shed):
+            topic_id, partition, end = ending
+            batch = next(self._windows.batches_in(window, topic_id, partition, end - 1), None)
+            if batch is None:
+                raise LogDamaged(f"it names no batch that ends at offset {end}")
+            return indexed_expiry(self._windows, self._engine, (topic_id, partition), batch)
         try:
             if isinstance(data, bytes):
                 return self._engine.last_expiry(data)

@@ -54,10 +54,14 @@ class Scrubber:
         *,
         run: Run,
         damages: Damages,
+        has_shed: Callable[[Window], bool] = lambda _: False,
     ) -> None:
         self.bytes = 0
         self.rebuilt_count = 0
         self._damages = damages
+        self._has_shed = has_shed
+        # Where windows begin whose index cannot be built again.
+        self._hopeless: set[int] = set()
         self._store = store
         self._windows = windows
         self._committer = committer
@@ -84,6 +88,8 @@ class Scrubber:
 
     async def mend(self, window: Window) -> None:
         """Builds the index of a window again at once, when somebody has found it damaged."""
+        if window.first_lsn in self._hopeless:
+            return
         async with self._is_mending:
             async with self._windows.rewriting:
                 is_bad = window in self._windows.all and await self._run(
@@ -98,12 +104,21 @@ class Scrubber:
             if window not in self._windows.all:
                 # It was dropped, or cleaned while it was read: the next round reads what is there.
                 return
+            if ranges and self._windows.is_thinned:
+                # It may have been shed or refilled while it was read.
+                ranges = await self._bad_ranges(window, math.inf)
             if fresh := [r for r in ranges if (window.first_lsn, r[0]) not in self._known]:
                 self._known |= {(window.first_lsn, start) for start, *_ in fresh}
                 await self._report(window, fresh)
-            if await self._run(lambda: self._has_bad_index(window)):
-                await self._fence(ranges)
-                await self._rebuild(window, ranges)
+            if not await self._run(lambda: self._has_bad_index(window)):
+                return
+            if self._has_shed(window):
+                why = "only its index knew what it has shed"
+                self._hopeless.add(window.first_lsn)
+                self._damages.note_lost(window.first_lsn, None, why)
+                raise LogDamaged(why)
+            await self._fence(ranges)
+            await self._rebuild(window, ranges)
 
     async def _bad_ranges(self, window: Window, bytes_per_s: float) -> list[Bad]:
         """Positions of a window that hold no whole batch, with the reason."""

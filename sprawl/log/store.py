@@ -29,7 +29,7 @@ from typing import Final, Literal, Self
 import lmdb
 from msgspec import Struct
 
-from sprawl._native import Slice, check_index_value, join_views, window_header
+from sprawl._native import Slice, check_index_value, join_views, thin_span, window_header
 from sprawl.clock import Clock
 from sprawl.errors import (
     Closed,
@@ -62,8 +62,11 @@ Item = tuple[bytes, bytes | memoryview | Slice]
 Database = Literal["log", "index", "state"]
 """One of the named databases, for who copies all of it."""
 
-FORMAT: Final = 4
-"""Of a log whose subscriptions lie in their slots; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
+FORMAT: Final = 5
+"""Of a log that has shed something; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
+
+FORMAT_IN_SLOTS: Final = 4
+"""Of a log whose subscriptions lie in their slots."""
 
 FOLDER_NAME: Final = "log"
 DATA_NAME: Final = "data.mdb"
@@ -81,6 +84,8 @@ PIECE_HEAD_BYTES: Final = 16
 _PIECE_VERSION: Final = 1
 # Of a head alone: the positions that it states were cleaned.
 _CLEANED_VERSION: Final = 2
+# With this a piece begins of which some positions were shed.
+_THIN_VERSION: Final = 3
 _PIECE_HEAD: Final = struct.Struct("<B3sIQ")
 assert _PIECE_HEAD.size == PIECE_HEAD_BYTES
 _NO_ENVELOPE: Final = b"\xff\xff\xff"
@@ -119,10 +124,21 @@ class Cleaned(Struct, frozen=True):
     end_lsn: int
 
 
+class Shed(Struct, frozen=True):
+    """Log positions ``[lsn, end_lsn)`` whose batches other nodes have."""
+
+    lsn: int
+    end_lsn: int
+
+
+Absent = Damage | Cleaned | Shed
+"""Log positions without bytes."""
+
+
 class Piece(Struct, frozen=True):
     """Where a piece of the log lies, and where the first envelope that begins in it does so.
 
-    What was cleaned is a piece, too, and begins where an envelope did.
+    What was cleaned is a piece, too, and begins where an envelope did; so does one that is thin.
     """
 
     lsn: int
@@ -408,20 +424,42 @@ class LogStore:
         and that are gone. All of it may be done again.
         """
         # An older version would take what was cleaned for damage.
-        known = counter_of(FORMAT_STATE, self.state_get(FORMAT_STATE) or counter(0))
-        raised = {FORMAT_STATE: counter(_FORMAT_CLEANED)} if known < _FORMAT_CLEANED else {}
-        self.state_put(raised | dict(cleaning.states))
+        self.state_put(self.raised_format(_FORMAT_CLEANED) | dict(cleaning.states))
         yield
         for states in cleaning.known:
             self.state_put(states)
             yield
         for rewrite in cleaning.rewrites:
-            self._rewrite(rewrite)
+            self.rewrite(rewrite)
             yield
         self.put_commit((), cleaning.index, deletes=cleaning.stale, state=cleaning.done)
         yield
 
+    def rewrite(self, rewrite: Rewrite, state: Mapping[bytes, bytes] | None = None) -> None:
+        """Deletes the pieces of a range, and puts others and states, in one transaction; synced on return."""
+        start, end = _KEY.pack(rewrite.lsn), _KEY.pack(rewrite.end_lsn)
+        written = sum(len(value) for _, value in rewrite.items)
+        self._require_open()
+        try:
+            with self._environment.begin(write=True, buffers=True) as txn:
+                with txn.cursor(self._log) as cursor:
+                    has = cursor.set_range(start)
+                    while has and bytes(cursor.key()) < end:
+                        cursor.delete()
+                        has = bool(cursor.key())
+                for key, value in rewrite.items:
+                    txn.put(key, value, db=self._log)
+                for key, value in (state or {}).items():
+                    txn.put(key, value + _state_sum(key, value), db=self._state)
+        except (lmdb.Error, OSError) as error:
+            raise self._unwritten(error, "rewriting the log", written) from error
+
     # --- Reading. ---
+
+    def raised_format(self, number: int) -> dict[bytes, bytes]:
+        """The state that gives the log a format at least; none where it has that."""
+        known = counter_of(FORMAT_STATE, self.state_get(FORMAT_STATE) or counter(0))
+        return {FORMAT_STATE: counter(number)} if known < number else {}
 
     def is_readable(self) -> bool:
         """Whether its format is one that this version reads."""
@@ -462,13 +500,13 @@ class LogStore:
         (found,) = self.read_ranges([(lsn, length)])
         if isinstance(found, bytes):
             return found
-        why = found.why if isinstance(found, Damage) else "they were cleaned"
+        why = found.why if isinstance(found, Damage) else "they were cleaned or shed"
         raise LogDamaged(
             f"log positions {found.lsn} to {found.end_lsn}: {why}",
             members={"lsn": found.lsn, "end_lsn": found.end_lsn},
         )
 
-    def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | Damage | Cleaned]:
+    def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | Absent]:
         """The bytes of each ``(lsn, length)``, or the first of it that is not there; one transaction for all.
 
         The lengths together must not exceed ``LOG_READ_BYTES_MAX``.
@@ -478,9 +516,7 @@ class LogStore:
         with self._reading() as txn, txn.cursor(self._log) as cursor:
             return [_range(cursor, lsn, lsn + length) for lsn, length in ranges]
 
-    def iter_log(
-        self, lsn: int, end_lsn: int | None = None
-    ) -> Iterator[Stretch | Damage | Cleaned]:
+    def iter_log(self, lsn: int, end_lsn: int | None = None) -> Iterator[Stretch | Absent]:
         """Everything in ``[lsn, end_lsn)`` (by default to the end of now), in order, without a gap.
 
         A transaction per stretch, none while the caller has it. Stretches join at any byte.
@@ -521,10 +557,11 @@ class LogStore:
             at = min(lsn, _lsn_of(cursor.key())) if has else lsn
             while has and at < end_lsn:
                 start, value = _lsn_of(cursor.key()), cursor.value()
-                if start != at or (not _is_cleaned(start, value) and _fault(start, value)):
+                is_plain = not (_is_cleaned(start, value) or _thin_end(start, value))
+                if start != at or (is_plain and _fault(start, value)):
                     break
                 at = _piece_end(cursor.key(), value)
-                found.append(Piece(start, at, _first_lsn(start, value)))
+                found.append(Piece(start, at, _first_lsn(start, value) if is_plain else start))
                 has = cursor.next()
         if at < end_lsn or found[0].end_lsn <= lsn:
             raise LogDamaged(f"no whole piece of the log covers position {max(at, lsn)}")
@@ -784,23 +821,6 @@ class LogStore:
             expected = lsn + len(value) - PIECE_HEAD_BYTES
         return expected or 0
 
-    def _rewrite(self, rewrite: Rewrite) -> None:
-        """Deletes the pieces of a range and puts others, in one transaction."""
-        start, end = _KEY.pack(rewrite.lsn), _KEY.pack(rewrite.end_lsn)
-        written = sum(len(value) for _, value in rewrite.items)
-        self._require_open()
-        try:
-            with self._environment.begin(write=True, buffers=True) as txn:
-                with txn.cursor(self._log) as cursor:
-                    has = cursor.set_range(start)
-                    while has and bytes(cursor.key()) < end:
-                        cursor.delete()
-                        has = bool(cursor.key())
-                for key, value in rewrite.items:
-                    txn.put(key, value, db=self._log)
-        except (lmdb.Error, OSError) as error:
-            raise self._unwritten(error, "cleaning the log", written) from error
-
     def _delete_index(self, end: bytes) -> bool:
         """Deletes a bounded number of the entries below a window; False when there was none left.
 
@@ -1012,7 +1032,7 @@ def _append(txn: "lmdb.Transaction[bytes]", db: lmdb._Database, log: Sequence[It
 
 def _stretches(
     cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int
-) -> Iterator[Stretch | Damage | Cleaned]:
+) -> Iterator[Stretch | Absent]:
     """``_walk`` with neighbouring views joined and copied."""
     parts: list[memoryview] = []
     start = lsn
@@ -1030,7 +1050,7 @@ def _stretches(
         yield Stretch(start, join_views(parts))
 
 
-def _range(cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int) -> bytes | Damage | Cleaned:
+def _range(cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int) -> bytes | Absent:
     parts: list[memoryview] = []
     for _, data in _walk(cursor, lsn, end_lsn):
         if not isinstance(data, memoryview):
@@ -1041,8 +1061,8 @@ def _range(cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int) -> bytes |
 
 def _walk(
     cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int
-) -> Iterator[tuple[int, memoryview | Damage | Cleaned]]:
-    """Views, damages and what was cleaned, which tile ``[lsn, end_lsn)``; a view lives as long as its transaction."""
+) -> Iterator[tuple[int, memoryview | Absent]]:
+    """Views and positions without bytes, which tile ``[lsn, end_lsn)``; a view lives as long as its transaction."""
     at = lsn
     has = _seek(cursor, _KEY.pack(at))
     while at < end_lsn:
@@ -1062,6 +1082,14 @@ def _walk(
             if stop > at:
                 yield at, Cleaned(at, stop)
                 at = stop
+            continue
+        if _seems_thin(value) and (span := thin_span(cursor.key(), value, at)):
+            piece_end, stop, byte = span
+            if at < (stop := min(stop, end_lsn)):
+                yield at, Shed(at, stop) if byte is None else value[byte : byte + stop - at]
+                at = stop
+            if at >= piece_end:
+                has = cursor.next()
             continue
         why = _fault(start, value)
         has = cursor.next()
@@ -1094,6 +1122,16 @@ def _is_cleaned(lsn: int, value: memoryview) -> bool:
     return bool(has_form and own_lsn == lsn)
 
 
+def _seems_thin(value: memoryview) -> bool:
+    return len(value) > 0 and value[0] == _THIN_VERSION
+
+
+def _thin_end(lsn: int, value: memoryview) -> int:
+    """Position behind a thin piece whose table holds; 0 for any other value."""
+    span = thin_span(_KEY.pack(lsn), value, lsn) if _seems_thin(value) else None
+    return span[0] if span else 0
+
+
 def _first_lsn(lsn: int, value: memoryview) -> int | None:
     """Where the first envelope that begins in a sound piece does so; None when none does."""
     first = _PIECE_HEAD.unpack_from(value)[1]
@@ -1117,9 +1155,11 @@ def _fault(lsn: int, value: memoryview) -> str:
 def _piece_end(key: memoryview, value: memoryview) -> int:
     """Position behind a piece: what its value holds, which no bit of its head changes.
 
-    Its head says so only of what was cleaned, and where LMDB shows more bytes than a value can have.
+    Its head says so only of what was cleaned or is thin, and where LMDB shows more bytes than a value can have.
     """
     lsn = _lsn_of(key)
+    if end_lsn := _thin_end(lsn, value):
+        return end_lsn
     held = max(0, len(value) - PIECE_HEAD_BYTES)
     if _is_cleaned(lsn, value) or held > DISK_VALUE_BYTES_MAX - PIECE_HEAD_BYTES:
         length: int = _PIECE_HEAD.unpack_from(value)[2]

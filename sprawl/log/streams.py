@@ -10,7 +10,7 @@ from typing import Final
 from sprawl._native import find_sequences
 from sprawl.errors import LogDamaged
 from sprawl.limits import REPLICA_PLACES_MAX
-from sprawl.log.store import LogStore
+from sprawl.log.store import LogStore, Shed
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
 _SLOTS: Final = 2
@@ -21,10 +21,10 @@ _LENGTH: Final = struct.Struct("<I")
 
 def read_stream(
     store: LogStore, windows: Windows, slot: int, first: int, end: int, bytes_max: int
-) -> tuple[bytes, int] | None:
+) -> tuple[bytes, int] | Shed | None:
     """Envelopes of the sequences from ``first`` on, and the sequence behind them, at most ``end``.
 
-    About ``bytes_max`` bytes, one at least; None when the next one is not there any more. Raises
+    About ``bytes_max`` bytes, one at least; None when the next one is not there any more, its place when it was shed. Raises
     LogDamaged.
     """
     parts: list[bytes] = []
@@ -39,7 +39,12 @@ def read_stream(
                     return (b"".join(parts), sequence) if parts else None
                 if sequence >= end or size >= bytes_max:
                     break
-                (length,) = _LENGTH.unpack(store.read_log(lsn, _LENGTH.size))
+                (head,) = store.read_ranges([(lsn, _LENGTH.size)])
+                if isinstance(head, Shed):
+                    return (b"".join(parts), sequence) if parts else head
+                (length,) = _LENGTH.unpack(
+                    head if isinstance(head, bytes) else store.read_log(lsn, _LENGTH.size)
+                )
                 parts.append(store.read_log(lsn, length))
                 size += length
                 sequence += 1

@@ -8,8 +8,9 @@ before another answer leaves. Source: docs/design/disk.md.
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -24,12 +25,15 @@ from sprawl.limits import (
     DISK_STUCK_S,
     LOWS_TAKEN_MAX,
     MEND_TIMEOUT_S,
+    REPLICA_RUNS_BYTES,
     RETIRE_RANGES_MAX,
     STATES_PUT_MAX,
     TIME_NOTE_S,
     WINDOW_BYTES,
 )
 from sprawl.log.ahead import WriteAhead, open_journal
+from sprawl.log.borrowing import Borrowing, Envelopes
+from sprawl.log.borrowing import Engine as Borrowing_
 from sprawl.log.catalogue import (
     CLUSTER_STATE,
     COLD_STATE,
@@ -80,11 +84,14 @@ from sprawl.log.recovery import Found as FoundLog
 from sprawl.log.retention import ColdSpan
 from sprawl.log.scrub import Scrubber
 from sprawl.log.sent import find_sent
+from sprawl.log.shed import Lacks, slots_of
+from sprawl.log.shedding import Shedding
 from sprawl.log.starts import Starts, start_state
-from sprawl.log.store import FORMAT, FORMAT_STATE, REPLICA_STATE, Item, LogStore, Stretch, counter
+from sprawl.log.store import FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, Shed, Stretch
 from sprawl.log.streams import read_stream
 from sprawl.log.times import Lapse, known_time, time_state
 from sprawl.log.windows import Found, IndexDamaged, Window, Windows, window_of
+from sprawl.model import Absence
 
 _log: Final = logging.getLogger("sprawl.log")
 # A window is at most this part of the memory tier, so that memory can always let go of some.
@@ -151,7 +158,7 @@ class Engine(Committing, Protocol):
         """Counts out what is over, and forgets deleted topics whose grace time is; True: not all yet."""
 
 
-class KeptEngine(Engine, Keeping_, Showing, Protocol):
+class KeptEngine(Engine, Keeping_, Showing, Borrowing_, Protocol):
     """An engine whose log is kept in order."""
 
 
@@ -178,6 +185,9 @@ class Listener(Protocol):
 
 Built = tuple[Window, Sequence[Item], Sequence[Changes], Learned | None]
 """A window, the values of its block, and what it says of subscriptions and of the cloud."""
+
+Read = Page | ColdWant | Parts | None
+"""A page, where in the cloud it is, or its parts of which others have some; None: it cannot be read now."""
 
 ReadCold = Callable[[ColdWant, Callable[[Page | None], None]], None]
 """Reads a page from the cloud and calls back in the loop; None when it failed."""
@@ -295,6 +305,7 @@ class DiskTier:
             now_ns=now_ns,
             is_lent=lambda: self.lending.is_lent,
             keeps_damaged=lambda: self.is_replica and catalogue is not None,
+            refilled=lambda: self.shedding,
             bytes_max=disk_bytes_max,
             cold_ranges=None if catalogue is None else self._cold_spans,
         )
@@ -304,9 +315,40 @@ class DiskTier:
         self.damages: Final = Damages(windows, engine.is_known)
         for found in lost:
             self.damages.note_lost(found.lsn, found.claim, found.why)
+        self.lacks: Final = Lacks(store)
         self.scrubber: Final = Scrubber(
-            store, windows, self.committer, run=self._run, damages=self.damages
+            store,
+            windows,
+            self.committer,
+            run=self._run,
+            damages=self.damages,
+            has_shed=self.lacks.__contains__,
         )
+        self.borrowing: Final = Borrowing(
+            store,
+            windows,
+            engine,
+            self.damages,
+            look=self._look_mended,
+            seal=self.seal_until_now,
+            slot_of=self._slot,
+            find_cold=None if catalogue is None else self._find_cold,
+        )
+        self.shedding: Final[Shedding] = Shedding(
+            store,
+            windows,
+            self.lacks,
+            self.committer,
+            self.borrowing,
+            self.keeping,
+            look=self._look_mended,
+            tail_lsn=engine.tail_lsn,
+            is_lent=lambda: self.lending.is_lent,
+            now_ns=now_ns,
+            age_s=memory_age_s,
+        )
+        # Why the last read failed that needed other nodes.
+        self._unread = ""
         self._sealed_event = asyncio.Event()
         self._read_cold: ReadCold | None = None
         self._make_room: MakeRoom | None = None
@@ -317,7 +359,7 @@ class DiskTier:
         self._compaction: asyncio.Task[int] | None = None
         self._holding: asyncio.Task[None] | None = None
         self._learning: asyncio.Task[None] | None = None
-        self._mending: set[asyncio.Task[Page | ColdWant]] = set()
+        self._reading: set[asyncio.Task[Read]] = set()
 
     def start(self, listener: Listener) -> None:
         """Connects the listener and starts to commit."""
@@ -351,8 +393,8 @@ class DiskTier:
     async def note_slots(self) -> None:
         """Notes for good that subscriptions lie in their slots: an older version would pass over them."""
         # A replica asks after each start.
-        if await self._run(partial(self.store.state_get, FORMAT_STATE)) != counter(FORMAT):
-            await self.put_states({FORMAT_STATE: counter(FORMAT)})
+        if raised := await self._run(partial(self.store.raised_format, FORMAT_IN_SLOTS)):
+            await self.put_states(raised)
 
     async def note_shared(self, *, is_shared: bool) -> None:
         """Notes whether other nodes have all that was answered: else a start never sets this log aside."""
@@ -368,7 +410,7 @@ class DiskTier:
 
     async def is_whole(self) -> bool:
         """Whether its envelopes alone tell all of it: nothing has gone, and no offsets were skipped."""
-        if any(window.cleaned_bytes for window in self.windows.all):
+        if self.lacks or any(window.cleaned_bytes for window in self.windows.all):
             return False
         names = (DAMAGED_STATE, UNCLEAN_STATE)
         return await self._run(
@@ -397,9 +439,25 @@ class DiskTier:
     async def read_stream(
         self, slot: int, first: int, end: int, bytes_max: int
     ) -> tuple[bytes, int] | None:
-        """Envelopes of a slot by sequence; see ``sprawl.log.streams``."""
+        """Envelopes of a slot by sequence, from others where they were shed; see ``sprawl.log.streams``."""
         look = partial(read_stream, self.store, self.windows, slot, first, end, bytes_max)
-        return await self._look_mended(look)
+        found = await self._look_mended(look)
+        return await self.borrowing.stream(slot, first, end) if isinstance(found, Shed) else found
+
+    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+        """The same for a leader that has shed them."""
+        look = partial(read_stream, self.store, self.windows, slot, first, end, REPLICA_RUNS_BYTES)
+        try:
+            found = await self._look_mended(look)
+        except LogDamaged:
+            # The scrubber says so here; another node may have them.
+            return Absence.LACKING
+        return Absence.LACKING if isinstance(found, Shed) else found or Absence.GONE
+
+    def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+        """Inside of it the window that begins there has all that it had shed of some slots. Raises Unavailable."""
+        found = [window for window in self.windows.all if window.first_lsn == first_lsn]
+        return self.shedding.whole(found[0], slots_of(slots)) if found else nullcontext()
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """The batch that begins at an offset; empty where it is not there any more, or damaged.
@@ -436,8 +494,8 @@ class DiskTier:
         for task in (self._compaction, self._holding, self._learning):
             if task is not None:
                 task.cancel()
-        for mending in tuple(self._mending):
-            mending.cancel()
+        for reading in tuple(self._reading):
+            reading.cancel()
         while lows := self._engine.take_lows(LOWS_TAKEN_MAX):
             self.committer.submit((), lambda: None, state=low_states(lows))
         is_drained = await self.committer.stop()
@@ -567,6 +625,9 @@ class DiskTier:
             rebuilt_count=self.scrubber.rebuilt_count,
             dropped_windows=self.keeping.dropped_windows,
             cleaned_windows=self.keeping.cleaned_windows,
+            shed_bytes=self.lacks.shed_bytes,
+            lacking_slots=self.shedding.lacking.bit_count(),
+            borrowed_bytes=self.borrowing.borrowed_bytes,
         )
 
     def _state(self) -> str:
@@ -610,7 +671,7 @@ class DiskTier:
         self.read(want, lambda page: None if read.done() else read.set_result(page))
         return await read
 
-    def _look_up(self, want: Want, *, is_last: bool) -> Page | ColdWant:
+    def _look_up(self, want: Want, *, is_last: bool) -> Read:
         find_cold = None if self.catalogue is None else self._find_cold
         return read_page(
             self.store, self.windows, want, find_cold, note=self.damages.note, is_last=is_last
@@ -700,28 +761,46 @@ class DiskTier:
         return None if name is None else slot_of(name, partition)
 
     def _read(
-        self, want: Want, future: "Future[Page | ColdWant]", done: Callable[[Page | None], None]
+        self, want: Want, future: "Future[Read]", done: Callable[[Page | None], None]
     ) -> None:
         error = None if future.cancelled() else future.exception()
-        if not isinstance(error, IndexDamaged):
-            self._give(_page_of(future), done)
-            return
-        mending = self._loop.create_task(self._mended(want, error.window), name="log.mend")
-        self._mending.add(mending)
-        mending.add_done_callback(self._mending.discard)
-        mending.add_done_callback(lambda task: self._give(_page_of(task), done))
+        if isinstance(error, IndexDamaged):
+            self._go_on(want, self._mended(want, error.window), done)
+        else:
+            self._give(want, _page_of(future), done)
 
-    def _give(self, page: Page | ColdWant | None, done: Callable[[Page | None], None]) -> None:
+    def _give(self, want: Want, page: Read, done: Callable[[Page | None], None]) -> None:
         if isinstance(page, ColdWant):
             assert self._read_cold is not None, "cold reads are connected before the first read"
             self._read_cold(page, done)
+        elif isinstance(page, Parts):
+            self._go_on(want, self._borrowed(want, page), done)
         else:
             done(page)
 
-    async def _mended(self, want: Want, window: Window) -> Page | ColdWant:
+    def _go_on(
+        self, want: Want, rest: Coroutine[None, None, Read], done: Callable[[Page | None], None]
+    ) -> None:
+        """Has a read wait for something."""
+        reading = self._loop.create_task(rest, name="log.read")
+        self._reading.add(reading)
+        reading.add_done_callback(self._reading.discard)
+        reading.add_done_callback(lambda task: self._give(want, _page_of(task), done))
+
+    async def _mended(self, want: Want, window: Window) -> Read:
         """The page, once the index of a window was built again; a gap where that cannot be."""
         await self._mend(window)
         return await self._run(lambda: self._look_up(want, is_last=True))
+
+    async def _borrowed(self, want: Want, parts: Parts) -> Read:
+        """The page, with what others have of it; one line for each reason why they do not give that."""
+        try:
+            return await self.borrowing.page(want, parts)
+        except Unavailable as error:
+            if (why := error.detail.partition(": ")[2]) != self._unread:
+                _log.warning("a read of topic id %x fails: %s", want[0], error.detail)
+            self._unread = why
+            return None
 
     async def _mend(self, window: Window) -> None:
         """Has the index of a window built again; a line says so where that cannot be."""
@@ -923,9 +1002,7 @@ class DiskTier:
             self._look_at_bound()
 
 
-def _page_of(
-    read: "Future[Page | ColdWant] | asyncio.Task[Page | ColdWant]",
-) -> Page | ColdWant | None:
+def _page_of(read: "Future[Read] | asyncio.Task[Read]") -> Read:
     if read.cancelled():
         return None
     if error := read.exception():

@@ -155,6 +155,8 @@ class Windows:
     def __init__(self, store: LogStore) -> None:
         self.rewriting: Final = asyncio.Lock()
         """Held by who replaces the block of a window, from reading the log for it on."""
+        self.is_thinned = False
+        """Whether pieces were shed or refilled since the start: that leaves a window the same."""
         self._store = store
         self._windows: tuple[Window, ...] = ()
 

@@ -69,6 +69,18 @@ class Figures(Protocol):
     def cleaned_windows(self) -> int:
         """Windows of which little was needed, and that hold only that now."""
 
+    @property
+    def shed_bytes(self) -> int:
+        """Log bytes that only other nodes have."""
+
+    @property
+    def lacking_slots(self) -> int:
+        """Slots of its share of which it lacks something."""
+
+    @property
+    def borrowed_bytes(self) -> int:
+        """Shed bytes that it has got from others."""
+
 
 def disk_counters(held: Figures) -> dict[str, int]:
     """Counters since the start."""
@@ -81,6 +93,7 @@ def disk_counters(held: Figures) -> dict[str, int]:
         "disk_scrubbed_bytes": held.scrubbed_bytes,
         "disk_damaged_ranges": held.damaged_count,
         "disk_indexes_rebuilt": held.rebuilt_count,
+        "disk_borrowed_bytes": held.borrowed_bytes,
     }
 
 
@@ -89,6 +102,8 @@ def disk_gauges(held: Figures) -> dict[str, int]:
     return {
         "disk_windows": held.windows_count,
         "disk_used_bytes": held.used_bytes,
+        "disk_shed_bytes": held.shed_bytes,
+        "disk_lacking_slots": held.lacking_slots,
         "disk_bytes_max": held.bytes_max,
         "disk_refuses": int(held.state in ("refusing", "full")),
         "disk_oldest_reader_seconds": held.oldest_reader_age_ns // _SECOND_NS,

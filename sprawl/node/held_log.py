@@ -7,16 +7,24 @@ recorded by the home, which leads slot 0. Source: docs/design/leaders.md, docs/d
 import asyncio
 import re
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from sprawl._native import Engine, Replicas
 from sprawl.edge.seam import Listener
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
+from sprawl.log.borrowing import Borrowing, Envelopes
 from sprawl.log.copied import LogCopy
 from sprawl.log.damages import Damages
 from sprawl.log.lending import Lending
+from sprawl.log.shed import Lacks, Slots
+from sprawl.log.shedding import Shedding
+from sprawl.model import Absence
 from sprawl.node.succession import Succession
+
+if TYPE_CHECKING:
+    # Loaded with the cluster, which a node alone does without.
+    from sprawl.cluster.shares import Shares
 
 # Cluster id and history, each of 32 hex digits.
 _CLAIM: Final = re.compile(rb"[0-9a-f]{64}")
@@ -76,6 +84,21 @@ class Disk(Protocol):
         self, slot: int, first: int, end: int, bytes_max: int
     ) -> tuple[bytes, int] | None:
         """Envelopes of a slot."""
+
+    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+        """The same for a leader that has shed them."""
+
+    @property
+    def lacks(self) -> Lacks:
+        """What it has shed."""
+
+    @property
+    def borrowing(self) -> Borrowing:
+        """What gets that from others."""
+
+    @property
+    def shedding(self) -> Shedding:
+        """What sheds and refills."""
 
 
 class Cloud(Protocol):
@@ -150,6 +173,8 @@ class HeldLog:
         self.lent: Final = disk.lending
         self.new_copy: Final = disk.new_copy
         self.read_stream: Final = disk.read_stream
+        self.lend_stream: Final = disk.lend_stream
+        self.lend: Final = disk.borrowing.lend
         self.note_shared: Final = disk.note_shared
         self.note_recalled: Final = disk.note_recalled
         self._listener: Listener | None = None
@@ -187,7 +212,22 @@ class HeldLog:
     @property
     def is_damaged(self) -> bool:
         """Whether a part of it cannot be read any more, as far as anybody has found out."""
-        return self._disk.damages.count > 0
+        return self._disk.damages.own_count > 0
+
+    @property
+    def shed_slots(self) -> Slots:
+        """Those of which it may lack something."""
+        return self._disk.lacks.slots
+
+    def kept_ends(self) -> dict[int, int]:
+        """By slot the sequence below which all is committed and synced here."""
+        stands = self.replicas.stands()
+        return {slot: min(synced, committed) for slot, *_, synced, committed in stands}
+
+    async def shed(self, shares: "Shares") -> None:
+        """Has it keep its share, and read the rest of others, until it is cancelled."""
+        self._disk.borrowing.lenders = self._disk.shedding.holders = shares
+        await self._disk.shedding.run()
 
     @property
     def head_lsn(self) -> int:

@@ -590,6 +590,10 @@ class _Joining:
         if self._cluster is not None:
             await self._cluster.let_go()
 
+    async def finish_upgrade(self) -> bool:
+        """Has more than three holders keep three copies from now on."""
+        return self._cluster is not None and await self._cluster.finish_upgrade()
+
     def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: which slots would get another leader, or do."""
         if self._cluster is None:

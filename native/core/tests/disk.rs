@@ -74,6 +74,7 @@ fn check_tiling(first_lsn: u64, end_lsn: u64, events: &[Event], whole: &[(u64, u
             }
             Event::Damaged { start, end, .. }
             | Event::Torn { start, end, .. }
+            | Event::Thin { start, end }
             | Event::Cleaned { start, end } => {
                 assert!(start == at && start < end, "{events:?}");
                 at = end;

@@ -95,6 +95,7 @@ fn scan(data: &[u8]) {
             }
             Event::Damaged { start, end, .. }
             | Event::Torn { start, end, .. }
+            | Event::Thin { start, end }
             | Event::Cleaned { start, end } => {
                 assert!(start == at && end > start, "{events:?}");
                 at = end;

@@ -13,6 +13,7 @@ import socket
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Protocol
@@ -26,7 +27,7 @@ from sprawl.cluster.alone import ANSWER_NAME, is_alone, note_alone, note_company
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import (
-    FEATURE_SUBSCRIPTIONS,
+    FEATURE_SHEDDING,
     SECRET_BYTES,
     Boot,
     Command,
@@ -36,6 +37,7 @@ from sprawl.cluster.control.commands import (
     Look,
     Mark,
     Member,
+    SetFeatureLevel,
     SigningKey,
 )
 from sprawl.cluster.control.machine import Outcome, lost_disk
@@ -71,6 +73,7 @@ from sprawl.cluster.moves import Cloud, Moves
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import HeldLog, Replication
 from sprawl.cluster.replication.apart import decode_apart, encode_apart, relays
+from sprawl.cluster.shares import Shares, ShedLog, is_about_shares
 from sprawl.cluster.sight import ClusterSight, Liveness, MemberSight
 from sprawl.errors import (
     Conflict,
@@ -84,7 +87,7 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
-from sprawl.limits import GOSSIP_SEEDS_MAX, SLOTS_COUNT
+from sprawl.limits import GOSSIP_SEEDS_MAX, REPLICAS_WANTED_COUNT, SLOTS_COUNT
 from sprawl.log.place import sync_folder
 from sprawl.model import is_of_one_directory, short_id, start_of
 from sprawl.security import Certificates, KeyRing
@@ -148,6 +151,13 @@ class Serving(Protocol):
 
     def use_forwarder(self, open_stream: Any) -> None:
         """Connects the other nodes."""
+
+
+class Log(HeldLog, ShedLog, Protocol):
+    """The log of this node; ``sprawl.node.held_log.HeldLog``."""
+
+    async def shed(self, shares: Shares) -> None:
+        """Has it keep its share, and read the rest of others, until it is cancelled."""
 
 
 class Starts(Protocol):
@@ -218,7 +228,7 @@ class Cluster:
         load: Callable[[], Load],
         show: Callable[[ClusterSight], None],
         failed: Callable[[SprawlError], None],
-        log: HeldLog | None = None,
+        log: Log | None = None,
         begin_log: Callable[[str], None],
         start_again: Callable[[str], None],
         cloud: Cloud | None = None,
@@ -252,7 +262,7 @@ class Cluster:
             place.port,
             place.http_port,
             place.boot_count,
-            feature_level=FEATURE_SUBSCRIPTIONS,
+            feature_level=FEATURE_SHEDDING,
         )
         self._links: Links | None = None
         self._control: Control | None = None
@@ -261,6 +271,7 @@ class Cluster:
         self._replication: Replication | None = None
         self._balancing: Balancing | None = None
         self._moves: Moves | None = None
+        self._shares: Shares | None = None
         self._latencies: Final = Latencies(place.node_id)
         self._lookout: Final = Lookout(
             place.node_id,
@@ -327,6 +338,14 @@ class Cluster:
             has_disk=has_disk,
             has_booted=lambda: self._has_booted,
         )
+        self._shares = Shares(
+            self._me.node_id,
+            self._links,
+            lambda: self._state,
+            self._log,
+            has_booted=lambda: self._has_booted,
+            is_sound=lambda: self._replication is not None and self._replication.is_sound,
+        )
         if self._log is not None:
             self._replication = Replication(
                 self._me.node_id,
@@ -338,6 +357,7 @@ class Cluster:
                 spawn=self._spawn,
                 hand_over=self._have_lead,
                 tell_apart=self._tell_apart,
+                sole_slots=partial(self._shares.left_without, self._me.node_id),
             )
             self._balancing = Balancing(
                 self._replication,
@@ -586,9 +606,13 @@ class Cluster:
     async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
         """Takes a member out for good; raises NotFound, Conflict and what proposing raises.
 
-        With ``is_forced`` the other one of two voters, without its consent: this node goes on alone.
+        With ``is_forced`` the other one of two voters, without its consent: this node goes on alone. Or, of more, one
+        that is lost with messages that no other node has.
         """
-        if is_forced:
+        sole_count = 0
+        if self._shares is not None and node_id in self._state.members:
+            sole_count = await self._shares.left_without(node_id)
+        if is_forced and not (sole_count and self._state.leader_id is not None):
             await self._go_on_alone(node_id)
         else:
             state, reached = self._state, self._links.node_ids if self._links else ()
@@ -596,6 +620,8 @@ class Cluster:
             why = missing_majority(state, reached) if self._me.node_id in state.voters else ""
             if why := why or left_without(state, node_id, reached):
                 raise Conflict(why, code="no_majority")
+            if sole_count and (not is_forced or node_id in (self._me.node_id, *reached)):
+                raise Conflict(_last_copies(node_id, sole_count), code="last_replica")
         outcome = await self._propose(Leave(node_id))
         if outcome.code == "unknown_member":
             if is_forced:
@@ -672,6 +698,19 @@ class Cluster:
                 return b""
         detail = f"{name} still leads: no other node has all of that yet"
         raise Unavailable(detail, retry_after_s=_DRAIN_S)
+
+    async def finish_upgrade(self) -> bool:
+        """Has more than three holders keep three copies from now on; whether it had to be done. Raises Conflict."""
+        state = self._state
+        is_many = len(state.holders) > REPLICAS_WANTED_COUNT
+        has_disk = self._log is not None and not self._log.is_volatile
+        if not (is_many and has_disk) or state.feature_level >= FEATURE_SHEDDING:
+            return False
+        outcome = await self._propose(SetFeatureLevel(FEATURE_SHEDDING))
+        if not outcome.is_ok:
+            detail = f"a node has an older version ({outcome.detail}): start it with this one first"
+            raise Conflict(detail, code="older_version")
+        return True
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: what would be moved, or is from now on."""
@@ -940,6 +979,8 @@ class Cluster:
             self._spawn("cluster.knock", knocking.run(seed, _address(seed)))
         if self._replication is not None:
             self._spawn("cluster.replicate", self._replication.run())
+        if self._log is not None and self._shares is not None:
+            self._spawn("cluster.shed", self._log.shed(self._shares))
         if self._balancing is not None:
             self._spawn("cluster.balance", self._balancing.run())
 
@@ -1428,7 +1469,9 @@ class Cluster:
         return None
 
     def _tell(self, _: str, question: bytes) -> bytes | Awaitable[bytes]:
-        """The load of this node, nothing once it is drained or memory has let go, or, to an empty question, the topics that it knows."""
+        """The load of this node, nothing once it is drained or memory has let go, what it has of its share, or, to an empty question, the topics that it knows."""
+        if self._shares is not None and is_about_shares(question):
+            return self._shares.answer(question)
         if question == _DRAIN:
             return self._drain()
         if question == _LET_GO:
@@ -1648,6 +1691,13 @@ def _lost(node_id: str, seed: str, other: str, records: str) -> str:
 def _second(seed: str, records: str) -> str:
     way_on = _refusal(records, seed) if records else "start it again, and it asks to join that"
     return f"the cluster of {seed} looks for this node, which has founded a second one; {way_on}"
+
+
+def _last_copies(node_id: str, count: int) -> str:
+    return (
+        f"no other holder that answers has all messages of {count} slots: try again once all are there, with lacking_slots 0 in "
+        f"/v1/tiers. When {node_id} is lost for good, remove it by force"
+    )
 
 
 def _taken(known: Member) -> str:

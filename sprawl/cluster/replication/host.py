@@ -19,6 +19,7 @@ from sprawl.cluster.control.commands import (
     FEATURE_HOLDERS,
     FEATURE_PAIRS,
     FEATURE_QUORUM,
+    FEATURE_SHEDDING,
     FEATURE_SUBSCRIPTIONS,
     Command,
     Join,
@@ -37,7 +38,7 @@ from sprawl.limits import (
     REPLICA_TICK_S,
     REPLICAS_WANTED_COUNT,
 )
-from sprawl.model import short_id
+from sprawl.model import short_id, start_of
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # Requests on the channel of acks, each with the claim of the home's log on its bucket behind it, and
@@ -222,8 +223,11 @@ class Replication:
         spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
         hand_over: Callable[[str], None],
         tell_apart: Callable[[frozenset[str]], None],
+        sole_slots: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._held: Final = log
+        # Counts the slots of which no other node has all that this one has.
+        self._sole_slots: Final = sole_slots
         self._links: Final = links
         self._agree: Final = agree
         self._spawn: Final = spawn
@@ -370,6 +374,12 @@ class Replication:
     def is_stuck(self) -> bool:
         """Whether this node can lead nothing now: its disk takes nothing, or its log is about to be another one."""
         return self._held.is_stuck or self._replicator.is_out
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether this node takes part with a log that stays, and of which no damage is known."""
+        is_going = self._replicator.is_out or self._copying is not None
+        return not (is_going or self._held.is_damaged or self._held.is_volatile)
 
     @property
     def has_partner(self) -> bool:
@@ -569,9 +579,9 @@ class Replication:
             elif answer:
                 self._tell(node_id, f"Node {short_id(node_id)} cannot hold slots", answer)
         is_fourth = len(holders) + room[0] > REPLICAS_WANTED_COUNT
-        if able and is_fourth and self._state.feature_level < FEATURE_HOLDERS:
+        if able and is_fourth and self._state.feature_level < (level := self._level_for(able)):
             # For good: a node of an older version is not taken in from then on.
-            self._replicator.propose(SetFeatureLevel(FEATURE_HOLDERS))
+            self._replicator.propose(SetFeatureLevel(level))
             return
         # Those first that need no copy, then the same ones each time.
         able.sort(key=lambda node_id: (node_id not in self._ready, node_id))
@@ -581,6 +591,18 @@ class Replication:
             self._replicator.seat(chosen)
             for node_id in chosen:
                 await self._ask(node_id, _HOLD)
+
+    def _level_for(self, able: Sequence[str]) -> int:
+        """The feature level at which these hold the slots beside three others.
+
+        One that is back does not end the way to an earlier version: it may have been away to get this one.
+        """
+        state = self._state
+        known = [state.members[node_id] for node_id in able if node_id in state.members]
+        is_new = any(start_of(member.boot_count) == 1 for member in known)
+        can_shed = all(one.feature_level >= FEATURE_SHEDDING for one in state.members.values())
+        may_shed = (is_new or state.feature_level < FEATURE_HOLDERS) and not self._held.is_volatile
+        return FEATURE_SHEDDING if can_shed and may_shed else FEATURE_HOLDERS
 
     def _may_begin(self, chosen: list[str]) -> bool:
         """Whether these may hold the slots from now on. One of two has to give its places up when it stops: older versions do not."""
@@ -782,6 +804,13 @@ class Replication:
             self._replicator.join()
         return answer(self._held.lent, node_id, body, partial(self._replicator.carry_for, node_id))
 
+    async def _require_spare(self) -> None:
+        """Raises Unavailable while this log has messages that would be on no other node: a copy lacks what its node has shed."""
+        is_kept = self._held.is_replica and not self._held.is_lost
+        if is_kept and self._sole_slots is not None and (count := await self._sole_slots()):
+            detail = f"no other holder that answers has all of {count} slots yet"
+            raise Unavailable(detail, retry_after_s=1)
+
     async def _copy(self, node_id: str, *, is_strict: bool) -> None:
         """Gets the log of who leads all slots, and has this node start again with it."""
 
@@ -796,6 +825,7 @@ class Replication:
         _log.info("Getting a copy of the log of node %s", short_id(node_id))
         is_aside = False
         try:
+            await self._require_spare()
             is_aside = await self._stand_aside()
             copy = await asyncio.to_thread(partial(self._held.new_copy, is_strict=is_strict))
             try:

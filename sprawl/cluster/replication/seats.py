@@ -27,14 +27,20 @@ def wanted_seats(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]]
     """
     if len(holders) <= REPLICAS_WANTED_COUNT:
         return [tuple(sorted(holders))] * SLOTS_COUNT
+    return [
+        tuple(sorted(named if leader in named else (*named[:-1], leader)))
+        for named in ring_seats(holders)
+    ]
+
+
+@lru_cache(maxsize=2)
+def ring_seats(holders: tuple[str, ...]) -> list[tuple[str, ...]]:
+    """By slot the three that the ring names among ``holders``, in its order; all of them where there are no more."""
+    if len(holders) <= REPLICAS_WANTED_COUNT:
+        return [holders] * SLOTS_COUNT
     ring = HashRing([(name, _WEIGHT) for name in holders])
-    wanted = []
-    for places in ring.placement(REPLICAS_WANTED_COUNT, epsilon_permille=_EPSILON_PERMILLE):
-        named = [holders[at] for at in places]
-        if leader not in named:
-            named[-1] = leader
-        wanted.append(tuple(sorted(named)))
-    return wanted
+    placed = ring.placement(REPLICAS_WANTED_COUNT, epsilon_permille=_EPSILON_PERMILLE)
+    return [tuple([holders[at] for at in places]) for places in placed]
 
 
 def counted(replicas: Sequence[str], comes: str) -> frozenset[str]:

@@ -29,6 +29,8 @@ def get(call: Call) -> Response:
                 "windows": figures.windows_count,
                 "unsynced_messages": gauge(stats, "unsynced_messages"),
                 "unsynced_bytes": gauge(stats, "unsynced_bytes"),
+                "shed_bytes": figures.shed_bytes,
+                "lacking_slots": figures.lacking_slots,
                 "verified_bytes": figures.scrubbed_bytes,
             }
             | _damage(figures)

@@ -18,8 +18,8 @@ from sprawl.errors import LogDamaged
 from sprawl.log.catalogue import Catalogue, ColdRange
 from sprawl.log.cloud.indexes import OWN_IDS_MAX
 from sprawl.log.lasting import cut_sequence
-from sprawl.log.retention import ColdSpan
-from sprawl.log.store import LogStore
+from sprawl.log.retention import ColdSpan, Expiring, indexed_expiry
+from sprawl.log.store import LogStore, Shed
 from sprawl.log.windows import Window, Windows, newest_sequences
 
 _PARTITION_ORDER: Final = 1
@@ -31,7 +31,7 @@ Partition = tuple[int, int]
 """Topic id and number."""
 
 
-class Engine(Protocol):
+class Engine(Expiring, Protocol):
     """What is asked of the engine."""
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
@@ -125,6 +125,8 @@ class CoveredWindows:
             if batch.base >= end:
                 break
             (data,) = self._store.read_ranges([(batch.lsn, batch.length)])
+            if isinstance(data, Shed):
+                continue
             if not isinstance(data, bytes):
                 return False
             try:
@@ -213,7 +215,10 @@ class CoveredWindows:
         """Whether all that a window has of a partition from an offset on has lived for its lifetime."""
         for batch in self._windows.batches_in(window, *place, offset):
             (data,) = self._store.read_ranges([(batch.lsn, batch.length)])
-            until_ns = self._engine.last_expiry(data) if isinstance(data, bytes) else None
+            if isinstance(data, Shed):
+                until_ns = indexed_expiry(self._windows, self._engine, place, batch)
+            else:
+                until_ns = self._engine.last_expiry(data) if isinstance(data, bytes) else None
             if until_ns is None or until_ns >= now_ns:
                 return False
         return True

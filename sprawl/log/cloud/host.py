@@ -1039,7 +1039,10 @@ class CloudTier:
             under = {"covered": covered, "epoch": epoch}
         else:
             under = {"covered": granted.covered, "epoch": granted.number}
-        body, sizes = await asyncio.to_thread(self._body, window, ids, instead, granted)
+        async with self._disk.whole(
+            window.first_lsn, (granted.duty.slots if granted else ALL_SLOTS)
+        ):
+            body, sizes = await asyncio.to_thread(self._body, window, ids, instead, granted)
         answer = await self._remote.call(
             "segments.build", {**sizes, **under}, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
         )

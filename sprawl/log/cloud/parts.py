@@ -3,12 +3,13 @@
 In: nothing. Out: protocols. Source: docs/design/cloud.md.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from sprawl.log.cloud.grants import Epochs, Sequences
 from sprawl.log.keeping import Lost
-from sprawl.log.retention import ColdSpan
+from sprawl.log.retention import ColdSpan, Expiring
 from sprawl.log.windows import Window
 
 Stand = tuple[int, int, int, int, int, int]
@@ -25,7 +26,7 @@ class Stands(Protocol):
         """All of them, or some."""
 
 
-class Engine(Protocol):
+class Engine(Expiring, Protocol):
     """What moving needs of the engine; its methods may be called on any thread."""
 
     def tail_lsn(self) -> int:
@@ -74,6 +75,9 @@ class Disk(Protocol):
 
     async def has_whole_index(self, window: Window) -> bool:
         """Whether the index of a window is whole; one that is not is built again."""
+
+    def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+        """Inside of it the window that begins there has all that it had shed of some slots. Raises Unavailable."""
 
     async def knows_damage(self) -> bool:
         """Whether it has met damage, since the start or before."""

@@ -17,6 +17,7 @@ mod piece;
 mod scan;
 mod snapshot;
 mod stream;
+mod thin;
 mod window;
 
 pub use bloom::{place as bloom_place, Bloom, Place};
@@ -31,6 +32,7 @@ pub use known::{key_entries, producer_entries, KeyEntry, ProducerEntry, PRODUCER
 pub use piece::{cut, Piece, PIECE_BYTES_MAX, PIECE_HEADER_LEN};
 pub use scan::{Claim, Event, Scan};
 pub use snapshot::{entries as snapshot_entries, pack as snapshot_pack, State};
+pub use thin::{has_slot, reshape, Reshaped, SlotBits, Thin};
 pub(crate) use window::verify_all;
 pub use window::{build, find_key, seal, Window};
 

@@ -10,9 +10,9 @@ pub const PIECE_HEADER_LEN: usize = 16;
 /// Log bytes of the longest piece.
 pub const PIECE_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX - PIECE_HEADER_LEN;
 /// What stands for "no envelope begins in this piece".
-const NONE: u32 = 0xff_ffff;
+pub(super) const NONE: u32 = 0xff_ffff;
 /// Version of a value that is a header alone: the positions that it states were cleaned.
-const CLEANED: u8 = 2;
+pub(super) const CLEANED: u8 = 2;
 
 /// Log bytes of one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@
 //! Bounds: an envelope and a following one are held at most, and a length that two later values contradict is not waited
 //! for, so every byte is hashed a few times at worst.
 use super::piece::{self, Piece};
+use super::thin::Thin;
 use super::window::verify_all;
 use super::{u32_at, Damage};
 use crate::envelope::{Envelope, ENVELOPE_BYTES_MAX, ENVELOPE_LEN};
@@ -57,6 +58,13 @@ pub enum Event {
     },
     /// What lay there was needed no more, and was cleaned.
     Cleaned {
+        /// First position.
+        start: u64,
+        /// Where an envelope begins again.
+        end: u64,
+    },
+    /// Whole, verified envelopes, and positions between them whose batches other nodes have.
+    Thin {
         /// First position.
         start: u64,
         /// Where an envelope begins again.
@@ -163,7 +171,13 @@ impl Scan {
         self.end_cleaned(<[u8; 8]>::try_from(key).ok().map(u64::from_be_bytes), events);
         let cleaned = piece::cleaned(key, value);
         if let Some(range) = cleaned.filter(|range| range.start >= self.next) {
-            return self.go_over(range, events, &mut whole);
+            self.end_before(range.start, events, &mut whole);
+            self.cleaned = Some(range);
+            return;
+        }
+        if let Some(thin) = Thin::parse(key, value).filter(|thin| thin.lsn >= self.next) {
+            self.end_before(thin.lsn, events, &mut whole);
+            return self.read_thin(&thin, events, &mut whole);
         }
         let piece = match Piece::parse(key, value) {
             Ok(piece) if piece.lsn >= self.next => piece,
@@ -214,14 +228,13 @@ impl Scan {
         }
     }
 
-    /// Goes over positions that were cleaned: whole envelopes end before them, and begin after them.
-    fn go_over(
+    /// Reads up to a value that is cleaned or thin: whole envelopes end before it.
+    fn end_before(
         &mut self,
-        range: Range<u64>,
+        start: u64,
         events: &mut Vec<Event>,
         whole: &mut impl FnMut(u64, &Envelope, &[u8]),
     ) {
-        let start = range.start;
         self.walk(true, events, whole);
         if start > self.next {
             self.leap(start, events);
@@ -230,7 +243,53 @@ impl Scan {
         if let Some(Lost { from, reason, claim, .. }) = self.lost.take() {
             events.push(Event::Damaged { start: from, end: start, reason, claim });
         }
-        self.cleaned = Some(range);
+    }
+
+    /// Verifies each run by itself. Damage reaches to the next whole envelope that a length names, or to the end of its run.
+    fn read_thin(
+        &mut self,
+        thin: &Thin<'_>,
+        events: &mut Vec<Event>,
+        whole: &mut impl FnMut(u64, &Envelope, &[u8]),
+    ) {
+        let mut sound = thin.lsn;
+        for (mut lsn, mut bytes) in thin.runs() {
+            while !bytes.is_empty() {
+                let length = match self.verified(bytes) {
+                    Ok((envelope, length)) => {
+                        whole(lsn, &envelope, &bytes[..length]);
+                        self.batches += 1;
+                        self.records += u64::from(envelope.records_count);
+                        length
+                    }
+                    Err(Damage { reason }) => {
+                        let stated =
+                            bytes.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
+                        let is_right = bytes.get(stated..).is_some_and(|rest| self.verified(rest).is_ok());
+                        let length = if is_right { stated } else { bytes.len() };
+                        events.extend((sound < lsn).then_some(Event::Thin { start: sound, end: lsn }));
+                        sound = lsn + length as u64;
+                        events.push(Event::Damaged { start: lsn, end: sound, reason, claim: None });
+                        length
+                    }
+                };
+                (lsn, bytes) = (lsn + length as u64, &bytes[length..]);
+            }
+        }
+        events.extend((sound < thin.end).then_some(Event::Thin { start: sound, end: thin.end }));
+        self.forget(thin.end);
+        self.seen = self.seen.max(thin.end);
+        self.run = thin.end;
+    }
+
+    /// The envelope at the begin of some bytes, which have all of it, and its length.
+    fn verified(&self, bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
+        let checked = Envelope::check(bytes).map_err(|error| Damage::new(error.to_string()))?;
+        let (envelope, length) = checked.ok_or_else(|| Damage::new("envelope is incomplete"))?;
+        if self.verify_batches {
+            return verify_all(&bytes[..length]);
+        }
+        Ok((envelope, length))
     }
 
     /// Cleaned positions end where their value says, or before that where the next one has its key, damaged or not.

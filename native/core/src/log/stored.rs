@@ -148,6 +148,19 @@ impl Log {
         }
     }
 
+    /// What [`Log::last_expiry`] says of a batch, by its index alone.
+    #[must_use]
+    pub fn stored_expiry(&self, batch: &StoredBatch, lifespans: &Lifespans) -> Option<i64> {
+        let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return Some(i64::MIN) };
+        let (mut dated, mut last_ns) = (0, i64::MIN);
+        for run in lifespans.of(batch.topic_id, batch.partition, &(batch.base..batch.end())) {
+            dated += run.end().min(batch.end()) - run.first.max(batch.base);
+            last_ns = last_ns.max(self.run_expiry_ns(handle, run));
+        }
+        let ends = dated == u64::from(batch.records) && last_ns < i64::MAX;
+        ends.then(|| self.lapses.kept_until(batch.append_ns, last_ns))
+    }
+
     /// Counts a batch on disk.
     pub(super) fn gain(&mut self, handle: u32, weight: &Weight, append_ns: i64) {
         if weight.records == 0 {

@@ -1,0 +1,355 @@
+//! A thin piece of the log: one value for positions of which some were shed, since other nodes have their batches.
+//!
+//! In: values of the database `log`, slots to shed, batches that came back. Out: values that cover the same positions.
+//! Invariants: only whole batches of clients are shed; every envelope that stays or comes is verified, and has the same bytes
+//! under the same positions; a thin piece begins and ends between envelopes, and so does each of its runs.
+use super::piece::{self, Piece, PIECE_HEADER_LEN};
+use super::{u32_at, u64_at, Damage, VERSION};
+use crate::envelope::{Envelope, KIND_BATCH};
+use crate::limits::{DISK_VALUE_BYTES_MAX, SLOTS_COUNT};
+use std::ops::Range;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Version of such a value.
+const THIN: u8 = 3;
+/// The header of any piece, then the checksum of that and of the table of runs.
+const TABLE_AT: usize = PIECE_HEADER_LEN + 8;
+const RUN_LEN: usize = 8;
+/// Longer runs get pieces of their own: what LMDB's last page of them leaves empty is little then.
+const RUN_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX / 2;
+
+/// One bit for each slot; bit 0 of byte 0 is slot 0.
+pub type SlotBits = [u8; SLOTS_COUNT / 8];
+
+/// Whether a slot is among them.
+#[must_use]
+pub fn has_slot(slots: &SlotBits, slot: u16) -> bool {
+    slots.get(usize::from(slot / 8)).is_some_and(|bits| bits >> (slot % 8) & 1 == 1)
+}
+
+/// Positions of one value: runs of whole envelopes, and what was shed between them.
+#[derive(Clone, Copy, Debug)]
+pub struct Thin<'a> {
+    /// First position.
+    pub lsn: u64,
+    /// Position after the last.
+    pub end: u64,
+    table: &'a [u8],
+    bytes: &'a [u8],
+}
+
+impl<'a> Thin<'a> {
+    /// The thin piece under `key`. `None`: it is another value, or its header or table does not hold.
+    #[must_use]
+    pub fn parse(key: &[u8], value: &'a [u8]) -> Option<Self> {
+        let lsn = u64::from_be_bytes(key.try_into().ok()?);
+        let head = value.first_chunk::<TABLE_AT>().filter(|head| head[0] == THIN)?;
+        let (table, bytes) = value[TABLE_AT..].split_at_checked((u32_at(head, 0) >> 8) as usize * RUN_LEN)?;
+        let end = lsn.checked_add(u64::from(u32_at(head, 4))).filter(|&end| i64::try_from(end).is_ok())?;
+        if u64_at(head, 8) != lsn || lsn == end || checksum(head, table) != u64_at(head, PIECE_HEADER_LEN) {
+            return None;
+        }
+        let (mut free, mut taken) = (0, 0);
+        for run in table.chunks_exact(RUN_LEN) {
+            let (begin, total) = (u64::from(u32_at(run, 0)), u64::from(u32_at(run, 4)));
+            if begin < free || total <= taken {
+                return None;
+            }
+            (free, taken) = (begin + total - taken, total);
+        }
+        (free <= end - lsn && taken == bytes.len() as u64).then_some(Self { lsn, end, table, bytes })
+    }
+
+    /// Where each run begins, and its bytes.
+    pub fn runs(&self) -> impl Iterator<Item = (u64, &'a [u8])> + '_ {
+        (0..self.table.len() / RUN_LEN).map(|at| {
+            let (lsn, range) = self.run(at);
+            (lsn, &self.bytes[range])
+        })
+    }
+
+    /// Up to where it goes on as at `lsn`, and where in the value that byte is; `None`: it was shed.
+    #[must_use]
+    pub fn at(&self, lsn: u64) -> (u64, Option<usize>) {
+        for (begin, range) in (0..self.table.len() / RUN_LEN).map(|at| self.run(at)) {
+            let end = begin + range.len() as u64;
+            if lsn < begin {
+                return (begin, None);
+            }
+            if lsn < end {
+                return (end, Some(TABLE_AT + self.table.len() + range.start + (lsn - begin) as usize));
+            }
+        }
+        (self.end, None)
+    }
+
+    fn run(&self, at: usize) -> (u64, Range<usize>) {
+        let from = at.checked_sub(1).map_or(0, |before| u32_at(self.table, before * RUN_LEN + 4));
+        let lsn = self.lsn + u64::from(u32_at(self.table, at * RUN_LEN));
+        (lsn, from as usize..u32_at(self.table, at * RUN_LEN + 4) as usize)
+    }
+}
+
+fn checksum(head: &[u8], table: &[u8]) -> u64 {
+    xxh3_64_with_seed(table, xxh3_64_with_seed(&head[..PIECE_HEADER_LEN], 0))
+}
+
+/// Values that take the place of others.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Reshaped {
+    /// Positions with their values, ascending.
+    pub values: Vec<(u64, Vec<u8>)>,
+    /// How many more positions are shed than before; below 0: fewer.
+    pub shed_bytes: i64,
+}
+
+/// The same positions as `values` cover, without the batches of the slots `shed` inside of `range`, and with those in `fills`.
+///
+/// `range` begins and ends between envelopes; only the first and the last value reach beyond it. `fills` are envelopes by
+/// ascending position, each for a place that was shed. `None`: nothing would change.
+///
+/// # Errors
+/// When a value or an envelope does not hold, or a fill has no such place.
+pub fn reshape(
+    values: &[(&[u8], &[u8])],
+    range: &Range<u64>,
+    shed: &SlotBits,
+    fills: &[(u64, &[u8])],
+) -> Result<Option<Reshaped>, Damage> {
+    let Outline { before, spans, after } = Outline::of(values, range)?;
+    let mut packer = Packer::default();
+    packer.done.values.extend(before);
+    let (mut rest, mut is_changed) = (fills, !fills.is_empty());
+    for span in &spans {
+        match span {
+            Span::Cleaned(range) => packer.cleaned(range)?,
+            Span::Shed(range) => rest = packer.fill(range, rest)?,
+            Span::Bytes(lsn, bytes) => is_changed |= packer.sift(*lsn, bytes, shed)?,
+        }
+    }
+    if let Some((lsn, _)) = rest.first() {
+        return Err(Damage::new(format!("nothing was shed at {lsn}")));
+    }
+    packer.end_run()?;
+    packer.end_piece()?;
+    packer.done.values.extend(after);
+    Ok(is_changed.then_some(packer.done))
+}
+
+enum Span {
+    Bytes(u64, Vec<u8>),
+    Shed(Range<u64>),
+    Cleaned(Range<u64>),
+}
+
+/// What some values have inside of a range, and pieces for what they have beside it.
+#[derive(Default)]
+struct Outline {
+    before: Option<(u64, Vec<u8>)>,
+    spans: Vec<Span>,
+    after: Option<(u64, Vec<u8>)>,
+}
+
+impl Outline {
+    fn of(values: &[(&[u8], &[u8])], range: &Range<u64>) -> Result<Self, Damage> {
+        let (mut outline, mut at) = (Self::default(), range.start);
+        for &(key, value) in values {
+            let covered = if let Some(cleaned) = piece::cleaned(key, value) {
+                outline.spans.push(Span::Cleaned(cleaned.clone()));
+                cleaned
+            } else if let Some(thin) = Thin::parse(key, value) {
+                outline.take_thin(&thin);
+                thin.lsn..thin.end
+            } else {
+                outline.take_piece(&Piece::parse(key, value)?, range)
+            };
+            if covered.start != at || covered.is_empty() || covered.end > range.end {
+                return Err(Damage::new(format!("no log value goes on at {at} and ends by {}", range.end)));
+            }
+            at = covered.end;
+        }
+        if at != range.end {
+            return Err(Damage::new(format!("no log value has the positions from {at} to {}", range.end)));
+        }
+        Ok(outline)
+    }
+
+    /// Gives the positions of it that lie in the range.
+    fn take_piece(&mut self, piece: &Piece<'_>, range: &Range<u64>) -> Range<u64> {
+        let inside = piece.lsn.max(range.start)..piece.end().min(range.end);
+        if inside.is_empty() {
+            return inside;
+        }
+        let (from, to) = ((inside.start - piece.lsn) as usize, (inside.end - piece.lsn) as usize);
+        if from > 0 {
+            let first = piece.first.filter(|&first| (first as usize) < from);
+            self.before = Some(plain(piece.lsn, first, &piece.bytes[..from]));
+        }
+        if to < piece.bytes.len() {
+            self.after = Some(plain(inside.end, Some(0), &piece.bytes[to..]));
+        }
+        self.take_bytes(inside.start, &piece.bytes[from..to]);
+        inside
+    }
+
+    fn take_thin(&mut self, thin: &Thin<'_>) {
+        let mut at = thin.lsn;
+        for (lsn, bytes) in thin.runs().chain([(thin.end, &[][..])]) {
+            if at < lsn {
+                self.spans.push(Span::Shed(at..lsn));
+            }
+            if !bytes.is_empty() {
+                self.take_bytes(lsn, bytes);
+            }
+            at = lsn + bytes.len() as u64;
+        }
+    }
+
+    fn take_bytes(&mut self, lsn: u64, bytes: &[u8]) {
+        match self.spans.last_mut() {
+            Some(Span::Bytes(_, held)) => held.extend_from_slice(bytes),
+            _ => self.spans.push(Span::Bytes(lsn, bytes.to_vec())),
+        }
+    }
+}
+
+fn header(version: u8, number: u32, length: u64, lsn: u64) -> Vec<u8> {
+    let length = u32::try_from(length).expect("a window has fewer positions");
+    [&(number << 8 | u32::from(version)).to_le_bytes()[..], &length.to_le_bytes(), &lsn.to_le_bytes()]
+        .concat()
+}
+
+fn plain(lsn: u64, first: Option<u32>, bytes: &[u8]) -> (u64, Vec<u8>) {
+    let mut value = header(VERSION, first.unwrap_or(piece::NONE), bytes.len() as u64, lsn);
+    value.extend_from_slice(bytes);
+    (lsn, value)
+}
+
+/// The envelope at the begin of `bytes`, which lie at `lsn`, and its length.
+fn checked(lsn: u64, bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
+    let found = Envelope::check(bytes).map_err(|error| Damage::new(format!("log at {lsn}: {error}")))?;
+    found.ok_or_else(|| Damage::new(format!("log at {lsn}: an envelope is incomplete")))
+}
+
+/// Makes values of envelopes and of positions without any, which it is given in their order.
+#[derive(Default)]
+struct Packer {
+    done: Reshaped,
+    /// What the thin piece covers that is being made, its table and its bytes.
+    covered: Range<u64>,
+    table: Vec<u8>,
+    bytes: Vec<u8>,
+    /// Envelopes side by side that are in no piece yet, and where they begin.
+    run: Vec<u8>,
+    run_lsn: u64,
+}
+
+impl Packer {
+    /// Takes envelopes but for the batches of some slots; whether there were such.
+    fn sift(&mut self, lsn: u64, bytes: &[u8], shed: &SlotBits) -> Result<bool, Damage> {
+        let (mut at, before) = (0, self.done.shed_bytes);
+        while at < bytes.len() {
+            let begin = lsn + at as u64;
+            let (envelope, length) = checked(begin, &bytes[at..])?;
+            if envelope.kind == KIND_BATCH && has_slot(shed, envelope.slot) {
+                self.pass(begin..begin + length as u64)?;
+                self.done.shed_bytes += i64::try_from(length).expect("an envelope is bounded");
+            } else {
+                self.keep(begin, &bytes[at..at + length]);
+            }
+            at += length;
+        }
+        Ok(self.done.shed_bytes > before)
+    }
+
+    /// Takes positions that were shed, with the first `fills` as far as these begin there; gives the others.
+    fn fill<'a, 'b>(
+        &mut self,
+        range: &Range<u64>,
+        fills: &'a [(u64, &'b [u8])],
+    ) -> Result<&'a [(u64, &'b [u8])], Damage> {
+        let (here, rest) = fills.split_at(fills.iter().take_while(|(lsn, _)| *lsn < range.end).count());
+        let mut at = range.start;
+        for &(lsn, bytes) in here {
+            let end = lsn + bytes.len() as u64;
+            if lsn < at || end > range.end || checked(lsn, bytes)?.1 != bytes.len() {
+                return Err(Damage::new(format!("no batch of {} bytes was shed at {lsn}", bytes.len())));
+            }
+            self.pass(at..lsn)?;
+            self.keep(lsn, bytes);
+            self.done.shed_bytes -= i64::try_from(bytes.len()).expect("an envelope is bounded");
+            at = end;
+        }
+        self.pass(at..range.end)?;
+        Ok(rest)
+    }
+
+    fn keep(&mut self, lsn: u64, envelope: &[u8]) {
+        if self.run.is_empty() {
+            self.run_lsn = lsn;
+        }
+        self.run.extend_from_slice(envelope);
+    }
+
+    fn pass(&mut self, range: Range<u64>) -> Result<(), Damage> {
+        if !range.is_empty() {
+            self.end_run()?;
+            self.cover(range);
+        }
+        Ok(())
+    }
+
+    fn cleaned(&mut self, range: &Range<u64>) -> Result<(), Damage> {
+        self.end_run()?;
+        self.end_piece()?;
+        let value = header(piece::CLEANED, 0, range.end - range.start, range.start);
+        self.done.values.push((range.start, value));
+        Ok(())
+    }
+
+    fn cover(&mut self, range: Range<u64>) {
+        self.covered = if self.covered.is_empty() { range } else { self.covered.start..range.end };
+    }
+
+    fn end_run(&mut self) -> Result<(), Damage> {
+        let run = std::mem::take(&mut self.run);
+        if run.is_empty() {
+            return Ok(());
+        }
+        let size = TABLE_AT + self.table.len() + RUN_LEN + self.bytes.len() + run.len();
+        if run.len() > RUN_BYTES_MAX || size > DISK_VALUE_BYTES_MAX {
+            self.end_piece()?;
+        }
+        if run.len() > RUN_BYTES_MAX {
+            return self.cut(self.run_lsn, &run);
+        }
+        self.cover(self.run_lsn..self.run_lsn + run.len() as u64);
+        self.bytes.extend_from_slice(&run);
+        self.table.extend_from_slice(&((self.run_lsn - self.covered.start) as u32).to_le_bytes());
+        self.table.extend_from_slice(&(self.bytes.len() as u32).to_le_bytes());
+        Ok(())
+    }
+
+    fn end_piece(&mut self) -> Result<(), Damage> {
+        let Range { start, end } = std::mem::take(&mut self.covered);
+        let (table, bytes) = (std::mem::take(&mut self.table), std::mem::take(&mut self.bytes));
+        if start == end {
+            return Ok(());
+        }
+        if bytes.len() as u64 == end - start {
+            return self.cut(start, &bytes);
+        }
+        let head = header(THIN, (table.len() / RUN_LEN) as u32, end - start, start);
+        let sum = checksum(&head, &table).to_le_bytes();
+        self.done.values.push((start, [&head[..], &sum, &table, &bytes].concat()));
+        Ok(())
+    }
+
+    /// Pieces as a commit makes them.
+    fn cut(&mut self, lsn: u64, bytes: &[u8]) -> Result<(), Damage> {
+        for pair in piece::cut(lsn, &[bytes])? {
+            self.done.values.push((u64::from_be_bytes(super::field(&pair.key, 0)), pair.value.to_vec()));
+        }
+        Ok(())
+    }
+}

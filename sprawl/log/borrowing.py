@@ -1,0 +1,357 @@
+"""Batches that this log has shed, from the nodes that have them; and its own for those.
+
+In: batches that an index names. Out: their bytes, or what became of them. Invariants: what comes is verified, and is the
+batch that was asked for; a batch is lost only once every member has said that it lacks it; a low offset follows only that of a node
+with the slot in its share. Runs on the loop, reads on pool threads. Source: docs/design/shedding.md.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import groupby, islice, takewhile
+from typing import Final, Protocol, TypeVar
+
+from sprawl._native import Lifespans, Page
+from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
+from sprawl.limits import BORROW_AGAIN_S, BORROW_BYTES_MAX, RETIRE_BATCHES_MAX
+from sprawl.log.damages import Damages
+from sprawl.log.figures import DamagedRange
+from sprawl.log.reads import ColdWant, FindCold, Parts, Want, page_of
+from sprawl.log.retention import Stored
+from sprawl.log.shed import Batch, Slots
+from sprawl.log.store import Absent, Cleaned, LogStore, Shed
+from sprawl.log.windows import Located, Windows
+from sprawl.model import Absence, short_id
+
+_log: Final = logging.getLogger("sprawl.log")
+# Where a batch begins in its envelope: with its first offset.
+_BASE: Final = slice(64, 72)
+_NOBODY: Final = "no node has it any more"
+
+T = TypeVar("T")
+
+Asked = Sequence[tuple[int, int, Sequence[int]]]
+"""Topic id and partition, with the offsets at which batches begin."""
+
+Envelopes = tuple[bytes, int]
+"""Some of a slot, and the sequence behind them."""
+
+
+class Lenders(Protocol):
+    """The other members; ``sprawl.cluster.shares.Shares``. Questions raise SprawlError while one does not answer."""
+
+    def lenders(self) -> Mapping[str, Slots]:
+        """All of them with their shares. Raises Unavailable while it is not known who they are."""
+
+    async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
+        """What a node has of some batches, in their order."""
+
+    async def stream(self, node_id: str, slot: int, first: int, end: int) -> Envelopes | Absence:
+        """What it has of a slot from a sequence on."""
+
+
+class Engine(Protocol):
+    """Who knows what is still needed."""
+
+    def is_known(self, topic_id: int) -> bool:
+        """Whether a topic is not forgotten."""
+
+    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
+        """Whether a batch that ends there lies above the low offset of a known partition."""
+
+    def discard(
+        self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
+    ) -> None:
+        """Raises a low offset over batches on disk."""
+
+
+class Look(Protocol):
+    """Runs a function on a pool thread; where it meets a damaged index, once more after that was built again."""
+
+    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
+        """Its result."""
+
+
+@dataclass(slots=True)
+class Borrowed:
+    """Bytes of batches by their position here; those that may be had later, and why not now; those that nobody has.
+
+    What is none of these lies in the cloud, or is needed no more.
+    """
+
+    found: dict[int, bytes] = field(default_factory=dict)
+    pending: list[Batch] = field(default_factory=list)
+    why: str = ""
+    lost: list[Batch] = field(default_factory=list)
+
+
+class Borrowing:
+    """Made with the tier; ``lenders`` is set once the node has links.
+
+    ``seal`` returns once windows have all that was appended; ``slot_of`` gives the slot of a partition, None for a forgotten one.
+    """
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        engine: Engine,
+        damages: Damages,
+        *,
+        look: Look,
+        seal: Callable[[], Awaitable[object]],
+        slot_of: Callable[[int, int], int | None],
+        find_cold: FindCold | None,
+    ) -> None:
+        self.lenders: Lenders | None = None
+        self.borrowed_bytes = 0
+        self._store = store
+        self._windows = windows
+        self._engine = engine
+        self._damages = damages
+        self._look = look
+        self._seal = seal
+        self._slot_of = slot_of
+        self._find_cold = find_cold
+        self._turn = 0
+
+    # --- For this node. ---
+
+    async def page(self, want: Want, parts: Parts) -> Page | ColdWant:
+        """The page of which these parts were read here, as far as others have the rest.
+
+        Raises Unavailable where the first of it cannot be had now.
+        """
+        topic_id, partition, *_ = want
+        slot = self._slot_of(topic_id, partition) or 0
+        shed = [
+            Batch(one.lsn, one.length, slot, topic_id, partition, one.base, one.records)
+            for one, part in zip(parts.located, parts.data, strict=True)
+            if isinstance(part, Shed)
+        ]
+        got = await self.fetch(shed)
+        lost = {batch.lsn: (batch.base, batch.base + batch.records) for batch in got.lost}
+        missing = [
+            one
+            for one in shed
+            if one.lsn not in got.found and one.lsn not in lost and self._needs(one)
+        ]
+        if missing and missing[0].lsn == parts.located[0].lsn:
+            return await self._in_cloud(want, missing[0], got.why)
+        end = missing[0].base if missing else parts.end
+        located = [one for one in parts.located if one.base < end]
+        data: list[bytes | Absent] = [
+            got.found.get(part.lsn, Cleaned(part.lsn, part.end_lsn))
+            if isinstance(part, Shed)
+            else part
+            for part in parts.data[: len(located)]
+        ]
+        gaps = [gap for gap in lost.values() if gap[0] < end]
+        whole = Parts(end, located, data, gaps)
+        return await self._look(partial(page_of, self._windows, want, whole, self._damages.note))
+
+    async def _in_cloud(self, want: Want, batch: Batch, why: str) -> ColdWant:
+        """Where the cloud has a batch that no node gives. Raises Unavailable where it has not."""
+        find = self._find_cold
+        if find is not None:
+            cold = await self._look(partial(find, batch.topic_id, batch.partition, batch.base, 0))
+            if cold is not None and cold.first <= batch.base:
+                return ColdWant(want, cold, min(cold.last + 1, want[4]))
+        raise Unavailable(f"offset {batch.base} lies on other nodes: {why}", retry_after_s=1)
+
+    async def fetch(self, wanted: Sequence[Batch]) -> Borrowed:
+        """Asks for batches, of ``BORROW_BYTES_MAX`` at most: first those who have their slots in their share, then all others.
+
+        Raises Unavailable while it is not known who these are.
+        """
+        got = Borrowed()
+        left = {batch.lsn: batch for batch in wanted if self._needs(batch)}
+        if not left:
+            return got
+        others, shares = self._others()
+        given_up: set[int] = set()
+        moved: set[int] = set()
+        silent: set[str] = set()
+        for is_share in (True, False):
+            for node_id, share in shares:
+                some = [one for one in left.values() if bool(share >> one.slot & 1) == is_share]
+                if not some or node_id in silent:
+                    continue
+                try:
+                    answers = await self._ask(others, node_id, some)
+                except SprawlError as error:
+                    silent.add(node_id)
+                    got.why = f"node {short_id(node_id)} may have it: {error.detail}"
+                    continue
+                for batch, answer in answers:
+                    if isinstance(answer, bytes):
+                        got.found[left.pop(batch.lsn).lsn] = answer
+                    elif answer == Absence.MOVED:
+                        moved.add(batch.lsn)
+                    elif answer == Absence.GONE and is_share:
+                        given_up.add(batch.lsn)
+        self.borrowed_bytes += sum(map(len, got.found.values()))
+        await self._discard([one for one in left.values() if one.lsn in given_up - moved])
+        await self._sort_out(got, [one for one in left.values() if self._needs(one)], moved)
+        return got
+
+    async def _sort_out(self, got: Borrowed, left: Sequence[Batch], moved: set[int]) -> None:
+        """Says what became of batches that nobody gave."""
+        if moved.intersection(batch.lsn for batch in left):
+            # By its own windows alone a node learns of moves.
+            await self._seal()
+        is_silent = bool(got.why)
+        for batch in await self._look(
+            lambda: [one for one in left if not self._is_cold(*one[3:6])]
+        ):
+            if is_silent or batch.lsn in moved:
+                got.why = got.why or "it has just moved to the cloud"
+                got.pending.append(batch)
+                continue
+            got.lost.append(batch)
+            end = batch.base + batch.records
+            if self._damages.note_everywhere(DamagedRange(*batch[3:6], end, _NOBODY)):
+                _log.error(
+                    "damaged log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
+                    *batch[3:6],
+                    end,
+                    _NOBODY,
+                )
+
+    async def _ask(
+        self, others: Lenders, node_id: str, some: Sequence[Batch]
+    ) -> list[tuple[Batch, bytes | Absence]]:
+        """What a node says of each; what does not hold it lacks."""
+        ordered = sorted(some, key=lambda batch: batch[3:6])
+        asked = [
+            (*place, [batch.base for batch in same])
+            for place, same in groupby(ordered, lambda batch: (batch.topic_id, batch.partition))
+        ]
+        answers = await others.batches(node_id, asked)
+        return await self._look(lambda: list(map(_verified, ordered, answers)))
+
+    async def _discard(self, gone: Sequence[Batch]) -> None:
+        """Raises low offsets over batches, as one has that was to keep them."""
+        ends: dict[tuple[int, int], int] = {}
+        for batch in gone:
+            place = batch.topic_id, batch.partition
+            ends[place] = max(ends.get(place, 0), batch.base + batch.records)
+        for place, end in ends.items():
+            offset = 0
+            while found := await self._look(partial(self._oldest, place, offset, end)):
+                self._engine.discard(place, *found)
+                offset = found[0][-1][0] + found[0][-1][1]
+
+    def _oldest(
+        self, place: tuple[int, int], offset: int, end: int
+    ) -> tuple[list[Stored], Lifespans] | None:
+        """The next batches of a partition between two offsets; None where there are none."""
+        below = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
+        located = list(islice(below, RETIRE_BATCHES_MAX))
+        stored = [(batch.base, batch.records, batch.length, batch.append_ns) for batch in located]
+        return (stored, self._windows.lifespans_of(*place, located)) if located else None
+
+    async def stream(self, slot: int, first: int, end: int) -> Envelopes | None:
+        """Envelopes of a slot from a sequence on; None where they are gone.
+
+        Raises Unavailable, after a moment, while one does not answer that may have them.
+        """
+        others, shares = self._others()
+        why, is_gone = "", False
+        for node_id, share in sorted(shares, key=lambda one: not one[1] >> slot & 1):
+            try:
+                found = await others.stream(node_id, slot, first, end)
+            except SprawlError as error:
+                why = f"node {short_id(node_id)} may have it: {error.detail}"
+                continue
+            if not isinstance(found, Absence):
+                self.borrowed_bytes += len(found[0])
+                return found
+            is_gone = is_gone or (found == Absence.GONE and bool(share >> slot & 1))
+        if is_gone or not why:
+            return None
+        await asyncio.sleep(BORROW_AGAIN_S)
+        raise Unavailable(f"sequence {first} lies on other nodes: {why}", retry_after_s=1)
+
+    def _others(self) -> tuple[Lenders, list[tuple[str, Slots]]]:
+        """Whom to ask, each time another one first."""
+        if self.lenders is None:
+            raise Unavailable("this node is in no cluster yet", retry_after_s=1)
+        shares = sorted(self.lenders.lenders().items())
+        self._turn = (self._turn + 1) % max(1, len(shares))
+        return self.lenders, shares[self._turn :] + shares[: self._turn]
+
+    def _needs(self, batch: Batch) -> bool:
+        return self._engine.is_needed(batch.topic_id, batch.partition, batch.base + batch.records)
+
+    def _is_cold(self, topic_id: int, partition: int, offset: int) -> bool:
+        cold = self._find_cold and self._find_cold(topic_id, partition, offset, 0)
+        return cold is not None and cold.first <= offset
+
+    # --- For others. ---
+
+    async def lend(self, asked: Asked) -> list[bytes | Absence]:
+        """What this log has of some batches. Raises InvalidRequest for more than ``BORROW_BYTES_MAX``."""
+        found, may_come = await self._look(partial(self._read, asked))
+        if may_come:
+            await self._seal()
+            found, _ = await self._look(partial(self._read, asked))
+        return found
+
+    def _read(self, asked: Asked) -> tuple[list[bytes | Absence], bool]:
+        """The same of windows, and whether some may be among what no window has yet."""
+        named = [
+            (topic_id, partition, base, batch)
+            for topic_id, partition, bases in asked
+            for base, batch in zip(bases, self._located(topic_id, partition, bases), strict=True)
+        ]
+        ranges = [(one.lsn, one.length) for *_, base, one in named if one and one.base == base]
+        if (size := sum(length for _, length in ranges)) > BORROW_BYTES_MAX:
+            raise InvalidRequest(f"{size} bytes exceed borrow_bytes_max {BORROW_BYTES_MAX}")
+        parts = iter(self._store.read_ranges(ranges))
+        found: list[bytes | Absence] = []
+        may_come = False
+        for topic_id, partition, base, batch in named:
+            part = next(parts) if batch and batch.base == base else None
+            found.append(part if isinstance(part, bytes) else self._why(topic_id, partition, base))
+            is_open = batch is None and found[-1] == Absence.LACKING
+            may_come = may_come or (is_open and self._engine.is_known(topic_id))
+        return found, may_come
+
+    def _located(
+        self, topic_id: int, partition: int, bases: Sequence[int]
+    ) -> Iterator[Located | None]:
+        """For each offset the batch that holds it, or the next one."""
+        batches: Iterator[Located] = iter(())
+        end = -1
+        for base in bases:
+            if base != end:
+                batches = self._windows.batches(topic_id, partition, base)
+            batch = next(batches, None)
+            end = batch.end if batch and batch.base == base else -1
+            yield batch
+
+    def _why(self, topic_id: int, partition: int, base: int) -> Absence:
+        if not self._engine.is_known(topic_id):
+            return Absence.LACKING
+        if not self._engine.is_needed(topic_id, partition, base + 1):
+            return Absence.GONE
+        return Absence.MOVED if self._is_cold(topic_id, partition, base) else Absence.LACKING
+
+
+def _verified(batch: Batch, answer: bytes | Absence) -> tuple[Batch, bytes | Absence]:
+    if isinstance(answer, Absence):
+        return batch, answer
+    end = batch.base + batch.records
+    try:
+        if len(answer) != batch.length or int.from_bytes(answer[_BASE], "big") != batch.base:
+            raise ValueError("it is another batch")  # as the page says it
+        Page((batch.topic_id, batch.partition, batch.base, 0, end, 0), end, [answer], [])
+    except (ValueError, LogDamaged) as error:
+        _log.warning(
+            "another node cannot give topic id %x, partition %d, offset %d: %s", *batch[3:6], error
+        )
+        return batch, Absence.LACKING
+    return batch, answer

@@ -1,0 +1,304 @@
+"""Has the windows of a holder lack what three others have, and have all of its own share.
+
+In: the share of this node, words of the others, sealed windows. Out: windows that are rewritten, a bounded part at a
+time. Invariants: a slot is shed only under the table by which three have vouched for it, and counts as shed from that moment;
+it counts as whole once all that is needed and that anybody has is back; one window at a time changes, and none while another
+node copies the log. Source: docs/design/shedding.md.
+"""
+
+import asyncio
+import logging
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, Protocol
+
+from sprawl.clock import SECOND_NS
+from sprawl.errors import LogDamaged, SprawlError, Unavailable
+from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
+from sprawl.log.borrowing import Borrowing, Look
+from sprawl.log.committer import Committer
+from sprawl.log.shed import (
+    Batch,
+    Lack,
+    Lacks,
+    Slots,
+    batches_of,
+    lack_state,
+    plan_step,
+    slots_of,
+    steps_of,
+)
+from sprawl.log.store import FORMAT, LogStore, Shed
+from sprawl.log.windows import Window, Windows, newest_sequences
+from sprawl.model import Share
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class Holders(Protocol):
+    """The nodes that hold the log; ``sprawl.cluster.shares.Shares``."""
+
+    @property
+    def share(self) -> Share | None:
+        """That of this node by the newest table; None while it is no holder, or does not know."""
+
+    async def vouched(self, share: Share) -> Mapping[int, int]:
+        """Slots of other shares, each with the sequence below which three have all of it, by the table of ``share``."""
+
+
+class Tier(Protocol):
+    """The disk tier around it."""
+
+    @property
+    def state(self) -> str:
+        """``ok``, ``warning`` or ``refusing``, by its bound."""
+
+    async def put_states(
+        self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
+    ) -> None:
+        """Puts named states, deletes others; synced on return."""
+
+    async def write_lows(self) -> None:
+        """Makes low offsets durable."""
+
+
+class Shedding:
+    """Made with the tier; ``run`` is a task of a node that has links.
+
+    A window is shed once it ends at ``tail_lsn()`` or before, and is ``age_s`` old or the disk is short of room.
+    """
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        lacks: Lacks,
+        committer: Committer,
+        borrowing: Borrowing,
+        tier: Tier,
+        *,
+        look: Look,
+        tail_lsn: Callable[[], int],
+        is_lent: Callable[[], bool],
+        now_ns: Callable[[], int],
+        age_s: float,
+    ) -> None:
+        self.holders: Holders | None = None
+        self._store = store
+        self._windows = windows
+        self._lacks = lacks
+        self._committer = committer
+        self._borrowing = borrowing
+        self._tier = tier
+        self._look = look
+        self._tail_lsn = tail_lsn
+        self._is_lent = is_lent
+        self._now_ns = now_ns
+        self._age_ns = int(age_s * SECOND_NS)
+        self._is_busy = asyncio.Lock()
+        # By where they begin: windows that have nothing but a share, and those that rest after a try until some time.
+        self._thin: dict[int, Slots] = {}
+        self._resting: dict[int, int] = {}
+        self._told = ""
+
+    @property
+    def lacking(self) -> Slots:
+        """The slots of its share of which this node lacks something."""
+        share = self.holders.share if self.holders is not None and self._lacks else None
+        return 0 if share is None else self._lacks.slots & share.slots
+
+    async def run(self) -> None:
+        """Sheds and refills until it is cancelled."""
+        while True:
+            await asyncio.sleep(SHED_LOOK_S)
+            await self.round()
+
+    async def round(self) -> None:
+        """Looks at each window once; what cannot be done now is tried again in a later round."""
+        await self._forget_gone()
+        holders = self.holders
+        share = None if holders is None else holders.share
+        if holders is None or share is None or not (share.may_shed or self._lacks):
+            return
+        # One word serves all windows: these were there before it.
+        words: list[Mapping[int, int]] = []
+
+        async def vouched() -> Mapping[int, int]:
+            words[:] = words or [await holders.vouched(share)]
+            return words[0]
+
+        for window in self._windows.all:
+            if holders.share is not share:
+                return
+            if self._now_ns() < self._resting.get(window.first_lsn, 0) or self._is_lent():
+                continue
+            try:
+                await self._tend(window, share, vouched)
+            except SprawlError as error:
+                self._resting[window.first_lsn] = self._now_ns() + SHED_AGAIN_S * SECOND_NS
+                self._tell(window, error)
+
+    @asynccontextmanager
+    async def whole(self, window: Window, slots: Slots) -> AsyncIterator[None]:
+        """Inside of it a window has all that is needed of some slots. Raises Unavailable, LogDamaged."""
+        async with self._is_busy:
+            await self._refill(window, slots)
+            yield
+
+    async def forget(self, window: Window) -> None:
+        """A window that was whole has been cleaned: what was shed of it is needed no more."""
+        self._thin.pop(window.first_lsn, None)
+        if names := self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn):
+            await self._tier.put_states({}, names)
+
+    async def _forget_gone(self) -> None:
+        """Forgets the windows that were dropped."""
+        windows = self._windows.all
+        first_lsn = windows[0].first_lsn if windows else self._tail_lsn()
+        for known in (self._thin, self._resting):
+            for gone in [lsn for lsn in known if lsn < first_lsn]:
+                del known[gone]
+        # A copy that is under way may have the window yet.
+        if not self._is_lent() and (names := self._lacks.forget(lambda lsn: lsn < first_lsn)):
+            await self._tier.put_states({}, names)
+
+    async def _tend(
+        self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
+    ) -> None:
+        """Sheds first: that makes room."""
+        try:
+            if share.may_shed and self._is_due(window, share):
+                await self._shed(window, share, vouched)
+        finally:
+            if self._lacks.of(window).slots & share.slots and self._tier.state != "refusing":
+                async with self._is_busy:
+                    await self._refill(window, share.slots)
+
+    def _is_due(self, window: Window, share: Share) -> bool:
+        if self._thin.get(window.first_lsn) == share.slots or window.end_lsn > self._tail_lsn():
+            return False
+        return self._tier.state != "ok" or self._now_ns() - window.newest_ns >= self._age_ns
+
+    async def _shed(
+        self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
+    ) -> None:
+        """Sheds what three others have; raises Unavailable where more is to go."""
+        newest = await self._look(partial(newest_sequences, self._store, window))
+        lack = self._lacks.of(window)
+        surplus = slots_of(newest) & ~share.slots & ~(lack.slots if lack.is_settled else 0)
+        ends = await vouched() if surplus else {}
+        going = surplus & slots_of(slot for slot, at in newest.items() if at < ends.get(slot, 0))
+        async with self._is_busy:
+            if going:
+                await self._drop(window, share, going)
+            if going != surplus:
+                count = (surplus & ~going).bit_count()
+                raise _Passing(f"not three others have all of {count} slots", retry_after_s=1)
+            # The mover may have refilled something while others were asked.
+            if not lack.slots & ~self._lacks.of(window).slots:
+                self._thin[window.first_lsn] = share.slots
+
+    async def _drop(self, window: Window, share: Share, going: Slots) -> None:
+        """Rewrites a window without the batches of some slots."""
+        # Without its index nobody could tell what to get back.
+        await self._look(partial(self._windows.require_whole, window))
+        steps = await self._look(partial(steps_of, self._store, window))
+        async with self._rewriting(window):
+            assert self.holders is not None, "who has a share has holders"
+            if self.holders.share is not share:
+                raise _Passing("the slot table is another one by now", retry_after_s=1)
+            before = self._lacks.of(window)
+            # At once: from here on this node vouches for none of them, whatever table comes.
+            self._lacks.put(window, Lack(before.slots | going, before.shed_bytes, is_settled=False))
+            raised = await self._look(partial(self._store.raised_format, FORMAT))
+            await self._tier.put_states(lack_state(window, self._lacks.of(window)) | raised)
+        for step in steps:
+            await self._rewrite(window, step, going, ())
+        is_settled = before.is_settled or not before.slots & ~going
+        await self._note(window, self._lacks.of(window)._replace(is_settled=is_settled))
+
+    async def _refill(self, window: Window, slots: Slots) -> None:
+        """Has a window lack nothing of some slots; raises Unavailable where it still does."""
+        before = self._lacks.of(window)
+        if not (wanted := before.slots & slots):
+            return
+        await self._look(partial(self._windows.require_whole, window))
+        batches = await self._look(partial(batches_of, self._store, window, wanted))
+        self._thin.pop(window.first_lsn, None)
+        await self._note(window, before._replace(is_settled=False))
+        pending, why = 0, ""
+        for step in await self._look(partial(steps_of, self._store, window)):
+            inside = batches[bisect_left(batches, step[:1]) : bisect_left(batches, step[1:])]
+            got = await self._borrowing.fetch(await self._look(partial(self._missing, inside)))
+            if got.found:
+                await self._rewrite(window, step, 0, sorted(got.found.items()))
+            if got.pending:
+                pending, why = pending | slots_of(batch.slot for batch in got.pending), got.why
+        # What was not asked for lies below a low offset, and has to stay there after a crash.
+        await self._tier.write_lows()
+        left = before.slots & ~wanted | pending
+        is_settled = not left or (before.is_settled and not pending)
+        await self._note(window, Lack(left, self._lacks.of(window).shed_bytes, is_settled))
+        if pending:
+            raise Unavailable(f"{pending.bit_count()} slots lack batches: {why}", retry_after_s=1)
+
+    def _missing(self, batches: Sequence[Batch]) -> list[Batch]:
+        """Those of them that are shed."""
+        parts = self._store.read_ranges([(batch.lsn, 1) for batch in batches])
+        return [one for one, part in zip(batches, parts, strict=True) if isinstance(part, Shed)]
+
+    async def _rewrite(
+        self, window: Window, step: tuple[int, int], shed: Slots, fills: Sequence[tuple[int, bytes]]
+    ) -> None:
+        """One transaction; then publishes have the disk for as long."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        async with self._rewriting(window):
+            planned = await self._look(partial(plan_step, self._store, step, shed, fills))
+            if planned is None:
+                return
+            rewrite, more_bytes = planned
+            lack = self._lacks.of(window)
+            lack = lack._replace(shed_bytes=lack.shed_bytes + more_bytes)
+            self._windows.is_thinned = True
+            done: asyncio.Future[bool] = loop.create_future()
+            self._committer.rewrite(rewrite, lack_state(window, lack), done.set_result)
+            if not await asyncio.shield(done):
+                raise Unavailable("the disk has no room to rewrite it", retry_after_s=1)
+            self._lacks.put(window, lack)
+        if self._tier.state == "ok":
+            await asyncio.sleep(loop.time() - began_s)
+
+    async def _note(self, window: Window, lack: Lack) -> None:
+        """Has this count once it is synced; a window that lacks nothing has no state."""
+        async with self._rewriting(window):
+            if lack.slots or lack.shed_bytes:
+                await self._tier.put_states(lack_state(window, lack))
+                self._lacks.put(window, lack)
+            else:
+                await self._tier.put_states({}, list(lack_state(window, lack)))
+                self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn)
+
+    @asynccontextmanager
+    async def _rewriting(self, window: Window) -> AsyncIterator[None]:
+        """Nobody else changes windows inside of it. Raises Unavailable where this one must not be changed."""
+        async with self._windows.rewriting:
+            if window not in self._windows.all:
+                raise _Passing("it was dropped or cleaned meanwhile", retry_after_s=1)
+            if self._is_lent():
+                raise _Passing("another node copies the log", retry_after_s=1)
+            yield
+
+    def _tell(self, window: Window, error: SprawlError) -> None:
+        """One line for what somebody may have to mend, until there is another reason."""
+        is_passing = isinstance(error, _Passing) or window not in self._windows.all
+        why = error.detail if isinstance(error, LogDamaged) else error.detail.partition(": ")[2]
+        level = logging.DEBUG if is_passing or why == self._told else logging.WARNING
+        _log.log(level, "window %d stays as it is for now: %s", window.first_lsn, error.detail)
+        self._told = self._told if is_passing else why
+
+
+class _Passing(Unavailable):
+    """What ends by itself, and leaves no message with fewer copies."""
