@@ -18,8 +18,18 @@ fi
 require_compiler
 require_rust
 mkdir -p build
-(cd native && exec cargo test --locked --package sprawl-core) >build/tests-rust.log 2>&1 &
+# In a process group of their own, so that compilers and test programs end with cargo when this script ends before them.
+set -m
+(cd native && exec cargo test --locked --package sprawl-core) </dev/null >build/tests-rust.log 2>&1 &
 rust=$!
+set +m
+end_rust() {
+  if jobs -pr | grep -x "$rust" >/dev/null; then
+    kill -- "-$rust" 2>/dev/null || true
+    wait "$rust" 2>/dev/null || true
+  fi
+}
+trap end_rust EXIT
 scripts/setup.sh dev
 # The first time this takes minutes; what is lacking the block at the end says.
 scripts/minio.sh build >/dev/null || true

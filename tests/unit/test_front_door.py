@@ -1,14 +1,18 @@
 """The scripts behind ``make``: what they refuse and how, and that what they derive is up to date."""
 
+import contextlib
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from scripts import image_by_hand
+from tests.cluster.conftest import until
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -67,6 +71,38 @@ def test_no_python_is_one_line_per_distribution(tmp_path: Path) -> None:
     answer = _lib(_tools(tmp_path / "bin", python3="exit 127"), "find_python")
     assert answer.returncode == 1
     assert "Debian, Ubuntu:  sudo apt install python3 python3-venv" in answer.stderr
+
+
+@pytest.mark.parametrize(("ending", "status"), [("exit 3", 3), ("kill $PPID", -15)])
+def test_rust_tests_end_with_a_set_up_that_fails_or_is_ended(
+    tmp_path: Path, ending: str, status: int
+) -> None:
+    path = _tools(
+        tmp_path / "bin",
+        cc="exit 0",
+        rustc="echo 'rustc 1.85.0 (4d91de4e4 2025)'",
+        cargo='[ "$1" = test ] || exit 0; sleep 600 & echo $$ $! >../begun; wait',
+    )
+    _tools(tmp_path / "scripts", setup_sh=f"cat begun >pids; {ending}")
+    for name in ("test.sh", "lib.sh"):
+        shutil.copy(ROOT / "scripts" / name, tmp_path / "scripts")
+    (tmp_path / "native").mkdir()
+    os.mkfifo(tmp_path / "begun")
+    env = {"PATH": f"{path}:{os.environ['PATH']}"}
+    answer = subprocess.run([tmp_path / "scripts/test.sh"], check=False, env=env)
+    cargo, compiler = map(int, (tmp_path / "pids").read_text().split())
+    try:
+        until(lambda: not (_lives(cargo) or _lives(compiler)), 10)
+    finally:
+        for pid in filter(_lives, (cargo, compiler)):
+            os.kill(pid, signal.SIGKILL)
+    assert answer.returncode == status
+
+
+def _lives(pid: int) -> bool:
+    with contextlib.suppress(psutil.NoSuchProcess):
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    return False
 
 
 def _stamp(folder: Path) -> str:
