@@ -1359,6 +1359,7 @@ class Subscription:
         topics: Sequence[str],
         *,
         slot: int | None,
+        consumers_settle: bool,
         dead_letter: str,
         ack_seal: AckSeal,
         in_flight_max: int,
@@ -1371,6 +1372,7 @@ class Subscription:
         """A subscription that begins with the first record of every topic that matches.
 
         ``slot``: where its records lie; None: with the home, as earlier versions have them.
+        ``consumers_settle``: else the node does, and the ends of leases are not written for a later leader.
         ``dead_letter``: the topic of its dead letters, which only a name matches, no pattern.
         ``ack_seal``: what signs its ack ids.
         ``attempts_max`` 0: no bound. ``drops_oldest``: at ``in_flight_max`` a new record takes the place of the

@@ -72,6 +72,8 @@ pub struct Subscription {
     id: u64,
     /// Where its records lie; `None`: with the home, as earlier versions have them.
     slot: Option<u16>,
+    /// Whether consumers say themselves what became of a message; else this node does, and no lease outlives it.
+    consumers_settle: bool,
     seal: Py<AckSeal>,
     inner: Mutex<State>,
 }
@@ -117,15 +119,21 @@ impl Subscription {
         self.slot.unwrap_or(HOME_SLOT)
     }
 
+    /// Whether another node may have it next.
+    fn is_shared(&self, log: &Log) -> bool {
+        self.slot.is_some() && log.has_replicas()
+    }
+
     /// Whether a later leader may go on with its leases.
     fn keeps_leases(&self, log: &Log) -> bool {
-        self.slot.is_some() && log.has_replicas()
+        self.consumers_settle && self.is_shared(log)
     }
 
     /// Records with what is to be written.
     fn records(&self, log: &Log, states: Vec<Unsaved>) -> impl Iterator<Item = Record> + '_ {
-        let keeps_leases = self.keeps_leases(log);
-        let states = states.into_iter().filter(move |(kept, ..)| keeps_leases || *kept == Kept::Progress);
+        // Also one that keeps no leases forgets them: it may have kept some with an earlier configuration.
+        let is_shared = self.is_shared(log);
+        let states = states.into_iter().filter(move |(kept, ..)| is_shared || *kept == Kept::Progress);
         states.map(|(kept, topic_id, partition, state)| (self.key(kept, topic_id, partition), state))
     }
 
@@ -198,13 +206,14 @@ fn outcome(done: Result<(), Ineffective>) -> &'static str {
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, slot, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers))]
+    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers))]
     #[allow(clippy::too_many_arguments)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
         id: u64,
         topics: Vec<String>,
         slot: Option<u16>,
+        consumers_settle: bool,
         dead_letter: String,
         ack_seal: Py<AckSeal>,
         in_flight_max: usize,
@@ -227,7 +236,7 @@ impl Subscription {
         let mut subscription = core::Subscription::new(id, topics, dead_letter, policy, filter);
         subscription.adopt_all(&engine.get().lock().edge.log);
         let inner = Mutex::new(State { subscription, given: Given::default(), told: Counts::default() });
-        Self { engine, id, slot, seal: ack_seal, inner }
+        Self { engine, id, slot, consumers_settle, seal: ack_seal, inner }
     }
 
     fn seek(&self, start: &str, now_ns: i64) -> PyResult<()> {

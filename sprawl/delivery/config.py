@@ -60,6 +60,11 @@ class SubscriptionConfig:
     hold_retention: bool = False
 
     @property
+    def consumers_settle(self) -> bool:
+        """Whether consumers say themselves what became of a message: only their leases outlive a leader."""
+        return self.ack == "explicit" and self.push is None
+
+    @property
     def retry_ns(self) -> list[int]:
         """The retry schedule in nanoseconds."""
         return [int(step * SECOND_NS) for step in self.retry]

@@ -121,6 +121,7 @@ def new_native(
         number,
         config.topics,
         slot=slot,
+        consumers_settle=config.consumers_settle,
         dead_letter=config.dead_letter,
         ack_seal=ack_seal,
         in_flight_max=config.max_in_flight,

@@ -147,7 +147,7 @@ class Subscriptions:
         for number, of in stored:
             live = self._live(number, of.name, of.config)
             live.is_paused = of.is_paused
-            inherits = keeps_leases and of.config.ack == "explicit" and of.config.push is None
+            inherits = keeps_leases and of.config.consumers_settle
             for place, state in of.progress.items():
                 if inherits:
                     live.native.inherit(*place, state, of.leases.get(place, b""))

@@ -7,7 +7,7 @@ import pytest
 
 from sprawl._native import decode_envelopes
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.config import PushConfig, SubscriptionConfig
 from sprawl.delivery.groups import slot_of_group
 from sprawl.delivery.records import by_slot, slot_of_subscription
 from sprawl.delivery.registry import Listed, Registry
@@ -17,6 +17,10 @@ from tests.unit.delivery.shared_log import Node, SharedLog
 WORK: Final = slot_of_subscription("work")
 MAIL: Final = slot_of_subscription("mail")
 READERS: Final = slot_of_group("readers")
+SETTLED_BY_THE_NODE: Final = [
+    pytest.param({"ack": "auto"}, id="auto"),
+    pytest.param({"push": PushConfig(url="http://127.0.0.1:1/")}, id="push"),
+]
 
 
 def spread(leads: dict[int, str]) -> SharedLog:
@@ -148,15 +152,60 @@ async def test_a_subscription_that_is_deleted_leaves_no_record_of_its_leases() -
     log, given = _given_by_b("one", "two")
     await log.nodes["b"].all.judge("work", "extend", [given[0]["ack_id"]], 100)
     heir = _hand_over(log, "c")
-
-    def kinds() -> set[bytes]:
-        own, _ = by_slot(dict(heir.replicas.unsealed_subscriptions() or ()))
-        return {key[:1] for key in own.get(WORK, ())}
-
-    assert kinds() == {b"s", b"p", b"l"}
+    assert _kinds(heir) == {b"s", b"p", b"l"}
     heir.all.delete("work")
     log.talk()
-    assert not kinds()
+    assert not _kinds(heir)
+
+
+def _kinds(node: Node) -> set[bytes]:
+    """What the keys of the records of the subscription begin with."""
+    own, _ = by_slot(dict(node.replicas.unsealed_subscriptions() or ()))
+    return {key[:1] for key in own.get(WORK, ())}
+
+
+def _give_ten_seconds_apart(log: SharedLog, **settings: object) -> None:
+    """The subscription gets these settings at ``b``, and two leases whose ends differ."""
+    leader = log.nodes["b"]
+    leader.subscribe("work", "jobs", **settings)
+    log.nodes["a"].publish("jobs", "one", "two")
+    log.talk()
+    live = leader.all.get("work")
+    for _ in range(2):
+        log.now_ns += 10 * SECOND_NS
+        assert live.native.pull("json", 1, 1 << 20, 30 * SECOND_NS, 1, log.now_ns)
+    assert live.native.in_flight_count == 2
+
+
+@pytest.mark.parametrize("settings", SETTLED_BY_THE_NODE)
+def test_leases_that_no_leader_inherits_are_not_written(settings: dict[str, object]) -> None:
+    log = spread({WORK: "b"})
+    _give_ten_seconds_apart(log, **settings)
+    assert _kinds(_hand_over(log, "c")) == {b"s", b"p"}
+
+
+@pytest.mark.parametrize("settings", SETTLED_BY_THE_NODE)
+def test_leases_are_written_once_consumers_settle(settings: dict[str, object]) -> None:
+    log = spread({WORK: "b"})
+    log.nodes["b"].subscribe("work", "jobs", **settings)
+    _give_ten_seconds_apart(log)
+    heir = _hand_over(log, "c")
+    log.now_ns += 21 * SECOND_NS
+    assert heir.texts("work") == ["one"]
+
+
+@pytest.mark.parametrize("settings", SETTLED_BY_THE_NODE)
+def test_leases_of_an_earlier_configuration_go_with_the_subscription(
+    settings: dict[str, object],
+) -> None:
+    log = spread({WORK: "b"})
+    _give_ten_seconds_apart(log)
+    log.nodes["b"].subscribe("work", "jobs", **settings)
+    heir = _hand_over(log, "c")
+    assert _kinds(heir) == {b"s", b"p", b"l"}
+    heir.all.delete("work")
+    log.talk()
+    assert not _kinds(heir)
 
 
 async def test_an_ack_id_of_another_leader_is_foreign_and_not_forged() -> None:

@@ -46,6 +46,7 @@ class Port:
             1,
             topics,
             slot=0,
+            consumers_settle=True,
             dead_letter="dead",
             ack_seal=AckSeal([(0, bytes(16))]),
             in_flight_max=10,
