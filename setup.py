@@ -62,11 +62,15 @@ class BuildExt(build_ext):
     """Builds Cython modules as usual and hands Rust ones to maturin."""
 
     def build_extension(self, ext: Extension) -> None:
-        if not isinstance(ext, MaturinExtension):
-            super().build_extension(ext)
-            return
         target = Path(self.get_ext_fullpath(ext.name))
         target.parent.mkdir(parents=True, exist_ok=True)
+        if not isinstance(ext, MaturinExtension):
+            # An editable install builds in an empty folder. Given what lies in place, with its time, it compiles only what changed.
+            in_place = ROOT / self.get_ext_filename(ext.name)
+            if self.editable_mode and in_place.exists():
+                shutil.copy2(in_place, target)
+            super().build_extension(ext)
+            return
         if prebuilt := os.environ.get("SPRAWL_NATIVE_PREBUILT"):
             if not (target.exists() and target.samefile(prebuilt)):
                 shutil.copyfile(prebuilt, target)
