@@ -55,8 +55,10 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
     if invocation.asks_print_config:
         return _print(config_lines(loaded.settings))
 
+    from sprawl.node.process import START_AGAIN, begin_again, collect_rarely
+
+    collect_rarely()
     from sprawl.node.launch import launch
-    from sprawl.node.process import START_AGAIN, begin_again
 
     status = launch(loaded, lambda: load(invocation, environment))
     if status == START_AGAIN:

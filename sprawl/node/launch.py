@@ -23,6 +23,7 @@ from sprawl.node.heap import share
 from sprawl.node.object_store import object_store
 from sprawl.node.peers import secret_warnings
 from sprawl.node.ports import take_ports
+from sprawl.node.process import keep_imports
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import effective_lines
 
@@ -77,6 +78,7 @@ async def _live(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]
         from sprawl.node.node import Node
         from sprawl.node.rooms import build_rooms
 
+        keep_imports()
         build = build_rooms if contact is None else partial(build_rooms, contact=contact)
         node = Node(
             settings,

@@ -54,8 +54,17 @@ def share_interpreter() -> None:
     sys.setswitchinterval(_SWITCH_S)
 
 
+def collect_rarely() -> None:
+    """Makes collections rare; before the imports, which would have a hundred of them and leave next to nothing."""
+    gc.set_threshold(*_GC_THRESHOLDS)
+
+
+def keep_imports() -> None:
+    """Puts what was imported out of the collector's sight without a look at it, which takes a fifteenth of a start."""
+    gc.freeze()
+
+
 def quiet_collector() -> None:
-    """Puts what the start made out of the collector's sight, and makes collections rare."""
+    """Puts what the start made out of the collector's sight, less its garbage."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(*_GC_THRESHOLDS)
