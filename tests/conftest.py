@@ -70,6 +70,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 )
 
 
+def pytest_collection_finish() -> None:
+    """Puts the tests and what they imported out of the collector's sight: they stay, and each look at them takes a quarter of a second."""
+    gc.collect()
+    gc.freeze()
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skips a test whose need is missing, or fails it where the need is required."""
     required = os.environ.get("SPRAWL_REQUIRE", "").split(",")
