@@ -18,9 +18,10 @@ fi
 require_compiler
 require_rust
 mkdir -p build
+# Not incremental: that makes a first build longer, and a later one runs beside pytest.
 # In a process group of their own, so that compilers and test programs end with cargo when this script ends before them.
 set -m
-(cd native && exec cargo test --locked --package sprawl-core) </dev/null >build/tests-rust.log 2>&1 &
+(cd native && CARGO_INCREMENTAL=0 exec cargo test --locked --package sprawl-core) </dev/null >build/tests-rust.log 2>&1 &
 rust=$!
 set +m
 end_rust() {
