@@ -16,6 +16,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.faults.nursery import Nursery
 from tests.needs import FINDERS
 
 # How long a draw took says how busy the machine was, never that the code is wrong.
@@ -40,6 +41,14 @@ def _own_garbage() -> Iterator[None]:
     """What a module left open is found in it, not in whichever test the collector runs."""
     yield
     gc.collect()
+
+
+@pytest.fixture(scope="session")
+def nursery() -> Iterator[Nursery]:
+    """For tests that start many nodes, and are not about the start."""
+    made = Nursery()
+    yield made
+    made.close()
 
 
 @functools.cache

@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from tests.faults.node import NodeProcess
+from tests.faults.nursery import Nursery
 
 Pair = tuple[NodeProcess, NodeProcess]
 DEADLINE_S = 60
@@ -30,8 +31,9 @@ def until(condition: Callable[[], Any], seconds: float = DEADLINE_S) -> Any:
 class Nodes:
     """Makes nodes, by name; all are gone after the test."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, nursery: Nursery | None = None) -> None:
         self._folder = folder
+        self._nursery = nursery
         self.all: list[NodeProcess] = []
 
     def make(self, name: str, *seeds: NodeProcess, **settings: str) -> NodeProcess:
@@ -41,6 +43,7 @@ class Nodes:
             settings = {"SPRAWL_CLUSTER_SEEDS": named, **settings}
         settings = {"SPRAWL_NODE_ID": name, **settings}
         node = NodeProcess(self._folder / name, self._folder / f"{name}.log", settings)
+        node.nursery = self._nursery
         self.all.append(node)
         return node
 
@@ -57,8 +60,8 @@ class Nodes:
 
 
 @pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[Nodes]:
-    made = Nodes(tmp_path)
+def nodes(tmp_path: Path, nursery: Nursery) -> Iterator[Nodes]:
+    made = Nodes(tmp_path, nursery)
     yield made
     made.close()
 

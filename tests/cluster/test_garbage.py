@@ -145,7 +145,10 @@ def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int
 
 
 def test_whatever_one_node_is_sent_the_cluster_goes_on(nodes: Nodes) -> None:
-    first = nodes.start("one", SPRAWL_CLUSTER_SECRET=SECRET)
+    first = nodes.make("one", SPRAWL_CLUSTER_SECRET=SECRET)
+    # Its memory is measured.
+    first.nursery = None
+    first.start()
     others = [nodes.start(name, first, SPRAWL_CLUSTER_SECRET=SECRET) for name in ("two", "three")]
     cluster_id = ask(first, "/v1/cluster")["cluster_id"]
     rng, numbers = Random(6), count(1)

@@ -13,6 +13,7 @@ import pytest
 
 from tests.contract.tier_calls import START, Start
 from tests.faults.node import NodeProcess
+from tests.faults.nursery import Nursery
 from tests.ports import free_port
 
 START_TIMEOUT_S = 60
@@ -87,12 +88,13 @@ def own_http(tmp_path: Path) -> Iterator[httpx.Client]:
 
 
 @pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
+def start(tmp_path: Path, nursery: Nursery) -> Iterator[Start]:
     """Starts a node with settings; it is gone after the test."""
     nodes: list[NodeProcess] = []
 
     def begin(**settings: str) -> NodeProcess:
         node = NodeProcess(tmp_path / "data", tmp_path / "log", START | settings)
+        node.nursery = nursery
         nodes.append(node)
         node.start()
         return node

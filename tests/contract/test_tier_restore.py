@@ -47,7 +47,9 @@ def restored(cloud: dict[str, str], path: Path, port: int) -> dict[str, Any]:
 
 def another(node: NodeProcess, path: Path) -> NodeProcess:
     """A node with the same settings and another directory."""
-    return NodeProcess(path, path.with_suffix(".log"), node.settings)
+    other = NodeProcess(path, path.with_suffix(".log"), node.settings)
+    other.nursery = node.nursery
+    return other
 
 
 def messages(node: NodeProcess, topic: str) -> list[dict[str, Any]]:

@@ -20,6 +20,7 @@ from typing import Final, Self
 import httpx
 
 from sprawl.log.readers import TABLE_NAME
+from tests.faults.nursery import Forked, Nursery
 from tests.ports import free_port
 
 READY_S: Final = 60
@@ -164,6 +165,8 @@ _PROGRAMS: Final = {
     "planted": ["-m", "tests.faults.planted_node"],
     "model": ["-m", "tests.faults.model_node"],
 }
+# What these change may have been imported before.
+_FORKED: Final = {"sprawl", "impatient", "brisk", "wary"}
 
 
 class StartFailed(Exception):
@@ -202,10 +205,12 @@ class NodeProcess:
         self.root = _ROOT
         # The command that runs the next start, if it is not run as it is.
         self.run_by: Sequence[str] = ()
+        # Where it is forked, if it can be; None: each start is that of a new interpreter.
+        self.nursery: Nursery | None = None
         self._planted = planted
         self.bind_port: Final = bind_port or free_port()
         self._health_port = free_port()
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: subprocess.Popen[bytes] | Forked | None = None
         self.ready_s: float = 0
         # What its lives had in the machine's memory: a killed one leaves that to the next start.
         self._tables: set[Path] = set()
@@ -252,7 +257,7 @@ class NodeProcess:
         self.kill()
         raise StartFailed(status, self.log.read_bytes()[began:].decode("utf-8", "replace"))
 
-    def spawn(self) -> subprocess.Popen[bytes]:
+    def spawn(self) -> subprocess.Popen[bytes] | Forked:
         """Starts it and does not wait."""
         assert not self.is_running()
         command = [*self.run_by, sys.executable, *_PROGRAMS[self.program]]
@@ -266,10 +271,19 @@ class NodeProcess:
         kept |= {"SPRAWL_HEALTH_PORT": str(self._health_port), "PLANTED_BUG": self._planted}
         kept["PYTHONPATH"] = str(self.root)
         with self.log.open("ab") as stderr:
-            self._process = process = subprocess.Popen(
-                command, cwd=self.root, env=kept, stdout=subprocess.DEVNULL, stderr=stderr
-            )
-        return process
+            if self.nursery is not None and self._can_be_forked():
+                self._process = self.nursery.start(command, kept, stderr)
+            else:
+                self._process = subprocess.Popen(
+                    command, cwd=self.root, env=kept, stdout=subprocess.DEVNULL, stderr=stderr
+                )
+        return self._process
+
+    def _can_be_forked(self) -> bool:
+        # Other variables may be for the loader or the interpreter; the libraries of macOS do not outlive a fork.
+        is_plain = all(name.startswith("SPRAWL_") for name in self.settings) and not self.run_by
+        is_ours = self.program in _FORKED and self.root == _ROOT
+        return is_plain and is_ours and sys.platform == "linux"
 
     def is_ready(self) -> bool:
         """Whether ``/ready`` is 200 now."""

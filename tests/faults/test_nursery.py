@@ -1,0 +1,38 @@
+"""What is forked behaves as what is started: tests of clusters believe its statuses."""
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests.faults.nursery import Forked, Nursery
+
+
+def forked(nursery: Nursery, log: Path, code: str, *arguments: str, **env: str) -> Forked:
+    with log.open("ab") as stderr:
+        return nursery.start([sys.executable, "-c", code, *arguments], env, stderr)
+
+
+def test_it_has_its_own_arguments_variables_and_log(nursery: Nursery, tmp_path: Path) -> None:
+    code = "import os, sys; print(sys.argv, dict(os.environ), file=sys.stderr); sys.exit(3)"
+    assert forked(nursery, tmp_path / "log", code, "-a", B="c").wait(60) == 3
+    assert (tmp_path / "log").read_text() == "['-c', '-a'] {'B': 'c'}\n"
+
+
+def test_it_runs_until_it_is_killed_and_is_gone_then(nursery: Nursery, tmp_path: Path) -> None:
+    process = forked(nursery, tmp_path / "log", "import signal; signal.pause()")
+    with pytest.raises(subprocess.TimeoutExpired):
+        process.wait(0)
+    process.kill()
+    assert process.wait(60) == -signal.SIGKILL
+    assert not psutil.pid_exists(process.pid)
+
+
+def test_those_of_a_cluster_come_from_different_parents(nursery: Nursery, tmp_path: Path) -> None:
+    code = "import psutil, sys; print(psutil.Process().parent().ppid(), file=sys.stderr)"
+    for _ in range(5):
+        assert forked(nursery, tmp_path / "log", code).wait(60) == 0
+    assert len(set((tmp_path / "log").read_text().split())) == 5
