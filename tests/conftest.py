@@ -16,6 +16,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.faults.nursery import Nursery
 from tests.needs import FINDERS
 
 # How long a draw took says how busy the machine was, never that the code is wrong.
@@ -40,6 +41,14 @@ def _own_garbage() -> Iterator[None]:
     """What a module left open is found in it, not in whichever test the collector runs."""
     yield
     gc.collect()
+
+
+@pytest.fixture(scope="session")
+def nursery() -> Iterator[Nursery]:
+    """For tests that start many nodes, and are not about the start."""
+    made = Nursery()
+    yield made
+    made.close()
 
 
 @functools.cache
@@ -68,6 +77,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 raise pytest.UsageError(
                     f"{item.nodeid} needs {sorted(unknown)}; known: {sorted(FINDERS)}"
                 )
+
+
+def pytest_collection_finish() -> None:
+    """Puts the tests and what they imported out of the collector's sight: they stay, and each look at them takes a quarter of a second."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
