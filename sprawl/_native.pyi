@@ -571,6 +571,11 @@ class Replicas:
     def unsealed_subscriptions(self) -> list[tuple[bytes, bytes | None]] | None:
         """Of each key there the last committed record that no window has; None until this node holds all slots with others."""
 
+    def unsealed_in(
+        self, slots: Sequence[int], kinds: Sequence[bytes]
+    ) -> list[tuple[bytes, bytes | None]]:
+        """The same of the keys that name one of some slots, and go on behind it with one of ``kinds``."""
+
     def knows_committed(self) -> bool:
         """Whether all slots have leaders, and this node knows all that was committed when it began to lead or got level."""
 
@@ -1354,11 +1359,27 @@ class AckSeal:
         """Goes on with these; ids of other keys are ``stale`` from now on."""
 
 @final
+class SlotSet:
+    """Some slots, which many subscriptions share."""
+
+    def __new__(cls, bits: bytes) -> Self:
+        """512 bytes, a bit for each slot, little-endian."""
+
+@final
 class Subscription:
     """Durable interest in topics: gives each record until it is settled. Times are ns since the epoch."""
 
     awaited: list[str]
     """Names and patterns of its topics."""
+
+    slots: list[int]
+    """Those of the partitions that it serves, ascending."""
+
+    has_elsewhere: bool
+    """Whether other nodes serve some of its partitions."""
+
+    slots_elsewhere: bytes
+    """The slots of these, a bit each, little-endian."""
 
     dropped: int
     """Records that were not settled when newer ones took their place."""
@@ -1408,10 +1429,12 @@ class Subscription:
         attempts_max: int,
         drops_oldest: bool,
         headers: Sequence[tuple[str, str]],
+        revision: int = 0,
     ) -> Subscription:
         """A subscription that begins with the first record of every topic that matches.
 
         ``slot``: where its records lie; None: with the home, as earlier versions have them.
+        ``revision``: above 0 it is served in parts, has no partition before ``serve``, and writes to the slot of each.
         ``consumers_settle``: else the node does, and the ends of leases are not written for a later leader.
         ``dead_letter``: the topic of its dead letters, which only a name matches, no pattern.
         ``ack_seal``: what signs its ack ids.
@@ -1449,6 +1472,45 @@ class Subscription:
 
         Raises SprawlError (``invalid_member``, ``offset_out_of_range``).
         """
+
+    def serve(
+        self, slots: SlotSet, states: Sequence[tuple[tuple[int, int], bytes, bytes | None]]
+    ) -> None:
+        """Serves the partitions of these slots from now on, and no others; what was not written of others is lost.
+
+        Those that are new go on from ``states``: (topic id, partition), progress, and leases where they stay with their consumers.
+        Raises ValueError for one that it cannot read, and without a revision.
+        """
+
+    def serves(self, place: tuple[int, int]) -> bool:
+        """Whether it serves a partition."""
+
+    def kept(self) -> list[tuple[int, tuple[int, int], bytes, bytes]]:
+        """Slot, (topic id, partition), progress and leases of each partition that it serves."""
+
+    def write_starts(self, revision: int, besides: Subscription | None, now_ns: int) -> None:
+        """Appends to the slot of its name where the parts of a revision begin in the partitions that ``besides`` has not."""
+
+    def take_news_elsewhere(self) -> bytes:
+        """Those of ``slots_elsewhere`` that show more, or became such, since the last call."""
+
+    def slots_of(self, ack_ids: Sequence[str]) -> list[int | None]:
+        """For each id that ``judge`` calls ``elsewhere`` the slot of its partition; None where that is not known."""
+
+    def shares(self) -> list[tuple[int, int, int]]:
+        """Each consumer that has messages, how many, and their bytes."""
+
+    def sought(self) -> list[tuple[int, tuple[tuple[int, int], int, int]]]:
+        """Slot and position of each partition that a seek has moved since it was written: which, next offset, from what time."""
+
+    def go_to(self, positions: Sequence[tuple[tuple[int, int], int, int]]) -> None:
+        """Seeks to these in the partitions that it serves."""
+
+    def take_freed(self) -> bool:
+        """Whether verdicts since the last call let others be given something."""
+
+    def reads(self, topic: str, partition: int) -> bool:
+        """Whether it has a partition, wherever that is served."""
 
     def cursor(self, topic: str, partition: int) -> int | None:
         """Below it everything is settled in a partition; None for one that it does not have."""

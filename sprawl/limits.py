@@ -153,6 +153,19 @@ LEADER_WAIT_NS: Final = 1_000_000_000
 LEADER_PAUSE_NS: Final = 30_000_000_000
 # Seconds for which a request waits for an offset that another node may have given a moment ago.
 LEADER_WORD_S: Final = 1
+# Seconds for which a verdict or a seek waits for the leader of a partition, and between two tries.
+PART_WAIT_S: Final = 3
+PART_AGAIN_S: Final = 0.05
+# Seconds in which that leader answers what has to be committed, and what has not; of these it waits so long for its disk.
+PART_TIMEOUT_S: Final = 20.0
+PART_TAKE_TIMEOUT_S: Final = 3.0
+PART_READ_S: Final = 0.25
+# Seconds after which it is asked again at the latest while it has something in flight, and while it has dead letters to store.
+PART_LOOK_S: Final = 2.0
+PART_DEAD_S: Final = 0.25
+# Partitions that one question to it moves, and bytes of messages in one answer; more take several.
+PART_POSITIONS_MAX: Final = 8_192
+PART_ANSWER_BYTES_MAX: Final = 8 * MIB
 # Seconds after which the next leader of a subscription takes a topic for gone that this reads and that nobody told it of.
 EARLY_KEPT_S: Final = 60
 # Requests of one connection that other nodes have not answered; further ones wait.

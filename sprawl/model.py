@@ -4,8 +4,11 @@ In: nothing. Out: functions over plain values. Invariant: nothing here reads a c
 randomness; the caller gives the bytes.
 """
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, Literal, NamedTuple, get_args
+
+from sprawl.limits import SLOTS_COUNT
 
 Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 """Durability of a publish, weakest first."""
@@ -17,6 +20,9 @@ HOME_SLOT: Final = 0
 
 IN_SLOTS_KEY: Final = b"u\0\0"
 """Key of the record of ``$sys.subscriptions``, in that slot, behind which all others lie in their slots."""
+
+IN_PARTS_KEY: Final = b"v\0\0"
+"""The same of the record from which on subscriptions have their progress with their partitions."""
 
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
@@ -48,6 +54,25 @@ def first_start_after(number: int) -> int:
 def is_of_one_directory(number: int, other: int) -> bool:
     """Whether two starts are of the same data directory."""
     return number // _STARTS_COUNT_MAX == other // _STARTS_COUNT_MAX
+
+
+Slots = int
+"""A set of slots, a bit each."""
+
+ALL_SLOTS: Final[Slots] = (1 << SLOTS_COUNT) - 1
+
+
+def slots_of(slots: Iterable[int]) -> Slots:
+    """These as a set."""
+    bits = bytearray(SLOTS_COUNT // 8)
+    for slot in slots:
+        bits[slot >> 3] |= 1 << (slot & 7)
+    return int.from_bytes(bits, "little")
+
+
+def slot_bits(slots: Slots) -> bytes:
+    """A set as it is stored and sent."""
+    return slots.to_bytes(SLOTS_COUNT // 8, "little")
 
 
 class Share(NamedTuple):

@@ -46,7 +46,7 @@ mod _native {
     #[pymodule_export]
     use super::slice::{join_views, Slice};
     #[pymodule_export]
-    use super::subscription::{write_progress, AckSeal, Standing, Subscription};
+    use super::subscription::{write_progress, AckSeal, SlotSet, Standing, Subscription};
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {

@@ -184,6 +184,10 @@ impl Replicas {
         Some(to_states(py, self.engine.get().lock().edge.log.unsealed_subscriptions()?))
     }
 
+    fn unsealed_in(&self, py: Python<'_>, slots: Vec<u16>, kinds: Vec<Vec<u8>>) -> Vec<PyState> {
+        to_states(py, self.engine.get().lock().edge.log.unsealed_in(&slots, &kinds))
+    }
+
     fn knows_committed(&self) -> bool {
         self.engine.get().lock().edge.log.knows_committed()
     }

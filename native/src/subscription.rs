@@ -10,15 +10,16 @@ use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
 use sprawl_core::delivery::acks::ack_ids;
 use sprawl_core::delivery::progress::{Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
-    self as core, Ask, Counts, Given, Ineffective, Kept, Unsaved, Verdict,
+    self as core, Ask, Counts, Given, Ineffective, Kept, Place, Unsaved, Verdict,
 };
+use sprawl_core::disk::SlotBits;
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::{self, From};
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::Edge;
 use sprawl_core::envelope::HOME_SLOT;
 use sprawl_core::limits::SUBSCRIPTION_HELD_MAX;
-use sprawl_core::log::replica::{key_in_slot, LEASES, PROGRESS};
+use sprawl_core::log::replica::{key_in_slot, LEASES, PART, PROGRESS};
 use sprawl_core::log::Log;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -72,11 +73,41 @@ pub struct Subscription {
     id: u64,
     /// Where its records lie; `None`: with the home, as earlier versions have them.
     slot: Option<u16>,
+    /// Above 0 it is served in parts, and the records of each partition lie in the slot of that.
+    revision: u32,
     /// Whether consumers say themselves what became of a message; else this node does, and no lease outlives it.
     consumers_settle: bool,
     seal: Py<AckSeal>,
     inner: Mutex<State>,
 }
+
+/// Some slots, which many subscriptions share.
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct SlotSet {
+    bits: Arc<SlotBits>,
+}
+
+#[pymethods]
+impl SlotSet {
+    #[new]
+    fn new(bits: SlotBits) -> Self {
+        Self { bits: Arc::new(bits) }
+    }
+}
+
+/// A bit for each slot, little-endian, without zeros at the end.
+fn slot_bits(py: Python<'_>, slots: impl IntoIterator<Item = u16>) -> Bound<'_, PyBytes> {
+    let mut bits = Vec::new();
+    for slot in slots {
+        let at = usize::from(slot / 8);
+        bits.resize(bits.len().max(at + 1), 0);
+        bits[at] |= 1 << (slot % 8);
+    }
+    PyBytes::new(py, &bits)
+}
+
+/// Slot, partition, progress and leases.
+type PyKept<'py> = (u16, Place, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
 /// Topic id, partition, offset, attempts, whether a consumer gave it up.
 type PyDead = (u64, u16, u64, u16, bool);
@@ -103,16 +134,22 @@ pub struct Standing {
 }
 
 impl Subscription {
-    /// Key in `$sys.subscriptions` of what it keeps of a partition.
-    fn key(&self, kept: Kept, topic_id: u64, partition: u16) -> Vec<u8> {
-        let kind = match kept {
-            Kept::Progress => PROGRESS,
-            Kept::Leases => LEASES,
+    /// The record of `$sys.subscriptions` in a slot that says something of a partition under a revision.
+    fn record(
+        &self,
+        slot: Option<u16>,
+        revision: u32,
+        (kept, topic_id, partition, state): Unsaved,
+    ) -> Record {
+        let (kind, state) = match kept {
+            Kept::Progress if revision == 0 => (PROGRESS, state),
+            Kept::Progress => (PART, state.map(|state| [&revision.to_le_bytes()[..], &state].concat())),
+            Kept::Leases => (LEASES, state),
         };
         let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());
-        let head = self.slot.map(key_in_slot);
+        let head = slot.map(key_in_slot);
         let head = head.as_ref().map_or(&[][..], |head| head);
-        [head, &[kind], &self.id.to_be_bytes()[..], &topic_id, &partition].concat()
+        ([head, &[kind], &self.id.to_be_bytes()[..], &topic_id, &partition].concat(), state)
     }
 
     fn slot(&self) -> u16 {
@@ -134,7 +171,7 @@ impl Subscription {
         // Also one that keeps no leases forgets them: it may have kept some with an earlier configuration.
         let is_shared = self.is_shared(log);
         let states = states.into_iter().filter(move |(kept, ..)| is_shared || *kept == Kept::Progress);
-        states.map(|(kept, topic_id, partition, state)| (self.key(kept, topic_id, partition), state))
+        states.map(|state| self.record(self.slot, 0, state))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -172,7 +209,16 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
     let mut by_slot = BTreeMap::<u16, Vec<Record>>::new();
     for subscription in subscriptions.iter().map(Py::get) {
         let mut state = subscription.lock();
-        if log.has_disk() {
+        if subscription.revision > 0 {
+            for (slot, unsaved) in state.subscription.take_states_by_slot(all, subscription.consumers_settle)
+            {
+                by_slot.entry(slot).or_default().push(subscription.record(
+                    Some(slot),
+                    subscription.revision,
+                    unsaved,
+                ));
+            }
+        } else if log.has_disk() {
             let states = state.subscription.take_states(all, subscription.keeps_leases(log));
             let records = subscription.records(log, states);
             by_slot.entry(subscription.slot()).or_default().extend(records);
@@ -180,7 +226,8 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
             state.subscription.take_states(all, false);
         }
     }
-    by_slot.into_iter().try_for_each(|(slot, records)| append(log, slot, &records, now_ns))
+    // What one slot refuses the others are to have all the same.
+    by_slot.into_iter().map(|(slot, records)| append(log, slot, &records, now_ns)).fold(Ok(()), Result::and)
 }
 
 fn form(name: &str) -> PyResult<Form> {
@@ -200,13 +247,14 @@ fn outcome(done: Result<(), Ineffective>) -> &'static str {
         Err(Ineffective::Stale) => "stale",
         Err(Ineffective::Forged) => "forged",
         Err(Ineffective::Foreign) => "foreign",
+        Err(Ineffective::Elsewhere) => "elsewhere",
     }
 }
 
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers))]
+    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, revision = 0))]
     #[allow(clippy::too_many_arguments)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
@@ -222,6 +270,7 @@ impl Subscription {
         attempts_max: u16,
         drops_oldest: bool,
         headers: Vec<(String, String)>,
+        revision: u32,
     ) -> Self {
         let policy = Policy {
             in_flight_max,
@@ -234,9 +283,12 @@ impl Subscription {
         let headers = headers.into_iter().map(|(name, value)| (name.into_bytes(), value.into_bytes()));
         let filter = Filter { key: None, headers: headers.collect() };
         let mut subscription = core::Subscription::new(id, topics, dead_letter, policy, filter);
+        if revision > 0 {
+            subscription = subscription.in_parts();
+        }
         subscription.adopt_all(&engine.get().lock().edge.log);
         let inner = Mutex::new(State { subscription, given: Given::default(), told: Counts::default() });
-        Self { engine, id, slot, consumers_settle, seal: ack_seal, inner }
+        Self { engine, id, slot, revision, consumers_settle, seal: ack_seal, inner }
     }
 
     fn seek(&self, start: &str, now_ns: i64) -> PyResult<()> {
@@ -253,6 +305,90 @@ impl Subscription {
     fn seek_in(&self, offsets: Vec<(String, u16, u64)>) -> PyResult<()> {
         let mut inner = self.engine.get().lock();
         self.lock().subscription.seek_in(&mut inner.edge.log, &offsets).map_err(to_py)
+    }
+
+    fn serve(&self, slots: &SlotSet, states: Vec<(Place, Vec<u8>, Option<Vec<u8>>)>) -> PyResult<()> {
+        if self.revision == 0 {
+            return Err(PyValueError::new_err("this subscription is not served in parts"));
+        }
+        let progress = |(place, state, leases): (Place, Vec<u8>, Option<Vec<u8>>)| match leases {
+            Some(leases) => {
+                Ok((place, Progress::inherit(&state, &leases).ok_or_else(|| unreadable(&state))?))
+            }
+            None => Ok((place, decode(&state)?)),
+        };
+        let states = states.into_iter().map(progress).collect::<PyResult<_>>()?;
+        let inner = self.engine.get().lock();
+        self.lock().subscription.serve(&inner.edge.log, Arc::clone(&slots.bits), states);
+        Ok(())
+    }
+
+    fn serves(&self, place: Place) -> bool {
+        self.lock().subscription.serves(place)
+    }
+
+    fn kept<'py>(&self, py: Python<'py>) -> Vec<PyKept<'py>> {
+        let shown = |(slot, place, state, leases): (u16, Place, Vec<u8>, Option<Vec<u8>>)| {
+            (slot, place, PyBytes::new(py, &state), PyBytes::new(py, &leases.unwrap_or_default()))
+        };
+        self.lock().subscription.kept().map(shown).collect()
+    }
+
+    #[pyo3(signature = (revision, besides, now_ns))]
+    fn write_starts(&self, revision: u32, besides: Option<&Self>, now_ns: i64) -> PyResult<()> {
+        let kept: Vec<_> = self.lock().subscription.kept().collect();
+        let is_new = |place: Place| besides.is_none_or(|known| !known.lock().subscription.serves(place));
+        let start = |(_, (topic_id, partition), state, _)| {
+            self.record(self.slot, revision, (Kept::Progress, topic_id, partition, Some(state)))
+        };
+        let records: Vec<_> = kept.into_iter().filter(|(_, place, ..)| is_new(*place)).map(start).collect();
+        append(&mut self.engine.get().lock().edge.log, self.slot(), &records, now_ns)
+    }
+
+    #[getter]
+    fn slots(&self) -> Vec<u16> {
+        self.lock().subscription.slots().into_iter().collect()
+    }
+
+    #[getter]
+    fn has_elsewhere(&self) -> bool {
+        self.revision > 0 && self.lock().subscription.slots_elsewhere().next().is_some()
+    }
+
+    #[getter]
+    fn slots_elsewhere<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+        slot_bits(py, self.lock().subscription.slots_elsewhere())
+    }
+
+    fn take_news_elsewhere<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+        let mut inner = self.engine.get().lock();
+        slot_bits(py, self.lock().subscription.take_news_elsewhere(&mut inner.edge.log))
+    }
+
+    fn slots_of(&self, ack_ids: Vec<PyBackedStr>) -> Vec<Option<u16>> {
+        let (state, keys) = (self.lock(), self.seal.get().lock());
+        ack_ids.iter().map(|id| state.subscription.slot_elsewhere(&keys, id.as_bytes())).collect()
+    }
+
+    fn shares(&self) -> Vec<(u32, u64, u64)> {
+        self.lock().subscription.shares().collect()
+    }
+
+    fn sought(&self) -> Vec<(u16, core::Position)> {
+        self.lock().subscription.sought().collect()
+    }
+
+    fn go_to(&self, positions: Vec<core::Position>) {
+        self.lock().subscription.go_to(&positions);
+    }
+
+    fn take_freed(&self) -> bool {
+        self.lock().subscription.take_freed()
+    }
+
+    fn reads(&self, topic: &str, partition: u16) -> bool {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.reads(&inner.edge.log, topic, partition)
     }
 
     fn cursor(&self, topic: &str, partition: u16) -> Option<u64> {
@@ -426,6 +562,9 @@ impl Subscription {
         for id in &ack_ids {
             let done = state.subscription.judge(&keys, id.as_bytes(), Verdict::Ack, now_ns);
             has_settled |= done.is_ok();
+            // Who asks so has found that no other node serves any partition that is known.
+            let done =
+                done.map_err(|why| if why == Ineffective::Elsewhere { Ineffective::Stale } else { why });
             answer.push(b'"');
             answer.extend_from_slice(outcome(done).as_bytes());
             answer.extend_from_slice(b"\",");

@@ -25,8 +25,7 @@ from sprawl.limits import (
     SLOTS_COUNT,
 )
 from sprawl.log.borrowing import Asked, Envelopes
-from sprawl.log.shed import ALL_SLOTS, Slots, slot_bits, slots_of
-from sprawl.model import Absence, Share
+from sprawl.model import ALL_SLOTS, Absence, Share, Slots, slot_bits, slots_of
 
 T = TypeVar("T")
 

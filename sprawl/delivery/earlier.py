@@ -14,12 +14,16 @@ from sprawl.delivery.records import (
     SlotRecords,
     by_slot,
     config_key,
+    config_number,
+    config_record,
     is_config,
+    progress_keys,
     progress_place,
     slot_of_subscription,
     stored_of,
 )
-from sprawl.model import IN_SLOTS_KEY
+from sprawl.delivery.shelf import Kept, counting, kept_in
+from sprawl.model import IN_PARTS_KEY, IN_SLOTS_KEY
 
 MARK_KEY: Final = b"m\0\0"
 """Of the record which says that a slot has its earlier ones."""
@@ -61,9 +65,34 @@ def take_up_all(found: Mapping[bytes, bytes], records: Records) -> SlotRecords:
     records.in_slots = IN_SLOTS_KEY in unslotted
     if not records.in_slots:
         return unslotted
+    records.in_parts = IN_PARTS_KEY in unslotted
+    _join_parts(own, records)
     for slot, earlier in earlier_by_slot(unslotted).items():
         own[slot] = with_earlier(slot, own.get(slot, {}), earlier, records)
-    counting = {key: value for of_slot in own.values() for key, value in of_slot.items()}
+    found_in_all = {key: value for of_slot in own.values() for key, value in of_slot.items()}
     if ACK_KEYS_KEY in unslotted:
-        counting[ACK_KEYS_KEY] = unslotted[ACK_KEYS_KEY]
-    return counting
+        found_in_all[ACK_KEYS_KEY] = unslotted[ACK_KEYS_KEY]
+    return found_in_all
+
+
+def _join_parts(own: dict[int, SlotRecords], records: Records) -> None:
+    """Has subscriptions that were in parts lie with their names again, in the log and in ``own``: it was restored from that of a cluster."""
+    configs = [(slot, key) for slot, of_slot in own.items() for key in of_slot if is_config(key)]
+    parts = {slot: keys for slot, of in own.items() if (keys := [k for k in of if k[:1] == b"q"])}
+    kept: dict[int, list[Kept]] = {}
+    for slot, of_slot in own.items():
+        for one in kept_in(slot, of_slot):
+            kept.setdefault(one.number, []).append(one)
+    for slot, key in configs:
+        number, of = config_number(key), stored_of(own[slot][key])
+        if of.revision:
+            joined = [
+                (progress_keys(number, one.partition)[0], one.progress)
+                for one in counting(kept.get(number, ()), slot)
+            ]
+            joined.append(config_record(number, of.name, of.config, is_paused=of.is_paused))
+            records.write_all(slot, joined)
+            own[slot].update(joined)
+    # Behind all of them: a log that ends before still has its parts.
+    for slot, keys in parts.items():
+        records.write_all(slot, [(key, None) for key in keys])

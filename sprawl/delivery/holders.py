@@ -4,13 +4,23 @@ In: their committed records, new topics. Out: floors in the log. Invariants: ret
 has not settled, as far as that is committed, whoever serves it; nobody is given anything by these. Source: docs/design/delivery.md.
 """
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from sprawl._native import AckSeal, Engine, Subscription
 from sprawl.delivery.ack_keys import AckKeys
-from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.live import Watcher, new_native
+from sprawl.delivery.records import Partition
 from sprawl.delivery.registry import Listed
+from sprawl.delivery.shelf import Kept, Rank
+
+
+class _Held(NamedTuple):
+    """One of them, and by which records it stands where it does."""
+
+    listed: Listed
+    native: Subscription
+    ranks: dict[Partition, Rank]
 
 
 class Holders:
@@ -21,36 +31,54 @@ class Holders:
         self._watcher: Watcher | None = None
         # Nobody gets an ack id by it.
         self._seal: Final = AckSeal(AckKeys.first().signing_last())
-        self._by_number: Final[dict[int, tuple[SubscriptionConfig, Subscription]]] = {}
+        self._by_number: Final[dict[int, _Held]] = {}
 
     def attach(self, watcher: Watcher) -> None:
         """Names who tells of new topics."""
         self._watcher = watcher
 
-    def follow(self, number: int, topic_id: int, partition: int, progress: bytes) -> None:
-        """A subscription has come so far in a partition; nothing unless it holds."""
-        if (held := self._by_number.get(number)) is not None:
-            held[1].follow(topic_id, partition, progress)
+    def follow(self, kept: Kept, *, is_late: bool = False) -> None:
+        """A subscription has come so far in a partition, unless another record counts; nothing unless it holds.
 
-    def replace(self, number: int, listed: Listed | None) -> None:
-        """The subscription with this id is so from now on; None: there is none."""
+        What ``is_late`` was read while newer records may have come.
+        """
+        if (held := self._by_number.get(kept.number)) is None:
+            return
+        rank, known = kept.rank(held.listed.slot), held.ranks.get(kept.partition)
+        if known is None or rank > known or (rank == known and not is_late):
+            held.native.follow(*kept.partition, kept.progress)
+            if rank != (0, False) or held.listed.revision:
+                held.ranks[kept.partition] = rank
+
+    def slots(self, number: int) -> Sequence[int]:
+        """Those in which a subscription that holds may have records."""
+        held = self._by_number.get(number)
+        return () if held is None else (held.listed.slot, *held.native.slots)
+
+    def replace(self, number: int, listed: Listed | None) -> bool:
+        """The subscription with this id is so from now on; None: there is none.
+
+        True where its records are to be read, and followed: they lie in many slots, and may have come before it.
+        """
         assert self._watcher is not None, "records are committed once a node serves"
         known = self._by_number.get(number)
-        if known is not None and listed is not None and known[0] == listed.config:
+        if known is not None and known.listed == listed:
             # It was paused, or goes on.
-            return
-        before = None if known is None else self._by_number.pop(number)[1]
-        if listed is not None and listed.config.hold_retention:
+            return False
+        before = None if known is None else self._by_number.pop(number).native
+        holds = listed is not None and listed.config.hold_retention
+        if listed is not None and holds:
             native = new_native(self._engine, self._seal, number, None, listed.config)
             native.hold()
-            # One that begins to hold has all of its progress written anew.
+            # One that begins to hold, and is not in parts, has all of its progress written anew.
             for state in () if before is None else before.states():
                 native.follow(*state)
-            self._by_number[number] = listed.config, native
+            self._by_number[number] = _Held(listed, native, {})
             self._watcher.watch(native, _nothing)
         if before is not None:
             self._watcher.unwatch(before)
             before.let_go()
+        return listed is not None and holds and listed.revision > 0
 
 
 def _nothing() -> None:

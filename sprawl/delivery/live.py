@@ -6,21 +6,22 @@ nothing is given to somebody who stopped waiting; one page is read from disk at 
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, Never, Protocol
+from typing import Final, NamedTuple, Never, Protocol
 
 from sprawl._native import AckSeal, Engine, Subscription, topic_id_text
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.part_calls import Form
 from sprawl.delivery.records import slot_of_subscription
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX
+from sprawl.model import Slots
 from sprawl.predictor.loss import Loss
 
-Form = Literal["json", "ndjson", "sse", "ws-json"]
-"""How messages are written: elements of a JSON array, lines, events, frames of a WebSocket."""
-
+NEVER_NS: Final = (1 << 63) - 1
+"""When nothing is due."""
 
 STALLED: Final = (
     "the subscription is full and a lease ran out: its consumer stalls and is disconnected"
@@ -103,6 +104,27 @@ class Waiter(Protocol):
         """Nothing can be given."""
 
 
+class Elsewhere(Protocol):
+    """The parts of a subscription at other nodes; ``sprawl.delivery.parts.Parts``."""
+
+    @property
+    def may_have(self) -> bool:
+        """Whether one may have something to give."""
+
+    @property
+    def due_ns(self) -> int:
+        """When ``expire`` has something to do."""
+
+    def expire(self, now_ns: int) -> None:
+        """Looks after leases and waits there that are over by now."""
+
+    def owed(self, consumer: int) -> tuple[int, int]:
+        """Messages and bytes that a consumer has unsettled there."""
+
+    async def take(self, ask: Ask, *, asks_all: bool) -> Given | None:
+        """What this node and they have now."""
+
+
 class _Turn(asyncio.Future[bool]):
     """A task that waits."""
 
@@ -113,9 +135,17 @@ class _Turn(asyncio.Future[bool]):
 
 
 def new_native(
-    engine: Engine, ack_seal: AckSeal, number: int, slot: int | None, config: SubscriptionConfig
+    engine: Engine,
+    ack_seal: AckSeal,
+    number: int,
+    slot: int | None,
+    config: SubscriptionConfig,
+    revision: int = 0,
 ) -> Subscription:
-    """The compiled subscription of this id, without progress; ``slot`` None: its records lie with the home."""
+    """The compiled subscription of this id, without progress; ``slot`` None: its records lie with the home.
+
+    With a ``revision`` it is a part, which serves nothing yet.
+    """
     return Subscription(
         engine,
         number,
@@ -130,6 +160,7 @@ def new_native(
         attempts_max=config.max_attempts,
         drops_oldest=config.on_full == "drop_oldest",
         headers=config.headers,
+        revision=revision,
     )
 
 
@@ -145,13 +176,20 @@ class Live:
         busy: "set[Live]",
         counters: dict[str, int],
         now_ns: Callable[[], int],
+        revision: int = 0,
     ) -> None:
         """Joins ``busy`` whenever somebody uses it; adds to the node's ``counters``."""
         self.number: Final = number
         self.name: Final = name
         self.slot: Final = slot_of_subscription(name)
         self.config: Final = config
-        self.native: Final = native
+        self.native = native
+        self.revision = revision
+        """Above 0 it is in parts: ``native`` has the partitions of the slots ``scope``, and the head asks ``parts`` for the others."""
+        self.scope: Slots = 0
+        self.parts: Elsewhere | None = None
+        # As a part: consumers of the head that stall, until that is told.
+        self.stalled: Final[set[int]] = set()
         self._busy = busy
         self._counters = counters
         self._now_ns = now_ns
@@ -191,6 +229,34 @@ class Live:
         """Consumers that wait for messages now."""
         return len(self._waiting) + len(self._indebted)
 
+    @property
+    def is_open(self) -> bool:
+        """Whether consumers may be given something."""
+        return self._ended is None and not self.is_paused
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether the last look has given all that this node has."""
+        return not (self.native.more or self._is_fetching or self.native.want is not None)
+
+    @property
+    def due_ns(self) -> int:
+        """When ``expire`` may have something to do."""
+        due_ns = self.native.due_ns
+        return due_ns if self.parts is None else min(due_ns, self.parts.due_ns)
+
+    def touch_busy(self) -> None:
+        """The next tick is to look at it."""
+        self._busy.add(self)
+
+    def use(self, native: Subscription, revision: int) -> None:
+        """Goes on as another compiled subscription; its consumers stay."""
+        assert self._watcher is not None, "subscriptions change on a node that serves"
+        self._watcher.unwatch(self.native)
+        self.native, self.revision, self.scope = native, revision, 0
+        self.attach(self._watcher)
+        self.settled()
+
     def attach(self, watcher: Watcher) -> None:
         """Names who tells of new records."""
         self._watcher = watcher
@@ -200,12 +266,12 @@ class Live:
     def take(self, ask: Ask) -> Given | None:
         """Messages that are there now; None when there is none, no credit, or a pause."""
         now_ns = self.touched_ns = self._now_ns()
-        if self.is_paused:
+        if self.is_paused or self._ended is not None:
             return None
         if self.native.due_ns <= now_ns:
             # Else the pull would end leases, and nobody knew whose they were.
             self.expire()
-        messages_max, bytes_max = self._credit(ask)
+        messages_max, bytes_max = self.credit(ask)
         if messages_max <= 0 or bytes_max <= 0:
             return None
         self._busy.add(self)
@@ -220,28 +286,36 @@ class Live:
             self.native.ack_all(ask.consumer)
         return given
 
-    async def pull(self, ask: Ask, wait_s: float, outlet: Outlet | None = None) -> Given | None:
+    async def pull(
+        self, ask: Ask, wait_s: float, outlet: Outlet | None = None, *, is_part: bool = False
+    ) -> Given | None:
         """Messages that are the consumer's until their lease ends; None when there was none for ``wait_s``.
 
         What comes while it waits goes to the ``outlet`` for as long as that takes all there is, and the wait goes on; it ends when
         the outlet is closed.
-        What lies on disk is waited for in any case. Raises Unavailable when it cannot be read now, NotFound
+        Who ``is_part`` asks no other node. What lies on disk is waited for in any case. Raises Unavailable when it cannot be read now, NotFound
         when the subscription was deleted meanwhile.
         """
         assert self._watcher is not None, "messages are given by a node that serves"
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
+        asks_all = wait_s <= 0
         while True:
+            given = None
+            if not is_part and (parts := self._to_ask(ask, asks_all=asks_all)) is not None:
+                given, asks_all = await self._take_of(parts, ask, asks_all=asks_all), False
             if self._ended is not None:
+                if given is not None:
+                    return given
                 raise self._ended()
-            given = self.take(ask)
+            given = given or self.take(ask)
             if given is not None:
                 # What lies on disk does not wait until nothing else comes.
                 self._read_ahead()
                 # There may be more than this one took.
                 self.wake()
                 return given
-            if min(self._credit(ask)) <= 0:
+            if min(self.credit(ask)) <= 0:
                 if not await self._wait(deadline, _Turn(ask, None), for_credit=True):
                     return None
                 continue
@@ -259,6 +333,9 @@ class Live:
                     raise
                 continue
             self._read_ahead()
+            if not is_part and loop.time() < deadline and self._to_ask(ask) is not None:
+                # It came while others were asked.
+                continue
             if not self._is_fetching and wait_s <= 0:
                 # Others may have waited for the disk alone, as this one.
                 self.wake()
@@ -269,6 +346,24 @@ class Live:
             if outlet is not None and not outlet.is_open:
                 self.wake()
                 return None
+
+    def _to_ask(self, ask: Ask, *, asks_all: bool = False) -> Elsewhere | None:
+        """The parts at other nodes, where these may have something for a consumer."""
+        parts = self.parts
+        if parts is None or not self.native.has_elsewhere or not (asks_all or parts.may_have):
+            return None
+        return (
+            parts if self.is_open and not self._is_drained and min(self.credit(ask)) > 0 else None
+        )
+
+    async def _take_of(self, parts: Elsewhere, ask: Ask, *, asks_all: bool) -> Given | None:
+        self.touched_ns = self._now_ns()
+        try:
+            return await parts.take(ask, asks_all=asks_all)
+        except (asyncio.CancelledError, SprawlError):
+            # Whoever waits looks on.
+            self.wake()
+            raise
 
     def offer(self, waiter: Waiter, *, waits: bool = False) -> None:
         """Gives to the waiter's outlet what is there, else what comes first: until then it stands in line.
@@ -285,7 +380,8 @@ class Live:
             return
         outlet = waiter.outlet
         assert outlet is not None, "who has none asks by pull"
-        if self._is_drained or not self._serve(waiter, outlet, is_first=False):
+        asks_all = not waits and self.parts is not None and self.native.has_elsewhere
+        if self._is_drained or asks_all or not self._serve(waiter, outlet, is_first=False):
             waiter.set_result(not self._is_drained)
 
     def leave(self, waiter: Waiter) -> None:
@@ -314,10 +410,12 @@ class Live:
 
     def _serve(self, turn: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
         """Gives what is there without a change of tasks; False when its consumer has to look for itself."""
+        if self.parts is not None and self._to_ask(turn.ask) is not None:
+            return False
         given = self.take(turn.ask)
-        is_all = not (self.native.more or self._is_fetching or self.native.want is not None)
+        is_all = self.is_spent
         if given is None:
-            if not is_all or self.is_paused or min(self._credit(turn.ask)) <= 0:
+            if not is_all or self.is_paused or min(self.credit(turn.ask)) <= 0:
                 return False
             # Nobody else would find anything either.
             blocked, self._blocked = self._blocked, self.native.blocked
@@ -329,7 +427,7 @@ class Live:
             # What lies on disk does not wait until nothing else comes.
             self._read_ahead()
             asyncio.get_running_loop().call_soon(self.wake)
-        if not is_all or not outlet.is_open or min(self._credit(turn.ask)) <= 0:
+        if not is_all or not outlet.is_open or min(self.credit(turn.ask)) <= 0:
             return False
         self._line_up(turn)
         return True
@@ -337,18 +435,27 @@ class Live:
     def expire(self) -> None:
         """Ends leases that are over, with ``disconnect`` also the connections of those who let a full subscription wait."""
         now_ns = self._now_ns()
+        if self.parts is not None:
+            self.parts.expire(now_ns)
         if self.native.due_ns > now_ns:
             return
         is_ready = self.native.expire(now_ns)
         if self.config.on_full == "disconnect":
-            for consumer in self.connections.keys() & self.native.take_stalled():
-                self.connections.pop(consumer)()
-                self.disconnected += 1
-                self._counters["subscription_disconnects"] += 1
+            stalled = self.native.take_stalled()
+            if self.revision and self.parts is None:
+                self.stalled.update(stalled)
+            self.disconnect(stalled)
         # Also who has nothing any more because it is dead now.
         self._wake_with_credit()
         if is_ready:
             self.wake()
+
+    def disconnect(self, stalled: Iterable[int]) -> None:
+        """Closes the connections of consumers that let a full subscription wait."""
+        for consumer in self.connections.keys() & stalled:
+            self.connections.pop(consumer)()
+            self.disconnected += 1
+            self._counters["subscription_disconnects"] += 1
 
     def settled(self, *, has_freed: bool = True) -> None:
         """Some messages are in flight no more: their consumers have credit.
@@ -382,11 +489,15 @@ class Live:
         changed = f"subscription {self.name[:64]!r} has changed: ask again"
         self._end(lambda: Unavailable(changed, retry_after_s=1))
 
-    def _credit(self, ask: Ask) -> tuple[int, int]:
+    def credit(self, ask: Ask) -> tuple[int, int]:
         """Messages and bytes that a consumer may be given now."""
         if not ask.is_stream:
             return ask.messages_max, ask.bytes_max
-        return self.native.credit(ask.consumer, ask.messages_max, ask.bytes_max)
+        messages, size = self.native.credit(ask.consumer, ask.messages_max, ask.bytes_max)
+        if self.parts is None:
+            return messages, size
+        owed_messages, owed_bytes = self.parts.owed(ask.consumer)
+        return messages - owed_messages, size - owed_bytes
 
     async def over(self) -> Never:
         """Waits until there is no such subscription any more: then raises NotFound, or Unavailable when another has its place."""
@@ -402,7 +513,7 @@ class Live:
         self._watcher.unwatch(self.native)
 
     def _wake_with_credit(self) -> None:
-        for turn in [turn for turn in self._indebted if min(self._credit(turn.ask)) > 0]:
+        for turn in [turn for turn in self._indebted if min(self.credit(turn.ask)) > 0]:
             del self._indebted[turn]
             turn.set_result(True)
 

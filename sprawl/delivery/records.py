@@ -1,7 +1,7 @@
 """What of subscriptions lasts: records of ``$sys.subscriptions``.
 
 In: the records that a start found, by key. Out: keys, values, and subscriptions as they were. Invariants: a key in the log
-begins with ``/`` and its slot u16, but for the last two here and until ``u`` was written; behind that keys differ in their first byte; they differ in length from
+begins with ``/`` and its slot u16, but for the last three here and until ``u`` was written; behind that keys differ in their first byte; they differ in length from
 those of the log's other topics. Source: docs/design/delivery.md, docs/design/subscription-slots.md.
 
 | key | value |
@@ -12,10 +12,12 @@ those of the log's other topics. Source: docs/design/delivery.md, docs/design/su
 | ``o``, XXH3-128 of group, topic and partition | JSON: what the group committed there |
 | ``i``, the same | id of that topic u64, and when the record before was written i64 |
 | ``p``, subscription u64, topic u64, partition u16 | its progress there, written and read by compiled code |
+| ``q``, the same | revision u32, then the same of one that is in parts (docs/design/subscription-parts.md) |
 | ``l``, the same | when the leases end that this names, by the same code |
 | ``m``, 0 u16 | that the slot has the records of earlier versions, ``earlier`` |
 | ``k``, 0 u16 | the keys that sign ack ids, ``ack_keys`` |
 | ``u``, 0 u16 | that the others lie in their slots from here on |
+| ``v``, 0 u16 | that subscriptions are in parts from here on |
 """
 
 import struct
@@ -30,7 +32,7 @@ from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig, read_config
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.model import HOME_SLOT, IN_SLOTS_KEY
+from sprawl.model import HOME_SLOT, IN_PARTS_KEY, IN_SLOTS_KEY
 
 ACK_KEYS_KEY: Final = b"k\0\0"
 """Of the record of the keys that sign ack ids, for all slots."""
@@ -38,7 +40,13 @@ ACK_KEYS_KEY: Final = b"k\0\0"
 _IN_SLOT: Final = struct.Struct(">cH")
 _CONFIG: Final = struct.Struct(">cQ")
 _PROGRESS: Final = struct.Struct(">cQQH")
+_REVISION: Final = struct.Struct("<I")
 _VERSION: Final = 1
+# Of one that is in parts: an earlier version would give its messages again.
+_VERSION_IN_PARTS: Final = 2
+
+Partition = tuple[int, int]
+"""Topic id and number."""
 
 SlotRecords = dict[bytes, bytes]
 """Values by their keys, without the slot before them."""
@@ -61,6 +69,8 @@ class Records:
         self.has_disk: Final = has_disk
         self.in_slots = False
         """Else all lie in slot 0 and name none, as earlier versions have them."""
+        self.in_parts = False
+        """Whether subscriptions have their progress with their partitions, once other nodes hold the log, too."""
         self._now_ns = now_ns
 
     def write(self, slot: int, key: bytes, value: bytes | None) -> None:
@@ -79,6 +89,10 @@ class Records:
         """Appends that records lie in their slots from here on; the home does, and ``in_slots`` is so once that lasts."""
         self._append(HOME_SLOT, [(IN_SLOTS_KEY, b"\1")])
 
+    def write_in_parts(self) -> None:
+        """The same of ``in_parts``."""
+        self._append(HOME_SLOT, [(IN_PARTS_KEY, b"\1")])
+
     def write_keys(self, keys: AckKeys) -> None:
         """Appends the keys that sign ack ids; the home does."""
         self._append(HOME_SLOT, [(ACK_KEYS_KEY, keys.encode())])
@@ -90,11 +104,12 @@ class Records:
 
 @dataclass(slots=True)
 class Stored:
-    """One subscription as the log has it; ``progress`` and ``leases`` by topic id and partition."""
+    """One subscription as the log has it; ``progress`` and ``leases`` by topic id and partition. With a ``revision`` it is in parts."""
 
     name: str
     config: SubscriptionConfig
     is_paused: bool
+    revision: int = 0
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -128,7 +143,12 @@ def by_slot(found: Mapping[bytes, bytes | None]) -> tuple[dict[int, SlotRecords]
 
 
 def config_record(
-    subscription_id: int, name: str, config: SubscriptionConfig, *, is_paused: bool
+    subscription_id: int,
+    name: str,
+    config: SubscriptionConfig,
+    *,
+    is_paused: bool,
+    revision: int = 0,
 ) -> tuple[bytes, bytes]:
     """The record that keeps a subscription. Raises InvalidRequest when it is too large for one."""
     members = {
@@ -137,6 +157,8 @@ def config_record(
         "paused": is_paused,
         "config": config.document(),
     }
+    if revision:
+        members |= {"version": _VERSION_IN_PARTS, "revision": revision}
     value = orjson.dumps(members)
     if len(value) > TOPIC_STATE_BYTES_MAX:
         raise InvalidRequest(
@@ -171,6 +193,27 @@ def progress_place(key: bytes) -> tuple[int, int, int] | None:
     return subscription_id, topic_id, partition
 
 
+def progress_of(key: bytes, value: bytes) -> tuple[int, Partition, int, bytes] | None:
+    """Subscription, partition, revision and progress by a record of either kind; None for another record."""
+    if key[:1] not in {b"p", b"q"}:
+        return None
+    kind, subscription_id, topic_id, partition = _PROGRESS.unpack(key)
+    if kind == b"p":
+        return subscription_id, (topic_id, partition), 0, value
+    (revision,) = _REVISION.unpack_from(value)
+    return subscription_id, (topic_id, partition), revision, value[_REVISION.size :]
+
+
+def progress_keys(subscription_id: int, partition: Partition) -> list[bytes]:
+    """Keys of all that a slot may say of a subscription in a partition: progress, that of a part, leases."""
+    return [_PROGRESS.pack(kind, subscription_id, *partition) for kind in (b"p", b"q", b"l")]
+
+
+def progress_prefixes(subscription_id: int) -> list[bytes]:
+    """What these begin with, in whichever partition."""
+    return [_CONFIG.pack(kind, subscription_id) for kind in (b"p", b"q", b"l")]
+
+
 def read_records(records: Mapping[bytes, bytes]) -> dict[int, Stored]:
     """Subscriptions by id. Raises LogDamaged for what it cannot read."""
     stored = {
@@ -188,10 +231,10 @@ def read_records(records: Mapping[bytes, bytes]) -> dict[int, Stored]:
 def stored_of(value: bytes) -> Stored:
     """A subscription by its record, without progress. Raises LogDamaged."""
     record = orjson.loads(value)
-    if record["version"] != _VERSION:
+    if record["version"] not in {_VERSION, _VERSION_IN_PARTS}:
         raise LogDamaged(
-            f"the record of a subscription has version {record['version']}, this node reads {_VERSION}"
+            f"the record of a subscription has version {record['version']}, this node reads {_VERSION} and {_VERSION_IN_PARTS}"
         )
     name = record["name"]
     config = read_config(name, record["config"])
-    return Stored(name, config, record["paused"])
+    return Stored(name, config, record["paused"], record.get("revision", 0))

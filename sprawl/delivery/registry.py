@@ -19,6 +19,8 @@ class Listed(NamedTuple):
     name: str
     config: SubscriptionConfig
     slot: int
+    revision: int = 0
+    """Above 0 it is in parts."""
 
 
 class Registry:
@@ -39,6 +41,10 @@ class Registry:
     def groups_count(self) -> int:
         """Groups of all slots."""
         return len(self._groups)
+
+    def get(self, number: int) -> Listed | None:
+        """The subscription with this id."""
+        return self._by_number.get(number)
 
     def put(self, number: int, listed: Listed | None) -> None:
         """The subscription with this id is so from now on; None: there is none.

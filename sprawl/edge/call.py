@@ -13,17 +13,17 @@ from starlette.responses import Response
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
+from sprawl.broker.reach import reach
 from sprawl.broker.subscribe import Subscriptions
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
-from sprawl.delivery.live import Live
 from sprawl.delivery.push.pushing import Pushing
+from sprawl.delivery.subscriptions import Offsets
 from sprawl.delivery.subscriptions import Subscriptions as Delivery
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.seam import Body
-from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 from sprawl.metrics.cloud import cloud_counters, cloud_gauges
 from sprawl.metrics.disk import disk_counters, disk_gauges
 from sprawl.predictor.predictor import Predictor
@@ -60,8 +60,6 @@ class Context:
     connect: Callable[[], Connection] | None = None
     # Has a topic made by whoever leads its slot.
     make_topic: Callable[[str], Awaitable[None]] | None = None
-    # Stores so many of the messages that a subscription has given up.
-    store_dead: Callable[[Live, int], Awaitable[None]] | None = None
 
     def stats(self) -> Stats:
         """The figures of the engine, of the ports and of the tiers together."""
@@ -125,9 +123,19 @@ class Call(Struct, frozen=True, kw_only=True):
 
         Raises NotFound; Unavailable when nobody takes the letters now.
         """
-        live, store_dead = self.context.delivery.get(subscription), self.context.store_dead
-        if store_dead is not None:
-            await store_dead(live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX)
+        delivery = self.context.delivery
+        live = delivery.get(subscription)
+        if delivery.edge is not None:
+            await delivery.edge.bury(live)
+        await delivery.bury_elsewhere(live)
+
+    async def seek(self, subscription: str, start: str | Offsets) -> None:
+        """Has a subscription go on elsewhere, at all nodes that serve it; raises as ``Subscriptions.seek``."""
+        elsewhere = await reach(
+            self.engine, lambda: self.context.delivery.seek(subscription, start)
+        )
+        if elsewhere is not None:
+            await elsewhere
 
     async def settled(self, *, is_patient: bool = False) -> None:
         """Returns once everything that was done up to now is as durable as this node makes it.

@@ -43,6 +43,7 @@ from sprawl.limits import (
     HEALTH_CONNECTIONS_MAX,
     HEARTBEAT_S,
     LISTEN_BACKLOG_MAX,
+    SUBSCRIPTION_IN_FLIGHT_MAX,
 )
 from sprawl.predictor.predictor import Predictor
 
@@ -129,6 +130,7 @@ class EdgeServer:
         self._subscriptions.attach(main.listener)
         self._disk.attach(main.listener)
         self._delivery.attach(main.listener)
+        self._delivery.edge = self
         self._pushing.start()
         self._connected(main.listener)
         await main.listen(self._loop, http_sockets)
@@ -171,6 +173,14 @@ class EdgeServer:
         for port in self._ports:
             await port.wait_closed()
 
+    async def settled(self) -> None:
+        """Returns once everything that was done up to now is as durable as this node makes it. Raises Timeout."""
+        await self._disk.synced(self._engine.mark())
+
+    async def bury(self, live: Live) -> None:
+        """Stores as dead letters what a subscription has given up here until now. Raises Unavailable and Timeout."""
+        await self._store_dead(live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX)
+
     def _port(self, *, is_health_port: bool) -> "_Port":
         context = Context(
             engine=self._engine,
@@ -190,7 +200,6 @@ class EdgeServer:
             connect=self._connect,
             predictor=self._predictor,
             make_topic=self._make_topic,
-            store_dead=self._store_dead,
         )
         number = self._view.health_port if is_health_port else self._view.http_port
         asgi = AsgiHost(

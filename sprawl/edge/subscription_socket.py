@@ -17,7 +17,8 @@ import orjson
 from sprawl._native import Credit
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.delivery.live import STALLED
-from sprawl.delivery.subscriptions import Subscriptions, Verb
+from sprawl.delivery.part_calls import Verb
+from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.credit import grant
 from sprawl.edge.seam import Spawn
 from sprawl.edge.strict import parse
@@ -166,18 +167,19 @@ class SubscriptionSocket:
         """Does these commands in one turn, and answers them in their order once what they settled lasts."""
         done = [self._do(message) for message in messages]
         judged = [outcome for outcome in done if isinstance(outcome, tuple)]
-        lost: SprawlError | None = None
-        if judged:
-            # What is settled in one turn is written at once, so this is the same for all of them.
-            written = next((written for _, written in judged if written is not None), None)
+        # What this node settles in one turn is written at once; what other nodes do is of one command each.
+        lost: dict[asyncio.Future[None] | None, SprawlError] = {}
+        for written in dict.fromkeys(written for _, written in judged if written is not None):
             try:
-                if written is not None:
-                    await asyncio.shield(written)
-                await self._disk.synced(self._mark())
+                await asyncio.shield(written)
             except SprawlError as error:
-                lost = error
+                lost[written] = error
+        try:
+            await self._disk.synced(self._mark() if judged else 0)
+        except SprawlError as error:
+            lost = dict.fromkeys((written for _, written in judged), error)
         for outcome in done:
-            answer = lost or outcome[0] if isinstance(outcome, tuple) else outcome
+            answer = lost.get(outcome[1], outcome[0]) if isinstance(outcome, tuple) else outcome
             if isinstance(answer, SprawlError):
                 self._answer("problem", answer.problem)
             elif answer is not None:

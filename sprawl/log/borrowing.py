@@ -20,10 +20,10 @@ from sprawl.log.damages import Damages
 from sprawl.log.figures import DamagedRange
 from sprawl.log.reads import ColdWant, FindCold, Parts, Want, page_of
 from sprawl.log.retention import Stored
-from sprawl.log.shed import Batch, Slots
+from sprawl.log.shed import Batch
 from sprawl.log.store import Absent, Cleaned, LogStore, Shed
 from sprawl.log.windows import Located, Windows
-from sprawl.model import Absence, short_id
+from sprawl.model import Absence, Slots, short_id
 
 _log: Final = logging.getLogger("sprawl.log")
 # Where a batch begins in its envelope: with its first offset.

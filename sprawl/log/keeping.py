@@ -46,10 +46,10 @@ from sprawl.log.recovery import FLAWED_STATE, log_end
 from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, look
 from sprawl.log.retention import Engine as Knowing
 from sprawl.log.sent import excess_sent, sent_states
-from sprawl.log.shed import ALL_SLOTS, Slots
 from sprawl.log.store import LogStore
 from sprawl.log.times import Lapse, time_state
 from sprawl.log.windows import IndexDamaged, Window, Windows
+from sprawl.model import ALL_SLOTS, Slots
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")

@@ -51,6 +51,7 @@ _IN_SLOT_BYTES: Final = 3
 # Keys there of a subscription, and of how far it came: its id, topic id, partition.
 _CONFIG: Final = struct.Struct(">cQ")
 _PROGRESS: Final = struct.Struct(">cQQH")
+_PART: Final = b"q"
 
 Changes = tuple[dict[bytes, bytes], list[bytes]]
 """States to put, and names of others to delete."""
@@ -147,11 +148,10 @@ def stale_progress(
     for key in records:
         at = _IN_SLOT_BYTES if key.startswith(_IN_SLOT) else 0
         if len(key) == at + _PROGRESS.size:
-            _, subscription_id, topic_id, _ = _PROGRESS.unpack_from(key, at)
-            if (
-                not is_known(topic_id)
-                or key[:at] + _CONFIG.pack(b"s", subscription_id) not in records
-            ):
+            kind, subscription_id, topic_id, _ = _PROGRESS.unpack_from(key, at)
+            # That of a part lies in the slot of its partition.
+            is_there = kind == _PART or key[:at] + _CONFIG.pack(b"s", subscription_id) in records
+            if not (is_there and is_known(topic_id)):
                 stale[key] = _SUBSCRIPTION + key
     return stale
 

@@ -46,9 +46,9 @@ from sprawl.log.lasting import (
     subscriptions_known,
 )
 from sprawl.log.starts import Starts, ended_in_order, start_state
-from sprawl.log.store import FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore
+from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore
 from sprawl.log.windows import Window, newest_in, window_of
-from sprawl.model import IN_SLOTS_KEY
+from sprawl.model import IN_PARTS_KEY, IN_SLOTS_KEY
 
 _log: Final = logging.getLogger("sprawl.log")
 _PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)
@@ -255,7 +255,7 @@ def restore(
     state = start_state(start) | lost
     if IN_SLOTS_KEY in subscriptions:
         # A log that was restored from a bucket has not noted that yet.
-        state |= store.raised_format(FORMAT_IN_SLOTS)
+        state |= store.raised_format(FORMAT if IN_PARTS_KEY in subscriptions else FORMAT_IN_SLOTS)
     forgotten: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states

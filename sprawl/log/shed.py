@@ -7,7 +7,7 @@ threads. Source: docs/design/shedding.md.
 """
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import reduce
 from itertools import pairwise, takewhile
 from operator import or_
@@ -19,6 +19,7 @@ from sprawl.limits import SHED_STEP_BYTES, SLOTS_COUNT
 from sprawl.log.lasting import INTERNAL_ID_MAX
 from sprawl.log.store import LogStore, Rewrite
 from sprawl.log.windows import Window
+from sprawl.model import Slots, slot_bits
 
 _STATE: Final = b"shed:"
 _VERSION: Final = 1
@@ -26,21 +27,6 @@ _BITS_BYTES: Final = SLOTS_COUNT // 8
 _VALUE: Final = struct.Struct(f"<B?6xQ{_BITS_BYTES}s")
 _SECTION: Final = struct.Struct(">QB")
 _PARTITION_ORDER: Final = 1
-
-Slots = int
-"""A set of slots, a bit each."""
-
-ALL_SLOTS: Final[Slots] = (1 << SLOTS_COUNT) - 1
-
-
-def slots_of(slots: Iterable[int]) -> Slots:
-    """These as a set."""
-    return reduce(or_, (1 << slot for slot in slots), 0)
-
-
-def slot_bits(slots: Slots) -> bytes:
-    """A set as it is stored and sent."""
-    return slots.to_bytes(_BITS_BYTES, "little")
 
 
 class Batch(NamedTuple):

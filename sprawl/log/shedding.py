@@ -19,20 +19,10 @@ from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
 from sprawl.log.borrowing import Borrowing, Look
 from sprawl.log.committer import Committer
-from sprawl.log.shed import (
-    Batch,
-    Lack,
-    Lacks,
-    Slots,
-    batches_of,
-    lack_state,
-    plan_step,
-    slots_of,
-    steps_of,
-)
+from sprawl.log.shed import Batch, Lack, Lacks, batches_of, lack_state, plan_step, steps_of
 from sprawl.log.store import FORMAT, LogStore, Shed
 from sprawl.log.windows import Window, Windows, newest_sequences
-from sprawl.model import Share
+from sprawl.model import Share, Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
 

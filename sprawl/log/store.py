@@ -63,7 +63,7 @@ Database = Literal["log", "index", "state"]
 """One of the named databases, for who copies all of it."""
 
 FORMAT: Final = 5
-"""Of a log that has shed something; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
+"""Of a log that has shed something, or whose subscriptions are in parts; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
 
 FORMAT_IN_SLOTS: Final = 4
 """Of a log whose subscriptions lie in their slots."""

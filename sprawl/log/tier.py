@@ -84,14 +84,14 @@ from sprawl.log.recovery import Found as FoundLog
 from sprawl.log.retention import ColdSpan
 from sprawl.log.scrub import Scrubber
 from sprawl.log.sent import find_sent
-from sprawl.log.shed import Lacks, slots_of
+from sprawl.log.shed import Lacks
 from sprawl.log.shedding import Shedding
 from sprawl.log.starts import Starts, start_state
-from sprawl.log.store import FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, Shed, Stretch
+from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, Shed, Stretch
 from sprawl.log.streams import read_stream
 from sprawl.log.times import Lapse, known_time, time_state
 from sprawl.log.windows import Found, IndexDamaged, Window, Windows, window_of
-from sprawl.model import Absence
+from sprawl.model import Absence, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
 # A window is at most this part of the memory tier, so that memory can always let go of some.
@@ -390,10 +390,11 @@ class DiskTier:
         """Of a log without a cloud tier: it gets a new history with one, and leaves the bucket that it had to others."""
         await self.put_states({}, (HISTORY_STATE,))
 
-    async def note_slots(self) -> None:
-        """Notes for good that subscriptions lie in their slots: an older version would pass over them."""
+    async def note_slots(self, in_parts: bool = False) -> None:
+        """Notes for good that subscriptions lie in their slots, or are in parts: an older version would pass over them."""
+        number = FORMAT if in_parts else FORMAT_IN_SLOTS
         # A replica asks after each start.
-        if raised := await self._run(partial(self.store.raised_format, FORMAT_IN_SLOTS)):
+        if raised := await self._run(partial(self.store.raised_format, number)):
             await self.put_states(raised)
 
     async def note_shared(self, *, is_shared: bool) -> None:

@@ -17,9 +17,9 @@ from sprawl.log.borrowing import Borrowing, Envelopes
 from sprawl.log.copied import LogCopy
 from sprawl.log.damages import Damages
 from sprawl.log.lending import Lending
-from sprawl.log.shed import Lacks, Slots
+from sprawl.log.shed import Lacks
 from sprawl.log.shedding import Shedding
-from sprawl.model import Absence
+from sprawl.model import Absence, Slots
 from sprawl.node.succession import Succession
 
 if TYPE_CHECKING:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 from sprawl._native import Engine, Replicas
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.earlier import EARLIER_PREFIXES, earlier_by_slot, with_earlier
 from sprawl.delivery.groups import Groups, is_group, read_group, subscription_of
@@ -27,16 +28,20 @@ from sprawl.delivery.records import (
     config_number,
     is_config,
     key_in_slot,
+    progress_of,
     progress_place,
+    progress_prefixes,
     slot_of_subscription,
     split_key,
     stored_of,
 )
 from sprawl.delivery.registry import Listed
+from sprawl.delivery.shelf import Kept, kept_in
+from sprawl.delivery.spread import Leaders, Spread
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict, SprawlError
-from sprawl.limits import SLOTS_COUNT
-from sprawl.model import HOME_SLOT, IN_SLOTS_KEY
+from sprawl.limits import EARLY_KEPT_S, SLOTS_COUNT
+from sprawl.model import HOME_SLOT, IN_PARTS_KEY, IN_SLOTS_KEY
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -55,7 +60,7 @@ Told = Iterable[tuple[bytes, bytes | None]]
 class Succession:
     """Made with the node; ``run`` begins once others hold its log.
 
-    ``sealed`` reads the records that windows have under keys that begin so. ``note_slots`` keeps earlier versions from the log.
+    ``sealed`` reads the records that windows have under keys that begin so. ``note_slots`` keeps earlier versions from the log, with True also those that know no parts.
     ``changed`` is told the name of each subscription that comes or goes.
     """
 
@@ -67,13 +72,21 @@ class Succession:
         groups: Groups,
         *,
         sealed: Callable[[Sequence[bytes]], Awaitable[dict[bytes, bytes]]],
-        note_slots: Callable[[], Awaitable[None]],
+        note_slots: Callable[[bool], Awaitable[None]],
         changed: Callable[[str], None],
     ) -> None:
         self.older: Callable[[], Sequence[str]] = tuple
         """Gives the members that cannot serve subscriptions in their slots."""
+        self.older_than_parts: Callable[[], Sequence[str]] = tuple
+        """The same of those that cannot serve them in parts."""
         self._note_slots: Final = note_slots
-        self._is_noted = records.in_slots
+        # Whether it is noted that they lie in their slots, and that they are in parts.
+        self._noted = records.in_slots, records.in_parts
+        self._spread: Spread | None = None
+        # Those in parts that hold retention, and whose progress is to be read for that.
+        self._unread: Final[dict[int, None]] = {}
+        # When records are forgotten whose subscription or topic nobody knows.
+        self._sweep_ns: int | None = None
         self._engine: Final = engine
         self._replicas: Final = Replicas(engine)
         self._records: Final = records
@@ -112,6 +125,11 @@ class Succession:
         return self._records.in_slots
 
     @property
+    def in_parts(self) -> bool:
+        """Whether they have their progress with their partitions."""
+        return self._records.in_parts
+
+    @property
     def holds_retention(self) -> bool:
         """Whether a subscription of this node does."""
         return self._delivery.holding_count > 0
@@ -121,6 +139,18 @@ class Succession:
         self._holders.attach(watcher)
         self._wake = wake
 
+    def reach(self, leaders: Leaders) -> Callable[[bytes], Awaitable[bytes]]:
+        """Names the other nodes; gives what answers them."""
+        self._spread = Spread(
+            self._delivery,
+            self._records,
+            leaders,
+            read=self._read,
+            learn=self.learn,
+            load_soon=self._is_due.set,
+        )
+        return self._spread.answer
+
     def lead(self, slots: frozenset[int]) -> None:
         """This node leads these slots, and all that it found there is committed; to be called while the log still leads the others."""
         self._led = slots
@@ -129,7 +159,7 @@ class Succession:
 
     def write_down(self) -> None:
         """Appends what is in flight, before slots go that are given to nobody: what follows the end of an epoch no replica takes."""
-        self._delivery.write_down(self._delivery)
+        self._delivery.write_down(self._delivery.lives)
 
     async def begin_if_unused(self) -> bool:
         """As the home: has subscriptions lie in their slots from now on, where there is none and all members can.
@@ -138,23 +168,27 @@ class Succession:
         """
         if not self._is_unused():
             return self._is_closed
-        await self._note_alone()
+        in_parts = not self.older_than_parts()
+        await self._note_alone(in_parts=in_parts)
         if self._is_unused():
-            self._close()
+            self._close(in_parts=in_parts and not self.older_than_parts())
         return self._led is not None
 
     async def finish(self) -> bool:
-        """The same where there are some, once that is committed; whether it had to be done.
+        """The same where there are some, and has them in parts, once that is committed; whether it had to be done.
 
         Raises Conflict while a member cannot, or nobody else holds the log; Unavailable unless this node is the home.
         """
-        if self.in_slots:
+        if self.in_parts:
             return False
         self._check_able()
-        await self._note_alone()
-        if not self.in_slots and not self._is_closed:
+        await self._note_alone(in_parts=True)
+        if not self.in_parts and not self._is_closed:
             self._check_able()
-            self._close()
+            if self.in_slots:
+                self._write_in_parts()
+            else:
+                self._close(in_parts=True)
         return True
 
     def _is_unused(self) -> bool:
@@ -162,32 +196,42 @@ class Succession:
         return has_all and not self._delivery and self._groups.is_empty and not self.older()
 
     def _check_able(self) -> None:
-        if older := self.older():
+        if older := self.older() or self.older_than_parts():
             detail = f"node {', '.join(older)} has an older version: start it with this one first"
             raise Conflict(detail, code="older_version")
+        if self.in_slots:
+            if HOME_SLOT not in self._delivery.slots:
+                raise led_elsewhere()
+            return
         if self._led is None and not self._is_unused():
             detail = "no other node holds the messages of this one: say it again once one does"
             raise Conflict(detail, code="last_replica")
         if len(self._delivery.slots) < SLOTS_COUNT:
             raise led_elsewhere()
 
-    async def _note_alone(self) -> None:
+    async def _note_alone(self, *, in_parts: bool) -> None:
         """With others it is noted once the record is committed: it may be cut."""
         if self._led is None:
-            await self._note()
+            await self._note(in_parts=in_parts)
 
-    async def _note(self) -> None:
-        if not self._is_noted:
-            await self._note_slots()
-            self._is_noted = True
+    async def _note(self, *, in_parts: bool) -> None:
+        if self._noted < (True, in_parts):
+            await self._note_slots(in_parts)
+            self._noted = max(self._noted, (True, in_parts))
 
-    def _close(self) -> None:
+    def _write_in_parts(self) -> None:
+        self._records.write_in_parts()
+        self._records.in_parts = self._records.in_parts or self._led is None
+
+    def _close(self, *, in_parts: bool) -> None:
         """Writes the last record that names no slot. With others nothing is served until that is committed."""
         self._delivery.renew_keys()
         self._is_closed = self._led is not None
         if self._is_closed:
             self._keep_wanted()
         self._records.write_in_slots()
+        if in_parts:
+            self._write_in_parts()
         self._records.in_slots = not self._is_closed
         self._show()
 
@@ -206,6 +250,8 @@ class Succession:
             self._groups.give_up(lost)
             for name in self._delivery.give_up(lost):
                 self._changed(name)
+            if self._spread is not None:
+                self._spread.narrow()
             self._route()
         self._is_due.set()
 
@@ -230,10 +276,16 @@ class Succession:
         if may_know and self._replicas.knows_committed():
             self._is_doubting = False
             self._replicas.know_holders()
+        is_due = self._sweep_ns is not None and self._delivery.now_ns() >= self._sweep_ns
+        if is_due and self._spread is not None and not self._is_doubting and self._engine.has_all:
+            self._sweep_ns = None
+            self._spread.sweep(self._engine.is_known)
 
     async def run(self) -> None:
         """Finds out what there is, then loads each slot that comes, until it is cancelled. Raises LogDamaged."""
         await self.gather()
+        if self._spread is not None:
+            self._delivery.new_parts = self._spread.new_parts
         while True:
             await self._is_due.wait()
             self._is_due.clear()
@@ -258,11 +310,49 @@ class Succession:
         self._newest = None
 
     async def load(self) -> None:
-        """Serves the slots that are wanted and not served yet."""
+        """Serves the slots that are wanted and not served yet, and the parts of subscriptions there."""
+        await self._load_slots()
+        if self._spread is not None:
+            await self._divide()
+            await self._spread.load()
+            await self._read_holders()
+
+    async def _divide(self) -> None:
+        """Has the subscriptions of this node in parts that are not yet, once they are to be."""
+        delivery = self._delivery
+        while delivery.can_divide and (live := next(iter(delivery.undivided), None)) is not None:
+            try:
+                delivery.divide(live)
+            except SprawlError as error:
+                # It goes on as it is, and is tried again with the next slots.
+                _log.warning("Subscription %s stays with its name: %s", live.name, error.detail)
+                return
+            await self._pause()
+
+    async def _read_holders(self) -> None:
+        """Lets retention have what subscriptions in parts had settled before this node heard of them."""
+        while self._unread:
+            number, _ = self._unread.popitem()
+            for kept in await self._read(self._holders.slots(number), progress_prefixes(number)):
+                self._holders.follow(kept, is_late=True)
+
+    async def _read(self, slots: Iterable[int], prefixes: Sequence[bytes]) -> list[Kept]:
+        """The committed progress in some slots whose keys begin in one of some ways."""
+        if not (wanted := sorted(set(slots))):
+            return []
+        # Before the windows, which may get them meanwhile.
+        unsealed = dict(self._replicas.unsealed_in(wanted, prefixes))
+        sealed = await self._sealed(
+            [key_in_slot(slot) + one for slot in wanted for one in prefixes]
+        )
+        own, _ = by_slot({**sealed, **unsealed})
+        return [kept for slot, records in own.items() for kept in kept_in(slot, records)]
+
+    async def _load_slots(self) -> None:
         self.learn()
         if self.in_slots:
             try:
-                await self._note()
+                await self._note(in_parts=self.in_parts)
             except SprawlError as error:
                 # It is tried again with the next slots; other nodes keep an earlier version out, too.
                 _log.warning("The format of this log cannot be noted: %s", error)
@@ -279,6 +369,9 @@ class Succession:
         self._show()
         if used:
             await self._take_over(sorted(used), earlier)
+        if self._spread is not None:
+            self._spread.widen()
+            self._sweep_ns = self._delivery.now_ns() + EARLY_KEPT_S * SECOND_NS
 
     async def _read_earlier(self) -> dict[int, SlotRecords]:
         """Records that name no slot, by the slots of their names."""
@@ -311,6 +404,8 @@ class Succession:
     def _serve(self, slot: int, own: SlotRecords, earlier: SlotRecords) -> None:
         records = with_earlier(slot, own, earlier, self._records) if self.in_slots else earlier
         self._groups.take_over(records)
+        if self.in_slots:
+            self._delivery.shelve_found(slot, records)
         for name in self._delivery.take_over([slot], records, keeps_leases=self.in_slots):
             self._changed(name)
 
@@ -346,21 +441,32 @@ class Succession:
                 for earlier in self._earlier_keys.pop(slot, ()):
                     del self._earlier_slots[earlier]
                     self._register(earlier, None)
-            self._register(key, value)
+            self._register(key, value, slot)
 
-    def _register(self, key: bytes, value: bytes | None) -> None:
+    def _register(self, key: bytes, value: bytes | None, slot: int | None = None) -> None:
+        """Takes up a record of a slot; None: of that of its name, though it does not say so."""
         registry = self._delivery.registry
-        if (place := progress_place(key)) is not None and value is not None:
-            self._holders.follow(*place, value)
+        if value is not None and (found := progress_of(key, value)) is not None:
+            if (of := registry.get(found[0])) is not None:
+                self._holders.follow(Kept(found[0], of.slot if slot is None else slot, *found[1:]))
         elif is_config(key):
-            listed = None
-            if value is not None:
-                stored = stored_of(value)
-                listed = Listed(stored.name, stored.config, slot_of_subscription(stored.name))
-            registry.put(config_number(key), listed)
-            self._holders.replace(config_number(key), listed)
+            self._register_config(config_number(key), value)
         elif is_group(key):
             registry.put_group(key, None if value is None else read_group(value))
+
+    def _register_config(self, number: int, value: bytes | None) -> None:
+        registry = self._delivery.registry
+        before, listed = registry.get(number), None
+        if value is not None:
+            of = stored_of(value)
+            listed = Listed(of.name, of.config, slot_of_subscription(of.name), of.revision)
+        registry.put(number, listed)
+        # While all is gathered, its records come behind it.
+        if self._holders.replace(number, listed) and self._newest is None:
+            self._unread[number] = None
+            self._is_due.set()
+        if self._spread is not None:
+            self._spread.heard(number, before, listed)
 
     def _go_on_unslotted(self, key: bytes, value: bytes | None) -> None:
         if key == ACK_KEYS_KEY:
@@ -370,6 +476,9 @@ class Succession:
         elif key == IN_SLOTS_KEY:
             self._records.in_slots, self._is_closed = True, False
             self._route()
+            self._is_due.set()
+        elif key == IN_PARTS_KEY:
+            self._records.in_parts = True
             self._is_due.set()
         else:
             self._has_earlier = True

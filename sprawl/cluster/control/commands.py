@@ -40,7 +40,7 @@ MemberState = Literal["active", "draining"]
 
 # What all members can do from these levels on: follow slots for which they do not count; keep what was
 # answered at `quorum`; leave their places to the other one of two holders when they stop; upload the slots that they
-# lead; serve subscriptions in their slots; read what they have shed. The last one is the highest of this version, and the cluster's own level
+# lead; serve subscriptions in their slots; read what they have shed, and serve subscriptions in parts. The last one is the highest of this version, and the cluster's own level
 # is never one of the three before it.
 FEATURE_HOLDERS: Final = 2
 FEATURE_QUORUM: Final = 3

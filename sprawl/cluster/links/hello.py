@@ -15,9 +15,11 @@ from sprawl.errors import LinkBroken
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
 
 VERSION_MIN: Final = 1
-VERSION_MAX: Final = 2
+VERSION_MAX: Final = 3
 VERSION_SLOTS: Final = 2
 """From this one on a node can serve subscriptions in their slots; the bytes are the same."""
+VERSION_PARTS: Final = 3
+"""The same of subscriptions in parts."""
 NONCE_BYTES: Final = 32
 PUBLIC_BYTES: Final = 32
 CLUSTER_ID_BYTES_MAX: Final = 64

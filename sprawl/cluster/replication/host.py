@@ -26,8 +26,9 @@ from sprawl.cluster.control.commands import (
     SetFeatureLevel,
 )
 from sprawl.cluster.control.machine import Outcome
+from sprawl.cluster.leaders import Leaders
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.links.hello import VERSION_SLOTS
+from sprawl.cluster.links.hello import VERSION_PARTS, VERSION_SLOTS
 from sprawl.cluster.replication.copying import Copy, Lent, answer, fill
 from sprawl.cluster.replication.replicator import Replicator, Want
 from sprawl.errors import InvalidRequest, LinkBroken, LogDamaged, SprawlError, Unavailable
@@ -72,6 +73,15 @@ class Succession(Protocol):
 
     older: Callable[[], Sequence[str]]
     """Gives the members that cannot serve them in their slots."""
+    older_than_parts: Callable[[], Sequence[str]]
+    """The same in parts."""
+
+    def reach(self, leaders: Leaders) -> Callable[[bytes], Awaitable[bytes]]:
+        """Names the other nodes; gives what answers them."""
+
+    @property
+    def in_parts(self) -> bool:
+        """Whether they have their progress with their partitions."""
 
     @property
     def in_slots(self) -> bool:
@@ -244,8 +254,7 @@ class Replication:
         )
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
-        # The slots of each leader, as of the newest table.
-        self._led: dict[str | None, set[int]] = {}
+        self._leaders: Final = Leaders(node_id, links, spawn)
         self._succeeding: asyncio.Task[None] | None = None
         self._copying: asyncio.Task[None] | None = None
         self._head_lsn = 0
@@ -273,7 +282,9 @@ class Replication:
         self._renew_at_s = 0.0
         # Why who cannot hold slots, as it was last said.
         self._told: dict[str, str] = {}
-        log.succession.older = self._older
+        log.succession.older = partial(self._older, FEATURE_SUBSCRIPTIONS, VERSION_SLOTS)
+        log.succession.older_than_parts = partial(self._older, FEATURE_SHEDDING, VERSION_PARTS)
+        self._leaders.serve(log.succession.reach(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
         links.on_request(Channel.ACKS, self._answer)
@@ -286,7 +297,9 @@ class Replication:
         while True:
             if self._held.succession.in_slots:
                 # As the home an older node would serve them a second time.
-                self._links.require(VERSION_SLOTS)
+                self._links.require(
+                    VERSION_PARTS if self._held.succession.in_parts else VERSION_SLOTS
+                )
             await asyncio.sleep(REPLICA_TICK_S if self._replicator.is_on else _INVITE_S)
             if self._replicator.is_on:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
@@ -330,8 +343,9 @@ class Replication:
         before, self._state = self._state.table, state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         if state.table is not None:
-            if before is None or state.table.table_epoch != before.table_epoch:
-                self._learn_leaders(state.table)
+            is_new = before is None or state.table.table_epoch != before.table_epoch
+            if is_new and self._leaders.learn(state.table):
+                self._doubt()
             self._replicator.learn(
                 state.table, state.leader_id, dead, self._draining(), state.voters, words, stuck
             )
@@ -340,19 +354,11 @@ class Replication:
             self._note()
             self._changed()
 
-    def _older(self) -> list[str]:
-        """Members that cannot serve subscriptions in their slots; of one that has just gone back only its link tells that."""
+    def _older(self, level: int, version: int) -> list[str]:
+        """Members below a feature level, which came with a version of links; of one that has just gone back only its link tells that."""
         members = self._state.members.values()
-        agreed = {one.node_id for one in members if one.feature_level < FEATURE_SUBSCRIPTIONS}
-        return sorted(agreed | self._links.older(VERSION_SLOTS))
-
-    def _learn_leaders(self, table: SlotTable) -> None:
-        led: dict[str | None, set[int]] = {}
-        for (leader, *_), slots in table.groups():
-            led.setdefault(None if leader is None else table.members[leader], set()).update(slots)
-        if led != self._led:
-            self._led = led
-            self._doubt()
+        agreed = {one.node_id for one in members if one.feature_level < level}
+        return sorted(agreed | self._links.older(version))
 
     def _doubt(self) -> None:
         """It may not hear what subscriptions hold that were made last: retention waits until it does again."""
@@ -413,7 +419,7 @@ class Replication:
 
     def down(self, node_id: str) -> None:
         """There is none any more."""
-        if node_id in self._led:
+        if node_id in self._leaders.led():
             self._doubt()
         self._replicator.down(node_id)
 

@@ -23,7 +23,7 @@ from sprawl.delivery.push.reach import Line, Reach
 from sprawl.delivery.push.request import encode_request
 from sprawl.delivery.push.target import read_target
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.errors import NotFound, SprawlError, Unavailable
+from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import PUSH_IDLE_S, PUSH_LANES_MAX, PUSH_LEASE_GRACE_S, PUSH_SPARE_LANES_MAX
 
 _log: Final = logging.getLogger("sprawl.delivery")
@@ -209,6 +209,6 @@ class Endpoint:
             if verdict.is_unwanted and not self._is_over:
                 _log.warning("subscription %s is paused: its endpoint %s", name, verdict.cause)
                 self._subscriptions.pause(name, is_paused=True)
-        except (NotFound, Unavailable):
+        except (NotFound, Unavailable, Timeout):
             # It was deleted meanwhile: the message is nobody's. Or another node has it, which gives the message again.
             return

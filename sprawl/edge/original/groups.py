@@ -96,7 +96,7 @@ async def commit(call: Call) -> Response:
             await hear_of(call, offsets)
             await call.bury(subscription_of(group))
         committed = _groups(call, group).reset(place, offset)
-        go_on(call, group, offsets)
+        await _go_on(call, group, offsets)
     else:
         committed = await _commit(call, place, offset, generation)
     await call.settled()
@@ -138,19 +138,19 @@ async def hear_of(call: Call, offsets: Offsets) -> None:
         await reach(call.engine, look)
 
 
-def go_on(call: Call, group: str, offsets: Offsets) -> None:
+def at_most_ends(call: Call, offsets: Offsets) -> Offsets:
+    """The same, but none behind the end of its partition."""
+    return [(topic, at, min(offset, _end(call, topic, at))) for topic, at, offset in offsets]
+
+
+async def _go_on(call: Call, group: str, offsets: Offsets) -> None:
     """Lets consumers that share a group's subscription go on from offsets, at most from the end, where it reads."""
     name, delivery = subscription_of(group), call.context.delivery
     if name not in delivery:
         return
     native = delivery.get(name).native
-    known = [
-        (topic, partition, min(offset, _end(call, topic, partition)))
-        for topic, partition, offset in offsets
-        if native.cursor(topic, partition) is not None
-    ]
-    if known:
-        delivery.seek(name, known)
+    if known := [one for one in at_most_ends(call, offsets) if native.reads(*one[:2])]:
+        await call.seek(name, known)
 
 
 def _groups(call: Call, name: str) -> Groups:

@@ -20,7 +20,7 @@ from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response
 from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
-from sprawl.edge.original.groups import check_group_name, go_on, hear_of
+from sprawl.edge.original.groups import at_most_ends, check_group_name, hear_of
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 
@@ -67,10 +67,9 @@ async def subscribe(call: Call) -> Response:
         config = replace(known, topics=tuple(dict.fromkeys((*known.topics, *topics))))
     else:
         config = read_config(name, {"topics": tuple(dict.fromkeys(topics)), **_NEW})
-    delivery.put(name, config, replaces=True)
-    if group:
-        new_topics = set(config.topics) - set(known_topics)
-        go_on(call, group, call.context.groups.committed_in(group, new_topics))
+    new_topics = set(config.topics) - set(known_topics)
+    committed = call.context.groups.committed_in(group, new_topics) if group else ()
+    delivery.put(name, config, replaces=True, offsets=at_most_ends(call, committed))
     call.context.pushing.follow(name)
     await call.settled()
     return json_response(

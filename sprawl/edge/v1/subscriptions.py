@@ -16,9 +16,10 @@ from sprawl._native import topic_id_text
 from sprawl.broker.reach import reach
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.config import check_name, read_config
-from sprawl.delivery.live import STALLED, Ask, Form, Given, Live
-from sprawl.delivery.standings import Standings, standings_of
-from sprawl.delivery.subscriptions import Offsets, Verb
+from sprawl.delivery.live import STALLED, Ask, Given, Live
+from sprawl.delivery.part_calls import Form, Verb
+from sprawl.delivery.standings import Standings
+from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response, rfc3339_or_none
@@ -282,7 +283,7 @@ async def seek(call: Call) -> Response:
         )
     start = members["from"] if "from" in members else _offsets(members["offsets"])
     await call.bury(call.path["name"])
-    await reach(call.engine, lambda: call.context.delivery.seek(call.path["name"], start))
+    await call.seek(call.path["name"], start)
     return await _settled_details(call)
 
 
@@ -459,7 +460,7 @@ async def _given(call: Call, live: Live, ask: Ask) -> AsyncIterator[bytes]:
 
 async def _shown(call: Call, status: int = 200) -> Response:
     live = call.context.delivery.get(call.path["name"])
-    standings = await standings_of(live.native)
+    standings = await call.context.delivery.standings(live)
     shown = _details(live, standings, call.view.now_ns())
     endpoint = call.context.pushing.standing(live.name)
     return json_response(shown if endpoint is None else shown | {"endpoint": endpoint}, status)
@@ -467,8 +468,6 @@ async def _shown(call: Call, status: int = 200) -> Response:
 
 def _details(live: Live, standings: Standings, now_ns: int) -> dict[str, object]:
     oldest_ns, until_ns = standings.oldest_ns, standings.until_ns
-    if live.loss is not None and standings.backlog:
-        until_ns = min(live.loss.at_ns, until_ns or live.loss.at_ns)
     return {
         "name": live.name,
         "paused": live.is_paused,
@@ -482,10 +481,10 @@ def _details(live: Live, standings: Standings, now_ns: int) -> dict[str, object]
         "waiting": standings.waiting,
         "held": standings.held,
         "dead": standings.dead,
-        "dead_letters": live.native.dead_count,
-        "lost": live.native.lost,
-        "dropped": live.native.dropped,
-        "blocked": live.native.blocked,
+        "dead_letters": standings.dead_letters,
+        "lost": standings.lost,
+        "dropped": standings.dropped,
+        "blocked": standings.blocked,
         "disconnected": live.disconnected,
         "consumers": live.consumers_count,
         "estimated": standings.estimated,

@@ -10,4 +10,5 @@ mod leases;
 mod leb;
 mod line;
 pub mod progress;
+mod scope;
 pub mod subscription;

@@ -7,15 +7,18 @@
 use super::ack_id::{AckId, AckKeys, Refused};
 use super::line::Line;
 use super::progress::{Cause, Offer, Policy, Progress, Stale, Totals, SEEKS_MAX};
+pub use super::scope::Place;
+use super::scope::{Known, Scope};
 use crate::batch::{self, RecordRef};
 use crate::credit::Allowance;
 use crate::cursor;
+use crate::disk::{has_slot, SlotBits};
 use crate::edge::encode::{self, Form, Origin};
 use crate::edge::encoded::Encoded;
 use crate::edge::page::{Page, Want};
 use crate::edge::reader::Filter;
 use crate::edge::time::Clock;
-use crate::envelope::ENVELOPE_LEN;
+use crate::envelope::{ENVELOPE_LEN, HOME_SLOT};
 use crate::ids::topic_id_text;
 use crate::limits::{PULL_PARTITIONS_MAX, READ_LOOK_BYTES_MAX};
 use crate::log::lifetimes::{expiry_ns, given_ttl_s};
@@ -32,6 +35,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const MS_NS: i64 = 1_000_000;
 /// Partitions below which nobody looks whether their topics are gone.
 const SOURCES_MIN: usize = 64;
+/// Changes of the log that are looked through before other nodes are asked for all that they serve.
+const NEWS_MAX: usize = 1_024;
 
 /// One partition of a subscription.
 struct Source {
@@ -39,6 +44,7 @@ struct Source {
     topic: u32,
     topic_id: u64,
     number: u16,
+    slot: u16,
     progress: Progress,
     /// Records that consumers have.
     in_flight: u64,
@@ -54,6 +60,30 @@ struct Source {
     /// The floor that the log knows, where retention is held.
     held: u64,
 }
+
+impl Source {
+    /// From its first record on.
+    fn new((topic_id, number): Place, Known { part, topic, slot }: Known) -> Self {
+        Self {
+            part,
+            topic,
+            topic_id,
+            number,
+            slot,
+            progress: Progress::new(0),
+            in_flight: 0,
+            due_ns: i64::MAX,
+            is_cold: false,
+            unwritten: Unwritten::Nothing,
+            is_written: false,
+            has_leases: false,
+            held: 0,
+        }
+    }
+}
+
+/// Where a partition goes on: the next offset, and the append time from which on where that is not found yet, else 0.
+pub type Position = (Place, u64, i64);
 
 /// Floors that the log is yet to be told, by topic id and partition. A crash goes back to what was synced: retention may not
 /// have taken more than that.
@@ -155,6 +185,8 @@ pub enum Ineffective {
     Forged,
     /// It is of another subscription.
     Foreign,
+    /// Another node serves its partition, or may.
+    Elsewhere,
 }
 
 /// A record that is to be stored elsewhere.
@@ -254,8 +286,12 @@ pub struct Subscription {
     settled: Line,
     /// Partitions that were left when those of forgotten topics last went.
     known: usize,
-    /// What is to be written of those that went.
-    forgotten: Vec<Unsaved>,
+    /// What is to be written of those that went, with their slots.
+    forgotten: Vec<(u16, Unsaved)>,
+    /// Where each partition is served by its own leader.
+    scope: Option<Box<Scope>>,
+    /// Whether retention goes by what it writes down, though it does not tell the log itself.
+    is_followed: bool,
     page: Option<Arc<Page>>,
     want: Option<Want>,
     counts: Counts,
@@ -295,6 +331,8 @@ impl Subscription {
             settled: Line::default(),
             known: 0,
             forgotten: Vec::new(),
+            scope: None,
+            is_followed: false,
             page: None,
             want: None,
             counts: Counts::default(),
@@ -307,9 +345,111 @@ impl Subscription {
         }
     }
 
+    /// The same where each partition is served by its own leader: this one has none until [`Subscription::serve`].
+    #[must_use]
+    pub fn in_parts(self) -> Self {
+        debug_assert!(self.sources.is_empty(), "it has taken no topic in");
+        Self { scope: Some(Box::default()), ..self }
+    }
+
+    /// Serves the partitions of these slots from now on, and no others; what consumers had of others counts no more.
+    ///
+    /// Those that are new here go on from `states`, of which the last one of a partition counts, or from their first record.
+    pub fn serve(&mut self, log: &Log, slots: Arc<SlotBits>, states: Vec<(Place, Progress)>) {
+        let Self { sources, scope, in_flight, counts, .. } = self;
+        let scope = scope.as_mut().expect("it is served in parts");
+        let before = sources.len();
+        sources.retain_mut(|source| {
+            let stays = has_slot(&slots, source.slot);
+            if !stays {
+                source.progress.give_up(u64::MAX);
+                counts.released += count_out(in_flight, &mut source.progress);
+                let Source { part, topic, slot, .. } = *source;
+                scope.leave((source.topic_id, source.number), Known { part, topic, slot });
+            }
+            stays
+        });
+        let known = sources.len();
+        sources.extend(scope.serve(slots).into_iter().map(|(place, known)| Source::new(place, known)));
+        if known < before || known < sources.len() {
+            self.want = None;
+            self.number_anew();
+        }
+        for (place, progress) in states {
+            match self.by_place.get(&place) {
+                Some(&at) if at as usize >= known => self.go_on_at(log, at, progress),
+                None if log.known_part(place.0, place.1).is_none() => {
+                    drop(self.early.insert(place, progress))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether it serves a partition.
+    #[must_use]
+    pub fn serves(&self, place: Place) -> bool {
+        self.by_place.contains_key(&place)
+    }
+
+    /// The slots of the partitions that it serves.
+    #[must_use]
+    pub fn slots(&self) -> BTreeSet<u16> {
+        self.sources.iter().map(|source| source.slot).collect()
+    }
+
+    /// The slots of those that other nodes serve.
+    pub fn slots_elsewhere(&self) -> impl Iterator<Item = u16> + '_ {
+        self.scope.iter().flat_map(|scope| scope.slots().iter().copied())
+    }
+
+    /// Those of them that show more, or came to lie elsewhere, since the last call.
+    pub fn take_news_elsewhere(&mut self, log: &mut Log) -> BTreeSet<u16> {
+        self.take_news(log);
+        self.scope.as_mut().map(|scope| scope.take_news()).unwrap_or_default()
+    }
+
+    /// The slot in which another node serves the partition of an ack id; `None` where that is not known.
+    #[must_use]
+    pub fn slot_elsewhere(&self, keys: &AckKeys, ack_id: &[u8]) -> Option<u16> {
+        let id = keys.open(ack_id).ok()?;
+        Some(self.scope.as_ref()?.get((id.topic_id, id.partition))?.slot)
+    }
+
+    /// What each consumer has: messages, and the bytes they took.
+    pub fn shares(&self) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
+        self.in_flight.iter().map(|(consumer, share)| (*consumer, share.records, share.bytes))
+    }
+
+    /// Where the partitions go on that were moved and not written down since, with their slots.
+    pub fn sought(&self) -> impl Iterator<Item = (u16, Position)> + '_ {
+        let moved = self.sources.iter().filter(|source| source.unwritten == Unwritten::Settled);
+        moved.map(|source| {
+            let Source { topic_id, number, slot, progress, .. } = source;
+            (*slot, ((*topic_id, *number), progress.next(), progress.since_ns))
+        })
+    }
+
+    /// Goes on where [`Subscription::sought`] of another node says, in those of the partitions that it serves.
+    pub fn go_to(&mut self, positions: &[Position]) {
+        for &(place, next, since_ns) in positions {
+            if let Some(&at) = self.by_place.get(&place) {
+                let source = &mut self.sources[at as usize];
+                source.progress.seek(next, since_ns);
+                source.unwritten = Unwritten::Settled;
+            }
+        }
+        self.line_up();
+    }
+
     /// From now on retention takes nothing that is not settled here. Until the log was told how far that is, it takes nothing of
     /// these partitions.
     pub fn hold(&mut self, log: &mut Log) {
+        if self.scope.is_some() {
+            // Its records lie in many slots: who follows what is committed of them holds for it.
+            self.is_followed = true;
+            return;
+        }
         log.count_holder(true);
         let mut holding = Holding::default();
         for source in &mut self.sources {
@@ -445,7 +585,8 @@ impl Subscription {
     fn note(&mut self, at: u32, unwritten: Unwritten) {
         let source = &mut self.sources[at as usize];
         // What was only passed over is written down, too, where retention waits for it.
-        let is_behind = self.holding.is_some() && source.held != source.progress.kept_from();
+        let is_behind =
+            (self.holding.is_some() || self.is_followed) && source.held != source.progress.kept_from();
         let unwritten = if is_behind { unwritten.max(Unwritten::Given) } else { unwritten };
         let released = count_out(&mut self.in_flight, &mut source.progress);
         source.in_flight -= released;
@@ -570,10 +711,15 @@ impl Subscription {
         self.find(log, topic, number).map(|at| floor(log, &self.sources[at as usize]))
     }
 
+    /// Whether it has a partition, wherever that is served.
+    #[must_use]
+    pub fn reads(&self, log: &Log, topic: &str, number: u16) -> bool {
+        let is_elsewhere = |place| self.scope.as_ref().is_some_and(|scope| scope.get(place).is_some());
+        place_of(log, topic, number).is_some_and(|place| self.serves(place) || is_elsewhere(place))
+    }
+
     fn find(&self, log: &Log, topic: &str, number: u16) -> Option<u32> {
-        let known = log.topics().find(topic.as_bytes(), name_hash(topic.as_bytes()))?;
-        let entry = Some(log.topics().get(known)).filter(|entry| entry.deleted_ns == 0)?;
-        self.by_place.get(&(entry.id, number)).copied()
+        self.by_place.get(&place_of(log, topic, number)?).copied()
     }
 
     fn go_on(&mut self, log: &mut Log, places: &[(u32, u64)]) -> Result<(), Problem> {
@@ -600,7 +746,12 @@ impl Subscription {
                 log.hold(source.topic_id, source.number, None, Some(source.held));
             }
         }
-        self.sources[known..].iter().map(|source| source.part).collect()
+        let entry = log.topics().get(topic);
+        let is_elsewhere = |part: &&u32| {
+            self.scope.as_ref().is_some_and(|scope| scope.get((entry.id, log.part(**part).number)).is_some())
+        };
+        let elsewhere = entry.parts.as_slice().iter().filter(is_elsewhere).copied();
+        self.sources[known..].iter().map(|source| source.part).chain(elsewhere).collect()
     }
 
     /// Takes the partitions of a topic in; how many there were before.
@@ -614,40 +765,35 @@ impl Subscription {
         if !self.patterns.iter().any(matches) {
             return self.sources.len();
         }
-        if self.sources.len() >= 2 * self.known.max(SOURCES_MIN) {
+        if self.all_count() >= 2 * self.known.max(SOURCES_MIN) {
             self.forget(log);
         }
         let known = self.sources.len();
-        let mut early = Vec::new();
-        let Self { sources, news, by_place, .. } = self;
         for &part in entry.parts.as_slice() {
-            let number = log.part(part).number;
-            by_place.entry((entry.id, number)).or_insert_with(|| {
-                let at = u32::try_from(sources.len()).expect("fewer than 2^32 partitions");
-                news.push(at);
-                early.extend(self.early.remove(&(entry.id, number)).map(|progress| (at, progress)));
-                sources.push(Source {
-                    part,
-                    topic,
-                    topic_id: entry.id,
-                    number,
-                    progress: Progress::new(0),
-                    in_flight: 0,
-                    due_ns: i64::MAX,
-                    is_cold: false,
-                    unwritten: Unwritten::Nothing,
-                    is_written: false,
-                    has_leases: false,
-                    held: 0,
-                });
-                at
-            });
-        }
-        for (at, progress) in early {
-            self.sources[at as usize].held = progress.kept_from();
-            self.go_on_at(log, at, progress);
+            let (place, slot) = ((entry.id, log.part(part).number), log.part(part).slot);
+            if self.by_place.contains_key(&place) {
+                continue;
+            }
+            let early = self.early.remove(&place);
+            if let Some(scope) = self.scope.as_mut().filter(|scope| !scope.serves(slot)) {
+                scope.leave(place, Known { part, topic, slot });
+                continue;
+            }
+            let at = u32::try_from(self.sources.len()).expect("fewer than 2^32 partitions");
+            self.by_place.insert(place, at);
+            self.news.push(at);
+            self.sources.push(Source::new(place, Known { part, topic, slot }));
+            if let Some(progress) = early {
+                self.sources[at as usize].held = progress.kept_from();
+                self.go_on_at(log, at, progress);
+            }
         }
         known
+    }
+
+    /// Its partitions, wherever they are served.
+    fn all_count(&self) -> usize {
+        self.sources.len() + self.scope.as_ref().map_or(0, |scope| scope.len())
     }
 
     /// Lets go of the partitions of topics that are gone for good. Done whenever their number has doubled, so that topics may
@@ -660,14 +806,24 @@ impl Subscription {
                 source.progress.give_up(u64::MAX);
                 counts.released += count_out(in_flight, &mut source.progress);
                 if source.is_written {
-                    forgotten.extend(forgetting((source.topic_id, source.number)));
+                    forgotten.extend(
+                        forgetting((source.topic_id, source.number)).map(|state| (source.slot, state)),
+                    );
                 }
             }
             is_known
         });
+        if let Some(scope) = &mut self.scope {
+            scope.retain(|(topic_id, _), _| log.topics().find_id(topic_id).is_some());
+        }
+        self.known = self.all_count();
+        self.number_anew();
+    }
+
+    /// Partitions have come or gone.
+    fn number_anew(&mut self) {
         let places = (0..).zip(&self.sources);
         self.by_place = places.map(|(at, source)| ((source.topic_id, source.number), at)).collect();
-        self.known = self.sources.len();
         self.line_up();
     }
 
@@ -703,12 +859,17 @@ impl Subscription {
 
     /// Forgets that: those topics are gone for good.
     pub fn forget_early(&mut self) {
-        self.forgotten.extend(self.early.drain().flat_map(|(place, _)| forgetting(place)));
+        let early = std::mem::take(&mut self.early);
+        // Of one in parts only who gave them knows where their records lie.
+        if self.scope.is_none() {
+            self.forgotten.extend(early.into_keys().flat_map(forgetting).map(|state| (HOME_SLOT, state)));
+        }
     }
 
     /// Handles of its partitions, for whoever waits for new records.
     pub fn handles(&self) -> impl Iterator<Item = u32> + '_ {
-        self.sources.iter().map(|source| source.part)
+        let elsewhere = self.scope.iter().flat_map(|scope| scope.handles());
+        self.sources.iter().map(|source| source.part).chain(elsewhere)
     }
 
     /// What the last pull needs from disk to go on.
@@ -760,15 +921,25 @@ impl Subscription {
             }
         }
         match log.shown().since(self.seen) {
-            Some(parts) if parts.len() < self.sources.len() => {
+            // To ask another node in vain costs more than to look through many.
+            Some(parts)
+                if parts.len()
+                    < self.all_count().max(self.slots_elsewhere().next().map_or(0, |_| NEWS_MAX)) =>
+            {
                 for part in parts {
                     if let Some(at) = self.at(log, part) {
                         self.news.push(at);
+                    } else if let Some(scope) = &mut self.scope {
+                        let part = log.part(part);
+                        scope.tell((log.topics().get(part.topic).id, part.number));
                     }
                 }
             }
             _ if self.seen == log.shown().end() => {}
-            _ => (0..self.sources.len() as u32).for_each(|at| self.news.push(at)),
+            _ => {
+                (0..self.sources.len() as u32).for_each(|at| self.news.push(at));
+                self.scope.iter_mut().for_each(|scope| scope.tell_all());
+            }
         }
         self.seen = log.shown().end();
     }
@@ -934,7 +1105,8 @@ impl Subscription {
         if seeks > u64::from(SEEKS_MAX) {
             return Err(Ineffective::Foreign);
         }
-        let &at = self.by_place.get(&(id.topic_id, id.partition)).ok_or(Ineffective::Stale)?;
+        let unknown = if self.scope.is_some() { Ineffective::Elsewhere } else { Ineffective::Stale };
+        let &at = self.by_place.get(&(id.topic_id, id.partition)).ok_or(unknown)?;
         let progress = &mut self.sources[at as usize].progress;
         if seeks != progress.seeks() {
             return Err(Ineffective::Stale);
@@ -1047,6 +1219,11 @@ impl Subscription {
     /// What must be written down now: of each partition in which something was settled, and of those that are forgotten;
     /// with `all` also of those that only gave records. When leases end is among it only `with_leases`.
     pub fn take_states(&mut self, all: bool, with_leases: bool) -> Vec<Unsaved> {
+        self.take_states_by_slot(all, with_leases).into_iter().map(|(_, state)| state).collect()
+    }
+
+    /// The same, each with the slot of its partition.
+    pub fn take_states_by_slot(&mut self, all: bool, with_leases: bool) -> Vec<(u16, Unsaved)> {
         let mut states = std::mem::take(&mut self.forgotten);
         while let Some(at) = self.settled.pop().or_else(|| if all { self.given.pop() } else { None }) {
             let source = &mut self.sources[at as usize];
@@ -1061,9 +1238,12 @@ impl Subscription {
                 if let Some(holding) = &mut self.holding {
                     holding.written.insert((source.topic_id, source.number), source.progress.kept_from());
                 }
-                states.push((Kept::Progress, source.topic_id, source.number, Some(state)));
+                if self.is_followed {
+                    source.held = source.progress.kept_from();
+                }
+                states.push((source.slot, (Kept::Progress, source.topic_id, source.number, Some(state))));
                 if std::mem::replace(&mut source.has_leases, leases.is_some()) || leases.is_some() {
-                    states.push((Kept::Leases, source.topic_id, source.number, leases));
+                    states.push((source.slot, (Kept::Leases, source.topic_id, source.number, leases)));
                 }
             }
         }
@@ -1081,11 +1261,19 @@ impl Subscription {
         sources.chain(early).map(encoded).collect()
     }
 
+    /// Slot, state and leases of each partition that it serves, as they would be written.
+    pub fn kept(&self) -> impl Iterator<Item = (u16, Place, Vec<u8>, Option<Vec<u8>>)> + '_ {
+        self.sources.iter().map(|source| {
+            let (state, leases) = source.progress.encode_with_leases(&self.policy);
+            (source.slot, (source.topic_id, source.number), state, leases)
+        })
+    }
+
     /// What was written and must be forgotten with the subscription.
     pub fn written(&self) -> impl Iterator<Item = Unsaved> + '_ {
         let written = self.sources.iter().filter(|source| source.is_written);
         let places = written.map(|source| (source.topic_id, source.number)).chain(self.early.keys().copied());
-        places.flat_map(forgetting).chain(self.forgotten.iter().cloned())
+        places.flat_map(forgetting).chain(self.forgotten.iter().map(|(_, state)| state.clone()))
     }
 
     /// Partitions that it has.
@@ -1103,7 +1291,7 @@ impl Subscription {
     ) -> impl Iterator<Item = Standing> + 'a {
         let some = self.sources.iter().skip(first).take(count);
         let known = some.filter(|source| !log.is_deleted(source.topic, source.topic_id));
-        known.map(|source| standing(log, source, self.holding.is_some()))
+        known.map(|source| standing(log, source, self.holding.is_some() || self.is_followed))
     }
 
     /// Records that are not settled in `count` of its partitions from the `first` on.
@@ -1123,6 +1311,13 @@ impl Subscription {
     /// What became of those that no consumer settled, also before this one was made or taken up.
     #[must_use]
     pub fn totals(&self) -> Totals {
+        if self.scope.is_some() {
+            // Partitions come and go with theirs.
+            return self.sources.iter().fold(Totals::default(), |mut totals, source| {
+                totals += source.progress.totals;
+                totals
+            });
+        }
         let mut totals = self.before;
         totals += self.counts.totals;
         totals
@@ -1134,6 +1329,12 @@ impl Subscription {
         let gaps = std::mem::take(&mut self.gaps).into_iter();
         gaps.map(|((topic_id, partition, why), (from, to))| (topic_id, partition, from, to, why)).collect()
     }
+}
+
+/// A partition of the topic that has a name now.
+fn place_of(log: &Log, topic: &str, number: u16) -> Option<Place> {
+    let known = log.topics().find(topic.as_bytes(), name_hash(topic.as_bytes()))?;
+    Some(log.topics().get(known)).filter(|entry| entry.deleted_ns == 0).map(|entry| (entry.id, number))
 }
 
 fn widen(gaps: &mut Gaps, place: (u64, u16, &'static str), from: u64, to: u64) {

@@ -14,7 +14,7 @@ mod wire;
 
 pub use follow::Heard;
 pub use lead::Want;
-pub use told::{key_in_slot, State, Written, LEASES, PROGRESS};
+pub use told::{key_in_slot, State, Written, LEASES, PART, PROGRESS};
 
 use super::durable::Shows;
 use super::ends::Ends;
@@ -237,6 +237,8 @@ pub(super) struct Replicas {
     unread: Vec<Held>,
     /// These records, until somebody took them.
     told: Vec<State>,
+    /// Slots of which a record of a part was among them.
+    parted: std::collections::BTreeSet<u16>,
     /// How many nodes hold each slot that this one leads.
     copies: u8,
 }
@@ -257,6 +259,7 @@ impl Replicas {
             unmade: Vec::new(),
             unread: Vec::new(),
             told: Vec::new(),
+            parted: std::collections::BTreeSet::new(),
             copies: 1,
         }
     }

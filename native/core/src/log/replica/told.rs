@@ -20,6 +20,8 @@ const IN_SLOT: u8 = b'/';
 const CONFIG: u8 = b's';
 /// Behind the slot: the key is that of how far a subscription came in a partition.
 pub const PROGRESS: u8 = b'p';
+/// Behind the slot: the same of one that is served in parts; its value begins with the revision of the subscription.
+pub const PART: u8 = b'q';
 /// Behind the slot: the key is that of when the leases of a subscription end in a partition.
 pub const LEASES: u8 = b'l';
 
@@ -68,7 +70,7 @@ impl Log {
     }
 
     /// Takes the records that became committed since the last call, in whichever slot. How far subscriptions came is among them only
-    /// when somebody holds retention, or may; when their leases end never is.
+    /// when somebody holds retention, or may, and once for each slot that has a part; when their leases end never is.
     pub fn take_told(&mut self) -> Vec<State> {
         self.read_committed();
         self.replicas.as_mut().map(|replicas| std::mem::take(&mut replicas.told)).unwrap_or_default()
@@ -80,16 +82,26 @@ impl Log {
             return;
         };
         let (unread, mut told) = (std::mem::take(&mut replicas.unread), std::mem::take(&mut replicas.told));
+        let mut parted = std::mem::take(&mut replicas.parted);
         let mut may_hold = self.has_holders() || told.iter().any(|(key, _)| kind_of(key) == Some(CONFIG));
         for held in unread {
             self.read_states(held, |key, value| {
                 may_hold |= kind_of(key) == Some(CONFIG);
-                if kind_of(key).is_some_and(|kind| kind != LEASES && (may_hold || kind != PROGRESS)) {
+                let is_told = match (kind_of(key), key) {
+                    (None | Some(LEASES), _) => false,
+                    (Some(PROGRESS), _) => may_hold,
+                    (Some(PART), &[_, high, low, ..]) => {
+                        parted.insert(u16::from_be_bytes([high, low])) || may_hold
+                    }
+                    _ => true,
+                };
+                if is_told {
                     told.push((key.to_vec(), value.map(<[u8]>::to_vec)));
                 }
             });
         }
-        self.replicas.as_mut().expect("it was there").told = told;
+        let replicas = self.replicas.as_mut().expect("it was there");
+        (replicas.told, replicas.parted) = (told, parted);
     }
 
     /// Whether this node knows all that is committed in all slots: where it leads, once what it found is; where it follows, once it
@@ -143,6 +155,26 @@ impl Log {
         // As in a window.
         apart.append(&mut at_home);
         Some(apart.into_iter().collect())
+    }
+
+    /// The same of the keys that name one of some slots, and begin with one of `kinds` behind it.
+    #[must_use]
+    pub fn unsealed_in(&self, slots: &[u16], kinds: &[Vec<u8>]) -> Vec<State> {
+        let (Some(disk), Some(replicas)) = (self.disk.as_ref(), self.replicas.as_deref()) else {
+            return Vec::new();
+        };
+        let mut states = BTreeMap::new();
+        for stream in slots.iter().filter_map(|&slot| replicas.streams.get(usize::from(slot))?.as_deref()) {
+            let is_open = |held: &&Held| held.lsn >= disk.sealed_lsn() && held.sequence < stream.committed;
+            for &held in stream.held.iter().filter(is_open) {
+                self.read_states(held, |key, value| {
+                    if matches!(key, [IN_SLOT, _, _, rest @ ..] if kinds.iter().any(|kind| rest.starts_with(kind))) {
+                        states.insert(key.to_vec(), value.map(<[u8]>::to_vec));
+                    }
+                });
+            }
+        }
+        states.into_iter().collect()
     }
 
     /// Gives the records of an envelope that memory has, when they are of subscriptions.

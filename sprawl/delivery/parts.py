@@ -1,0 +1,407 @@
+"""The parts of a subscription at other leaders, as its head sees them.
+
+In: what consumers ask for and say, answers of the parts. Out: questions; messages, outcomes and sums of all partitions. Invariants:
+a slot in which something may be given stays marked until its part has said that there is no more; what may have been done is not
+asked for again; a part that fails holds up no other for longer than its question takes. Source: docs/design/subscription-parts.md.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final, Protocol
+
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.live import NEVER_NS, Ask, Given, Live, led_elsewhere
+from sprawl.delivery.part_calls import (
+    Address,
+    Answer,
+    Bury,
+    Judge,
+    Look,
+    Position,
+    Question,
+    Rest,
+    Seek,
+    Sent,
+    Show,
+    Take,
+)
+from sprawl.delivery.standings import Standings
+from sprawl.errors import SprawlError, Timeout, Unavailable
+from sprawl.limits import (
+    DISK_READ_S_MAX,
+    LEADER_WORD_S,
+    PART_AGAIN_S,
+    PART_LOOK_S,
+    PART_POSITIONS_MAX,
+    PART_WAIT_S,
+    PULL_MESSAGES_MAX,
+)
+from sprawl.model import Slots, slot_bits, slots_of
+
+ELSEWHERE: Final = "elsewhere"
+"""What comes of a verdict at a node that does not serve its partition; no consumer is told so."""
+
+_AGAIN_NS: Final = int(PART_AGAIN_S * SECOND_NS)
+_LOOK_NS: Final = int(PART_LOOK_S * SECOND_NS)
+_BYTES_MAX: Final = 2**32 - 1
+
+
+class Reach(Protocol):
+    """The leaders of slots, this node among them; ``sprawl.delivery.spread.Spread``."""
+
+    def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
+        """Who leads which of some slots; None: nobody."""
+
+    def ask(self, node_id: str | None, address: Address, question: Question) -> Awaitable[Answer]:
+        """What a part says. Raises SprawlError; with ``outcome`` ``none`` nothing was done."""
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Does something beside the caller."""
+
+
+class Parts:
+    """Of one subscription, while this node leads the slot of its name."""
+
+    def __init__(self, live: Live, reach: Reach, now_ns: Callable[[], int]) -> None:
+        self._live: Final = live
+        self._reach: Final = reach
+        self._now_ns: Final = now_ns
+        # Slots in which something may be given.
+        self._marked: Slots = 0
+        # By node: when it is to be asked again, about which slots; and what consumers have there.
+        self._due: Final[dict[str | None, tuple[int, Slots]]] = {}
+        self._shares: Final[dict[str | None, dict[int, tuple[int, int]]]] = {}
+        self._turn = 0
+
+    @property
+    def may_have(self) -> bool:
+        """Whether some part may have something to give."""
+        if news := self._live.native.take_news_elsewhere():
+            self._marked |= int.from_bytes(news, "little")
+        return bool(self._marked and self._marked & self._elsewhere)
+
+    @property
+    def due_ns(self) -> int:
+        """When ``expire`` has something to do."""
+        return min((due_ns for due_ns, _ in self._due.values()), default=NEVER_NS)
+
+    @property
+    def _elsewhere(self) -> Slots:
+        return int.from_bytes(self._live.native.slots_elsewhere, "little")
+
+    def owed(self, consumer: int) -> tuple[int, int]:
+        """Messages and bytes that a consumer has unsettled at the parts."""
+        if not self._shares:
+            return 0, 0
+        found = [shares[consumer] for shares in self._shares.values() if consumer in shares]
+        return sum(messages for messages, _ in found), sum(size for _, size in found)
+
+    def expire(self, now_ns: int) -> None:
+        """Marks where a lease or a wait is over by now; asks what consumers still have there, and who stalls."""
+        live = self._live
+        for node_id in [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]:
+            self._marked |= self._due.pop(node_id)[1]
+            if node_id in self._shares or (
+                live.connections and live.config.on_full == "disconnect"
+            ):
+                self._reach.spawn(self._tell(node_id, Look()))
+            live.wake()
+
+    # --- Messages. ---
+
+    async def take(self, ask: Ask, *, asks_all: bool) -> Given | None:
+        """What this node and the parts have now, of those that are marked or of all; what lies on a disk is waited for.
+
+        Raises Unavailable where there is nothing, and a colder tier cannot be read, or a part that all were to be asked is not there.
+        """
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        while True:
+            if asks_all:
+                self._marked |= self._elsewhere
+            given, is_reading, failure = await self._round(ask)
+            waited_s = loop.time() - began_s
+            if given is not None or not self._live.is_open:
+                return given
+            if is_reading and waited_s < DISK_READ_S_MAX:
+                continue
+            if failure is not None and failure.code == Unavailable.default_code:
+                raise failure
+            if failure is None or not asks_all:
+                return None
+            if waited_s >= LEADER_WORD_S:
+                raise _unreached(failure)
+            await asyncio.sleep(PART_AGAIN_S)
+
+    async def _round(self, ask: Ask) -> tuple[Given | None, bool, SprawlError | None]:
+        """Asks each once, another one first each time: the messages, whether one is reading, and why one gave no answer."""
+        live = self._live
+        marked = self._marked if self.may_have else 0
+        leaders = self._reach.leaders(self._elsewhere).items()
+        order: deque[tuple[str | None, Slots]] = deque(one for one in leaders if one[1] & marked)
+        # Without slots: what this node serves.
+        order.appendleft((None, 0))
+        self._turn += 1
+        order.rotate(self._turn)
+        taken: list[Given] = []
+        is_reading, failure = False, None
+        for node_id, slots in order:
+            left = _less(ask, taken)
+            if not live.is_open or min(live.credit(left)) <= 0:
+                break
+            if not slots:
+                taken += filter(None, [live.take(left)])
+                continue
+            try:
+                answer = await self._take_at(node_id, slots, left)
+            except SprawlError as error:
+                failure = error
+                continue
+            if answer.data:
+                taken.append(Given(answer.data, answer.messages, answer.gaps))
+            is_reading = is_reading or answer.has_more
+        return _joined(taken, ask), is_reading, failure
+
+    async def _take_at(self, node_id: str | None, slots: Slots, ask: Ask) -> Answer:
+        messages, size = self._live.credit(ask)
+        question = Take(
+            ask.consumer,
+            ask.form,
+            min(messages, PULL_MESSAGES_MAX),
+            min(size, _BYTES_MAX),
+            ask.lease_ns,
+        )
+        # Others wait for this answer, which says whether there is more.
+        self._marked &= ~slots
+        try:
+            is_owed = ask.is_stream or self._live.config.ack == "auto"
+            answer = await self._ask(node_id, slots, question, wants_shares=is_owed)
+            while answer.rest:
+                more = await self._reach.ask(node_id, self._address(0), Rest(answer.rest))
+                answer.data, answer.rest = answer.data + more.data, more.rest
+        except asyncio.CancelledError:
+            self._marked |= slots
+            raise
+        return answer
+
+    def sent(self, consumer: int) -> None:
+        """What a consumer was given has left: the parts settle it. Where one does not hear of that, it comes again."""
+        for node_id, shares in self._shares.items():
+            if consumer in shares:
+                self._reach.spawn(self._tell(node_id, Sent(consumer)))
+
+    # --- Verdicts, seeks, sums. ---
+
+    def judge_soon(
+        self, verdict: Judge, outcome: list[str], written: "asyncio.Future[None] | None"
+    ) -> "asyncio.Future[None]":
+        """Has the parts do a verdict wherever its ``outcome`` is ``elsewhere``, and puts there what came of it.
+
+        Gives what is done once that lasts and this node has ``written`` its own; it fails with Unavailable where nothing was done, else with Timeout.
+        """
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        async def judge() -> None:
+            try:
+                await self._judge(verdict, outcome)
+                if written is not None:
+                    await asyncio.shield(written)
+            except SprawlError as error:
+                done.set_exception(error)
+                # Perhaps nobody waits.
+                done.exception()
+            else:
+                done.set_result(None)
+
+        self._reach.spawn(judge())
+        return done
+
+    async def _judge(self, verdict: Judge, outcome: list[str]) -> None:
+        loop = asyncio.get_running_loop()
+        known_s = loop.time() + LEADER_WORD_S
+        # This node may not have heard of a topic yet of which another one has given a message.
+        slots = self._slots_of(verdict, outcome)
+        while None in slots.values() and loop.time() < known_s:
+            await asyncio.sleep(PART_AGAIN_S)
+            slots = self._slots_of(verdict, outcome)
+
+        async def judge_at(node_id: str | None, led: Slots) -> None:
+            places = [at for at, slot in slots.items() if slot is not None and led >> slot & 1]
+            some = Judge(
+                verdict.verb,
+                [verdict.ack_ids[at] for at in places],
+                verdict.seconds,
+                verdict.reason,
+            )
+            answer = await self._ask(node_id, led, some)
+            for at, result in zip(places, answer.outcome, strict=False):
+                outcome[at] = result
+
+        wanted = slots_of(slot for slot in slots.values() if slot is not None)
+        try:
+            await self._at_all(wanted, judge_at, PART_WAIT_S)
+        except Unavailable as error:
+            if "ok" in outcome:
+                raise _unknown(error) from error
+            raise
+        # Their topics are gone for good.
+        outcome[:] = ["stale" if result == ELSEWHERE else result for result in outcome]
+
+    def _slots_of(self, verdict: Judge, outcome: Sequence[str]) -> dict[int, int | None]:
+        """The slot of each ack id that is yet to be judged, by its place among them."""
+        places = [at for at, result in enumerate(outcome) if result == ELSEWHERE]
+        found = self._live.native.slots_of([verdict.ack_ids[at] for at in places])
+        return dict(zip(places, found, strict=True))
+
+    async def bury(self) -> None:
+        """Has the parts store their dead letters. Raises Unavailable and Timeout."""
+        await self._at_all(
+            self._elsewhere, lambda node_id, led: self._ask(node_id, led, Bury()), PART_WAIT_S
+        )
+
+    async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
+        """Has partitions go on from positions, each given with its slot; that lasts on return. Raises as ``judge_soon``."""
+        is_begun = False
+
+        async def seek_at(node_id: str | None, led: Slots) -> None:
+            nonlocal is_begun
+            positions = [position for slot, position in sought if led >> slot & 1]
+            for first in range(0, len(positions), PART_POSITIONS_MAX):
+                await self._ask(node_id, led, Seek(positions[first : first + PART_POSITIONS_MAX]))
+                is_begun = True
+
+        try:
+            await self._at_all(slots_of({slot for slot, _ in sought}), seek_at, PART_WAIT_S)
+        except Unavailable as error:
+            if is_begun:
+                raise _unknown(error) from error
+            raise
+
+    async def standings(self) -> Standings:
+        """The sums of this node and of those parts that answer soon."""
+        found = Standings(partitions_count=0)
+
+        async def show_at(node_id: str | None, led: Slots) -> None:
+            if (told := (await self._ask(node_id, led, Show())).standings) is not None:
+                found.join(told)
+
+        try:
+            slots = self._elsewhere | slots_of(self._live.native.slots)
+            await self._at_all(slots, show_at, LEADER_WORD_S)
+        except (Unavailable, Timeout):
+            found.is_whole = False
+        return found
+
+    # --- Questions. ---
+
+    async def _at_all(
+        self, slots: Slots, do: Callable[[str | None, Slots], Awaitable[object]], seconds: float
+    ) -> None:
+        """Does something at the leaders of slots, again where nothing was done.
+
+        Raises Unavailable when some are not there in time, Timeout at once when it is not known what one did.
+        """
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + seconds
+        while slots:
+            leaders = list(self._reach.leaders(slots).items())
+            done = await asyncio.gather(*(do(*one) for one in leaders), return_exceptions=True)
+            failure: SprawlError | None = None
+            for (_, led), result in zip(leaders, done, strict=True):
+                if not isinstance(result, BaseException):
+                    slots &= ~led
+                elif not isinstance(result, SprawlError):
+                    raise result
+                elif result.outcome != "none":
+                    raise _unknown(result) from result
+                else:
+                    failure = result
+            if failure is not None:
+                if loop.time() >= deadline_s:
+                    raise _unreached(failure) from failure
+                await asyncio.sleep(PART_AGAIN_S)
+
+    async def _tell(self, node_id: str | None, question: Question) -> None:
+        """Asks a node about what it leads by now; where that fails, it is due again soon."""
+        slots = self._reach.leaders(self._elsewhere).get(node_id, 0)
+        try:
+            if not slots:
+                raise led_elsewhere()  # as if it had said so
+            await self._ask(node_id, slots, question)
+        except SprawlError:
+            # Whoever leads these next knows nobody's share.
+            if self._shares.pop(node_id, None):
+                self._live.settled()
+
+    async def _ask(
+        self, node_id: str | None, slots: Slots, question: Question, *, wants_shares: bool = False
+    ) -> Answer:
+        """Asks a part, and takes in how it is."""
+        address = self._address(slots, wants_shares=wants_shares or node_id in self._shares)
+        # Its answer is of all that it serves.
+        led = slots | self._reach.leaders(self._elsewhere).get(node_id, 0)
+        try:
+            answer = await self._reach.ask(node_id, address, question)
+        except SprawlError:
+            self._note_due(node_id, _AGAIN_NS, led)
+            raise
+        if address.wants_shares:
+            self._note_shares(node_id, answer.shares)
+        if answer.due_in_ns is not None:
+            # Its next leader may give at once what this one gave last.
+            self._note_due(node_id, min(answer.due_in_ns, _LOOK_NS), led)
+        if answer.has_more:
+            self._marked |= led
+        self._live.disconnect(answer.stalled)
+        # Who takes looks on itself, and wakes the next one.
+        self._live.settled(has_freed=answer.has_more and not isinstance(question, Take))
+        return answer
+
+    def _note_shares(self, node_id: str | None, shares: Sequence[tuple[int, int, int]]) -> None:
+        if shares:
+            self._shares[node_id] = {
+                consumer: (messages, size) for consumer, messages, size in shares
+            }
+        else:
+            self._shares.pop(node_id, None)
+
+    def _note_due(self, node_id: str | None, in_ns: int, slots: Slots) -> None:
+        at_ns = self._now_ns() + in_ns
+        before_ns, before = self._due.get(node_id, (at_ns, 0))
+        self._due[node_id] = min(at_ns, before_ns), slots | before
+        self._live.touch_busy()
+
+    def _address(self, slots: Slots, *, wants_shares: bool = False) -> Address:
+        bits = slot_bits(slots).rstrip(b"\0")
+        return Address(self._live.number, self._live.revision, bits, wants_shares)
+
+
+def _less(ask: Ask, taken: Sequence[Given]) -> Ask:
+    """What is left of a pull; the credit of a stream knows that itself."""
+    if ask.is_stream or not taken:
+        return ask
+    return replace(
+        ask,
+        messages_max=ask.messages_max - sum(given.messages for given in taken),
+        bytes_max=ask.bytes_max - sum(len(given.data) for given in taken),
+    )
+
+
+def _joined(taken: Sequence[Given], ask: Ask) -> Given | None:
+    if len(taken) < 2:
+        return taken[0] if taken else None
+    data = (b"," if ask.form == "json" else b"").join(given.data for given in taken)
+    gaps = tuple(gap for given in taken for gap in given.gaps)
+    return Given(data, sum(given.messages for given in taken), gaps)
+
+
+def _unreached(failure: SprawlError) -> Unavailable:
+    detail = f"the leader of a partition of this subscription cannot be asked: {failure.detail}"
+    return Unavailable(detail, code="no_leader", retry_after_s=1)
+
+
+def _unknown(failure: SprawlError) -> Timeout:
+    detail = f"whether this was done in all partitions is not known: {failure.detail}"
+    return Timeout(detail, code="leader_lost")
