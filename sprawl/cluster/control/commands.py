@@ -48,6 +48,7 @@ FEATURE_PAIRS: Final = 4
 FEATURE_UPLOADS: Final = 5
 FEATURE_SUBSCRIPTIONS: Final = 6
 FEATURE_SHEDDING: Final = 7
+FEATURE_PARTS: Final = 7
 
 
 class Member(Struct, frozen=True, array_like=True):

@@ -18,6 +18,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_HOLDERS,
     FEATURE_PAIRS,
+    FEATURE_PARTS,
     FEATURE_QUORUM,
     FEATURE_SHEDDING,
     FEATURE_SUBSCRIPTIONS,
@@ -283,7 +284,7 @@ class Replication:
         # Why who cannot hold slots, as it was last said.
         self._told: dict[str, str] = {}
         log.succession.older = partial(self._older, FEATURE_SUBSCRIPTIONS, VERSION_SLOTS)
-        log.succession.older_than_parts = partial(self._older, FEATURE_SHEDDING, VERSION_PARTS)
+        log.succession.older_than_parts = partial(self._older, FEATURE_PARTS, VERSION_PARTS)
         self._leaders.serve(log.succession.reach(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
