@@ -10,7 +10,8 @@ import asyncio
 import hashlib
 import struct
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -231,6 +232,10 @@ class _Disk:
     async def has_whole_index(self, window: Window) -> bool:
         self._shelf.windows.require_whole(window)
         return True
+
+    def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+        """Nothing is shed here."""
+        return nullcontext()
 
     async def durable(self, end_lsn: int) -> None:
         self._host.turn()
