@@ -346,7 +346,13 @@ class Spread:
                 return live
             # Nobody tells of what a sync of this node has committed.
             self._learn()
-            if self._to_serve(address.number) is not None and not slots & ~self._delivery.served:
+            listed = self._to_serve(address.number)
+            # To load another revision would help nothing, and end this wait at once.
+            if (
+                listed
+                and listed.revision == address.revision
+                and not slots & ~self._delivery.served
+            ):
                 self._want(address.number)
             left_s = deadline_s - asyncio.get_running_loop().time()
             if left_s <= 0:
