@@ -1,25 +1,29 @@
-"""Who makes subscriptions in a simulated cluster, and who takes their messages.
+"""The subscriptions of a simulated cluster, and who takes their messages.
 
-In: a seed's generator. Out: requests, at whichever node serves a subscription; ``Ledger`` is told what came of each. Consumers ack,
-nack, answer late or never; they do not wait for the answer to a verdict before they ask for more.
+In: a seed's generator. Out: requests, at whichever node serves a subscription; ``Ledger`` is told what came of each. Consumers pull
+or stream, and ack, nack, answer late or never; they do not wait for the answer to a verdict before they ask for more.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from functools import cache, partial
+from functools import cache
 from itertools import count
-from typing import TYPE_CHECKING, Final, TypeVar
-
-import orjson
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.live import Ask, Given, Live, Outlet
+from sprawl.delivery.part_calls import Verb
 from sprawl.delivery.records import slot_of_subscription
-from sprawl.delivery.subscriptions import Verb
 from sprawl.errors import Conflict, NotFound
 from sprawl.model import HOME_SLOT
 from tests.sim import slots
 from tests.sim.delivery import Delivery, draw_from
 from tests.sim.ledger import Account, Lease, Ledger
+from tests.sim.net import Link
+from tests.sim.owners import Owner
+from tests.sim.waits import Waits
+from tests.sim.watched import shown
 
 if TYPE_CHECKING:
     from tests.sim.world import Message, World
@@ -33,7 +37,8 @@ CONSUMERS_COUNT: Final = 2
 # Longer than this it may not take until all is settled, once everybody can speak again and consumers ack what they get.
 DRAINED_S: Final = 40
 _KEYS_COUNT: Final = 8
-_WAIT_S: Final = 5
+# Longer than a life: who is not woken waits for good.
+_WAIT_S: Final = 1_000
 
 
 class Consumers:
@@ -42,12 +47,14 @@ class Consumers:
     def __init__(self, world: "World", topics: Mapping[str, int]) -> None:
         self._world: Final = world
         self._rng: Final = world.rng
-        self._topics: Final = topics
+        self.topics: Final = topics
         draw_from(world.rng)
         self.ledger: Final = Ledger(world)
-        # In every third life all lie with the home at first.
-        self.older = self._rng.choice(((), (), ("an older one",)))
-        """Members that cannot serve subscriptions in their slots, as all nodes are told."""
+        # In every fourth life all lie with the home at first, and in as many with their names.
+        self.older_than_parts = self._rng.choice(((), ("an older one",)))
+        """Members that cannot serve subscriptions in parts, as all nodes are told."""
+        self.older = self._rng.choice(((), self.older_than_parts))
+        """The same in their slots."""
         self._is_draining = False
         self._is_over = False
 
@@ -65,10 +72,10 @@ class Consumers:
     def begin(self) -> None:
         """Plans who is made when: the first one maybe while a node is still alone."""
         world, rng = self._world, self._rng
-        names = _names((HOME_SLOT, next(iter(self._topics.values()))))
+        names = _names((HOME_SLOT, next(iter(self.topics.values()))))
         for number, name in enumerate(rng.sample(names, SUBSCRIPTIONS_COUNT)):
             config = SubscriptionConfig(
-                topics=tuple(rng.sample(list(self._topics), rng.randint(1, 2))),
+                topics=tuple(rng.sample(list(self.topics), rng.randint(1, 3))),
                 start=rng.choice(("earliest", "earliest", "latest")),
                 lease_s=rng.choice((1, 2, 4)),
                 max_in_flight=rng.choice((5, 1_000, 1_000)),
@@ -78,10 +85,11 @@ class Consumers:
                 order=rng.choice(("key", "key", "none")),
                 hold_retention=rng.random() < 0.3,
             )
-            account = self.ledger.accounts[name] = Account(name, config)
-            world.later(rng.uniform(0, 15 if number else 3), self._make, account)
-        if self.older:
+            account = self.ledger.accounts[name] = Account(name, [config])
+            world.later(rng.uniform(0, 15 if number else 3), Owner(world, self, account).make)
+        if self.older_than_parts:
             world.later(rng.uniform(5, 20), self._upgrade)
+        Waits(world, self.ledger).look()
 
     def drain(self) -> None:
         """Consumers ack all that they get until nothing is left, and go."""
@@ -92,7 +100,7 @@ class Consumers:
         )
         self._is_over = True
 
-    def _request(
+    def request(
         self,
         name: str | None,
         work: Callable[[Delivery], Awaitable[_T]],
@@ -109,31 +117,9 @@ class Consumers:
         else:
             leader.delivery.request(name, work, done)
 
-    def _again(self, call: Callable[..., None], *given: object) -> None:
+    def again(self, call: Callable[..., None], *given: object) -> None:
+        """Does something in a moment."""
         self._world.later(self._rng.uniform(0.2, 1), call, *given)
-
-    # --- Owners. ---
-
-    def _make(self, account: Account) -> None:
-        """Says that there is to be a subscription, again and again until that is answered."""
-
-        async def put(at: Delivery) -> bool:
-            if await at.succession.begin_if_unused():
-                # It has to go to the leader of its slot now.
-                return False
-            if at.all.put(account.name, account.config) == "created":
-                self.ledger.look_at_absence(at, account)
-            term = self.ledger.term(at, account)
-            await at.settled()
-            if account.made is None:
-                self.ledger.made(account, term)
-                for _ in range(CONSUMERS_COUNT):
-                    self._again(self._pull, account)
-            return True
-
-        if account.made is None:
-            self._request(account.name, put, lambda _: None)
-            self._again(self._make, account)
 
     def _upgrade(self) -> None:
         """The last member has the new version, and somebody says that the upgrade is finished."""
@@ -147,33 +133,82 @@ class Consumers:
             await at.settled()
             return True
 
-        self.older = ()
-        self._request(None, finish, lambda is_done: None if is_done else self._again(self._upgrade))
+        self.older = self.older_than_parts = ()
+        self.request(None, finish, lambda is_done: None if is_done else self.again(self._upgrade))
 
     # --- Consumers. ---
 
-    def _pull(self, account: Account) -> None:
+    def come(self, account: Account) -> None:
+        """The consumers of a subscription begin; all have the same way, since one that asks hides that another is not woken."""
+        way = self._rng.choice(("poll", "wait", "wait", "stream", "stream"))
+        for _ in range(CONSUMERS_COUNT):
+            if way == "stream":
+                self.again(self._stream, account)
+            else:
+                self.again(self._pull, account, _WAIT_S if way == "wait" else 0)
+
+    def _ask(self, at: Delivery, account: Account, *, is_stream: bool) -> tuple[Live, Ask]:
+        try:
+            live, ask = at.all.ask(
+                account.name,
+                "json",
+                messages_max=self._rng.choice((3, 20)),
+                bytes_max=1 << 20,
+                is_stream=is_stream,
+            )
+        except NotFound:
+            self.ledger.look_at_absence(at, account)
+            raise
+        self.ledger.look_at_presence(at, account, live)
+        return live, ask
+
+    def _leases(self, given: Given | None) -> list[Lease]:
+        leases = [self.ledger.leases[message["ack_id"]] for message in shown(given)]
+        assert len(leases) == (given.messages if given else 0), "messages are miscounted"
+        return leases
+
+    def _pull(self, account: Account, wait_s: float) -> None:
         async def pull(at: Delivery) -> list[Lease]:
-            try:
-                live, ask = at.all.ask(
-                    account.name, "json", messages_max=self._rng.choice((3, 20)), bytes_max=1 << 20
-                )
-            except NotFound:
-                self.ledger.look_at_absence(at, account)
-                raise
-            given = await live.pull(ask, _WAIT_S)
-            messages = [] if given is None else orjson.loads(b"[%b]" % given.data)
-            return [self.ledger.given(at, live, account, message) for message in messages]
+            live, ask = self._ask(at, account, is_stream=False)
+            leases = self._leases(await live.pull(ask, wait_s))
+            assert len(leases) <= ask.messages_max, f"a pull gets {len(leases)} messages"
+            return leases
+
+        def done(leases: list[Lease] | None) -> None:
+            if leases:
+                self._world.later(self._work(account, leases), self._pull, account, wait_s)
+            else:
+                self.again(self._pull, account, wait_s)
 
         if not self._is_over:
-            self._request(account.name, pull, partial(self._work, account))
+            self.request(account.name, pull, done)
 
-    def _work(self, account: Account, leases: list[Lease] | None) -> None:
-        """Most are done in a moment; some fail, some take as long as a lease or longer, and of some nobody hears again."""
+    def _stream(self, account: Account) -> None:
+        """Takes messages until the connection ends, as far as its credit goes."""
+
+        async def stream(at: Delivery) -> None:
+            live, ask = self._ask(at, account, is_stream=True)
+            had: list[tuple[Lease, Link | None]] = []
+
+            def give(given: Given | None) -> None:
+                leases = self._leases(given)
+                had.extend((lease, at.host.links.get(lease.node)) for lease in leases)
+                had[:] = [one for one in had if _counts(at, account, *one)]
+                assert len(had) <= ask.messages_max, (
+                    f"a stream of {account.name} has {len(had)} messages, and credit for {ask.messages_max}"
+                )
+                self._work(account, leases)
+
+            outlet = cast("Outlet", SimpleNamespace(is_open=True, give=give))
+            while True:
+                give(await live.pull(ask, _WAIT_S, outlet))
+
+        if not self._is_over:
+            self.request(account.name, stream, lambda _: self.again(self._stream, account))
+
+    def _work(self, account: Account, leases: list[Lease]) -> float:
+        """Most are done in a moment, which this gives; some fail, some take as long as a lease or longer, and of some nobody hears again."""
         world, rng = self._world, self._rng
-        if leases is None:
-            self._again(self._pull, account)
-            return
         fates: dict[str, list[Lease]] = {"done": [], "failed": [], "slow": [], "left": []}
         weights = (1, 0, 0, 0) if self._is_draining else (88, 4, 4, 4)
         for lease, fate in zip(
@@ -185,26 +220,33 @@ class Consumers:
         world.later(took_s, self._judge, account, "nack", fates["failed"])
         slow_s = rng.uniform(0.5, 1.5) * account.config.lease_s
         world.later(slow_s, self._judge, account, "ack", fates["slow"])
-        world.later(took_s, self._pull, account)
+        return took_s
 
     def _judge(self, account: Account, verb: Verb, leases: list[Lease]) -> None:
         async def judge(at: Delivery) -> bool:
             ack_ids = [lease.ack_id for lease in leases]
             outcome, written = at.all.judge_now(account.name, verb, ack_ids)
-            acked = self.ledger.judged(at.all.get(account.name), account, verb, leases, outcome)
-            term = self.ledger.term(at, account)
             if written is not None:
                 await asyncio.shield(written)
             await at.settled()
-            self.ledger.answered(account, acked, term)
+            self.ledger.answered(verb, leases, outcome)
             return True
 
         def done(is_known: bool | None) -> None:
             if not is_known and self._rng.random() < 0.8:
-                self._again(self._judge, account, verb, leases)
+                self.again(self._judge, account, verb, leases)
 
         if leases and not self._is_over:
-            self._request(account.name, judge, done)
+            self.request(account.name, judge, done)
+
+
+def _counts(head: Delivery, account: Account, lease: Lease, link: Link | None) -> bool:
+    """Whether a message counts against the credit of its stream: its part still has it in flight, and the head has not lost sight of that."""
+    run, part = lease.run, lease.at.host
+    is_there = part.world.hosts.get(part.name) is part and head.host.links.get(part.name) is link
+    is_open = lease.left_ns(lease.at) > 0 and lease.message not in run.acked
+    is_as_made = len(account.configs) == 1 and not account.seeks_count
+    return is_there and is_open and is_as_made and not lease.tenure.is_over
 
 
 @cache

@@ -1,7 +1,7 @@
 """The subscriptions of a simulated node: the product's own, on the virtual clock.
 
 In: the slots that it leads, requests of consumers, progress of its log. Out: messages, answers. Real are ``Succession``,
-``Subscriptions`` and all below them, down to the compiled subscription. What is here takes the place of the listener, of the
+``Subscriptions``, ``Leaders`` and all below them, down to the compiled subscription. What is here takes the place of the listener, of the
 endpoints and of the disk tier's reads; no rule of subscriptions is here. Source: docs/design/subscription-slots.md.
 """
 
@@ -9,24 +9,27 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from random import Random
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from sprawl._native import Page
+from sprawl._native import Page, SlotTable, Subscription
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.leaders import Leaders
+from sprawl.cluster.links import Links
 from sprawl.delivery import ack_keys, subscriptions
 from sprawl.delivery.earlier import take_up_all
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.live import Live, led_elsewhere
 from sprawl.delivery.records import Records, slot_of_subscription
-from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.log.reads import Want
 from sprawl.model import HOME_SLOT
 from sprawl.node import succession
 from sprawl.node.succession import Succession
 from tests.sim import slots
+from tests.sim.calls import Calls
 from tests.sim.loop import Loop
+from tests.sim.watched import Watched
 from tests.unit.cluster.gossip.network import MS
 
 if TYPE_CHECKING:
@@ -41,8 +44,8 @@ def draw_from(rng: Random) -> None:
     """Leaves nothing of subscriptions to chance but for this generator."""
     secrets = SimpleNamespace(randbits=rng.getrandbits, token_bytes=rng.randbytes)
     subscriptions.secrets = ack_keys.secrets = secrets  # type: ignore[attr-defined,assignment]
-    # Records are written in the order of sets of these.
-    Live.__hash__ = lambda live: live.number  # type: ignore[method-assign,assignment,misc,attr-defined]
+    # In every other life it is long enough for records of nobody to be forgotten.
+    succession.EARLY_KEPT_S = rng.choice((3, 60))  # type: ignore[attr-defined]
     # Others have their turn wherever they may, however fast the machine is.
     succession._TURN_S = 0
 
@@ -62,21 +65,29 @@ class Delivery:
         self._is_turning = False
         engine, disk, consumers = host.engine, host.disk, host.world.consumers
         assert consumers is not None, "only a life with consumers has subscriptions"
-        self._ledger: Final = consumers.ledger
+        self.ledger: Final = consumers.ledger
         records = Records(engine, has_disk=True, now_ns=host.node_ns)
         found = {} if disk.is_replica else take_up_all(disk.subscriptions(), records)
         served = range(0 if disk.is_replica else slots.COUNT)
-        self.all: Final = Subscriptions(engine, found, records, now_ns=host.node_ns, slots=served)
+        self.all: Final = Watched(self, engine, found, records, now_ns=host.node_ns, slots=served)
+        self.all.edge = self
         self.succession: Final = Succession(
             engine,
             records,
             self.all,
             Groups(found, records, engine, now_ns=host.node_ns),
             sealed=self._sealed,
-            note_slots=self._wait_for_disk,
+            note_slots=lambda _: self._wait_for_disk(),
             changed=lambda _: None,
         )
         self.succession.older = lambda: consumers.older
+        self.succession.older_than_parts = lambda: consumers.older_than_parts
+        self.calls: Final = Calls(host, self._loop, self._spawn)
+        self._leaders: Final = Leaders(
+            host.name, cast("Links", self.calls), lambda _, work: self._spawn(work)
+        )
+        self._leaders.serve(self.succession.reach(self._leaders))
+        self._table: SlotTable | None = None
         if disk.is_replica:
             self.succession.doubt()
         self._waits: Final = DiskWaits()
@@ -88,6 +99,16 @@ class Delivery:
     def waits_for_commit(self) -> bool:
         """Whether some answer does."""
         return bool(self._unsynced)
+
+    def holder(self, number: int) -> Subscription | None:
+        """What holds retention here for the subscription with an id."""
+        held = self.succession._holders._by_number.get(number)
+        return None if held is None else held.native
+
+    def records(self) -> dict[bytes, bytes | None]:
+        """What is committed here of ``$sys.subscriptions``."""
+        unsealed = self.host.log.unsealed_subscriptions() or ()
+        return {**self.host.disk.subscriptions(), **dict(unsealed)}
 
     def stop(self) -> None:
         """The process ends, and with it all connections."""
@@ -131,17 +152,33 @@ class Delivery:
         """Returns once everything that was done up to now is committed, as ``Call.settled``."""
         await self._waits.synced(self.host.engine.mark())
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> None:
-        self._loop.create_task(work).add_done_callback(lambda task: task.result())
+    async def bury(self, live: Live) -> None:
+        """No subscription here gives a message up."""
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        task = self._loop.create_task(work)
+        task.add_done_callback(lambda _: task.result())
+        return task
 
     # --- What ``Replication`` and ``HeldLog`` do. ---
 
+    def learn(self, table: SlotTable) -> None:
+        if table is not self._table:
+            self._table = table
+            if self._leaders.learn(table):
+                self._doubt()
+
+    def down(self, peer: str) -> None:
+        self.calls.lose(peer)
+        if peer in self._leaders.led():
+            self._doubt()
+
+    def _doubt(self) -> None:
+        if self._is_succeeding:
+            self.succession.doubt()
+
     def lead(self, led: frozenset[int]) -> None:
-        had = list(self.all)
-        self.succession.lead(led)
-        for live in had:
-            if live.name not in self.all:
-                self._ledger.given_up(self, live)
+        self._loop.within(lambda: self.succession.lead(led))
         if not self._is_succeeding:
             self._is_succeeding = True
             self._spawn(self._succeed())
@@ -155,7 +192,7 @@ class Delivery:
         self.progress(woken)
 
     def tick(self) -> None:
-        while self.all.tick():
+        while self._loop.within(self.all.tick):
             pass
         if self.host.replicator.is_on:
             self.succession.look()
@@ -201,7 +238,7 @@ class Delivery:
     def _wake(self, handles: list[int]) -> None:
         for reader, callback in tuple(self._watching.items()) if handles else ():
             if reader not in self._parked and not set(handles).isdisjoint(reader.handles):
-                callback()
+                self._loop.within(callback)
 
     def when_synced(
         self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
@@ -228,7 +265,7 @@ class Delivery:
     def fetch(self, reader: Any, callback: Callable[[bool], None]) -> bool:
         def feed(page: Page | None) -> None:
             reader.feed(page)
-            callback(True)
+            self._loop.within(lambda: callback(True))
 
         if (want := reader.want) is not None:
             self.read_page(want, feed)

@@ -263,6 +263,8 @@ class Host(Holder):
             dead = {member.node_id for member in members if member.state in ("dead", "left")}
             words = {m.node_id: decode_apart(m.meta) for m in members if m.state == "alive"}
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
+            if self.delivery is not None:
+                self.delivery.learn(self.state.table)
             self.replicator.learn(
                 self.state.table,
                 self.state.leader_id,
@@ -301,6 +303,8 @@ class Host(Holder):
     def down(self, peer: str) -> None:
         if self.cloud is not None:
             self.cloud.lose(peer)
+        if self.delivery is not None:
+            self.delivery.down(peer)
         self.replicator.down(peer)
         self.learn()
 
@@ -317,6 +321,9 @@ class Host(Holder):
         elif channel == Channel.CLOUD:
             if self.cloud is not None:
                 self.cloud.hear(peer, body)
+        elif channel == Channel.FORWARD:
+            assert self.delivery is not None, "all nodes of a life have subscriptions, or none"
+            self.delivery.calls.hear(peer, body)
         else:
             self.replicator.receive(peer, body)
             self.turn()

@@ -8,7 +8,6 @@ import dataclasses
 import struct
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from itertools import product
 from typing import Any, Final
 
 from msgspec import structs
@@ -25,14 +24,19 @@ from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.places import Group
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.stands import Stand
-from sprawl.delivery import records, subscriptions
+from sprawl.delivery import records, spread, subscriptions
+from sprawl.delivery.holders import Holders
 from sprawl.delivery.live import Live
+from sprawl.delivery.parts import Parts
+from sprawl.delivery.shelf import Kept
+from sprawl.delivery.spread import Spread
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.log.cloud.building import SegmentWork
 from sprawl.log.cloud.grants import Grants
 from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.mover import Listed, Mover
 from sprawl.log.cloud.recorder import Recorder
+from sprawl.model import slots_of
 from sprawl.node import succession
 from sprawl.node.succession import Succession
 from sprawl.worker.work import Answer
@@ -396,7 +400,7 @@ def _ack_unwritten() -> None:
         written.set_result(None)
         return written
 
-    Subscriptions._write_soon = never  # type: ignore[assignment,method-assign]
+    Subscriptions.write_soon = never  # type: ignore[assignment,method-assign]
 
 
 def _progress_not_restored() -> None:
@@ -431,9 +435,10 @@ def _in_flight_settled() -> None:
     give_up = Subscriptions.give_up
 
     def tidy(self: Subscriptions, slots: Collection[int]) -> list[str]:
-        going = [live.native for live in self if live.slot in slots]
-        for native, consumer in product(going, range(1, self._consumers + 1)):
-            native.ack_all(consumer)
+        for live in self.lives:
+            if live.scope & slots_of(slots) if live.revision else live.slot in slots:
+                for consumer, _, _ in live.native.shares():
+                    live.native.ack_all(consumer)
         return give_up(self, slots)
 
     Subscriptions.give_up = tidy  # type: ignore[method-assign]
@@ -455,16 +460,86 @@ def _leases_unwritten() -> None:
 
 
 def _order_not_restored() -> None:
-    """The next leader of a subscription gives messages whatever their keys are."""
+    """A subscription that is taken up again gives messages whatever their keys are."""
     consumers.every = 1
-    stored_of = records.stored_of
+    new_native = subscriptions.new_native  # type: ignore[attr-defined]
+    made: set[int] = set()
 
-    def unordered(value: bytes) -> records.Stored:
-        stored = stored_of(value)
-        stored.config = dataclasses.replace(stored.config, order="none")
-        return stored
+    def unordered(engine: Any, seal: Any, number: int, slot: Any, config: Any, *more: Any) -> Any:
+        if number in made:
+            config = dataclasses.replace(config, order="none")
+        made.add(number)
+        return new_native(engine, seal, number, slot, config, *more)
 
-    records.stored_of = unordered
+    subscriptions.new_native = unordered  # type: ignore[attr-defined,assignment]
+
+
+def _starts_win() -> None:
+    """Of two records of one revision that in the slot of the name counts."""
+    consumers.every = 1
+    Kept.rank = lambda self, name_slot: (self.revision, self.slot == name_slot)  # type: ignore[method-assign]
+
+
+def _revision_ignored() -> None:
+    """The record of a partition counts, also where a later revision begins anew there."""
+    consumers.every = 1
+    Kept.rank = lambda self, name_slot: (self.slot != name_slot, bool(self.revision))  # type: ignore[method-assign]
+
+
+def _part_answers_early() -> None:
+    """A part answers a verdict or a seek before that is committed."""
+    consumers.every = 1
+
+    async def hasty(_self: Spread, _written: object) -> None:
+        pass
+
+    Spread._last = hasty  # type: ignore[assignment,method-assign]
+
+
+def _parts_unused() -> None:
+    """A slot that has nothing but the progress of parts is taken for one without records."""
+    consumers.every = 1
+    go_on = Succession._go_on
+
+    def forgetful(self: Succession, told: succession.Told) -> None:
+        for key, value in told:
+            slot, rest = records.split_key(key)
+            is_new = slot not in self._used
+            go_on(self, [(key, value)])
+            if is_new and slot is not None and rest[:1] in (b"q", b"l"):
+                self._used.remove(slot)
+
+    Succession._go_on = forgetful  # type: ignore[method-assign]
+
+
+def _leases_not_inherited() -> None:
+    """The next leader of a partition gives at once what is in flight."""
+    consumers.every = 1
+    spread._inherits = lambda *_: False  # type: ignore[assignment]
+
+
+def _part_not_asked_again() -> None:
+    """A head does not come back to a part when a lease is over there."""
+    consumers.every = 1
+    Parts._note_due = lambda *_: None  # type: ignore[method-assign]
+
+
+def _shares_ignored() -> None:
+    """What a stream has at other nodes does not count against its credit."""
+    consumers.every = 1
+    Parts.owed = lambda *_: (0, 0)  # type: ignore[method-assign]
+
+
+def _holders_left_behind() -> None:
+    """Retention does not hear how far the parts have come."""
+    consumers.every = 1
+    follow = Holders.follow
+
+    def deaf(self: Holders, kept: Kept, **named: bool) -> None:
+        if not kept.revision:
+            follow(self, kept, **named)
+
+    Holders.follow = deaf  # type: ignore[method-assign]
 
 
 BUGS: Final[dict[str, Callable[[], None]]] = {
@@ -503,6 +578,14 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "in-flight-settled": _in_flight_settled,
     "leases-unwritten": _leases_unwritten,
     "order-not-restored": _order_not_restored,
+    "starts-win": _starts_win,
+    "revision-ignored": _revision_ignored,
+    "part-answers-early": _part_answers_early,
+    "parts-unused": _parts_unused,
+    "leases-not-inherited": _leases_not_inherited,
+    "part-not-asked-again": _part_not_asked_again,
+    "shares-ignored": _shares_ignored,
+    "holders-left-behind": _holders_left_behind,
 }
 
 
@@ -513,7 +596,7 @@ COMMON: Final = (
     "fencing-off",
     "journal-unsynced",
     "asks-once",
-    "progress-not-restored",
+    "starts-win",
 )
 
 
