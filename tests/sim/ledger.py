@@ -319,16 +319,15 @@ class Ledger:
             if result != "ok":
                 continue
             lease.judged, _ = self._place(at, live, message)
-            # One from before its topic was taken away and added again counts for the same attempt since.
+            # One from before its topic was taken away and added again counts there, given since or not.
             run = account.run_of(live, message.topic, ack_id)
-            given = run.leases.get(message, ())
             if verb == "nack":
                 # Two leaders may have given it as the same attempt.
-                for each in given:
+                for each in run.leases.get(message, ()):
                     each.is_given_back = True
             else:
                 run.acked.add(message)
-                given_ns = max((each.given_ns for each in given), default=0)
+                given_ns = lease.given_ns if run is lease.run else self._world.now_ns
                 account.acked[message] = max(given_ns, account.acked.get(message, 0))
 
     def answered(self, verb: Verb, leases: list[Lease], outcome: list[str]) -> None:
