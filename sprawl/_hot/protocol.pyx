@@ -609,6 +609,8 @@ cdef class Way:
     cdef object node_id
     cdef object stream
     cdef bint is_relayed
+    # Its node was told that the client sends no more.
+    cdef bint has_ended
 
     def fed(self, data):
         self.protocol.answered(data)
@@ -765,8 +767,7 @@ cdef class Protocol:
         if not (self.is_cold or self.is_full or self.is_held or self.is_leaderless or self.reader is not None or self.is_away()):
             return False
         self.is_at_end = True
-        if self.is_away() and not self.connection.held:
-            self.way.stream.end()
+        self.pass_end()
         if self.is_cold:
             if self.shares is None:
                 (<Listener> self.listener).host.ended(self)
@@ -994,7 +995,14 @@ cdef class Protocol:
         if not self.is_away_listed:
             self.list_away(self.moved_ns)
         way.stream.write(data)
+        self.pass_end()
         self.check_inside()
+
+    cdef void pass_end(self):
+        """Tells the node that has the last request of a client that there is none behind it."""
+        if self.is_at_end and self.is_away() and not self.connection.held:
+            self.way.has_ended = True
+            self.way.stream.end()
 
     cdef void answered(self, bytes data):
         if not self.is_open:
@@ -1026,6 +1034,11 @@ cdef class Protocol:
         self.is_choked = False
         if type(step) is tuple and step[0] is None and step[1] == CLOSE and not is_clean:
             # An answer had begun: its end must not look like one.
+            self.abort()
+        elif way.has_ended and type(step) is tuple and step[1] in (FORWARD, LEADERLESS):
+            # Its client may be gone, for which a leader ends a pull: asked again, it would take messages for nobody.
+            if step[0] is not None:
+                self.transport.write(step[0])
             self.abort()
         else:
             self.go_on(step)

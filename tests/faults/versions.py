@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from sprawl.cli.node import main
-from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_SUBSCRIPTIONS
+from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_SHEDDING
 from sprawl.cluster.links.hello import Hello
 from sprawl.cluster.load import Load
 from sprawl.cluster.membership import cluster
@@ -35,19 +35,18 @@ def former() -> int:
 
 def following() -> int:
     """Runs the next version."""
-    _set_feature_level(FEATURE_SUBSCRIPTIONS + 1)
+    _set_feature_level(FEATURE_SHEDDING + 1)
     encode = Hello.encode
-    Hello.__init__.__defaults__ = (False, (1, 3), 9)
+    Hello.__init__.__defaults__ = (False, (1, 4), 9)
     Hello.encode = lambda self: encode(self) + b"more"  # type: ignore[method-assign]
     cluster.encode_load = _encode_more  # type: ignore[attr-defined]
     return main()
 
 
 def _set_feature_level(level: int) -> None:
-    assert cluster.FEATURE_SUBSCRIPTIONS == FEATURE_SUBSCRIPTIONS, (
-        "it is what a node says of itself"
-    )  # type: ignore[attr-defined]
-    cluster.FEATURE_SUBSCRIPTIONS = level  # type: ignore[attr-defined]
+    said = cluster.FEATURE_SHEDDING  # type: ignore[attr-defined]
+    assert said == FEATURE_SHEDDING, "it is what a node says of itself"
+    cluster.FEATURE_SHEDDING = level  # type: ignore[attr-defined]
 
 
 def _encode_more(load: Load) -> bytes:

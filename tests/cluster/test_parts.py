@@ -1,0 +1,138 @@
+"""The progress of a subscription lies with each of its partitions, and fails over with that."""
+
+import json
+from collections.abc import Iterator
+from itertools import count, islice
+from typing import Any
+
+import httpx
+from websockets.sync.client import connect
+
+from sprawl._native import slot_of
+from sprawl.clock import SystemClock
+from sprawl.delivery.records import by_slot, progress_of
+from sprawl.log.lasting import subscriptions_known
+from sprawl.log.store import LogStore
+from tests.cluster.conftest import Nodes, ask, publish, until
+from tests.cluster.test_delivery import NAMES, judge, pull, spread, subscribe, texts, topic_of
+from tests.faults.node import NodeProcess
+
+# Its three partitions have three leaders; node one is the head.
+_TOPIC = next(
+    name
+    for name in map("jobs{}".format, count())
+    if [slot_of(name, at) % 3 for at in range(3)] == [0, 1, 2]
+)
+_NAME = topic_of("one", "work")
+
+
+def _call(node: NodeProcess, verb: str, **body: object) -> Any:
+    answer = httpx.post(f"{node.url}/v1/subscriptions/{_NAME}:{verb}", json=body, timeout=60)
+    assert answer.status_code == 200, answer.text
+    return answer.json()
+
+
+def _fill(node: NodeProcess, *marks: str) -> None:
+    """A message for each partition and mark, which says both."""
+    for mark in marks:
+        for at in range(3):
+            answer = publish(node, _TOPIC, f"{at}{mark}", params={"partition": at})
+            assert answer.status_code == 201, answer.text
+
+
+def _begin(nodes: Nodes, **settings: object) -> dict[str, NodeProcess]:
+    made = spread(nodes)
+    url = f"{made['one'].url}/v1/topics/{_TOPIC}"
+    assert httpx.put(url, json={"partitions": 3}, timeout=60).status_code == 201
+    _fill(made["one"], "a", "b")
+    subscribe(made["one"], _TOPIC, name=_NAME, **settings)
+    return made
+
+
+def _in_flight(node: NodeProcess) -> int:
+    """What a node has given itself."""
+    answer = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
+    (line,) = (one for one in answer.text.splitlines() if one.startswith("sprawl_subscription_in_"))
+    return int(float(line.split()[-1]))
+
+
+def _messages(lines: Iterator[str]) -> Iterator[dict[str, Any]]:
+    return (found for line in lines if "payload" in (found := json.loads(line)))
+
+
+def test_what_is_in_flight_and_settled_fails_over_with_its_partition(nodes: Nodes) -> None:
+    made = _begin(nodes, lease_s=600)
+    head, lost, other = (made[name] for name in NAMES)
+    given = _call(other, "pull")["messages"]
+    assert sorted(texts(given)) == ["0a", "0b", "1a", "1b", "2a", "2b"]
+    until(lambda: [_in_flight(node) for node in made.values()] == [2, 2, 2])
+    by_text = {message["payload"]: message for message in given}
+    judge(other, "ack", *(by_text[f"{at}a"] for at in range(3)), name=_NAME)
+
+    url, accept = f"{head.url}/v1/subscriptions/{_NAME}:pull", {"Accept": "application/x-ndjson"}
+    with httpx.stream("GET", url, headers=accept, timeout=60) as stream:
+        lost.kill()
+        # The same stream goes on, and is not given what another consumer has.
+        until(lambda: publish(head, _TOPIC, "1c", params={"partition": 1}).status_code == 201)
+        later = next(_messages(stream.iter_lines()))
+    assert later["payload"] == "1c"
+    shown = ask(other, f"/v1/subscriptions/{_NAME}")
+    assert [(one["cursor"], one["in_flight"]) for one in shown["partitions"]] == [
+        (1, 1),
+        (1, 2),
+        (1, 1),
+    ]
+    judge(other, "nack", by_text["1b"], name=_NAME)
+    (again,) = pull(other, 1, _NAME)
+    assert (again["payload"], again["attempt"]) == ("1b", 2)
+
+    moved = httpx.post(
+        f"{head.url}/store/tiers", json={"topic": _TOPIC, "tier": "disk"}, timeout=60
+    )
+    assert moved.is_success, moved.text
+    assert head.stop() == 0
+    with LogStore(head.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
+        own, _ = by_slot(subscriptions_known(store))
+    lying = {
+        (slot, found[1][1])
+        for slot, records in own.items()
+        for record in records.items()
+        if (found := progress_of(*record)) and slot != slot_of(_NAME, 0)
+    }
+    assert lying == {(slot_of(_TOPIC, at), at) for at in range(3)}
+
+
+def test_credit_seeks_and_changes_hold_for_the_partitions_of_all_leaders(nodes: Nodes) -> None:
+    made = _begin(nodes, lease_s=600, dead_letter="letters")
+    head, other = made["one"], made["two"]
+    url, accept = f"{other.url}/v1/subscriptions/{_NAME}", {"Accept": "application/x-ndjson"}
+    with httpx.stream("GET", f"{url}:pull?max=3", headers=accept, timeout=60) as stream:
+        messages = _messages(stream.iter_lines())
+        first = list(islice(messages, 3))
+        assert ask(head, f"/v1/subscriptions/{_NAME}")["in_flight"] == 3
+        judge(head, "ack", *first, name=_NAME)
+        second = list(islice(messages, 3))
+    assert sorted(texts(first + second)) == ["0a", "0b", "1a", "1b", "2a", "2b"]
+    # It came by way of another node, which must not ask for it again.
+    until(lambda: not ask(head, f"/v1/subscriptions/{_NAME}")["consumers"])
+
+    judge(head, "term", *second, name=_NAME)
+    offsets = [{"topic": _TOPIC, "partition": at, "offset": 1} for at in range(3)]
+    assert _call(other, "seek", offsets=offsets)["dead_letters"] == 3
+    assert _call(head, "ack", ack_ids=[one["ack_id"] for one in second])["results"] == ["stale"] * 3
+    with connect(url.replace("http", "ws") + ":pull") as socket:
+        socket.send(json.dumps({"credit": {"messages": 10}}))
+        again = [json.loads(socket.recv(60)) for _ in range(3)]
+        for message in again:
+            socket.send(json.dumps({"ack": {"ack_ids": [message["ack_id"]]}}))
+        assert [json.loads(socket.recv(60)) for _ in again] == [{"results": ["ok"]}] * 3
+    assert sorted(texts(again)) == ["0b", "1b", "2b"]
+
+    # A topic that it had before begins as one that is new.
+    for topics in (["others"], [_TOPIC]):
+        _fill(head, "c")
+        config = {"topics": topics, "from": "latest", "ack": "auto"}
+        assert httpx.put(f"{url}?replace=true", json=config, timeout=60).status_code == 200
+    _fill(head, "d")
+    assert texts(pull(other, 3, _NAME)) == ["0d", "1d", "2d"]
+    until(lambda: ask(head, f"/v1/subscriptions/{_NAME}")["backlog"] == 0)
