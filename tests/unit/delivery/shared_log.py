@@ -63,15 +63,16 @@ class Node:
         self.led: frozenset[int] = frozenset()
         self.has_table = False
         self.is_noted = False
+        self.is_noted_in_parts = False
 
     async def _sealed(self, _prefixes: Sequence[bytes]) -> dict[bytes, bytes]:
         """All is in memory; others have a turn meanwhile."""
         await asyncio.sleep(0)
         return {}
 
-    async def _note_slots(self) -> None:
+    async def _note_slots(self, in_parts: bool) -> None:
         await asyncio.sleep(0)
-        self.is_noted = True
+        self.is_noted, self.is_noted_in_parts = True, in_parts
 
     @property
     def readers(self) -> set[object]:

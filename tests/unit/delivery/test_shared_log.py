@@ -18,7 +18,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import subscription_of
 from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
 from sprawl.edge.call import Call
-from sprawl.edge.original.groups import go_on, hear_of
+from sprawl.edge.original.groups import at_most_ends, hear_of
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import EARLY_KEPT_S
 from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, elsewhere
@@ -255,12 +255,12 @@ async def test_a_group_goes_on_where_it_was_once_that_is_known(
     assert not hearing.done()
     log.talk()
     await hearing
-    go_on(call, "readers", [("jobs", 0, 2)])
+    home.all.seek(name, at_most_ends(call, [("jobs", 0, 2)]))
     assert home.texts(name) == ["three"]
 
     monkeypatch.setattr("sprawl.broker.reach.LEADER_WORD_S", 0)
     await hear_of(call, [("jobs", 0, 9)])
-    go_on(call, "readers", [("jobs", 0, 9)])
+    home.all.seek(name, at_most_ends(call, [("jobs", 0, 9)]))
     leader.publish("jobs", "four")
     log.talk()
     assert home.texts(name) == ["four"]
