@@ -60,6 +60,9 @@ class Reach(Protocol):
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Does something beside the caller."""
 
+    def new_consumer(self) -> int:
+        """A number that no other consumer has."""
+
 
 class Parts:
     """Of one subscription, while this node leads the slot of its name."""
@@ -73,6 +76,9 @@ class Parts:
         # By node: when it is to be asked again, about which slots; and what consumers have there.
         self._due: Final[dict[str | None, tuple[int, Slots]]] = {}
         self._shares: Final[dict[str | None, dict[int, tuple[int, int]]]] = {}
+        # With `ack: auto` a part gives each answer to a consumer of its own, so that it settles no other with it, such as one that was
+        # lost. By node and that number: who has got it, and is yet to send it.
+        self._unsent: Final[dict[str | None, dict[int, int]]] = {}
         self._turn = 0
 
     @property
@@ -147,15 +153,16 @@ class Parts:
         order.rotate(self._turn)
         taken: list[Given] = []
         is_reading, failure = False, None
+        credit = live.credit(ask)
         for node_id, slots in order:
-            left = _less(ask, taken)
-            if not live.is_open or min(live.credit(left)) <= 0:
+            left = _less(ask, credit, taken)
+            if not live.is_open or min(left.messages_max, left.bytes_max) <= 0:
                 break
             if not slots:
                 taken += filter(None, [live.take(left)])
                 continue
             try:
-                answer = await self._take_at(node_id, slots, left)
+                answer = await self._take_at(node_id, slots, left, is_stream=ask.is_stream)
             except SprawlError as error:
                 failure = error
                 continue
@@ -164,33 +171,37 @@ class Parts:
             is_reading = is_reading or answer.has_more
         return _joined(taken, ask), is_reading, failure
 
-    async def _take_at(self, node_id: str | None, slots: Slots, ask: Ask) -> Answer:
-        messages, size = self._live.credit(ask)
+    async def _take_at(
+        self, node_id: str | None, slots: Slots, ask: Ask, *, is_stream: bool
+    ) -> Answer:
+        is_auto = self._live.config.ack == "auto"
         question = Take(
-            ask.consumer,
+            self._reach.new_consumer() if is_auto else ask.consumer,
             ask.form,
-            min(messages, PULL_MESSAGES_MAX),
-            min(size, _BYTES_MAX),
+            min(ask.messages_max, PULL_MESSAGES_MAX),
+            min(ask.bytes_max, _BYTES_MAX),
             ask.lease_ns,
         )
         # Others wait for this answer, which says whether there is more.
         self._marked &= ~slots
         try:
-            is_owed = ask.is_stream or self._live.config.ack == "auto"
-            answer = await self._ask(node_id, slots, question, wants_shares=is_owed)
+            answer = await self._ask(node_id, slots, question, wants_shares=is_stream or is_auto)
             while answer.rest:
                 more = await self._reach.ask(node_id, self._address(0), Rest(answer.rest))
                 answer.data, answer.rest = answer.data + more.data, more.rest
         except asyncio.CancelledError:
             self._marked |= slots
             raise
+        if is_auto and answer.data:
+            self._unsent.setdefault(node_id, {})[question.consumer] = ask.consumer
         return answer
 
     def sent(self, consumer: int) -> None:
         """What a consumer was given has left: the parts settle it. Where one does not hear of that, it comes again."""
-        for node_id, shares in self._shares.items():
-            if consumer in shares:
-                self._reach.spawn(self._tell(node_id, Sent(consumer)))
+        for node_id, unsent in self._unsent.items():
+            for number in [number for number, who in unsent.items() if who == consumer]:
+                del unsent[number]
+                self._reach.spawn(self._tell(node_id, Sent(number)))
 
     # --- Verdicts, seeks, sums. ---
 
@@ -332,6 +343,7 @@ class Parts:
             await self._ask(node_id, slots, question)
         except SprawlError:
             # Whoever leads these next knows nobody's share.
+            self._unsent.pop(node_id, None)
             if self._shares.pop(node_id, None):
                 self._live.settled()
 
@@ -347,6 +359,8 @@ class Parts:
         except SprawlError:
             self._note_due(node_id, _AGAIN_NS, led)
             raise
+        unsent = self._unsent.get(node_id, {})
+        stalled = [unsent.get(number, number) for number in answer.stalled]
         if address.wants_shares:
             self._note_shares(node_id, answer.shares)
         if answer.due_in_ns is not None:
@@ -354,7 +368,7 @@ class Parts:
             self._note_due(node_id, min(answer.due_in_ns, _LOOK_NS), led)
         if answer.has_more:
             self._marked |= led
-        self._live.disconnect(answer.stalled)
+        self._live.disconnect(stalled)
         # Who takes looks on itself, and wakes the next one.
         self._live.settled(has_freed=answer.has_more and not isinstance(question, Take))
         return answer
@@ -366,6 +380,9 @@ class Parts:
             }
         else:
             self._shares.pop(node_id, None)
+        if unsent := self._unsent.get(node_id):
+            for number in unsent.keys() - self._shares.get(node_id, {}).keys():
+                del unsent[number]
 
     def _note_due(self, node_id: str | None, in_ns: int, slots: Slots) -> None:
         at_ns = self._now_ns() + in_ns
@@ -378,14 +395,13 @@ class Parts:
         return Address(self._live.number, self._live.revision, bits, wants_shares)
 
 
-def _less(ask: Ask, taken: Sequence[Given]) -> Ask:
-    """What is left of a pull; the credit of a stream knows that itself."""
-    if ask.is_stream or not taken:
-        return ask
+def _less(ask: Ask, credit: tuple[int, int], taken: Sequence[Given]) -> Ask:
+    """A pull for what is left of the credit that a consumer had."""
     return replace(
         ask,
-        messages_max=ask.messages_max - sum(given.messages for given in taken),
-        bytes_max=ask.bytes_max - sum(len(given.data) for given in taken),
+        messages_max=credit[0] - sum(given.messages for given in taken),
+        bytes_max=credit[1] - sum(len(given.data) for given in taken),
+        is_stream=False,
     )
 
 

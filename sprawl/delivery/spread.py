@@ -233,6 +233,10 @@ class Spread:
         """Who leads which of some slots; None: nobody."""
         return {node_id: led & slots for node_id, led in self._leaders.led().items() if led & slots}
 
+    def new_consumer(self) -> int:
+        """A number that no other consumer has."""
+        return self._delivery.new_consumer()
+
     async def ask(self, node_id: str | None, address: Address, question: Question) -> Answer:
         """What a part says. Raises SprawlError; with ``outcome`` ``none`` nothing was done."""
         if node_id is None:

@@ -558,15 +558,19 @@ class Subscriptions:
                 code="subscription_conflict",
             )
         lease_ns = int((live.config.lease_s if lease_s is None else lease_s) * SECOND_NS)
-        self._consumers = self._consumers % _CONSUMERS_MAX + 1
         return live, Ask(
-            consumer=self._consumers,
+            consumer=self.new_consumer(),
             form=form,
             messages_max=messages_max,
             bytes_max=bytes_max,
             lease_ns=lease_ns,
             is_stream=is_stream,
         )
+
+    def new_consumer(self) -> int:
+        """A number that no other consumer has."""
+        self._consumers = self._consumers % _CONSUMERS_MAX + 1
+        return self._consumers
 
     async def written(self, live: Live) -> None:
         """Returns once what was settled is in the log, and as durable as its next mark."""

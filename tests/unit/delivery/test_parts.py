@@ -389,6 +389,27 @@ async def test_who_stalls_a_part_is_disconnected_by_the_head(log: PartedLog, ack
     assert (closed, live.disconnected) == (["stalls"], 1)
 
 
+@pytest.mark.parametrize("other", ["lost", "next"])
+async def test_a_part_settles_only_what_was_sent(log: PartedLog, other: str) -> None:
+    await filled(log, "b1", ack="auto")
+    live, ask = stream(log, 5)
+    if other == "lost":
+        log.loses = Take
+        assert not await log.done(live.pull(ask, 0.01))
+        await publish(log, "b2")
+    (sent,) = texts(messages_of(await log.done(live.pull(ask, 60))))
+    if other == "next":
+        await publish(log, "b2")
+
+    async def go_on() -> None:
+        log.head.all.sent(live, ask)
+        await live.pull(ask, 0)
+
+    await log.done(go_on())
+    await log.rest(LEASE_S)
+    assert {"b1", "b2"} - set(texts(await log.pull())) == {sent}
+
+
 # --- Seeks, and large answers. ---
 
 
