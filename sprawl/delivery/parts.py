@@ -71,8 +71,8 @@ class Parts:
         self._live: Final = live
         self._reach: Final = reach
         self._now_ns: Final = now_ns
-        # Slots in which something may be given.
-        self._marked: Slots = 0
+        # Slots in which something may be given; an earlier head at this node may have taken the news of them.
+        self._marked: Slots = self._elsewhere
         # By node: when it is to be asked again, about which slots; and what consumers have there.
         self._due: Final[dict[str | None, tuple[int, Slots]]] = {}
         self._shares: Final[dict[str | None, dict[int, tuple[int, int]]]] = {}

@@ -321,6 +321,17 @@ async def test_the_sweep_leaves_the_records_of_a_subscription_that_is_there(log:
     assert log.records() == before
 
 
+async def test_a_node_that_is_the_head_again_knows_that_others_may_have_something(
+    log: PartedLog,
+) -> None:
+    await filled(log, "a1", "b1")
+    assert await log.pull()
+    await log.move(WORK, "c")
+    await log.move(WORK, "a")
+    await log.rest(LEASE_S + 1)
+    assert texts(await log.pull(wait_s=5)) == ["a1", "b1"]
+
+
 # --- Streams, and who settles. ---
 
 
