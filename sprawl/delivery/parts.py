@@ -107,12 +107,15 @@ class Parts:
     def expire(self, now_ns: int) -> None:
         """Marks where a lease or a wait is over by now; asks what consumers still have there, and who stalls."""
         live = self._live
-        for node_id in [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]:
+        due = [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]
+        for node_id in due:
             self._marked |= self._due.pop(node_id)[1]
             if node_id in self._shares or (
                 live.connections and live.config.on_full == "disconnect"
             ):
                 self._reach.spawn(self._tell(node_id, Look()))
+        if due:
+            # Who is woken may come back here.
             live.wake()
 
     # --- Messages. ---

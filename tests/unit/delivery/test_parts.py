@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.earlier import take_up_all
-from sprawl.delivery.live import Ask, Live
+from sprawl.delivery.live import Ask, Given, Live
 from sprawl.delivery.part_calls import Address, Judge, Look, Rest, Seek, Take, encode
 from sprawl.delivery.records import (
     Records,
@@ -330,6 +331,23 @@ async def test_a_node_that_is_the_head_again_knows_that_others_may_have_somethin
     await log.move(WORK, "a")
     await log.rest(LEASE_S + 1)
     assert texts(await log.pull(wait_s=5)) == ["a1", "b1"]
+
+
+async def test_leases_of_several_parts_end_at_once_after_these_came_to_the_head(
+    log: PartedLog,
+) -> None:
+    await filled(log, "b1", "c1")
+    assert await log.pull()
+    given: list[Given] = []
+    live, ask = stream(log, 5)
+    outlet = SimpleNamespace(is_open=True, give=given.append)
+    await log.move(B, "a")
+    await log.move(C, "a")
+    waiting = asyncio.ensure_future(live.pull(ask, 3_600, outlet))
+    await log.rest()
+    await log.rest(LEASE_S + 1)
+    assert [texts(messages_of(one)) for one in given] == [["b1", "c1"]]
+    waiting.cancel()
 
 
 # --- Streams, and who settles. ---
