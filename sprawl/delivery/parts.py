@@ -296,16 +296,20 @@ class Parts:
     async def standings(self) -> Standings:
         """The sums of this node and of those parts that answer soon."""
         found = Standings(partitions_count=0)
+        # Each tells of all that it serves, also when it is asked again for slots that have come to it.
+        by_node: dict[str | None, Standings] = {}
 
         async def show_at(node_id: str | None, led: Slots) -> None:
             if (told := (await self._ask(node_id, led, Show())).standings) is not None:
-                found.join(told)
+                by_node[node_id] = told
 
         try:
             slots = self._elsewhere | slots_of(self._live.native.slots)
             await self._at_all(slots, show_at, LEADER_WORD_S)
         except (Unavailable, Timeout):
             found.is_whole = False
+        for told in by_node.values():
+            found.join(told)
         return found
 
     # --- Questions. ---

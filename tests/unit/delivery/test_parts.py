@@ -586,6 +586,16 @@ async def test_sums_without_a_part_are_estimates(log: PartedLog) -> None:
     assert {"backlog", "in_flight"} <= set(shown.estimated)
 
 
+async def test_a_node_that_gets_slots_while_sums_are_made_is_counted_once(log: PartedLog) -> None:
+    await filled(log, "a1", "b1", "c1")
+    log.cut_off("b")
+    showing = asyncio.ensure_future(log.head.all.standings(log.head.all.get("work")))
+    await log.rest()
+    await log.fail_over("b", "c")
+    shown = await log.done(showing)
+    assert (shown.partitions_count, shown.backlog, shown.is_whole) == (3, 3, True)
+
+
 async def test_messages_of_an_answer_that_is_lost_come_again_when_their_leases_end(
     log: PartedLog,
 ) -> None:
