@@ -216,10 +216,12 @@ class Parts:
         Gives what is done once that lasts and this node has ``written`` its own; it fails with Unavailable where nothing was done, else with Timeout.
         """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        # Now: in the next turn this node may serve some of them.
+        slots = self._slots_of(verdict, [at for at, one in enumerate(outcome) if one == ELSEWHERE])
 
         async def judge() -> None:
             try:
-                await self._judge(verdict, outcome)
+                await self._judge(verdict, outcome, slots)
                 if written is not None:
                     await asyncio.shield(written)
             except SprawlError as error:
@@ -232,14 +234,18 @@ class Parts:
         self._reach.spawn(judge())
         return done
 
-    async def _judge(self, verdict: Judge, outcome: list[str]) -> None:
+    async def _judge(
+        self, verdict: Judge, outcome: list[str], slots: dict[int, int | None]
+    ) -> None:
         loop = asyncio.get_running_loop()
         known_s = loop.time() + LEADER_WORD_S
         # This node may not have heard of a topic yet of which another one has given a message.
-        slots = self._slots_of(verdict, outcome)
-        while None in slots.values() and loop.time() < known_s:
+        while unknown := [at for at, slot in slots.items() if slot is None]:
             await asyncio.sleep(PART_AGAIN_S)
-            slots = self._slots_of(verdict, outcome)
+            slots |= self._slots_of(verdict, unknown)
+            if loop.time() >= known_s:
+                # Their partitions may have become known as its own: they are judged with the name.
+                slots |= {at: self._live.slot for at in unknown if slots[at] is None}
 
         async def judge_at(node_id: str | None, led: Slots) -> None:
             places = [at for at, slot in slots.items() if slot is not None and led >> slot & 1]
@@ -263,9 +269,8 @@ class Parts:
         # Their topics are gone for good.
         outcome[:] = ["stale" if result == ELSEWHERE else result for result in outcome]
 
-    def _slots_of(self, verdict: Judge, outcome: Sequence[str]) -> dict[int, int | None]:
-        """The slot of each ack id that is yet to be judged, by its place among them."""
-        places = [at for at, result in enumerate(outcome) if result == ELSEWHERE]
+    def _slots_of(self, verdict: Judge, places: Sequence[int]) -> dict[int, int | None]:
+        """The slots of some of its ack ids, by their places among them; None where none is known to lie elsewhere."""
         found = self._live.native.slots_of([verdict.ack_ids[at] for at in places])
         return dict(zip(places, found, strict=True))
 

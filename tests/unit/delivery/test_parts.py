@@ -350,6 +350,25 @@ async def test_leases_of_several_parts_end_at_once_after_these_came_to_the_head(
     waiting.cancel()
 
 
+async def test_a_verdict_counts_whose_partition_comes_to_the_head_in_the_same_turn(
+    log: PartedLog,
+) -> None:
+    await filled(log, "b1")
+    (given,) = await log.pull()
+    head = log.head
+    log.nodes["b"].give_up()
+    log.talk()
+    log.agree({C: "c"})
+    log.talk()
+    outcome, written = head.all.judge_now("work", "ack", [given["ack_id"]])
+    head.load()
+    assert written is not None
+    began_s = log.time()
+    await log.done(written)
+    assert outcome == ["ok"]
+    assert log.time() - began_s < LEADER_WORD_S / 2
+
+
 # --- Streams, and who settles. ---
 
 
