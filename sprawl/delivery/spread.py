@@ -350,7 +350,9 @@ class Spread:
                 return live
             # Nobody tells of what a sync of this node has committed.
             self._learn()
-            if self._to_serve(address.number) is not None and not slots & ~self._delivery.served:
+            listed = self._to_serve(address.number)
+            is_due = listed is not None and listed.revision == address.revision
+            if is_due and not slots & ~self._delivery.served:
                 self._want(address.number)
             left_s = deadline_s - asyncio.get_running_loop().time()
             if left_s <= 0:

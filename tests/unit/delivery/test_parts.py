@@ -666,6 +666,14 @@ async def test_a_part_does_nothing_unless_it_has_the_revision_and_all_slots(
     assert texts(await log.pull()) == ["b1"]
 
 
+async def test_a_question_of_another_revision_loads_nothing(log: PartedLog) -> None:
+    await filled(log, "b1")
+    address = Address(log.head.all.get("work").number, 2, slot_bits(slots_of([B])))
+    with pytest.raises(Unavailable):
+        await log.done(log.hosts["b"].answer(encode((address, Look()))))
+    assert not log.nodes["b"].all.lives
+
+
 _ADDRESS: Final = [1, 1, b"\1", False]
 
 
