@@ -355,7 +355,8 @@ class Spread:
             if is_due and not slots & ~self._delivery.served:
                 self._want(address.number)
             left_s = deadline_s - asyncio.get_running_loop().time()
-            if left_s <= 0:
+            # Of another leader its head hears soon, if it is not this node that has yet to.
+            if left_s <= 0 or slots & ~self._leaders.led().get(self._leaders.node_id, 0):
                 raise led_elsewhere()
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, LEADER_WORD_S / 50)):

@@ -369,6 +369,22 @@ async def test_a_verdict_counts_whose_partition_comes_to_the_head_in_the_same_tu
     assert log.time() - began_s < LEADER_WORD_S / 2
 
 
+@pytest.mark.parametrize("giver", ["a", "b"])
+async def test_a_pull_does_not_wait_at_a_node_that_has_given_away_the_slot(
+    log: PartedLog, giver: str
+) -> None:
+    await filled(log, f"{giver}1")
+    slot = SLOTS[NAMES.index(giver)]
+    log.nodes[giver].succession.lead(log.nodes[giver].led - {slot})
+    live, ask = stream(log, 5)
+    pulling = asyncio.ensure_future(live.pull(ask, 0))
+    await log.rest()
+    began_s = log.time()
+    await log.move(slot, "c")
+    assert texts(messages_of(await log.done(pulling))) == [f"{giver}1"]
+    assert log.time() - began_s < LEADER_WORD_S / 2
+
+
 # --- Streams, and who settles. ---
 
 
