@@ -368,7 +368,7 @@ class Parts:
         led = slots | self._reach.leaders(self._elsewhere).get(node_id, 0)
         try:
             answer = await self._reach.ask(node_id, address, question)
-        except SprawlError:
+        except (SprawlError, asyncio.CancelledError):
             self._note_due(node_id, _AGAIN_NS, led)
             raise
         unsent = self._unsent.get(node_id, {})

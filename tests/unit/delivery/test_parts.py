@@ -511,6 +511,17 @@ async def test_a_seek_of_many_partitions_takes_several_questions(
     assert sorted(texts(given)) == ["b1", "c1"]
 
 
+async def test_who_waits_gets_the_messages_of_a_seek_whose_caller_has_gone(log: PartedLog) -> None:
+    await filled(log, "b1", start="latest")
+    waiting = await log.waiting()
+    seeking = log.head.all.seek("work", "earliest")
+    assert seeking is not None
+    task = asyncio.ensure_future(seeking)
+    await log.until(lambda: isinstance(log.asked[-1][1], Seek))
+    assert task.cancel()
+    assert texts(messages_of(await log.done(waiting))) == ["b1"]
+
+
 async def test_messages_above_the_bound_of_an_answer_come_in_several(
     log: PartedLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
