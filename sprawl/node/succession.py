@@ -39,7 +39,7 @@ from sprawl.delivery.registry import Listed
 from sprawl.delivery.shelf import Kept, kept_in
 from sprawl.delivery.spread import Leaders, Spread
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.errors import Conflict, SprawlError
+from sprawl.errors import Conflict, InvalidRequest, SprawlError
 from sprawl.limits import EARLY_KEPT_S, SLOTS_COUNT
 from sprawl.model import HOME_SLOT, IN_PARTS_KEY, IN_SLOTS_KEY
 
@@ -324,9 +324,12 @@ class Succession:
             try:
                 delivery.divide(live)
             except SprawlError as error:
-                # It goes on as it is, and is tried again with the next slots.
                 _log.warning("Subscription %s stays with its name: %s", live.name, error.detail)
-                return
+                if not isinstance(error, InvalidRequest):
+                    # It is tried again with the next slots.
+                    return
+                # Its record has no room for a revision: that is so until it is changed.
+                del delivery.undivided[live]
             await self._pause()
 
     async def _read_holders(self) -> None:

@@ -820,6 +820,20 @@ async def test_dividing_keeps_leases_and_consumers(start: Start) -> None:
     assert not await log.head.succession.finish()
 
 
+async def test_one_that_cannot_be_divided_goes_on_and_holds_up_no_other(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = await start(in_parts=False)
+    await filled(log, "b1", dead_letter="long" * 20)
+    log.head.subscribe("mail", "jobs.*")
+    size = max(len(value) for key, value in log.records()[WORK].items() if is_config(key))
+    monkeypatch.setattr("sprawl.delivery.records.TOPIC_STATE_BYTES_MAX", size)
+    await finish(log)
+    await log.rest()
+    assert [log.head.all.get(name).revision for name in ("work", "mail")] == [0, 1]
+    assert texts(await log.pull()) == ["b1"]
+
+
 class _Written:
     """A log of which only the newest record of each key is kept, and that ends after so many appends."""
 
