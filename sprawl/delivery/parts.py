@@ -51,6 +51,10 @@ _BYTES_MAX: Final = 2**32 - 1
 class Reach(Protocol):
     """The leaders of slots, this node among them; ``sprawl.delivery.spread.Spread``."""
 
+    @property
+    def node_id(self) -> str:
+        """Of this node."""
+
     def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
         """Who leads which of some slots; None: nobody."""
 
@@ -177,7 +181,7 @@ class Parts:
     async def _take_at(
         self, node_id: str | None, slots: Slots, ask: Ask, *, is_stream: bool
     ) -> Answer:
-        is_auto = self._live.config.ack == "auto"
+        is_auto = self._live.config.ack == "auto" and node_id != self._reach.node_id
         question = Take(
             self._reach.new_consumer() if is_auto else ask.consumer,
             ask.form,

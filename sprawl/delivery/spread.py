@@ -84,6 +84,7 @@ class Spread:
         learn: Callable[[], None],
         load_soon: Callable[[], None],
     ) -> None:
+        self.node_id: Final = leaders.node_id
         self.spawn: Final = leaders.spawn
         self._delivery: Final = delivery
         self._records: Final = records
@@ -241,7 +242,7 @@ class Spread:
         """What a part says. Raises SprawlError; with ``outcome`` ``none`` nothing was done."""
         if node_id is None:
             raise led_elsewhere()
-        if node_id == self._leaders.node_id:
+        if node_id == self.node_id:
             return await self._do(address, question, is_own=True)
         timeout_s = PART_TAKE_TIMEOUT_S if isinstance(question, Take | Show) else PART_TIMEOUT_S
         return answer_of(await self._leaders.call(node_id, encode((address, question)), timeout_s))
@@ -356,7 +357,7 @@ class Spread:
                 self._want(address.number)
             left_s = deadline_s - asyncio.get_running_loop().time()
             # Of another leader its head hears soon, if it is not this node that has yet to.
-            if left_s <= 0 or slots & ~self._leaders.led().get(self._leaders.node_id, 0):
+            if left_s <= 0 or slots & ~self._leaders.led().get(self.node_id, 0):
                 raise led_elsewhere()
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, LEADER_WORD_S / 50)):

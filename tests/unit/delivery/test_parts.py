@@ -474,6 +474,21 @@ async def test_a_part_settles_only_what_was_sent(log: PartedLog, other: str) -> 
     assert {"b1", "b2"} - set(texts(await log.pull())) == {sent}
 
 
+async def test_what_is_asked_for_before_its_head_serves_is_settled_by_being_sent(
+    log: PartedLog,
+) -> None:
+    await publish(log, "a1")
+    log.head.subscribe("work", "jobs.a", ack="auto")
+    live, ask = stream(log, 5)
+    pulling = asyncio.ensure_future(live.pull(ask, 60))
+    await asyncio.sleep(0)
+    assert not live.scope
+    assert await log.done(pulling)
+    log.head.all.sent(live, ask)
+    await log.rest(LEASE_S)
+    assert not await log.pull()
+
+
 # --- Seeks, and large answers. ---
 
 
