@@ -59,7 +59,7 @@ class Host:
     async def settled(self) -> None:
         engine = self._node.engine
         mark = engine.mark()
-        while engine.synced_mark < mark:  # noqa: ASYNC110 # the test ends the ticks
+        while engine.synced_mark < mark:
             await asyncio.sleep(0)
 
     async def bury(self, live: Live) -> None:
