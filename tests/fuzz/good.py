@@ -45,6 +45,8 @@ from sprawl.cluster.membership import introduction
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication.gifts import encode_gifts
 from sprawl.cluster.replication.stands import Stand, encode_stands
+from sprawl.delivery import part_calls
+from sprawl.delivery.standings import Shown, Standings
 from tests.fuzz.targets import (
     ACCEPTOR,
     ACCEPTOR_DRAW,
@@ -137,6 +139,45 @@ def _control() -> dict[str, Mapping[str, bytes]]:
     }
 
 
+def _parts() -> dict[str, Mapping[str, bytes]]:
+    last = 2**64 - 1
+    address = part_calls.Address(last, 2, b"\0\x81", wants_shares=True)
+    questions = (
+        part_calls.Take(7, "ndjson", 100, 1 << 20, 30_000_000_000),
+        part_calls.Judge("nack", ["one", "two"], 1.5, "it failed"),
+        part_calls.Sent(7),
+        part_calls.Look(),
+        part_calls.Show(),
+        part_calls.Bury(),
+        part_calls.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
+        part_calls.Rest(1),
+    )
+    gap = {"topic_id": "t", "partition": 3, "from": 0, "to": 9, "reason": "retention"}
+    shown = Shown("jobs", last, 3, 9, 12, 3, 1, 0, 0, 0, None)
+    answers = {
+        "messages": part_calls.Answer(
+            5,
+            has_more=True,
+            shares=[(7, 1, 2)],
+            stalled=[8],
+            data=b"{}",
+            messages=1,
+            gaps=(gap,),
+            rest=1,
+        ),
+        "outcome": part_calls.Answer(outcome=["ok", "stale"]),
+        "standings": part_calls.Answer(
+            standings=Standings(partitions_count=1, backlog=3, partitions=[shown])
+        ),
+    }
+    return {
+        "part_question": _named(
+            questions, (part_calls.encode((address, one)) for one in questions)
+        ),
+        "part_answer": {name: part_calls.encode(one) for name, one in answers.items()},
+    }
+
+
 def _others() -> dict[str, Mapping[str, bytes]]:
     stuck = load.Load(
         9.5, 12.5, 80_000_000, 40.0, 3, 10, 20, 1, 1_700_000_000_000_000_000,
@@ -188,7 +229,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
 
 def messages() -> dict[str, Mapping[str, bytes]]:
     """Good messages by target and name."""
-    return _gossip() | _links() | _control() | _others()
+    return _gossip() | _links() | _control() | _parts() | _others()
 
 
 def main() -> None:

@@ -48,6 +48,7 @@ from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.copying import Database, Entries, answer
 from sprawl.cluster.replication.gifts import decode_gifts
 from sprawl.cluster.replication.stands import decode_stands
+from sprawl.delivery import part_calls
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
 from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX, LINK_RECORD_BYTES_MAX, MEMBERS_COUNT_MAX
 from sprawl.log.cloud.grants import Grants
@@ -387,4 +388,6 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "copy": copy,
     "cloud": cloud,
     "forward": forward,
+    "part_question": lambda data: _is_read(part_calls.question_of, LinkBroken, data),
+    "part_answer": lambda data: _is_read(part_calls.answer_of, LinkBroken, data),
 }
