@@ -115,10 +115,10 @@ def _links() -> dict[str, Mapping[str, bytes]]:
     return {
         # The first ones did not say which channels a node knows.
         "greeting": {
-            "dial-3": dial,
-            "ask-3": ask,
-            "accept-3": accept,
-            "proof-3": proof,
+            "dial-4": dial,
+            "ask-4": ask,
+            "accept-4": accept,
+            "proof-4": proof,
             "refusal": link_refusal(Refusal.WRONG_CLUSTER),
         },
         "record": {"frames": RecordSealer(RECORD_KEYS.opening).seal(b"".join(frames))},
