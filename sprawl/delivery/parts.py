@@ -51,6 +51,10 @@ _BYTES_MAX: Final = 2**32 - 1
 class Reach(Protocol):
     """The leaders of slots, this node among them; ``sprawl.delivery.spread.Spread``."""
 
+    @property
+    def node_id(self) -> str:
+        """Of this node."""
+
     def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
         """Who leads which of some slots; None: nobody."""
 
@@ -60,6 +64,9 @@ class Reach(Protocol):
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Does something beside the caller."""
 
+    def new_consumer(self) -> int:
+        """A number that no other consumer has."""
+
 
 class Parts:
     """Of one subscription, while this node leads the slot of its name."""
@@ -68,11 +75,14 @@ class Parts:
         self._live: Final = live
         self._reach: Final = reach
         self._now_ns: Final = now_ns
-        # Slots in which something may be given.
-        self._marked: Slots = 0
+        # Slots in which something may be given; an earlier head at this node may have taken the news of them.
+        self._marked: Slots = self._elsewhere
         # By node: when it is to be asked again, about which slots; and what consumers have there.
         self._due: Final[dict[str | None, tuple[int, Slots]]] = {}
         self._shares: Final[dict[str | None, dict[int, tuple[int, int]]]] = {}
+        # With `ack: auto` a part gives each answer to a consumer of its own, so that it settles no other with it, such as one that was
+        # lost. By node and that number: who has got it, and is yet to send it.
+        self._unsent: Final[dict[str | None, dict[int, int]]] = {}
         self._turn = 0
 
     @property
@@ -101,12 +111,15 @@ class Parts:
     def expire(self, now_ns: int) -> None:
         """Marks where a lease or a wait is over by now; asks what consumers still have there, and who stalls."""
         live = self._live
-        for node_id in [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]:
+        due = [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]
+        for node_id in due:
             self._marked |= self._due.pop(node_id)[1]
             if node_id in self._shares or (
                 live.connections and live.config.on_full == "disconnect"
             ):
                 self._reach.spawn(self._tell(node_id, Look()))
+        if due:
+            # Who is woken may come back here.
             live.wake()
 
     # --- Messages. ---
@@ -147,15 +160,16 @@ class Parts:
         order.rotate(self._turn)
         taken: list[Given] = []
         is_reading, failure = False, None
+        credit = live.credit(ask)
         for node_id, slots in order:
-            left = _less(ask, taken)
-            if not live.is_open or min(live.credit(left)) <= 0:
+            left = _less(ask, credit, taken)
+            if not live.is_open or min(left.messages_max, left.bytes_max) <= 0:
                 break
             if not slots:
                 taken += filter(None, [live.take(left)])
                 continue
             try:
-                answer = await self._take_at(node_id, slots, left)
+                answer = await self._take_at(node_id, slots, left, is_stream=ask.is_stream)
             except SprawlError as error:
                 failure = error
                 continue
@@ -164,33 +178,37 @@ class Parts:
             is_reading = is_reading or answer.has_more
         return _joined(taken, ask), is_reading, failure
 
-    async def _take_at(self, node_id: str | None, slots: Slots, ask: Ask) -> Answer:
-        messages, size = self._live.credit(ask)
+    async def _take_at(
+        self, node_id: str | None, slots: Slots, ask: Ask, *, is_stream: bool
+    ) -> Answer:
+        is_auto = self._live.config.ack == "auto" and node_id != self._reach.node_id
         question = Take(
-            ask.consumer,
+            self._reach.new_consumer() if is_auto else ask.consumer,
             ask.form,
-            min(messages, PULL_MESSAGES_MAX),
-            min(size, _BYTES_MAX),
+            min(ask.messages_max, PULL_MESSAGES_MAX),
+            min(ask.bytes_max, _BYTES_MAX),
             ask.lease_ns,
         )
         # Others wait for this answer, which says whether there is more.
         self._marked &= ~slots
         try:
-            is_owed = ask.is_stream or self._live.config.ack == "auto"
-            answer = await self._ask(node_id, slots, question, wants_shares=is_owed)
+            answer = await self._ask(node_id, slots, question, wants_shares=is_stream or is_auto)
             while answer.rest:
                 more = await self._reach.ask(node_id, self._address(0), Rest(answer.rest))
                 answer.data, answer.rest = answer.data + more.data, more.rest
         except asyncio.CancelledError:
             self._marked |= slots
             raise
+        if is_auto and answer.data:
+            self._unsent.setdefault(node_id, {})[question.consumer] = ask.consumer
         return answer
 
     def sent(self, consumer: int) -> None:
         """What a consumer was given has left: the parts settle it. Where one does not hear of that, it comes again."""
-        for node_id, shares in self._shares.items():
-            if consumer in shares:
-                self._reach.spawn(self._tell(node_id, Sent(consumer)))
+        for node_id, unsent in self._unsent.items():
+            for number in [number for number, who in unsent.items() if who == consumer]:
+                del unsent[number]
+                self._reach.spawn(self._tell(node_id, Sent(number)))
 
     # --- Verdicts, seeks, sums. ---
 
@@ -202,10 +220,12 @@ class Parts:
         Gives what is done once that lasts and this node has ``written`` its own; it fails with Unavailable where nothing was done, else with Timeout.
         """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        # Now: in the next turn this node may serve some of them.
+        slots = self._slots_of(verdict, [at for at, one in enumerate(outcome) if one == ELSEWHERE])
 
         async def judge() -> None:
             try:
-                await self._judge(verdict, outcome)
+                await self._judge(verdict, outcome, slots)
                 if written is not None:
                     await asyncio.shield(written)
             except SprawlError as error:
@@ -218,14 +238,18 @@ class Parts:
         self._reach.spawn(judge())
         return done
 
-    async def _judge(self, verdict: Judge, outcome: list[str]) -> None:
+    async def _judge(
+        self, verdict: Judge, outcome: list[str], slots: dict[int, int | None]
+    ) -> None:
         loop = asyncio.get_running_loop()
         known_s = loop.time() + LEADER_WORD_S
         # This node may not have heard of a topic yet of which another one has given a message.
-        slots = self._slots_of(verdict, outcome)
-        while None in slots.values() and loop.time() < known_s:
+        while unknown := [at for at, slot in slots.items() if slot is None]:
             await asyncio.sleep(PART_AGAIN_S)
-            slots = self._slots_of(verdict, outcome)
+            slots |= self._slots_of(verdict, unknown)
+            if loop.time() >= known_s:
+                # Their partitions may have become known as its own: they are judged with the name.
+                slots |= {at: self._live.slot for at in unknown if slots[at] is None}
 
         async def judge_at(node_id: str | None, led: Slots) -> None:
             places = [at for at, slot in slots.items() if slot is not None and led >> slot & 1]
@@ -249,9 +273,8 @@ class Parts:
         # Their topics are gone for good.
         outcome[:] = ["stale" if result == ELSEWHERE else result for result in outcome]
 
-    def _slots_of(self, verdict: Judge, outcome: Sequence[str]) -> dict[int, int | None]:
-        """The slot of each ack id that is yet to be judged, by its place among them."""
-        places = [at for at, result in enumerate(outcome) if result == ELSEWHERE]
+    def _slots_of(self, verdict: Judge, places: Sequence[int]) -> dict[int, int | None]:
+        """The slots of some of its ack ids, by their places among them; None where none is known to lie elsewhere."""
         found = self._live.native.slots_of([verdict.ack_ids[at] for at in places])
         return dict(zip(places, found, strict=True))
 
@@ -282,16 +305,20 @@ class Parts:
     async def standings(self) -> Standings:
         """The sums of this node and of those parts that answer soon."""
         found = Standings(partitions_count=0)
+        # Each tells of all that it serves, also when it is asked again for slots that have come to it.
+        by_node: dict[str | None, Standings] = {}
 
         async def show_at(node_id: str | None, led: Slots) -> None:
             if (told := (await self._ask(node_id, led, Show())).standings) is not None:
-                found.join(told)
+                by_node[node_id] = told
 
         try:
             slots = self._elsewhere | slots_of(self._live.native.slots)
             await self._at_all(slots, show_at, LEADER_WORD_S)
         except (Unavailable, Timeout):
             found.is_whole = False
+        for told in by_node.values():
+            found.join(told)
         return found
 
     # --- Questions. ---
@@ -332,6 +359,7 @@ class Parts:
             await self._ask(node_id, slots, question)
         except SprawlError:
             # Whoever leads these next knows nobody's share.
+            self._unsent.pop(node_id, None)
             if self._shares.pop(node_id, None):
                 self._live.settled()
 
@@ -344,9 +372,11 @@ class Parts:
         led = slots | self._reach.leaders(self._elsewhere).get(node_id, 0)
         try:
             answer = await self._reach.ask(node_id, address, question)
-        except SprawlError:
+        except (SprawlError, asyncio.CancelledError):
             self._note_due(node_id, _AGAIN_NS, led)
             raise
+        unsent = self._unsent.get(node_id, {})
+        stalled = [unsent.get(number, number) for number in answer.stalled]
         if address.wants_shares:
             self._note_shares(node_id, answer.shares)
         if answer.due_in_ns is not None:
@@ -354,7 +384,7 @@ class Parts:
             self._note_due(node_id, min(answer.due_in_ns, _LOOK_NS), led)
         if answer.has_more:
             self._marked |= led
-        self._live.disconnect(answer.stalled)
+        self._live.disconnect(stalled)
         # Who takes looks on itself, and wakes the next one.
         self._live.settled(has_freed=answer.has_more and not isinstance(question, Take))
         return answer
@@ -366,6 +396,9 @@ class Parts:
             }
         else:
             self._shares.pop(node_id, None)
+        if unsent := self._unsent.get(node_id):
+            for number in unsent.keys() - self._shares.get(node_id, {}).keys():
+                del unsent[number]
 
     def _note_due(self, node_id: str | None, in_ns: int, slots: Slots) -> None:
         at_ns = self._now_ns() + in_ns
@@ -378,14 +411,13 @@ class Parts:
         return Address(self._live.number, self._live.revision, bits, wants_shares)
 
 
-def _less(ask: Ask, taken: Sequence[Given]) -> Ask:
-    """What is left of a pull; the credit of a stream knows that itself."""
-    if ask.is_stream or not taken:
-        return ask
+def _less(ask: Ask, credit: tuple[int, int], taken: Sequence[Given]) -> Ask:
+    """A pull for what is left of the credit that a consumer had."""
     return replace(
         ask,
-        messages_max=ask.messages_max - sum(given.messages for given in taken),
-        bytes_max=ask.bytes_max - sum(len(given.data) for given in taken),
+        messages_max=credit[0] - sum(given.messages for given in taken),
+        bytes_max=credit[1] - sum(len(given.data) for given in taken),
+        is_stream=False,
     )
 
 
