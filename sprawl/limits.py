@@ -837,7 +837,7 @@ SHED_AGAIN_S: Final = 5
 # Batches that one question asks another node for, and their bytes: those of such a step, or of a page. More are refused.
 BORROW_BATCHES_MAX: Final = 65_536
 BORROW_BYTES_MAX: Final = 20 * MIB
-# Seconds in which it answers, else the next one is asked; and after which all are asked again for a follower.
+# Seconds in which it answers, else the next one is asked; and after which all are asked again, for a follower or about one that is behind.
 BORROW_TIMEOUT_S: Final = 5.0
 BORROW_AGAIN_S: Final = 1.0
 

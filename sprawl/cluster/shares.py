@@ -19,6 +19,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.seats import ring_seats
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
+    BORROW_AGAIN_S,
     BORROW_BATCHES_MAX,
     BORROW_TIMEOUT_S,
     REPLICAS_WANTED_COUNT,
@@ -82,7 +83,7 @@ class _Word(msgspec.Struct, array_like=True):
 
     @property
     def whole(self) -> Slots:
-        """The slots of which it has everything."""
+        """The slots of which it has everything below its end."""
         return ALL_SLOTS & ~int.from_bytes(self.shed, "little") if self.is_sound else 0
 
 
@@ -103,6 +104,25 @@ def shares_of(holders: frozenset[str]) -> Mapping[str, Slots]:
 def is_about_shares(question: bytes) -> bool:
     """Whether a question on the channel ``table`` is one of these."""
     return question.startswith(_ARRAYS)
+
+
+def _shed_ends(words: Iterable[_Word]) -> dict[int, int]:
+    """By slot a sequence below which all lies that these nodes have shed."""
+    ends: dict[int, int] = {}
+    for word in words:
+        whole = word.whole
+        for slot, end in word.ends.items():
+            if not whole >> slot & 1:
+                ends[slot] = max(end, ends.get(slot, 0))
+    return ends
+
+
+def _lacking(slots: Slots, words: Iterable[_Word], ends: Mapping[int, int]) -> Slots:
+    """Those of which no node has all below ``ends``: one that is behind has shed nothing, and lacks it all the same."""
+    for word in words:
+        behind = slots_of(slot for slot, end in ends.items() if word.ends.get(slot, 0) < end)
+        slots &= ~word.whole | behind
+    return slots
 
 
 class Shares:
@@ -167,12 +187,23 @@ class Shares:
         state = self._state()
         if state.feature_level < FEATURE_SHEDDING:
             return 0
-        words = await self._words(state.holders - {self._me, node_id})
-        ours = ALL_SLOTS if self._log is None else self._log.shed_slots
-        # What is damaged here it has for the most part, and what it has lost it has not.
-        lacking = ALL_SLOTS & ~ours if node_id == self._me else ALL_SLOTS & ~self._word().whole
-        for word in words.values():
-            lacking &= ~word.whole
+
+        async def staying() -> list[_Word]:
+            words = await self._words(state.holders - {self._me, node_id})
+            return [*words.values(), *([] if node_id == self._me else [self._word()])]
+
+        words, wanted = await staying(), ALL_SLOTS
+        ends = _shed_ends(words)
+        if node_id == self._me:
+            # What is damaged here it has for the most part, and what it has lost it has not.
+            wanted = 0 if self._log is None else ALL_SLOTS & ~self._log.shed_slots
+            ours = {} if self._log is None else self._log.kept_ends()
+            ends = {slot: min(end, ours.get(slot, 0)) for slot, end in ends.items()}
+        lacking = _lacking(wanted, words, ends)
+        if lacking and not _lacking(wanted, words, {}):
+            # While clients publish, somebody is behind by a moment.
+            await asyncio.sleep(BORROW_AGAIN_S)
+            lacking = _lacking(wanted, await staying(), ends)
         return lacking.bit_count()
 
     def lenders(self) -> Mapping[str, Slots]:

@@ -2,15 +2,16 @@
 
 In: batches that an index names. Out: their bytes, or what became of them. Invariants: what comes is verified, and is the
 batch that was asked for; a batch is lost only once every member has said that it lacks it; a low offset follows only that of a node
-with the slot in its share. Runs on the loop, reads on pool threads. Source: docs/design/shedding.md.
+with the slot in its share, while no other such node is silent. Runs on the loop, reads on pool threads. Source: docs/design/shedding.md.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import partial, reduce
 from itertools import groupby, islice, takewhile
+from operator import or_
 from typing import Final, Protocol, TypeVar
 
 from sprawl._native import Lifespans, Page
@@ -193,7 +194,10 @@ class Borrowing:
                     elif answer == Absence.GONE and is_share:
                         given_up.add(batch.lsn)
         self.borrowed_bytes += sum(map(len, got.found.values()))
-        await self._discard([one for one in left.values() if one.lsn in given_up - moved])
+        # One of the three may have lost by damage what another one has, who is silent.
+        unheard = reduce(or_, (share for node_id, share in shares if node_id in silent), 0)
+        gone = (left[lsn] for lsn in left.keys() & (given_up - moved))
+        await self._discard([one for one in gone if not unheard >> one.slot & 1])
         await self._sort_out(got, [one for one in left.values() if self._needs(one)], moved)
         return got
 

@@ -24,6 +24,7 @@ from sprawl.limits import (
     LOG_STRETCH_BYTES,
 )
 from sprawl.log.lasting import cleaned_state, end_states, slot_states
+from sprawl.log.shed import lack_name
 from sprawl.log.store import (
     Absent,
     Cleaning,
@@ -111,6 +112,12 @@ class SparseWindows:
         self._next_lsn = 0
         return None
 
+    def again(self, sparse: Sparse) -> Sparse:
+        """The same window, without what is needed no more by now. Raises LogDamaged."""
+        kept, _ = self._look(sparse.window)
+        self._windows.require_whole(sparse.window)
+        return sparse if kept is None else Sparse(sparse.window, kept)
+
     def _pass_over(self, window: Window) -> bool:
         """Raises low offsets over what is over by its lifetime, if little of a window is not.
 
@@ -189,6 +196,7 @@ def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
         index=index,
         stale=[key for key, _ in there if key not in keys],
         done=cleaned_state(window.first_lsn, cleaned_bytes),
+        void=[lack_name(window.first_lsn)],
     )
     return cleaning, window_of(header, cleaned_bytes)
 

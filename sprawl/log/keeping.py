@@ -135,7 +135,7 @@ class Refilled(Protocol):
     def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
         """Inside of it a window has all that is needed of some slots. Raises Unavailable, LogDamaged."""
 
-    async def forget(self, window: Window) -> None:
+    def forget(self, window: Window) -> None:
         """A window that was whole has been cleaned."""
 
 
@@ -397,11 +397,13 @@ class Keeping:
             self._looked_lsn = self._end_lsn()
         find = partial(self._sparse.find, sys.maxsize if looks_at_all else CLEAN_VALUES_MAX)
         while (sparse := await self._run(find)) is not None:
-            # What was found to be below a low offset must stay there after a crash.
-            await self.write_lows()
             try:
                 # Its next block is built from the bytes of what stays.
                 async with self._refilled().whole(sparse.window, ALL_SLOTS):
+                    # What is below a low offset by now was not refilled.
+                    sparse = await self._run(partial(self._sparse.again, sparse))
+                    # That must stay there after a crash.
+                    await self.write_lows()
                     if not await self._clean_unless_changed(sparse):
                         return
             except IndexDamaged:
@@ -436,7 +438,7 @@ class Keeping:
             self._windows.replace(window, replace(window))
             return False
         self._windows.replace(window, cleaned)
-        await self._refilled().forget(cleaned)
+        self._refilled().forget(cleaned)
         self.cleaned_windows += 1
         _log.debug("window cleaned", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         return True

@@ -86,9 +86,13 @@ class Scrubber:
                 # The next round looks at it again; the others are verified all the same.
                 _log.error("window %d cannot be mended: %s", window.first_lsn, error.detail)
 
+    def is_hopeless(self, window: Window) -> bool:
+        """Whether the index of a window is damaged, and only it knew what was shed."""
+        return window.first_lsn in self._hopeless
+
     async def mend(self, window: Window) -> None:
         """Builds the index of a window again at once, when somebody has found it damaged."""
-        if window.first_lsn in self._hopeless:
+        if self.is_hopeless(window):
             return
         async with self._is_mending:
             async with self._windows.rewriting:

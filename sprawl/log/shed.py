@@ -78,8 +78,9 @@ class Lacks:
     def __bool__(self) -> bool:
         return bool(self._lacks)
 
-    def __contains__(self, window: Window) -> bool:
-        return window.first_lsn in self._lacks
+    def has_shed(self, window: Window) -> bool:
+        """Whether bytes of a window are shed; its state may name slots of which none is."""
+        return self.of(window).shed_bytes > 0
 
     def of(self, window: Window) -> Lack:
         """What a window lacks."""
@@ -96,7 +97,7 @@ class Lacks:
         return sum(lack.shed_bytes for lack in self._lacks.values())
 
     def put(self, window: Window, lack: Lack) -> None:
-        """This counts from now on; ``state`` makes it last."""
+        """This counts from now on; ``lack_state`` makes it last."""
         self._lacks[window.first_lsn] = lack
 
     def forget(self, is_gone: Callable[[int], bool]) -> list[bytes]:
@@ -104,16 +105,17 @@ class Lacks:
         gone = list(filter(is_gone, self._lacks))
         for first_lsn in gone:
             del self._lacks[first_lsn]
-        return list(map(_name, gone))
+        return list(map(lack_name, gone))
 
 
 def lack_state(window: Window, lack: Lack) -> dict[bytes, bytes]:
     """The state that says what a window lacks."""
     value = _VALUE.pack(_VERSION, lack.is_settled, lack.shed_bytes, slot_bits(lack.slots))
-    return {_name(window.first_lsn): value}
+    return {lack_name(window.first_lsn): value}
 
 
-def _name(first_lsn: int) -> bytes:
+def lack_name(first_lsn: int) -> bytes:
+    """What that state is called for the window that begins there."""
     return _STATE + first_lsn.to_bytes(8, "big")
 
 

@@ -25,6 +25,7 @@ from sprawl.log.shed import (
     Lacks,
     Slots,
     batches_of,
+    lack_name,
     lack_state,
     plan_step,
     slots_of,
@@ -147,11 +148,10 @@ class Shedding:
             await self._refill(window, slots)
             yield
 
-    async def forget(self, window: Window) -> None:
-        """A window that was whole has been cleaned: what was shed of it is needed no more."""
+    def forget(self, window: Window) -> None:
+        """A window that was whole has been cleaned, which took its state: what was shed of it is needed no more."""
         self._thin.pop(window.first_lsn, None)
-        if names := self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn):
-            await self._tier.put_states({}, names)
+        self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
     async def _forget_gone(self) -> None:
         """Forgets the windows that were dropped."""
@@ -171,13 +171,21 @@ class Shedding:
         try:
             if share.may_shed and self._is_due(window, share):
                 await self._shed(window, share, vouched)
-        finally:
-            if self._lacks.of(window).slots & share.slots and self._tier.state != "refusing":
-                async with self._is_busy:
-                    await self._refill(window, share.slots)
+        except SprawlError:
+            await self._refill_share(window, share)
+            raise
+        await self._refill_share(window, share)
+
+    async def _refill_share(self, window: Window, share: Share) -> None:
+        if self._lacks.of(window).slots & share.slots and self._tier.state != "refusing":
+            async with self._is_busy:
+                await self._refill(window, share.slots)
 
     def _is_due(self, window: Window, share: Share) -> bool:
         if self._thin.get(window.first_lsn) == share.slots or window.end_lsn > self._tail_lsn():
+            return False
+        if not window.has_lifetimes:
+            # Only its bytes tell how long its messages live.
             return False
         return self._tier.state != "ok" or self._now_ns() - window.newest_ns >= self._age_ns
 
@@ -278,7 +286,7 @@ class Shedding:
                 await self._tier.put_states(lack_state(window, lack))
                 self._lacks.put(window, lack)
             else:
-                await self._tier.put_states({}, list(lack_state(window, lack)))
+                await self._tier.put_states({}, [lack_name(window.first_lsn)])
                 self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
     @asynccontextmanager

@@ -158,8 +158,8 @@ class Rewrite(Struct, frozen=True):
 class Cleaning:
     """What cleans a window: states that must outlive what goes, parts of the log, then its new block.
 
-    ``stale`` are keys of the old block; ``done`` are states that hold once it is clean. ``known`` are
-    more states that must outlive it, for a transaction each.
+    ``stale`` are keys of the old block; ``done`` are states that hold once it is clean, ``void`` names those that
+    do not. ``known`` are more states that must outlive it, for a transaction each.
     """
 
     states: Mapping[bytes, bytes]
@@ -168,6 +168,7 @@ class Cleaning:
     stale: Sequence[bytes]
     done: Mapping[bytes, bytes]
     known: Sequence[Mapping[bytes, bytes]] = ()
+    void: Sequence[bytes] = ()
 
 
 Environments = Callable[..., lmdb.Environment]
@@ -432,7 +433,13 @@ class LogStore:
         for rewrite in cleaning.rewrites:
             self.rewrite(rewrite)
             yield
-        self.put_commit((), cleaning.index, deletes=cleaning.stale, state=cleaning.done)
+        self.put_commit(
+            (),
+            cleaning.index,
+            deletes=cleaning.stale,
+            state=cleaning.done,
+            state_deletes=cleaning.void,
+        )
         yield
 
     def rewrite(self, rewrite: Rewrite, state: Mapping[bytes, bytes] | None = None) -> None:
@@ -497,14 +504,17 @@ class LogStore:
 
     def read_log(self, lsn: int, length: int) -> bytes:
         """The log bytes ``[lsn, lsn + length)``; LogDamaged when a piece of them is not there."""
+        found = self.read_or_shed(lsn, length)
+        if isinstance(found, Shed):
+            raise _unread(found, "they were shed")
+        return found
+
+    def read_or_shed(self, lsn: int, length: int) -> bytes | Shed:
+        """The same, or the first of them that were shed."""
         (found,) = self.read_ranges([(lsn, length)])
-        if isinstance(found, bytes):
+        if isinstance(found, bytes | Shed):
             return found
-        why = found.why if isinstance(found, Damage) else "they were cleaned or shed"
-        raise LogDamaged(
-            f"log positions {found.lsn} to {found.end_lsn}: {why}",
-            members={"lsn": found.lsn, "end_lsn": found.end_lsn},
-        )
+        raise _unread(found, found.why if isinstance(found, Damage) else "they were cleaned")
 
     def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | Absent]:
         """The bytes of each ``(lsn, length)``, or the first of it that is not there; one transaction for all.
@@ -1165,6 +1175,13 @@ def _piece_end(key: memoryview, value: memoryview) -> int:
         length: int = _PIECE_HEAD.unpack_from(value)[2]
         return lsn + length
     return lsn + held
+
+
+def _unread(found: Absent, why: str) -> LogDamaged:
+    return LogDamaged(
+        f"log positions {found.lsn} to {found.end_lsn}: {why}",
+        members={"lsn": found.lsn, "end_lsn": found.end_lsn},
+    )
 
 
 def _refused(path: Path, why: str) -> StartError:

@@ -39,16 +39,19 @@ def read_stream(
                     return (b"".join(parts), sequence) if parts else None
                 if sequence >= end or size >= bytes_max:
                     break
-                (head,) = store.read_ranges([(lsn, _LENGTH.size)])
-                if isinstance(head, Shed):
-                    return (b"".join(parts), sequence) if parts else head
-                (length,) = _LENGTH.unpack(
-                    head if isinstance(head, bytes) else store.read_log(lsn, _LENGTH.size)
-                )
-                parts.append(store.read_log(lsn, length))
-                size += length
+                envelope = _envelope(store, lsn)
+                if isinstance(envelope, Shed):
+                    return (b"".join(parts), sequence) if parts else envelope
+                parts.append(envelope)
+                size += len(envelope)
                 sequence += 1
     return (b"".join(parts), sequence) if parts else None
+
+
+def _envelope(store: LogStore, lsn: int) -> bytes | Shed:
+    """What begins at a position; it may be shed between the two reads. Raises LogDamaged."""
+    head = store.read_or_shed(lsn, _LENGTH.size)
+    return head if isinstance(head, Shed) else store.read_or_shed(lsn, *_LENGTH.unpack(head))
 
 
 def _places(store: LogStore, window: Window, slot: int, sequence: int) -> list[tuple[int, int]]:

@@ -54,6 +54,7 @@ from sprawl.log.keeping import Engine as Keeping_
 from sprawl.log.keeping import Keeping, Lost
 from sprawl.log.lasting import (
     Changes,
+    cut_sequence,
     low_states,
     stale_progress,
     subscription_changes,
@@ -322,7 +323,7 @@ class DiskTier:
             self.committer,
             run=self._run,
             damages=self.damages,
-            has_shed=self.lacks.__contains__,
+            has_shed=self.lacks.has_shed,
         )
         self.borrowing: Final = Borrowing(
             store,
@@ -445,14 +446,20 @@ class DiskTier:
         return await self.borrowing.stream(slot, first, end) if isinstance(found, Shed) else found
 
     async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """The same for a leader that has shed them."""
+        """The same for a leader that has shed them. Raises Unavailable while they may be among what is not sealed yet."""
         look = partial(read_stream, self.store, self.windows, slot, first, end, REPLICA_RUNS_BYTES)
         try:
             found = await self._look_mended(look)
+            if found is None:
+                if await self._run(partial(cut_sequence, self.store, slot)) >= first:
+                    return Absence.GONE
+                # They are among what no window has yet, or this node is behind.
+                await self.seal_until_now()
+                found = await self._look_mended(look)
         except LogDamaged:
             # The scrubber says so here; another node may have them.
             return Absence.LACKING
-        return Absence.LACKING if isinstance(found, Shed) else found or Absence.GONE
+        return found if isinstance(found, tuple) else Absence.LACKING
 
     def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
         """Inside of it the window that begins there has all that it had shed of some slots. Raises Unavailable."""
@@ -788,8 +795,10 @@ class DiskTier:
         reading.add_done_callback(lambda task: self._give(want, _page_of(task), done))
 
     async def _mended(self, want: Want, window: Window) -> Read:
-        """The page, once the index of a window was built again; a gap where that cannot be."""
+        """The page, once the index of a window was built again; a gap where that cannot be, unless other nodes have it."""
         await self._mend(window)
+        if self.scrubber.is_hopeless(window):
+            return None
         return await self._run(lambda: self._look_up(want, is_last=True))
 
     async def _borrowed(self, want: Want, parts: Parts) -> Read:

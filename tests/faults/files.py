@@ -14,7 +14,7 @@ from typing import Final
 import lmdb
 import xxhash
 
-from tests.models import envelope
+from tests.models import disk, envelope
 
 Ranges = list[tuple[int, int]]
 """Offsets ``[first, end)``, ascending."""
@@ -23,6 +23,7 @@ _PAGE_BYTES: Final = 4_096
 _PIECE: Final = struct.Struct("<IIQ")
 _RECORD: Final = struct.Struct("<QQQII")
 _LOG_BYTES: Final = 1
+_THIN: Final = 3
 _CLIENTS_BATCH: Final = 1
 
 _META: Final = struct.Struct("<II8x8x40xQ40xQ8xQ")
@@ -83,6 +84,8 @@ def _pieces(log: Path) -> Iterator[tuple[int, int, bytes]]:
             if kind & 0xFF == _LOG_BYTES:
                 # Behind its end, where none begins in it.
                 yield lsn, kind >> 8, value[_PIECE.size : _PIECE.size + length]
+            elif kind & 0xFF == _THIN:
+                yield from ((begin, 0, run) for begin, run in disk.thin_runs(value))
     for lsn, data in _journal((log / "journal").read_bytes()):
         if lsn >= end_lsn:
             yield lsn, 0, data

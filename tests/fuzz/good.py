@@ -182,6 +182,17 @@ def _others() -> dict[str, Mapping[str, bytes]]:
             "see": msgspec.msgpack.encode([8, ""]),
             "pledge": msgspec.msgpack.encode([8, "a" * 64]),
         },
+        "shares": {
+            "standing": msgspec.msgpack.encode([1]),
+            "batches": msgspec.msgpack.encode([2, [[9, 0, [0, 7]], [1 << 63, 3, [1 << 40]]]]),
+            "stream": msgspec.msgpack.encode([3, 7, 1, 9]),
+        },
+        "lent": {
+            "word": msgspec.msgpack.encode([1, True, b"\x01" + bytes(511), {0: 3, 7: 9}]),
+            "batches": msgspec.msgpack.encode([b"envelope", 2]),
+            "stream": msgspec.msgpack.encode([b"envelopes", 5]),
+            "gone": msgspec.msgpack.encode(1),
+        },
         "forward": {"stream": stream},
     }
 

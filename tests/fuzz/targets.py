@@ -6,6 +6,7 @@ file that fails fails again.
 """
 
 import asyncio
+import struct
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from random import Random
@@ -48,9 +49,17 @@ from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.copying import Database, Entries, answer
 from sprawl.cluster.replication.gifts import decode_gifts
 from sprawl.cluster.replication.stands import decode_stands
+from sprawl.cluster.shares import Shares
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
-from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX, LINK_RECORD_BYTES_MAX, MEMBERS_COUNT_MAX
+from sprawl.limits import (
+    BORROW_BATCHES_MAX,
+    GOSSIP_DATAGRAM_BYTES_MAX,
+    LINK_RECORD_BYTES_MAX,
+    MEMBERS_COUNT_MAX,
+)
+from sprawl.log.borrowing import Asked, Envelopes
 from sprawl.log.cloud.grants import Grants
+from sprawl.model import Absence, Share
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
 
@@ -330,6 +339,64 @@ def cloud(data: bytes) -> bool:
     return _is_read(lambda body: _ends(moves._answer("node-a", body)), SprawlError, data)
 
 
+class _Shed:
+    """A log of which others ask for what they have shed."""
+
+    shed_slots = 0
+
+    def kept_ends(self) -> Mapping[int, int]:
+        return {7: 1}
+
+    async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
+        places = [(*place, base) for *place, bases in asked for base in bases]
+        assert len(places) <= BORROW_BATCHES_MAX
+        # As keys of the index have them; the offset behind each is looked at, too.
+        return [struct.pack(">QHq", topic_id, part, base + 1) for topic_id, part, base in places]
+
+    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+        assert 0 <= slot < 4_096
+        return struct.pack(">QQ", first, end), end
+
+
+_OF_TWO: Final = ClusterState(
+    "node-a", "c1", table=SlotTable(["node-a", "node-b"], [(0, 1, [0, 1], 3)] * 4_096, 1)
+)
+
+
+def _shares(links: object = None) -> Shares:
+    return Shares(
+        "node-a",
+        links,  # type: ignore[arg-type]
+        lambda: _OF_TWO,
+        _Shed(),
+        has_booted=lambda: True,
+        is_sound=lambda: True,
+    )
+
+
+def shares(data: bytes) -> bool:
+    """A question of who sheds."""
+    return _is_read(lambda body: _ends(_shares().answer(body)), LinkBroken, data)
+
+
+class _Answering:
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+
+    async def call(self, *_: object) -> bytes:
+        return self._data
+
+
+def lent(data: bytes) -> bool:
+    """An answer to each of these questions."""
+    asking = _shares(_Answering(data))
+    _ends(asking.vouched(Share(1, 0, may_shed=True)))
+    is_word = bool(_ends(asking._words(["node-b"])))
+    questions = (asking.batches("node-b", [(9, 0, [0, 7])]), asking.stream("node-b", 7, 1, 9))
+    taken = [_is_read(lambda _: _ends(one), LinkBroken, data) for one in questions]  # noqa: B023 # it has run before the next
+    return is_word or any(taken)
+
+
 class _Sink:
     """Answers all that it is told, as a protocol does."""
 
@@ -386,5 +453,7 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "gifts": lambda data: _is_read(decode_gifts, ValueError, data),
     "copy": copy,
     "cloud": cloud,
+    "shares": shares,
+    "lent": lent,
     "forward": forward,
 }

@@ -134,6 +134,15 @@ def disk_document() -> dict[str, object]:
     # The header as the versions before had it: readers take these, too.
     old = [disk.header_before(disk.build(first, log)[0][1], version).hex() for version in (1, 2)]
     gone = [part.hex() for part in disk.cleaned(first, first + 70_000)]
+    # Without the batches of two slots: the first, the fifth and the last two.
+    left = [
+        one
+        for one in disk.stored(first, log)
+        if one.envelope.slot == 4094 or one.envelope.kind == 2
+    ]
+    run = log[left[0].lsn - first :][: sum(one.length for one in left)]
+    thin = disk.thin(first, first + len(log), [(left[0].lsn, run)])
+    state = disk.shed_state(first, [9, 4095], len(log) - len(run))
     # A topic's record of each version.
     lifetimes = [(-(1 << 63), 0), (1_700_000_000_123_456_789, 60), (1_700_000_001_000_000_000, 9)]
     topics = [
@@ -146,6 +155,7 @@ def disk_document() -> dict[str, object]:
         "headers_before": old,
         "cleaned": [gone],
         "topics": topics,
+        "shed": [[part.hex() for part in item] for item in (thin, state)],
     }
 
 

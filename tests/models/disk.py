@@ -83,6 +83,36 @@ def cleaned(lsn: int, end_lsn: int) -> tuple[bytes, bytes]:
     return struct.pack(">Q", lsn), struct.pack("<B3xIQ", 2, end_lsn - lsn, lsn)
 
 
+def thin(lsn: int, end_lsn: int, runs: list[tuple[int, bytes]]) -> tuple[bytes, bytes]:
+    """Key and value of log positions of which only these runs are left, each with where it begins."""
+    head = struct.pack("<IIQ", len(runs) << 8 | 3, end_lsn - lsn, lsn)
+    table = data = b""
+    for begin, run in runs:
+        data += run
+        table += struct.pack("<II", begin - lsn, len(data))
+    checksum = xxhash.xxh3_64_intdigest(table, xxhash.xxh3_64_intdigest(head))
+    return struct.pack(">Q", lsn), head + checksum.to_bytes(8, "little") + table + data
+
+
+def thin_runs(value: bytes) -> list[tuple[int, bytes]]:
+    """What is left in such a value."""
+    kind, _, lsn = struct.unpack_from("<IIQ", value)
+    data_at = HEAD + 8 + 8 * (kind >> 8)
+    runs, taken = [], 0
+    for begin, total in struct.iter_unpack("<II", value[HEAD + 8 : data_at]):
+        runs.append((lsn + begin, value[data_at + taken : data_at + total]))
+        taken = total
+    return runs
+
+
+def shed_state(lsn: int, slots: list[int], shed_bytes: int) -> tuple[bytes, bytes]:
+    """Name and value of the state of a window that has nothing left of some slots."""
+    bits = bytearray(512)
+    for slot in slots:
+        bits[slot // 8] |= 1 << slot % 8
+    return b"shed:" + struct.pack(">Q", lsn), struct.pack("<BB6xQ", 1, 1, shed_bytes) + bits
+
+
 def journal_record(salt: int, lsn: int, log: bytes, version: int = 2) -> bytes:
     """A record of the journal; without log bytes an end mark."""
     head = struct.pack("<QQI", salt, lsn, len(log))

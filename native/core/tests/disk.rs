@@ -1,7 +1,7 @@
 //! The disk tier's formats under damage of any kind; `tests/unit/native/test_disk.py` holds them to their twin.
 use proptest::prelude::*;
 use sprawl_core::batch::{Builder, Record};
-use sprawl_core::disk::{build, cut, Event, Piece, Scan, PIECE_BYTES_MAX, PIECE_HEADER_LEN};
+use sprawl_core::disk::{build, cut, reshape, Event, Piece, Scan, Thin, PIECE_BYTES_MAX, PIECE_HEADER_LEN};
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
 
 /// Envelopes of one topic with payloads of these sizes, and where each begins.
@@ -60,6 +60,25 @@ fn cleaned(start: u64, end: u64) -> (Vec<u8>, Vec<u8>) {
     let length = u32::try_from(end - start).unwrap();
     let value = [&[2, 0, 0, 0][..], &length.to_le_bytes(), &start.to_le_bytes()].concat();
     (start.to_be_bytes().to_vec(), value)
+}
+
+/// A log of two slots, without the envelopes that `goes` has a bit for; and where those lie that are left.
+fn thinned(first_lsn: u64, sizes: &[usize], goes: u64) -> (Values, u64, Vec<(u64, u64)>) {
+    let (plain, places) = log_of(first_lsn, sizes);
+    let (mut log, mut kept) = (Vec::new(), Vec::new());
+    for (number, &(start, end)) in places.iter().enumerate() {
+        let bytes = &plain[(start - first_lsn) as usize..(end - first_lsn) as usize];
+        let (envelope, _) = Envelope::check(bytes).unwrap().unwrap();
+        let slot = u16::from(number == 0 || goes >> number & 1 == 1);
+        Envelope { slot, ..envelope }.write_into(&bytes[ENVELOPE_LEN..], &mut log);
+        kept.extend((slot == 0).then_some((start, end)));
+    }
+    let values = values_of(first_lsn, &log, &places, 7);
+    let views: Vec<_> = values.iter().map(|(key, value)| (&key[..], &value[..])).collect();
+    let (mut slots, end_lsn) = ([0; 512], first_lsn + log.len() as u64);
+    slots[0] = 2;
+    let made = reshape(&views, &(first_lsn..end_lsn), &slots, &[]).unwrap().unwrap();
+    (made.values.into_iter().map(|(lsn, value)| (lsn.to_be_bytes().to_vec(), value)).collect(), end_lsn, kept)
 }
 
 fn check_tiling(first_lsn: u64, end_lsn: u64, events: &[Event], whole: &[(u64, u64)]) {
@@ -144,6 +163,38 @@ proptest! {
         }
         kept.retain(|place| place.1 <= start || place.0 >= end);
         prop_assert_eq!(whole, kept);
+    }
+
+    #[test]
+    fn what_was_shed_is_no_damage_and_hides_none(
+        sizes in sizes(), first_lsn in 0..1_u64 << 50, goes: u64, hit: [prop::sample::Index; 2], is_in_table: bool, bit in 0..8_u8,
+    ) {
+        let (mut values, end_lsn, kept) = thinned(first_lsn, &sizes, goes);
+        let (events, whole) = scanned(first_lsn, &values);
+        prop_assert_eq!(&whole, &kept);
+        let mut at = first_lsn;
+        for event in &events {
+            let (Event::Whole { start, end } | Event::Thin { start, end }) = *event else { panic!("{events:?}") };
+            prop_assert_eq!(start, at);
+            at = end;
+        }
+        prop_assert_eq!(at, end_lsn);
+
+        let thin: Vec<_> = (0..values.len()).filter(|&at| values[at].1[0] == 3).collect();
+        let number = *hit[0].get(&thin);
+        let (key, value) = &mut values[number];
+        let sound = Thin::parse(key, value).unwrap();
+        let (start, end, table_end) = (sound.lsn, sound.end, 24 + 8 * sound.runs().count());
+        let byte = hit[1].index(if is_in_table { table_end } else { value.len() });
+        prop_assert!(Thin::parse(key, &value[..byte]).is_none());
+        value[byte] ^= 1 << bit;
+        prop_assert_eq!(Thin::parse(key, value).is_some(), byte >= table_end);
+        // Nothing says how long the log was when the head of its last value does not hold.
+        values.push(cleaned(end_lsn, end_lsn + 1));
+        let (events, whole) = scanned(first_lsn, &values);
+        prop_assert!(events.iter().any(|event| matches!(event, Event::Damaged { .. })), "{:?}", events);
+        prop_assert!(whole.iter().all(|place| kept.contains(place)));
+        prop_assert!(kept.iter().all(|place| whole.contains(place) || (start..end).contains(&place.0)));
     }
 
     #[test]

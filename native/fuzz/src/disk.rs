@@ -1,7 +1,7 @@
 //! Any bytes as values of the disk tier: nothing panics, what is found lies inside, and a scan tiles the log.
 use sprawl_core::disk::{
     self, bloom_place, check_value, snapshot_entries, Bloom, Event, Header, Key, PartitionEntries, Piece,
-    Scan, SlotEntries,
+    Scan, SlotEntries, Thin,
 };
 
 /// Reads `data` as each value, as log bytes, and as a log of values.
@@ -22,6 +22,13 @@ fn values(data: &[u8]) {
         }
         if let Ok(piece) = Piece::parse(key, value) {
             assert_eq!(piece.bytes, &value[16..]);
+        }
+        if let Some(thin) = Thin::parse(key, value) {
+            for (lsn, bytes) in thin.runs() {
+                let (end, at) = thin.at(lsn);
+                assert!(thin.lsn <= lsn && end == lsn + bytes.len() as u64 && end <= thin.end);
+                assert!(value[at.expect("it begins a run")..].starts_with(bytes));
+            }
         }
         let _ = Header::parse(value);
         if let Ok(states) = snapshot_entries(value) {

@@ -336,7 +336,7 @@ async def test_a_disk_without_room_keeps_nobody_waiting_for_a_cleaning(
         raise DiskFull("no room left")
 
     with monkeypatch.context() as patched:
-        patched.setattr(LogStore, "_rewrite", refuse)
+        patched.setattr(LogStore, "rewrite", refuse)
         assert await house.tier.compact(60)
         assert house.tier.keeping.cleaned_windows == 0
         await house.publish("busy", 1)
@@ -454,7 +454,7 @@ async def test_a_scrubber_believes_nothing_it_read_while_a_cleaning_found_no_roo
             return []
         # Some values it has from before, others from after: together they are no log.
         with monkeypatch.context() as patched:
-            patched.setattr(LogStore, "_rewrite", refuse)
+            patched.setattr(LogStore, "rewrite", refuse)
             assert await house.tier.compact(60)
         return [(window.first_lsn, window.end_lsn, "two states of one window")]
 

@@ -15,7 +15,7 @@ from sprawl.delivery.records import ACK_KEYS_KEY, Records, by_slot
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
 from sprawl.log import lasting as lasting_module
-from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter
+from sprawl.log.store import FORMAT_IN_SLOTS, FORMAT_STATE, LogStore, counter
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_recovery import overwrite
 
@@ -72,7 +72,7 @@ def _copy_after_each(patched: pytest.MonkeyPatch, folder: Path) -> list[Path]:
 
         return then_copied
 
-    for name in ("put_commit", "_rewrite", "_delete"):
+    for name in ("put_commit", "rewrite", "_delete"):
         patched.setattr(LogStore, name, watched(name))
     return made
 
@@ -337,7 +337,7 @@ async def test_progress_in_topics_that_are_gone_for_good_is_forgotten_by_a_start
         assert any(int.from_bytes(key[12:20], "big") == jobs for key in progress)
         assert len([*again.tier.store.state_iter(b"sub:" + progress[0][:4])]) == left
         assert len(again.tier.subscriptions) == left + 3
-        assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT) or number == 2
+        assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT_IN_SLOTS) or number == 2
         again.now_ns = now_ns = now_ns + 86_401 * 10**9
         again.engine.sweep(now_ns)
         await again.tier.keep()

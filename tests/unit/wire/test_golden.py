@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from sprawl import _native
+from sprawl.log.shed import Lack, lack_state, slot_bits, slots_of
 from sprawl.log.store import cleaned_item
+from sprawl.log.windows import Window
 from tests.golden import make
 
 GOLDEN = Path(make.__file__).resolve().parent
@@ -69,6 +71,20 @@ def test_values_of_the_disk_tier_are_fixed() -> None:
     events = [event for key, value in values for event in scan.feed(key, value)] + scan.finish()
     assert {what for what, *_ in events} == {"whole"}
     assert events[-1][2] == source["first_lsn"] + len(log)
+
+
+def test_a_thin_piece_and_the_state_of_its_window_have_fixed_forms() -> None:
+    golden = load("disk.json")
+    source, first = golden["source"], golden["source"]["first_lsn"]
+    log = bytes.fromhex(source["before"]) + b"x" * source["x"] + bytes.fromhex(source["after"])
+    thin, state = ((bytes.fromhex(key), bytes.fromhex(value)) for key, value in golden["shed"])
+    slots, end = slots_of([9, 4095]), first + len(log)
+    made = _native.reshape_log(_native.cut_log(first, [log]), (first, end), slot_bits(slots), [])
+    assert made is not None
+    assert made[0] == [thin]
+    assert lack_state(Window(first, end, 0, 0, 0, 0), Lack(slots, made[1])) == dict([state])
+    scan = _native.LogScan(first)
+    assert scan.feed(*thin) + scan.finish() == [("thin", first, end, "", None)]
 
 
 def test_positions_that_were_cleaned_are_told_in_a_fixed_form() -> None:

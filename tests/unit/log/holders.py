@@ -1,0 +1,261 @@
+"""Holders of one log in one process: real tiers and real ``Shares``, with calls in the place of links.
+
+The log of ``a`` has its topics between each other, in three windows. The others got it as followers do, so that the same batches
+lie elsewhere there. Time, tables and rounds are in the hands of the test.
+"""
+
+import asyncio
+import json
+import shutil
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final, cast
+
+import pytest
+
+from sprawl._native import Replicas, SlotTable, slot_of
+from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control.commands import FEATURE_SHEDDING, Member
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.shares import Shares, shares_of
+from sprawl.errors import Unavailable
+from sprawl.limits import SLOTS_COUNT
+from sprawl.log.shed import ALL_SLOTS, Batch, Slots, batches_of, plan_step
+from sprawl.node.held_log import HeldLog
+from tests.unit.log.test_cleaning import NOW, SECOND, House
+from tests.unit.log.test_copies import feed
+
+NAMES: Final = "abcde"
+TOPICS: Final = tuple(f"t{number}" for number in range(12))
+COUNT: Final = 12
+"""Messages of each topic."""
+
+OLD_NS: Final = NOW + 7_200 * SECOND
+"""When all of them have the age at which they are shed."""
+
+_WINDOWS: Final = 3
+_LED: Final = [(slot, 1) for slot in range(SLOTS_COUNT)]
+
+
+def keepers(topic: str, holders: Iterable[str] = NAMES) -> list[str]:
+    """Who has a topic in its share."""
+    shares = shares_of(frozenset(holders))
+    return sorted(name for name, slots in shares.items() if slots >> slot_of(topic, 0) & 1)
+
+
+SHED: Final = tuple(topic for topic in TOPICS if "a" not in keepers(topic))
+"""What ``a`` sheds, of five holders."""
+
+KEPT: Final = tuple(topic for topic in TOPICS if topic not in SHED)
+
+
+def state_of(
+    node_id: str, holders: str, epoch: int, level: int = FEATURE_SHEDDING, members: str = NAMES
+) -> ClusterState:
+    """What a node knows by a table in which these are replicas."""
+    ones = [[at] for at in range(len(holders))]
+    entries: Any = [(at, 1, ones[at], 1) for at in range(len(holders))] * SLOTS_COUNT
+    return ClusterState(
+        node_id,
+        "c1",
+        {name: Member(name, "10.0.0.1", 1, 2, 1, FEATURE_SHEDDING) for name in members},
+        SlotTable(list(holders), entries[:SLOTS_COUNT], epoch),
+        feature_level=level,
+    )
+
+
+async def make_logs(folder: Path) -> None:
+    """Makes the directories ``led`` and ``followed``, of nodes that have ended in order."""
+    leader, follower = House(folder / "led", 1), House(folder / "followed", 1)
+    for house in (leader, follower):
+        house.directory.mkdir()
+        house.open()
+    for _ in range(_WINDOWS):
+        for topic in TOPICS * (COUNT // _WINDOWS):
+            leader.append(topic, 1)
+        await leader.tier.let_go()
+    follower.now_ns = leader.now_ns
+    Replicas(follower.engine).follow(_LED, 0, follower.now_ns)
+    Replicas(leader.engine).lead(_LED, [(0, True)], leader.now_ns)
+    await feed(leader, follower)
+    await follower.tier.let_go()
+    for house in (leader, follower):
+        assert await house.tier.stop()
+
+
+class Holder(House):
+    """One of them, with what it knows of the cluster."""
+
+    state: ClusterState
+    shares: Shares
+    is_sound = True
+
+    @property
+    def shed_slots(self) -> Slots:
+        return self.tier.lacks.slots
+
+    @property
+    def replicas(self) -> Replicas:
+        return Replicas(self.engine)
+
+    kept_ends = HeldLog.kept_ends
+
+    def __getattr__(self, name: str) -> Any:
+        """What else ``Shares`` asks of a log."""
+        return {"lend": self.tier.borrowing.lend, "lend_stream": self.tier.lend_stream}[name]
+
+    async def round(self) -> None:
+        """Sheds and refills once, and no window rests."""
+        self.now_ns += 10 * SECOND
+        await self.tier.shedding.round()
+
+    def batches(self, slots: Slots = ALL_SLOTS) -> list[Batch]:
+        """What its index names."""
+        windows = self.tier.windows.all
+        return [one for window in windows for one in batches_of(self.tier.store, window, slots)]
+
+    def stored(self) -> dict[tuple[int, int], bytes]:
+        """The envelopes that it has itself, by topic id and offset."""
+        batches = self.batches()
+        parts = self.tier.store.read_ranges([(one.lsn, one.length) for one in batches])
+        found = zip(batches, parts, strict=True)
+        return {(one.topic_id, one.base): part for one, part in found if isinstance(part, bytes)}
+
+    def log(self) -> bytes:
+        """All bytes of its windows; fails where some are not there."""
+        first, end = self.tier.windows.all[0].first_lsn, self.tier.windows.all[-1].end_lsn
+        return self.tier.store.read_log(first, end - first)
+
+    async def give_up(self, topic: str, end: int) -> None:
+        """Its low offset rises to there, and what lies below is not there any more, as after windows were dropped."""
+        slots, store = 1 << slot_of(topic, 0), self.tier.store
+        await self.tier.borrowing._discard([one for one in self.batches(slots) if one.base < end])
+        for window in self.tier.windows.all:
+            kept = [one for one in batches_of(store, window, slots) if one.base >= end]
+            fills = [(one.lsn, store.read_log(one.lsn, one.length)) for one in kept]
+            for change in ((slots, ()), (0, fills)):
+                if planned := plan_step(store, (window.first_lsn, window.end_lsn), *change):
+                    store.rewrite(planned[0])
+
+    async def read(self, topic: str) -> tuple[list[int], list[tuple[int, int, str]]]:
+        """The offsets and gaps that a client gets from the earliest on. Raises Unavailable where it gets 503."""
+        reader, out = self.engine.reader(topic, b"from=earliest", "ndjson", None, self.now_ns), b""
+        while True:
+            out += reader.pull(1 << 20, 1_000, self.now_ns) or b""
+            if (want := reader.want) is not None:
+                if (page := await self.tier._page(want)) is None:
+                    raise Unavailable("the disk tier cannot be read now")
+                reader.feed(page)
+            elif not reader.more:
+                break
+        told = [json.loads(line) for line in out.splitlines()]
+        gaps: list[tuple[int, int, str]] = []
+        for gap in (one["gap"] for one in told if "gap" in one):
+            is_joined = gaps and gaps[-1][1:] == (gap["from"], gap["reason"])
+            gaps.append((gaps.pop()[0] if is_joined else gap["from"], gap["to"], gap["reason"]))
+        return [one["offset"] for one in told if "gap" not in one], gaps
+
+    async def reads_all(self, topics: Iterable[str] = TOPICS) -> bool:
+        """Whether a client gets every message of these, and no gap."""
+        return all([await self.read(topic) == ([*range(COUNT)], []) for topic in topics])
+
+
+class Holders:
+    """Five members, of which all hold the log at first; who is ``silent`` answers nothing.
+
+    ``before`` happens before a node answers, with the names of both.
+    """
+
+    def __init__(self, logs: Path, folder: Path) -> None:
+        self.silent: set[str] = set()
+        self.before: Callable[[str, str], Awaitable[None]] | None = None
+        self.asked_count = 0
+        self.epoch = 1
+        self._all: dict[str, Holder] = {}
+        for name in NAMES:
+            shutil.copytree(logs / ("led" if name == "a" else "followed"), folder / name)
+            self.start(name, folder / name, 2)
+
+    def __getitem__(self, name: str) -> Holder:
+        return self._all[name]
+
+    def start(self, name: str, directory: Path, number: int) -> Holder:
+        """Has a node begin with a directory, and go on where its last life was."""
+        last = self._all.get(name)
+        holder = self._all[name] = Holder(directory, number, last.now_ns if last else OLD_NS)
+        holder.open()
+        # Each is the only one that counts for what it appends.
+        holder.replicas.lead(_LED, [], holder.now_ns)
+        holder.state = last.state if last else state_of(name, NAMES, self.epoch)
+        holder.shares = holder.tier.borrowing.lenders = holder.tier.shedding.holders = Shares(
+            name,
+            cast(Links, _Links(self, name)),
+            lambda: holder.state,
+            holder,
+            has_booted=lambda: True,
+            is_sound=lambda: holder.is_sound,
+        )
+        return holder
+
+    async def restart(self, name: str, directory: Path | None = None) -> Holder:
+        """Ends a node in order, and starts it with its directory or another one."""
+        last = self[name]
+        assert await last.tier.stop()
+        number = 3 if directory else last.number + 1
+        return self.start(name, directory or last.directory, number)
+
+    def agree(self, holders: str, told: str = NAMES, members: str = NAMES) -> None:
+        """There is another table, of which some are told."""
+        self.epoch += 1
+        for name in told:
+            self[name].state = state_of(name, holders, self.epoch, members=members)
+
+    async def settle(self, names: str = NAMES) -> None:
+        """Enough rounds to refill, and to shed what was refilled elsewhere."""
+        for name in names * 2:
+            await self[name].round()
+
+    def copies(self, names: str = NAMES) -> set[int]:
+        """On how many disks messages lie."""
+        counts = Counter(place for name in names for place in self[name].stored())
+        return set(counts.values()) | ({0} if len(counts) < COUNT * len(TOPICS) else set())
+
+    async def stop(self) -> None:
+        await asyncio.gather(*(holder.tier.stop() for holder in self._all.values()))
+
+
+class _Links:
+    def __init__(self, holders: Holders, name: str) -> None:
+        self._holders, self._name = holders, name
+
+    async def call(self, node_id: str, channel: Channel, body: bytes, timeout_s: float) -> bytes:
+        self._holders.asked_count += 1
+        if self._holders.before is not None:
+            await self._holders.before(self._name, node_id)
+        if node_id in self._holders.silent:
+            raise Unavailable(f"no link to node {node_id}")
+        return await self._holders[node_id].shares.answer(body)
+
+
+@pytest.fixture(scope="session")
+def logs(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("logs")
+    with ThreadPoolExecutor(1) as thread:
+        # A loop of its own leaves those of tests alone.
+        thread.submit(asyncio.run, make_logs(folder)).result()
+    return folder
+
+
+@pytest.fixture
+async def holders(
+    logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Holders]:
+    """A window takes several transactions, and nobody waits before asking again."""
+    monkeypatch.setattr("sprawl.log.shed.SHED_STEP_BYTES", 30_000)
+    monkeypatch.setattr("sprawl.log.borrowing.BORROW_AGAIN_S", 0)
+    monkeypatch.setattr("sprawl.cluster.shares.BORROW_AGAIN_S", 0)
+    made = Holders(logs, tmp_path)
+    yield made
+    await made.stop()

@@ -1,0 +1,300 @@
+"""What a node has shed it gets from others; where it cannot, nobody takes that for a gap unless it is one."""
+
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from sprawl._native import Page, Replicas, slot_of
+from sprawl.errors import InvalidRequest, Unavailable
+from sprawl.log.catalogue import ColdRange
+from sprawl.log.reads import ColdWant
+from sprawl.log.shed import plan_step
+from sprawl.model import Absence
+from tests.unit.log.holders import COUNT, KEPT, NAMES, SHED, Holder, Holders, keepers
+from tests.unit.log.test_copies import feed
+
+TOPIC = SHED[0]
+SLOT = slot_of(TOPIC, 0)
+THREE = keepers(TOPIC)
+# The topic's own record comes first.
+END = COUNT + 1
+
+
+@pytest.fixture
+async def a(holders: Holders) -> Holder:
+    """One of five that have shed all that they may."""
+    await holders.settle()
+    return holders["a"]
+
+
+@pytest.fixture
+async def follower(tmp_path: Path) -> AsyncIterator[Holder]:
+    (tmp_path / "follower").mkdir()
+    house = Holder(tmp_path / "follower", 1)
+    house.open()
+    yield house
+    await house.tier.stop()
+
+
+def without_three(holders: Holders, *, are_members: bool) -> None:
+    left = "".join(name for name in NAMES if name not in THREE)
+    holders.agree(left, members=NAMES if are_members else left)
+
+
+# --- Reads. ---
+
+
+async def test_a_page_costs_one_question_and_nothing_is_written(
+    holders: Holders, a: Holder
+) -> None:
+    asked_count, stored = holders.asked_count, a.stored()
+    assert await a.reads_all(KEPT)
+    assert holders.asked_count == asked_count
+    assert await a.reads_all([TOPIC])
+    assert (holders.asked_count, a.stored()) == (asked_count + 1, stored)
+    assert a.tier.figures().borrowed_bytes == sum(one.length for one in a.batches(1 << SLOT))
+
+
+@pytest.mark.parametrize("last", THREE)
+async def test_any_of_the_three_is_enough(holders: Holders, a: Holder, last: str) -> None:
+    holders.silent = set(NAMES) - {last}
+    assert await a.reads_all([TOPIC])
+
+
+async def test_a_member_that_is_no_holder_any_more_gives_what_it_has(
+    holders: Holders, a: Holder
+) -> None:
+    without_three(holders, are_members=True)
+    assert await a.reads_all([TOPIC])
+
+
+@pytest.mark.parametrize("are_holders", [True, False])
+async def test_what_a_silent_member_may_have_is_no_gap(
+    holders: Holders, a: Holder, caplog: pytest.LogCaptureFixture, are_holders: bool
+) -> None:
+    if not are_holders:
+        without_three(holders, are_members=True)
+    holders.silent = set(THREE)
+    with pytest.raises(Unavailable):
+        await a.read(TOPIC)
+    assert any(f"node {name} may have it" in caplog.text for name in THREE)
+    assert a.tier.damages.count == 0
+    holders.silent = set()
+    assert await a.reads_all([TOPIC])
+
+
+async def test_a_node_that_does_not_know_the_members_yet_tells_no_gap(a: Holder) -> None:
+    a.tier.borrowing.lenders = None
+    with pytest.raises(Unavailable):
+        await a.read(TOPIC)
+    assert await a.reads_all(KEPT)
+
+
+async def test_what_no_member_has_is_a_gap_and_is_listed(holders: Holders, a: Holder) -> None:
+    without_three(holders, are_members=False)
+    assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
+    assert [(one.first, one.end) for one in a.tier.damages.listed] == [
+        (offset, offset + 1) for offset in range(COUNT)
+    ]
+
+
+async def test_a_page_ends_before_what_cannot_be_had_now(holders: Holders, a: Holder) -> None:
+    async with a.tier.whole(0, [SLOT]):
+        holders.silent = set(NAMES)
+        page = await a.tier._page((a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0))
+    assert page is not None
+    assert page.end == COUNT // 3
+
+
+@pytest.mark.parametrize("fault", ["flipped", "another", "short"])
+async def test_bytes_that_are_not_the_batch_are_asked_for_elsewhere(
+    holders: Holders, a: Holder, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    def muddle(name: str) -> None:
+        lend = holders[name].tier.borrowing.lend
+
+        async def muddled(asked: Any) -> Sequence[bytes]:
+            found: Any = await lend(asked)
+            if fault == "another":
+                return [*found[1:], found[0]]
+            return [one[:-1] + (b"!" if fault == "flipped" else b"") for one in found]
+
+        monkeypatch.setattr(holders[name].tier.borrowing, "lend", muddled)
+
+    for name in THREE[:2]:
+        muddle(name)
+    # Each is asked first once.
+    for _ in NAMES:
+        assert await a.reads_all([TOPIC])
+    muddle(THREE[2])
+    assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
+
+
+async def test_what_a_lender_has_not_sealed_yet_is_lent(holders: Holders) -> None:
+    c = holders["c"]
+    await c.publish(TOPIC, 2)
+    topic_id = c.batches(1 << SLOT)[0].topic_id
+    found = await c.tier.borrowing.lend([(topic_id, 0, [COUNT, COUNT + 2]), (9, 0, [0])])
+    assert [one if isinstance(one, Absence) else None for one in found] == [
+        None,
+        Absence.LACKING,
+        Absence.LACKING,
+    ]
+
+
+async def test_nobody_is_lent_more_than_the_bound(
+    holders: Holders, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    c = holders["c"]
+    first, *_ = c.batches(1 << SLOT)
+    monkeypatch.setattr("sprawl.log.borrowing.BORROW_BYTES_MAX", first.length)
+    assert isinstance((await c.tier.borrowing.lend([(first.topic_id, 0, [0])]))[0], bytes)
+    with pytest.raises(InvalidRequest, match="borrow_bytes_max"):
+        await c.tier.borrowing.lend([(first.topic_id, 0, [0, 0])])
+
+
+# --- Low offsets. ---
+
+
+async def test_the_low_offset_follows_the_three_and_readers_are_told(
+    holders: Holders, a: Holder
+) -> None:
+    for name, end in zip(THREE, (5, 7, 9), strict=True):
+        await holders[name].give_up(TOPIC, end)
+    assert await a.read(TOPIC) == ([*range(5, COUNT)], [(0, 5, "retention")])
+    assert (a.held(TOPIC)["records"], a.tier.damages.count) == (COUNT - 5, 0)
+    a = await holders.restart("a")
+    assert a.held(TOPIC)["low_offset"] == 5
+
+
+async def test_the_low_offset_does_not_follow_one_of_the_three_while_another_is_silent(
+    holders: Holders, a: Holder
+) -> None:
+    await holders[THREE[0]].give_up(TOPIC, 5)
+    holders.silent = set(THREE[1:])
+    with pytest.raises(Unavailable):
+        await a.read(TOPIC)
+    holders.silent = set()
+    assert await a.reads_all([TOPIC])
+
+
+async def test_it_follows_them_although_another_member_is_silent(
+    holders: Holders, a: Holder
+) -> None:
+    for name in THREE:
+        await holders[name].give_up(TOPIC, 5)
+    holders.silent = set(NAMES) - set(THREE)
+    assert await a.read(TOPIC) == ([*range(5, COUNT)], [(0, 5, "retention")])
+
+
+async def test_it_follows_no_node_of_another_share(holders: Holders, a: Holder) -> None:
+    (other,) = set(NAMES) - {"a", *THREE}
+    await holders[other].tier.borrowing._discard(holders[other].batches(1 << SLOT))
+    holders.agree(NAMES, members="a" + other)
+    assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
+
+
+# --- The cloud. ---
+
+
+def in_cloud(holder: Holder) -> ColdRange:
+    """By what it knows, all of ``TOPIC`` is there."""
+    cold, topic_id = (
+        ColdRange("key", b"", 0, COUNT - 1, COUNT, 1, 0, 0),
+        holder.batches(1 << SLOT)[0].topic_id,
+    )
+    holder.tier.borrowing._find_cold = lambda *place: cold if place[0] == topic_id else None
+    return cold
+
+
+async def test_what_is_in_the_cloud_alone_is_read_there_and_not_refilled(
+    holders: Holders, a: Holder
+) -> None:
+    for name in THREE:
+        there = holders[name]
+        (window,) = there.tier.windows.all
+        planned = plan_step(there.tier.store, (0, window.end_lsn), 1 << SLOT, ())
+        assert planned is not None
+        there.tier.store.rewrite(planned[0])
+        in_cloud(there)
+    # It has not heard of the move yet.
+    with pytest.raises(Unavailable):
+        await a.read(TOPIC)
+    with pytest.raises(Unavailable, match="just moved"):
+        async with a.tier.whole(0, [SLOT]):
+            pass
+
+    cold, wants = in_cloud(a), list[ColdWant]()
+
+    def read_cold(want: ColdWant, done: Any) -> None:
+        wants.append(want)
+        done(Page(want.want, want.end, [], []))
+
+    a.tier.use_cloud(read_cold, lambda **_: None)
+    await a.read(TOPIC)
+    assert [(want.found, want.end) for want in wants] == [(cold, COUNT)]
+    stored = a.stored()
+    async with a.tier.whole(0, [SLOT]):
+        assert (a.stored(), a.tier.damages.count) == (stored, 0)
+
+
+# --- Followers. ---
+
+
+async def test_a_follower_gets_everything_of_a_leader_that_has_shed(
+    holders: Holders, follower: Holder
+) -> None:
+    a = holders["a"]
+    before = a.stored()
+    await holders.settle()
+    slots = [(slot, 1) for slot in range(4_096)]
+    Replicas(follower.engine).follow(slots, 0, a.now_ns)
+    a.replicas.lead(slots, [(0, True)], a.now_ns)
+    follower.now_ns = a.now_ns
+    await feed(a, follower)
+    await follower.tier.let_go()
+    assert follower.stored() == before
+
+
+async def test_a_follower_waits_for_a_silent_member_and_gets_a_copy_for_what_is_gone(
+    holders: Holders, a: Holder
+) -> None:
+    holders.silent = set(THREE)
+    # Up to what was shed.
+    assert (await a.tier.read_stream(SLOT, 0, END, 1 << 20) or (b"", 0))[1] == 1
+    with pytest.raises(Unavailable, match="may have it"):
+        await a.tier.read_stream(SLOT, 1, END, 1 << 20)
+    without_three(holders, are_members=False)
+    assert await a.tier.read_stream(SLOT, 1, END, 1 << 20) is None
+
+
+async def test_a_lender_tells_what_it_gave_up_from_what_it_has_not_got_or_not_sealed(
+    holders: Holders,
+) -> None:
+    """Else a follower that is one of the three itself would be told to get a copy."""
+    c = holders["c"]
+    assert await c.tier.lend_stream(SLOT, END, END + 1) is Absence.LACKING
+    await c.publish(TOPIC, 1)
+    found = await c.tier.lend_stream(SLOT, END, END + 1)
+    assert not isinstance(found, Absence)
+    assert found[1] == END + 1
+    await c.tier.keeping._drop(c.tier.windows.all[0], c.engine.discard_value)
+    assert await c.tier.lend_stream(SLOT, END - 1, END + 1) is Absence.GONE
+
+
+async def test_an_envelope_that_is_shed_while_it_is_read_for_a_follower_is_not_gone(
+    holders: Holders, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tier = holders["a"].tier
+    whole, read = await tier.read_stream(SLOT, 1, END, 1 << 20), tier.store.read_ranges
+
+    def then_shed(ranges: Any) -> Any:
+        found = read(ranges)
+        if planned := plan_step(tier.store, (0, tier.windows.all[0].end_lsn), 1 << SLOT, ()):
+            tier.store.rewrite(planned[0])
+        return found
+
+    monkeypatch.setattr(tier.store, "read_ranges", then_shed)
+    assert await tier.read_stream(SLOT, 1, END, 1 << 20) == whole

@@ -1,0 +1,119 @@
+"""Ranges of a log that are shed and refilled in any order, beside its plain bytes."""
+
+import tempfile
+from itertools import accumulate, pairwise
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from sprawl._native import cut_log, reshape_log
+from sprawl.clock import SystemClock
+from sprawl.errors import LogDamaged
+from sprawl.limits import DISK_VALUE_BYTES_MAX
+from sprawl.log.recovery import damaged_ranges
+from sprawl.log.shed import Lack, Lacks, lack_state, plan_step, slot_bits, slots_of, steps_of
+from sprawl.log.store import LogStore, Shed, Stretch
+from sprawl.log.windows import Window
+from tests.models import batch, envelope
+
+_OWN = 3
+"""Stands for a record of the log itself, in slot 0."""
+
+_SIZES = st.one_of(st.integers(0, 200), st.integers(0, 9_000), st.sampled_from([32_600, 70_000]))
+_ENVELOPES = st.lists(st.tuples(st.integers(0, _OWN), _SIZES), min_size=1, max_size=40)
+
+
+def _envelope(number: int, slot: int, size: int) -> bytes:
+    fields = envelope.Envelope(4 if slot == _OWN else 1, slot % _OWN, 1, 0, number, 9, 1, 0, 1)
+    record = batch.Record(0, value=bytes([number]) * size)
+    return envelope.seal(fields, batch.encode([record], number, 1))
+
+
+def _store(directory: Path) -> LogStore:
+    return LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock(), is_volatile=True)
+
+
+@settings(max_examples=60, deadline=None)
+@given(_ENVELOPES, st.integers(1, 40), st.integers(1, 100_000), st.data())
+def test_what_is_not_shed_has_its_bytes_under_its_positions(
+    made: list[tuple[int, int]], per_commit: int, step_bytes: int, data: st.DataObject
+) -> None:
+    parts = [_envelope(number, *one) for number, one in enumerate(made)]
+    lsns = [*accumulate(map(len, parts), initial=0)]
+    log, shed, counted = b"".join(parts), set[int](), 0
+    # Windows begin between envelopes, and not where commits do.
+    ends = sorted({0, lsns[-1], *data.draw(st.lists(st.sampled_from(lsns), max_size=2))})
+    windows = [Window(first, end, 0, 0, 0, 0) for first, end in pairwise(ends)]
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        _store(Path(folder)) as store,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setattr("sprawl.log.shed.SHED_STEP_BYTES", step_bytes)
+        for at in range(0, len(parts), per_commit):
+            store.put_commit(cut_log(lsns[at], parts[at : at + per_commit]))
+        for _ in range(4):
+            window = data.draw(st.sampled_from(windows))
+            slots = data.draw(st.sets(st.integers(0, _OWN - 1)))
+            back = data.draw(st.sets(st.sampled_from(sorted(shed)))) if shed else set()
+            for step in steps_of(store, window):
+                inside = {at for at in range(len(parts)) if step[0] <= lsns[at] < step[1]}
+                fills = [(lsns[at], parts[at]) for at in sorted(back & inside)]
+                going = {at for at in inside - shed if made[at][0] in slots}
+                planned = plan_step(store, step, slots_of(slots), fills)
+                assert (planned is not None) == bool(fills or going)
+                if planned is not None:
+                    store.rewrite(planned[0])
+                    counted += planned[1]
+                shed = (shed | going) - (back & inside)
+
+            assert counted == sum(len(parts[at]) for at in shed)
+            found = store.read_ranges([*zip(lsns, map(len, parts), strict=False)])
+            places = enumerate(pairwise(lsns))
+            assert found == [Shed(*place) if at in shed else parts[at] for at, place in places]
+            at = data.draw(st.integers(0, len(log) - 1))
+            for part in store.iter_log(at):
+                assert part.lsn == at
+                at = part.lsn + len(part.data) if isinstance(part, Stretch) else part.end_lsn
+                assert isinstance(part, Shed) or part == Stretch(part.lsn, log[part.lsn : at])
+            assert (at, store.ends()) == (len(log), (0, len(log)))
+            assert all(len(value) <= DISK_VALUE_BYTES_MAX for _, value in store.iter_pieces(0))
+            assert not any(damaged_ranges(store, one.first_lsn, one.end_lsn) for one in windows)
+
+
+@pytest.mark.parametrize("fault", ["not shed", "too long", "flipped", "twice"])
+def test_only_a_whole_envelope_comes_back_and_only_where_one_was_shed(fault: str) -> None:
+    gone, kept = _envelope(0, 1, 10), _envelope(1, 2, 10)
+    span = 0, len(gone + kept)
+    thin = reshape_log(cut_log(0, [gone, kept]), span, slot_bits(slots_of([1])), [])
+    assert thin is not None
+    fills = {
+        "not shed": [(len(gone), kept)],
+        "too long": [(0, _envelope(0, 1, 11))],
+        "flipped": [(0, gone[:-1] + b"!")],
+        "twice": [(0, gone)] * 2,
+    }
+    with pytest.raises(LogDamaged):
+        reshape_log(thin[0], span, slot_bits(0), fills[fault])
+
+
+def test_nothing_is_shed_beside_what_is_damaged() -> None:
+    log = _envelope(0, 1, 10) + _envelope(1, 2, 10)
+    ((key, value),) = cut_log(0, [log])
+    damaged = bytes(memoryview(value))[:-1] + b"!"  # type: ignore[arg-type]
+    with pytest.raises(LogDamaged, match="checksum"):
+        reshape_log([(key, damaged)], (0, len(log)), slot_bits(slots_of([1])), [])
+
+
+def test_a_state_is_read_as_it_was_put_and_one_of_another_version_is_refused(
+    tmp_path: Path,
+) -> None:
+    window, lack = Window(7, 9, 0, 0, 0, 0), Lack(slots_of([0, 4_095]), 2, is_settled=False)
+    with _store(tmp_path) as store:
+        store.state_put(state := lack_state(window, lack))
+        assert Lacks(store).of(window) == lack
+        store.state_put({name: b"\2" + value[1:] for name, value in state.items()})
+        with pytest.raises(LogDamaged, match="not of version 1"):
+            Lacks(store)
