@@ -7,7 +7,7 @@ each knows all and takes publishes), ``cluster-ten-memory`` (of the largest of t
 whatever processes it has started),
 ``third-node`` (from its start until each slot has three replicas that are in sync),
 ``cluster-subscribe`` (from the answer of one node until another one knows a subscription, and gives its message),
-``fourth-node-join``, ``fourth-node-copy`` and ``fourth-node-balance`` (``bench.fourth``). Each writes
+``fourth-node-join``, ``fourth-node-copy`` and ``fourth-node-balance`` (``bench.fourth``), ``five-node-copies`` (``bench.shares``). Each writes
 ``perf/results/<date>-<figure>.json`` as ``bench.disk`` does. The leader runs on core 0; the second
 node shares core 1 with the load, which is another machine in earnest.
 
@@ -33,7 +33,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench import failover, fourth
+from bench import failover, fourth, shares
 from bench.disk import MIB, Figure, launch_at, take_figures
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
 from bench.peers.process import Launch, Server, memory_bytes
@@ -304,6 +304,11 @@ FIGURES: dict[str, Figure] = {
         "the busiest of four nodes, once they have shared 30,000 messages a second by themselves",
         "above the mean",
         fourth.balance,
+    ),
+    "five-node-copies": (
+        "disks on which an old message of 1 KiB lies, of five, by the pages in use",
+        "copies",
+        shares.copies,
     ),
 }
 

@@ -68,8 +68,9 @@ class Node:
         assert self._server is not None, "a node that runs"
         return self._server.cpu()
 
-    def start(self) -> None:
-        """Returns once it answers."""
+    def start(self, **settings: str) -> None:
+        """Returns once it answers; ``settings`` hold from this start on."""
+        self._launch = replace(self._launch, env={**self._launch.env, **settings})
         self._server = Server(self._launch, self._folder, 0, 1)
 
     def kill(self) -> None:

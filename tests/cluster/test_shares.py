@@ -1,11 +1,14 @@
 """Of more than three holders, three have each old message; all read it, and none is lost when holders change."""
 
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import Any
 
 import httpx
+import pytest
 
 from tests.cluster.conftest import Nodes, ask, payloads, until
+from tests.faults.bucket import rows_of, settings_of
 from tests.faults.node import NodeProcess
 
 _TOPICS = tuple(f"t{number}" for number in range(40))
@@ -15,12 +18,14 @@ _MESSAGE_BYTES = 2_000
 Sent = dict[str, list[str]]
 
 
-def _holders(nodes: Nodes, count: int, **settings: str) -> list[NodeProcess]:
+def _holders(
+    nodes: Nodes, count: int, program: str = "impatient", **settings: str
+) -> list[NodeProcess]:
     """So many nodes, once each counts for some slots."""
     first = nodes.make("n0", **_YOUNG, **settings)
     made = [first, *(nodes.make(f"n{n}", first, **_YOUNG, **settings) for n in range(1, count))]
     for node in made:
-        node.program = "impatient"
+        node.program = program
         node.start()
     _until_held_by(made)
     return made
@@ -44,10 +49,10 @@ def _until_held_by(holders: Sequence[NodeProcess]) -> None:
     until(lambda: all(named(node) == {one.name for one in holders} for node in holders))
 
 
-def _publish(node: NodeProcess, sent: Sent) -> None:
+def _publish(node: NodeProcess, sent: Sent, topics: Sequence[str] = _TOPICS * 10) -> None:
     """Messages of all topics in turns, so that they lie between each other."""
     with httpx.Client(timeout=60) as http:
-        for topic in _TOPICS * 10:
+        for topic in topics:
             key = f"{topic}-{len(sent.setdefault(topic, []))}"
             text = key.ljust(_MESSAGE_BYTES, ".")
             url, headers = f"{node.url}/v1/topics/{topic}/messages", {"Idempotency-Key": key}
@@ -128,3 +133,42 @@ def test_a_new_holder_begins_with_a_log_that_has_shed_and_gets_its_share(nodes: 
         until(node.is_ready)
     _check(fifth, sent)
     until(_are_three(holders, sent))
+
+
+@pytest.mark.needs("duckdb")
+def test_a_leader_moves_what_it_has_shed_and_the_last_node_with_a_message_is_not_removed(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    objects, moved, kept = tmp_path / "objects", Sent(), Sent()
+    holders = _holders(nodes, 4, "reluctant", **settings_of(objects))
+    home = holders[0]
+
+    def post(path: str, **body: str) -> httpx.Response:
+        return httpx.post(home.url + path, json=body or None, timeout=60)
+
+    _publish(home, moved, _TOPICS * 2)
+    until(lambda: _copies(holders, moved) == 4)
+    assert until(lambda: post("/v1/cluster:upgrade").json().get("changed"))
+    until(_are_three(holders, moved))
+    assert _disk(home)["shed_bytes"]
+
+    def is_moved() -> bool:
+        post("/store/tiers", topic=_TOPICS[0], tier="cloud")
+        return not any(_disk(node)["messages"] for node in holders)
+
+    until(is_moved)
+    _check(home, moved)
+
+    _publish(home, kept, [f"later-{topic}" for topic in _TOPICS])
+    until(_are_three(holders, kept))
+    for node in holders[:1:-1]:
+        until(lambda: post(f"/v1/cluster/members/{node.name}:remove").is_success)  # noqa: B023 # it has run before the next
+    _until_held_by(holders[:2])
+    refused = post("/v1/cluster/members/n1:remove")
+    assert (refused.status_code, refused.json()["code"]) == (409, "last_replica")
+    assert "no other holder that answers has all messages" in refused.json()["detail"]
+    assert post("/v1/cluster/members/n1:remove?force=true").status_code == 409
+    _check(home, kept)
+    nodes.close()
+    query = 'select count(*), count(distinct (topic_id, "offset")) from messages'
+    assert [tuple(row) for row in rows_of(objects, query)] == [(2 * len(_TOPICS),) * 2]

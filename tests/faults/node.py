@@ -48,6 +48,17 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
+    # It sheds only once an upgrade is finished, gets back only what it moves to the cloud, and drops at once what is there.
+    "reluctant": [
+        "-c",
+        (
+            "import asyncio; from sprawl.cluster.replication import host, replicator; from sprawl.log import shedding; "
+            "host.FEATURE_SHEDDING = host.FEATURE_HOLDERS; replicator.REPLICA_STEP_TICKS = 1; "
+            "from sprawl.log.cloud import host as cloud; cloud.COVERED_KEPT_S = 0; "
+            "shedding.Shedding._refill_share = lambda *_: asyncio.sleep(0); "
+            "from sprawl.cli.node import main; raise SystemExit(main())"
+        ),
+    ],
     # The janitor comes every second, not every hour, and not minutes after another node led.
     "brisk": [
         "-c",

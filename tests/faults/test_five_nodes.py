@@ -1,6 +1,6 @@
 """Rows N1, N4 and K2 on five nodes: split in every way, killed one after another, removed and replaced meanwhile.
 
-All five hold every message, and three of them count for each slot. So without two of them some slots wait, and the others go on.
+All five hold every message that is young, and three of them count for each slot. So without two of them some slots wait, and the others go on.
 """
 
 import shutil
@@ -8,10 +8,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from itertools import combinations
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+import httpx
 import pytest
 
 from tests.faults.cluster import Cluster
@@ -21,6 +23,7 @@ from tests.faults.scene import per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
+_NAMES: Final = ("one", "two", "three", "four", "five")
 _ACKS: Final = 20
 _FLAPS: Final = 3
 # From a moment that only links notice to one in which the agreement and slots get other leaders.
@@ -34,8 +37,7 @@ Cuts = Sequence[tuple[NodeProcess, Sequence[NodeProcess]]]
 
 @pytest.fixture
 def five(tmp_path: Path, seed: int) -> Iterator[Cluster]:
-    directories = [tmp_path / name for name in ("one", "two", "three", "four", "five")]
-    with Cluster(tmp_path, directories, seed) as cluster:
+    with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed) as cluster:
         # Five nodes and their clients share what three have elsewhere.
         cluster.begin(producers=1, readers=2, topics=1, pace_s=0.04)
         yield cluster
@@ -169,3 +171,65 @@ def test_nodes_are_killed_cut_off_removed_and_replaced_at_once(five: Cluster) ->
         five.start_all()
     five.wait_for(_ACKS)
     five.judge("N4-five", "two of five nodes killed; one removed, one killed, one cut off", count)
+
+
+def disks(nodes: Sequence[NodeProcess]) -> list[dict[str, Any]]:
+    """What these say of their disk tiers; nothing while one of them does not answer."""
+    try:
+        answers = [httpx.get(f"{node.url}/v1/tiers", timeout=60) for node in nodes]
+    except httpx.TransportError:
+        return []
+    return (
+        [answer.json()["tiers"][1] for answer in answers]
+        if all(answer.is_success for answer in answers)
+        else []
+    )
+
+
+def wait_until_shared(cluster: Cluster) -> int:
+    """Returns once each node has its share and most have shed something; how many bytes these are."""
+    found: list[dict[str, Any]] = []
+
+    def is_so() -> bool:
+        found[:] = disks(cluster.nodes)
+        has_shed = sum(disk["shed_bytes"] > 0 for disk in found) >= 3
+        return has_shed and not any(disk["lacking_slots"] for disk in found)
+
+    cluster.wait_until(is_so)
+    return sum(disk["shed_bytes"] for disk in found)
+
+
+@pytest.mark.K2
+def test_nodes_are_killed_while_they_shed_and_refill(tmp_path: Path, seed: int) -> None:
+    """One is away until the others refill its share, and another one is killed meanwhile. Then both are back, and a third one is killed."""
+    count = per_form(1, 2, 20)
+    with Cluster(tmp_path, [tmp_path / name for name in _NAMES], seed, "impatient") as five:
+        for node in five.nodes:
+            node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1"
+        five.begin(producers=1, readers=1, topics=2, partitions=4, pace_s=0.04)
+        for _ in range(count):
+            five.wait_for(_ACKS)
+            wait_until_shared(five)
+            away, refilling = five.draw.sample(five.nodes, 2)
+            Kill9(five.history).start(away)
+            five.wait_until(partial(is_no_holder, away, refilling))
+            # Not a wait: the moment of the death, before the first window is refilled or after the last.
+            time.sleep(five.draw.uniform(0, 2))
+            Kill9(five.history).start(refilling)
+            five.start_all()
+            # As above, of those that are shed again.
+            time.sleep(five.draw.uniform(0, 2))
+            Kill9(five.history).start(five.draw.choice(five.nodes))
+            five.start_all()
+        five.wait_for(_ACKS)
+        shed_bytes = wait_until_shared(five)
+        title = "five nodes killed while they shed old messages and get them back"
+        five.judge("K2-shed", title, count, shed_bytes=shed_bytes)
+
+
+def is_no_holder(node: NodeProcess, asked: NodeProcess) -> bool:
+    """Whether another one knows that a node counts for no slot."""
+    answer = httpx.get(f"{asked.url}/v1/slots", timeout=60)
+    return answer.is_success and not any(
+        node.node_id in row["replicas"] for row in answer.json()["slots"]
+    )

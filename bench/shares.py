@@ -1,0 +1,182 @@
+"""What five holders save by shedding, and what reads and refills cost then.
+
+In: a folder. Out: the figure ``five-node-copies`` of ``python -m bench.cluster``. Messages of many topics lie between each other, each in
+a batch of its own. A copy is what a mean node has of them before it sheds, index included. Beside the value stand
+
+- ``pages_before`` and ``pages_after``: bytes of all pages in use for a byte of payload; ``files_before`` and ``files_after``: of the data files;
+- ``read_kept`` and ``read_shed``: messages a second that one client gets as JSON of a leader that has them, or has shed them;
+- ``refill_mib_s``: payload that four nodes get back together once the fifth is removed, from the removal on.
+
+All nodes and the clients share two cores. A message that is missing makes a run no figure.
+"""
+
+import http.client
+import json
+import random
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+from bench.disk import MIB
+from bench.failover import PATIENT_S, Node, ask, slots, until
+from bench.fourth import copies as holders_of
+from bench.fourth import is_held
+from sprawl._native import slot_of
+from sprawl.cluster.shares import shares_of
+from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
+from sprawl.log.store import DATA_NAME
+
+NAMES = ("one", "two", "three", "four", "five")
+TOPICS = tuple(f"t{number}" for number in range(96))
+# Messages of each topic: 96 MiB of all.
+COUNT = 1_024
+MESSAGE_BYTES = 1_024
+CLIENTS = 16
+
+
+def copies(folder: Path) -> dict[str, float]:
+    """Publishes, has the nodes start again with an age at which they shed, reads, and removes one."""
+    nodes = list[Node]()
+    with ExitStack() as stack:
+        for name in NAMES:
+            seeds = ",".join(f"127.0.0.1:{node.cluster_port}" for node in nodes)
+            nodes.append(Node(folder, name, seeds))
+            stack.callback(nodes[-1].stop)
+            nodes[-1].start()
+        for count in range(3, len(nodes) + 1):
+            # Each may take the time that is allowed.
+            until(partial(holds_at_least, nodes[0], count))
+        with ThreadPoolExecutor(CLIENTS) as clients:
+            some = (TOPICS[number::CLIENTS] for number in range(CLIENTS))
+            list(clients.map(partial(publish, nodes[0].port), some))
+        for node in nodes:
+            until(partial(has_all, node))
+        before = sizes(nodes)
+        for node in nodes:
+            node.stop()
+            node.start(SPRAWL_STORAGE_MEMORY_TO_DISK_AGE="1")
+            until(partial(is_held, node, len(nodes)))
+        until(partial(has_shed, nodes))
+        after = sizes(nodes)
+        kept, shed = read_rates(nodes)
+        refill = refill_mib_s(nodes)
+    return {
+        "value": len(nodes) * after[0] / before[0],
+        "pages_before": before[0],
+        "pages_after": after[0],
+        "files_before": before[1],
+        "files_after": after[1],
+        "read_kept": kept,
+        "read_shed": shed,
+        "refill_mib_s": refill,
+    }
+
+
+def holds_at_least(node: Node, count: int) -> bool:
+    """Whether it knows of so many holders."""
+    return any(is_held(node, found) for found in range(count, len(NAMES) + 1))
+
+
+def publish(port: int, topics: Sequence[str]) -> None:
+    """All messages of some topics, in turns."""
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
+
+        def is_taken(topic: str, key: str) -> bool:
+            body = random.randbytes(MESSAGE_BYTES // 2).hex()
+            connection.request(
+                "POST", f"/v1/topics/{topic}/messages", body, {"Idempotency-Key": key}
+            )
+            with connection.getresponse() as answer:
+                answer.read()
+                return answer.status in {200, 201}
+
+        for number in range(COUNT):
+            for topic in topics:
+                until(partial(is_taken, topic, f"{topic}-{number}"))
+
+
+def tiers(node: Node) -> list[dict[str, Any]]:
+    """What it says of memory and disk."""
+    found: list[dict[str, Any]] = json.loads(
+        ask(node.port, "GET", "/v1/tiers", try_s=PATIENT_S)[1]
+    )["tiers"]
+    return found
+
+
+def has_all(node: Node) -> bool:
+    """Whether every message lies in a window there; memory is asked to let go."""
+    ask(
+        node.port,
+        "POST",
+        "/store/tiers",
+        json.dumps({"topic": TOPICS[0], "tier": "disk"}),
+        try_s=PATIENT_S,
+    )
+    return bool(tiers(node)[1]["messages"] == COUNT * len(TOPICS))
+
+
+def sizes(nodes: Sequence[Node]) -> tuple[float, float]:
+    """Bytes of the pages in use and of the data files, for a byte of payload."""
+    disks, payload_bytes = [tiers(node)[1] for node in nodes], len(TOPICS) * COUNT * MESSAGE_BYTES
+    files = sum((Path(disk["path"]) / DATA_NAME).stat().st_size for disk in disks)
+    return sum(disk["stored_bytes"] for disk in disks) / payload_bytes, files / payload_bytes
+
+
+def share(name: str, nodes: Sequence[Node]) -> set[str]:
+    """The topics that a node keeps, where these are the holders."""
+    bits = shares_of(frozenset(node.name for node in nodes))[name]
+    return {topic for topic in TOPICS if bits >> slot_of(topic, 0) & 1}
+
+
+def has_shed(nodes: Sequence[Node]) -> bool:
+    """Whether each has shed as much as the payload of other shares, and nothing more for as long as a round rests."""
+    found = [tiers(node)[1]["shed_bytes"] for node in nodes]
+    surplus = (len(TOPICS) - len(share(node.name, nodes)) for node in nodes)
+    if any(
+        size < count * COUNT * MESSAGE_BYTES for size, count in zip(found, surplus, strict=True)
+    ):
+        return False
+    time.sleep(SHED_AGAIN_S + SHED_LOOK_S)
+    return found == [tiers(node)[1]["shed_bytes"] for node in nodes]
+
+
+def read_rates(nodes: Sequence[Node]) -> tuple[float, float]:
+    """Messages a second of topics that their leaders have, and of those that they have shed."""
+    by_name, rows = {node.name: node for node in nodes}, slots(nodes[0])
+    took: dict[bool, list[float]] = {True: [], False: []}
+    for topic in TOPICS:
+        leader = next(row["leader"] for row in rows if slot_of(topic, 0) < row["end"])
+        took[topic in share(leader, nodes)].append(read_s(by_name[leader], topic))
+    return COUNT / fmean(took[True]), COUNT / fmean(took[False])
+
+
+def read_s(node: Node, topic: str) -> float:
+    """Seconds that the answers take which have all of a topic."""
+    place, count, took_s = "earliest", 0, 0.0
+    while count < COUNT:
+        began_s = time.perf_counter()
+        path = f"/v1/topics/{topic}/messages?from={place}&limit=1000"
+        status, data = ask(node.port, "GET", path, try_s=PATIENT_S)
+        took_s += time.perf_counter() - began_s
+        page = json.loads(data) if status == 200 else {}
+        if not page.get("messages") or page.get("gaps"):
+            raise SystemExit(f"bench: {topic} ends after {count} messages: {status} {data[:200]!r}")
+        place, count = f"cursor:{page['cursor']}", count + len(page["messages"])
+    return took_s
+
+
+def refill_mib_s(nodes: Sequence[Node]) -> float:
+    """Payload that the others get back in a second once the last node is removed."""
+    *left, gone = nodes
+    count = sum(len(share(node.name, left) - share(node.name, nodes)) for node in left)
+    path = f"/v1/cluster/members/{gone.name}:remove"
+    until(lambda: ask(left[0].port, "POST", path, try_s=PATIENT_S)[0] == 200)
+    began_s = time.perf_counter()
+    for node in left:
+        until(lambda: len(holders_of(node)) == len(left) and not tiers(node)[1]["lacking_slots"])  # noqa: B023 # it has run before the next
+    return count * COUNT * MESSAGE_BYTES / MIB / (time.perf_counter() - began_s)
