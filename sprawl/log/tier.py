@@ -445,15 +445,21 @@ class DiskTier:
         found = await self._look_mended(look)
         return await self.borrowing.stream(slot, first, end) if isinstance(found, Shed) else found
 
-    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """The same for a leader that has shed them. Raises Unavailable while they may be among what is not sealed yet."""
+    async def lend_stream(
+        self, slot: int, first: int, end: int, *, is_behind: bool
+    ) -> Envelopes | Absence:
+        """The same for a leader that has shed them; where this log ``is_behind``, it has not got the first one yet.
+
+        Raises Unavailable while they may be among what is not sealed.
+        """
+        if is_behind:
+            return Absence.LACKING
         look = partial(read_stream, self.store, self.windows, slot, first, end, REPLICA_RUNS_BYTES)
         try:
             found = await self._look_mended(look)
             if found is None:
                 if await self._run(partial(cut_sequence, self.store, slot)) >= first:
                     return Absence.GONE
-                # They are among what no window has yet, or this node is behind.
                 await self.seal_until_now()
                 found = await self._look_mended(look)
         except LogDamaged:

@@ -85,7 +85,9 @@ class Disk(Protocol):
     ) -> tuple[bytes, int] | None:
         """Envelopes of a slot."""
 
-    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+    async def lend_stream(
+        self, slot: int, first: int, end: int, *, is_behind: bool
+    ) -> Envelopes | Absence:
         """The same for a leader that has shed them."""
 
     @property
@@ -173,7 +175,6 @@ class HeldLog:
         self.lent: Final = disk.lending
         self.new_copy: Final = disk.new_copy
         self.read_stream: Final = disk.read_stream
-        self.lend_stream: Final = disk.lend_stream
         self.lend: Final = disk.borrowing.lend
         self.note_shared: Final = disk.note_shared
         self.note_recalled: Final = disk.note_recalled
@@ -223,6 +224,11 @@ class HeldLog:
         """By slot the sequence below which all is committed and synced here."""
         stands = self.replicas.stands()
         return {slot: min(synced, committed) for slot, *_, synced, committed in stands}
+
+    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+        """What it has of a slot from a sequence on; the follower that they are for is asked, too."""
+        is_behind = any(synced <= first for *_, synced, _ in self.replicas.stands([slot]))
+        return await self._disk.lend_stream(slot, first, end, is_behind=is_behind)
 
     async def shed(self, shares: "Shares") -> None:
         """Has it keep its share, and read the rest of others, until it is cancelled."""

@@ -8,7 +8,7 @@ import asyncio
 import json
 import shutil
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, cast
@@ -22,7 +22,10 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.shares import Shares, shares_of
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
+from sprawl.log.borrowing import Asked, Envelopes
 from sprawl.log.shed import ALL_SLOTS, Batch, Slots, batches_of, plan_step
+from sprawl.log.tier import DiskTier
+from sprawl.model import Absence
 from sprawl.node.held_log import HeldLog
 from tests.unit.log.test_cleaning import NOW, SECOND, House
 from tests.unit.log.test_copies import feed
@@ -100,11 +103,18 @@ class Holder(House):
     def replicas(self) -> Replicas:
         return Replicas(self.engine)
 
-    kept_ends = HeldLog.kept_ends
+    @property
+    def _disk(self) -> DiskTier:
+        return self.tier
 
-    def __getattr__(self, name: str) -> Any:
-        """What else ``Shares`` asks of a log."""
-        return {"lend": self.tier.borrowing.lend, "lend_stream": self.tier.lend_stream}[name]
+    def kept_ends(self) -> dict[int, int]:
+        return HeldLog.kept_ends(cast(HeldLog, self))
+
+    async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
+        return await self.tier.borrowing.lend(asked)
+
+    async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
+        return await HeldLog.lend_stream(cast(HeldLog, self), slot, first, end)
 
     async def round(self) -> None:
         """Sheds and refills once, and no window rests."""

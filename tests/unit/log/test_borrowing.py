@@ -275,13 +275,15 @@ async def test_a_lender_tells_what_it_gave_up_from_what_it_has_not_got_or_not_se
 ) -> None:
     """Else a follower that is one of the three itself would be told to get a copy."""
     c = holders["c"]
-    assert await c.tier.lend_stream(SLOT, END, END + 1) is Absence.LACKING
+    await c.publish(KEPT[0], 1)
+    assert await c.lend_stream(SLOT, END, END + 1) is Absence.LACKING
+    assert len(c.tier.windows.all) == 1, "it seals nothing for what it has not"
     await c.publish(TOPIC, 1)
-    found = await c.tier.lend_stream(SLOT, END, END + 1)
+    found = await c.lend_stream(SLOT, END, END + 1)
     assert not isinstance(found, Absence)
     assert found[1] == END + 1
     await c.tier.keeping._drop(c.tier.windows.all[0], c.engine.discard_value)
-    assert await c.tier.lend_stream(SLOT, END - 1, END + 1) is Absence.GONE
+    assert await c.lend_stream(SLOT, END - 1, END + 1) is Absence.GONE
 
 
 async def test_an_envelope_that_is_shed_while_it_is_read_for_a_follower_is_not_gone(

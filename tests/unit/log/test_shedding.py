@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -243,7 +244,9 @@ async def test_a_disk_that_refuses_refills_nothing(
     assert (a.tier.figures().lacking_slots, len(a.stored())) == (len(SHED), COUNT * len(KEPT))
 
 
-async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(holders: Holders) -> None:
+async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(
+    holders: Holders, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await holders.settle()
     # Of these four ``a`` gets more than it has; it is yet to find out that it has nothing to shed.
     a = await holders.restart("a")
@@ -255,11 +258,10 @@ async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(holders: 
         await asyncio.Event().wait()
 
     holders.silent = set(NAMES)
-    a.tier.shedding._shed = hang  # type: ignore[assignment,method-assign]
+    monkeypatch.setattr(a.tier.shedding, "_shed", hang)
     assert a.tier.shedding.lacking
     task = asyncio.create_task(a.round())
     await is_waiting.wait()
-    a.tier.shedding._is_due = lambda *_: False  # type: ignore[assignment,method-assign]
     task.cancel()
     await asyncio.wait([task])
     assert task.cancelled()
@@ -267,11 +269,19 @@ async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(holders: 
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_three_full_copies_remain_while_holders_change_and_each_hears_of_it_late(
-    holders: Holders, seed: int
+    holders: Holders, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """Rounds run side by side; between any two questions the table may change, or a node fall silent."""
+    """Rounds run side by side; between any two questions the table may change, or a node fall silent.
+
+    By the ring the first three of five would never shed anything, so here other holders have wholly other shares.
+    """
     rng, tables = Random(seed), [(NAMES, 1)]
     known, fewest = dict.fromkeys(NAMES, 0), set[int]()
+
+    @cache
+    def shares_of(names: frozenset[str]) -> dict[str, int]:
+        named = {slot_of(topic, 0): rng.sample(sorted(names), 3) for topic in TOPICS}
+        return {name: slots_of(slot for slot in named if name in named[slot]) for name in names}
 
     def tell(name: str, at: int) -> None:
         known[name] = at
@@ -284,16 +294,16 @@ async def test_three_full_copies_remain_while_holders_change_and_each_hears_of_i
         if rng.random() < 0.02:
             holders.silent = set(rng.sample(NAMES, rng.randrange(2)))
 
+    monkeypatch.setattr("sprawl.cluster.shares.shares_of", shares_of)
     holders.before = stir
-    for _ in range(8):
-        names = "".join(sorted(rng.sample(NAMES, rng.choice((3, 4, 4, 4, 5)))))
-        tables.append((names, len(tables) + 1))
-        for some in (rng.sample(NAMES, 3), NAMES):
-            for name in some:
-                if rng.random() < 0.9:
-                    tell(name, len(tables) - 1)
-            await asyncio.gather(*(holders[name].round() for name in NAMES))
-            fewest.add(min(holders.copies()))
+    for step in range(30):
+        if step % 3 == 0:
+            names = "".join(sorted(rng.sample(NAMES, rng.choice((3, 4, 4, 4, 4, 5, 5)))))
+            tables.append((names, len(tables) + 1))
+        for name in rng.sample(NAMES, 4):
+            tell(name, len(tables) - 1)
+        await asyncio.gather(*(holders[name].round() for name in rng.sample(NAMES, 2)))
+        fewest.add(min(holders.copies()))
     assert min(fewest) == 3
     holders.before, holders.silent, holders.epoch = None, set(), len(tables)
     holders.agree(NAMES)
