@@ -134,6 +134,7 @@ fn thin_span(key: View, value: View, lsn: u64) -> Option<(u64, u64, Option<usize
 type PyReshaped<'py> = (Vec<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)>, i64);
 
 #[pyfunction]
+#[allow(clippy::large_types_passed_by_value)] // The bindings take arrays by value alone.
 fn reshape_log(
     py: Python<'_>,
     values: Vec<(View, View)>,
@@ -211,6 +212,7 @@ fn all_entries(value: View) -> PyResult<Vec<PyPlaced>> {
 type PyNamed = (u32, u32, u16, u64, u16, u64, u32);
 
 #[pyfunction]
+#[allow(clippy::large_types_passed_by_value)] // The bindings take arrays by value alone.
 fn entries_of_slots(value: View, slots: disk::SlotBits) -> PyResult<Vec<PyNamed>> {
     let entries = PartitionEntries::open(&value).map_err(damaged)?;
     Ok((0..entries.len())
