@@ -84,6 +84,7 @@ class Spread:
         learn: Callable[[], None],
         load_soon: Callable[[], None],
     ) -> None:
+        self.node_id: Final = leaders.node_id
         self.spawn: Final = leaders.spawn
         self._delivery: Final = delivery
         self._records: Final = records
@@ -233,11 +234,15 @@ class Spread:
         """Who leads which of some slots; None: nobody."""
         return {node_id: led & slots for node_id, led in self._leaders.led().items() if led & slots}
 
+    def new_consumer(self) -> int:
+        """A number that no other consumer has."""
+        return self._delivery.new_consumer()
+
     async def ask(self, node_id: str | None, address: Address, question: Question) -> Answer:
         """What a part says. Raises SprawlError; with ``outcome`` ``none`` nothing was done."""
         if node_id is None:
             raise led_elsewhere()
-        if node_id == self._leaders.node_id:
+        if node_id == self.node_id:
             return await self._do(address, question, is_own=True)
         timeout_s = PART_TAKE_TIMEOUT_S if isinstance(question, Take | Show) else PART_TIMEOUT_S
         return answer_of(await self._leaders.call(node_id, encode((address, question)), timeout_s))
@@ -347,15 +352,12 @@ class Spread:
             # Nobody tells of what a sync of this node has committed.
             self._learn()
             listed = self._to_serve(address.number)
-            # To load another revision would help nothing, and end this wait at once.
-            if (
-                listed
-                and listed.revision == address.revision
-                and not slots & ~self._delivery.served
-            ):
+            is_due = listed is not None and listed.revision == address.revision
+            if is_due and not slots & ~self._delivery.served:
                 self._want(address.number)
             left_s = deadline_s - asyncio.get_running_loop().time()
-            if left_s <= 0:
+            # Of another leader its head hears soon, if it is not this node that has yet to.
+            if left_s <= 0 or slots & ~self._leaders.led().get(self.node_id, 0):
                 raise led_elsewhere()
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, LEADER_WORD_S / 50)):
