@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-# One seed of so many has subscriptions: it costs more than twice as much. A prime, so that some pairs have them, and some that run twice.
-every = 23
+# One seed of so many has subscriptions: it costs four times as much. A prime, so that some pairs have them, and some that run twice.
+every = 41
 SUBSCRIPTIONS_COUNT: Final = 3
 CONSUMERS_COUNT: Final = 2
 # Longer than this it may not take until all is settled, once everybody can speak again and consumers ack what they get.
@@ -55,8 +55,14 @@ class Consumers:
         """Members that cannot serve subscriptions in parts, as all nodes are told."""
         self.older = self._rng.choice(((), self.older_than_parts))
         """The same in their slots."""
+        self._is_sparse: Final = self._rng.random() < 0.5
         self._is_draining = False
         self._is_over = False
+
+    def some_topics(self) -> list[tuple[str, int]]:
+        """Those of a burst: a message has a head look again, which hides that it had not when it should."""
+        topics = list(self.topics.items())
+        return [self._rng.choice(topics)] if self._is_sparse else topics
 
     def expect(self, message: "Message") -> None:
         """A new message gets its key; some have none."""
@@ -76,6 +82,7 @@ class Consumers:
         for number, name in enumerate(rng.sample(names, SUBSCRIPTIONS_COUNT)):
             config = SubscriptionConfig(
                 topics=tuple(rng.sample(list(self.topics), rng.randint(1, 3))),
+                ack=rng.choice((*4 * ("explicit",), "auto")),
                 start=rng.choice(("earliest", "earliest", "latest")),
                 lease_s=rng.choice((1, 2, 4)),
                 max_in_flight=rng.choice((5, 1_000, 1_000)),
@@ -162,20 +169,25 @@ class Consumers:
         self.ledger.look_at_presence(at, account, live)
         return live, ask
 
-    def _leases(self, given: Given | None) -> list[Lease]:
+    def _get(self, at: Delivery, live: Live, ask: Ask, given: Given | None) -> list[Lease]:
+        """Messages leave for a consumer; gives those of which it has to say something."""
         leases = [self.ledger.leases[message["ack_id"]] for message in shown(given)]
         assert len(leases) == (given.messages if given else 0), "messages are miscounted"
-        return leases
+        assert len(leases) <= ask.messages_max, f"a consumer gets {len(leases)} messages"
+        if live.config.consumers_settle or not leases:
+            return leases
+        for lease in leases:
+            self.ledger.accounts[live.name].ack(lease.run, lease.message, lease.given_ns)
+        at.all.sent(live, ask)
+        return []
 
     def _pull(self, account: Account, wait_s: float) -> None:
         async def pull(at: Delivery) -> list[Lease]:
             live, ask = self._ask(at, account, is_stream=False)
-            leases = self._leases(await live.pull(ask, wait_s))
-            assert len(leases) <= ask.messages_max, f"a pull gets {len(leases)} messages"
-            return leases
+            return self._get(at, live, ask, await live.pull(ask, wait_s))
 
         def done(leases: list[Lease] | None) -> None:
-            if leases:
+            if leases or (leases is not None and not account.config.consumers_settle and wait_s):
                 self._world.later(self._work(account, leases), self._pull, account, wait_s)
             else:
                 self.again(self._pull, account, wait_s)
@@ -191,7 +203,7 @@ class Consumers:
             had: list[tuple[Lease, Link | None]] = []
 
             def give(given: Given | None) -> None:
-                leases = self._leases(given)
+                leases = self._get(at, live, ask, given)
                 had.extend((lease, at.host.links.get(lease.node)) for lease in leases)
                 had[:] = [one for one in had if _counts(at, account, *one)]
                 assert len(had) <= ask.messages_max, (
@@ -201,7 +213,9 @@ class Consumers:
 
             outlet = cast("Outlet", SimpleNamespace(is_open=True, give=give))
             while True:
-                give(await live.pull(ask, _WAIT_S, outlet))
+                give(
+                    await live.pull(ask, _WAIT_S, outlet if live.config.consumers_settle else None)
+                )
 
         if not self._is_over:
             self.request(account.name, stream, lambda _: self.again(self._stream, account))

@@ -70,6 +70,7 @@ class Lease:
     offset: int
     ack_id: str
     at: Delivery
+    name: str
     number: int
     config: SubscriptionConfig
     run: Run
@@ -128,6 +129,11 @@ class Account:
     @property
     def config(self) -> SubscriptionConfig:
         return self.configs[-1]
+
+    def ack(self, run: Run, message: "Message", given_ns: int) -> None:
+        """A node has taken an ack; or, where that is its ack, a consumer has got a message."""
+        run.acked.add(message)
+        self.acked[message] = max(given_ns, self.acked.get(message, 0))
 
     def run_of(self, live: Live, topic: str, ack_id: str) -> Run:
         came = self.configs.index(live.config)
@@ -244,6 +250,7 @@ class Ledger:
             shown["offset"],
             ack_id,
             at,
+            live.name,
             live.number,
             config,
             run,
@@ -272,6 +279,9 @@ class Ledger:
         """
         if known.config != new.config:
             return False
+        if not new.config.consumers_settle:
+            # Its leases are not written.
+            return known.tenure is new.tenure and len(self.accounts[new.name].configs) == 1
         if known.tenure is new.tenure:
             return True
         if known.tenure.end is None or new.term <= known.term:
@@ -326,9 +336,9 @@ class Ledger:
                 for each in run.leases.get(message, ()):
                     each.is_given_back = True
             else:
-                run.acked.add(message)
-                given_ns = lease.given_ns if run is lease.run else self._world.now_ns
-                account.acked[message] = max(given_ns, account.acked.get(message, 0))
+                account.ack(
+                    run, message, lease.given_ns if run is lease.run else self._world.now_ns
+                )
 
     def answered(self, verb: Verb, leases: list[Lease], outcome: list[str]) -> None:
         """It is answered that verdicts count."""

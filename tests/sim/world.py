@@ -390,8 +390,9 @@ class World(Net):
 
     def _new_messages(self, number: int) -> list[Message]:
         found = []
+        topics = _topics() if self.consumers is None else self.consumers.some_topics()
         for _ in range(number):
-            topic, slot = self.rng.choice(_topics())
+            topic, slot = self.rng.choice(topics)
             value = str(next(self._values))
             # Who is ahead by more than the window for duplicates may not know a key again (docs/design/time.md).
             is_keyed = self.rng.random() < 0.6 and 2 * self.clock_s < _DEDUP_WINDOW_S
