@@ -14,6 +14,8 @@ from sprawl.delivery.records import Partition
 from sprawl.delivery.registry import Listed
 from sprawl.delivery.shelf import Kept, Rank
 
+_Ahead = dict[tuple[int, Partition], tuple[Subscription, bytes]]
+
 
 class _Held(NamedTuple):
     """One of them, and by which records it stands where it does."""
@@ -32,6 +34,9 @@ class Holders:
         # Nobody gets an ack id by it.
         self._seal: Final = AckSeal(AckKeys.first().signing_last())
         self._by_number: Final[dict[int, _Held]] = {}
+        # Progress in topics that the log has, and a subscription may take in at the end of this tick: of this look, and of the last.
+        self._ahead: _Ahead = {}
+        self._ahead_before: _Ahead = {}
 
     def attach(self, watcher: Watcher) -> None:
         """Names who tells of new topics."""
@@ -46,9 +51,25 @@ class Holders:
             return
         rank, known = kept.rank(held.listed.slot), held.ranks.get(kept.partition)
         if known is None or rank > known or (rank == known and not is_late):
-            held.native.follow(*kept.partition, kept.progress)
+            self._go_on(held.native, kept)
             if rank != (0, False) or held.listed.revision:
                 held.ranks[kept.partition] = rank
+
+    def look(self) -> None:
+        """Goes on with progress that came in the same tick as its topic; to be called ten times a second."""
+        due, self._ahead_before, self._ahead = self._ahead_before, self._ahead, {}
+        for (number, partition), (native, progress) in due.items():
+            # One that has its place has read its records itself.
+            if (held := self._by_number.get(number)) is not None and held.native is native:
+                native.follow(*partition, progress)
+
+    def _go_on(self, native: Subscription, kept: Kept) -> None:
+        native.follow(*kept.partition, kept.progress)
+        place = kept.number, kept.partition
+        self._ahead.pop(place, None)
+        self._ahead_before.pop(place, None)
+        if not native.serves(kept.partition) and self._engine.is_known(kept.partition[0]):
+            self._ahead[place] = native, kept.progress
 
     def slots(self, number: int) -> Sequence[int]:
         """Those in which a subscription that holds may have records."""

@@ -272,6 +272,7 @@ class Succession:
     def look(self) -> None:
         """Lets retention go on once it is known who holds; to be called ten times a second."""
         self.learn()
+        self._holders.look()
         may_know = self._is_doubting and self._newest is None
         if may_know and self._replicas.knows_committed():
             self._is_doubting = False

@@ -789,6 +789,17 @@ async def test_retention_goes_by_records_that_came_before_their_configuration(
     assert await held(log) == [2, 2, 2]
 
 
+async def test_retention_goes_by_records_that_came_with_their_topic(log: PartedLog) -> None:
+    await log.subscribe("jobs.b", hold_retention=True)
+    log.cut_off("c")
+    log.nodes["b"].engine.topic_put("jobs.b", {"retention": {"count": 1}})
+    await publish(log, "b1", "b2", "b3", "b4")
+    await log.ack(*await log.pull(2))
+    log.apart.clear()
+    await log.rest()
+    assert await held(log) == [2, 2, 2]
+
+
 # --- Beside earlier versions, and alone. ---
 
 
