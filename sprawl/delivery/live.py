@@ -118,6 +118,9 @@ class Elsewhere(Protocol):
     def expire(self, now_ns: int) -> None:
         """Looks after leases and waits there that are over by now."""
 
+    def doubt(self, slots: Slots) -> None:
+        """What their last leaders have said of some slots counts no more."""
+
     def owed(self, consumer: int) -> tuple[int, int]:
         """Messages and bytes that a consumer has unsettled there."""
 

@@ -122,6 +122,12 @@ class Parts:
             # Who is woken may come back here.
             live.wake()
 
+    def doubt(self, slots: Slots) -> None:
+        """Slots have other leaders, which may give again what the last ones had settled and not committed."""
+        if moved := slots & self._elsewhere:
+            self._marked |= moved
+            self._live.wake()
+
     # --- Messages. ---
 
     async def take(self, ask: Ask, *, asks_all: bool) -> Given | None:

@@ -102,6 +102,8 @@ class Spread:
         # What did not fit into an answer.
         self._rests: Final[dict[int, memoryview]] = {}
         self._numbers: Final = count(1)
+        # Who led what at the last look.
+        self._led: Mapping[str | None, Slots] = {}
 
     def new_parts(self, live: Live) -> Parts:
         """What the head of a subscription asks others by."""
@@ -229,6 +231,18 @@ class Spread:
                 self._records.write_all(slot, list(by_slot[slot].items()))
 
     # --- As a head. ---
+
+    def look(self) -> None:
+        """Has heads ask those who have become leaders since the last look."""
+        before, led = self._led, self._leaders.led()
+        if led is before:
+            return
+        self._led, moved = led, 0
+        for node_id, slots in led.items():
+            moved |= 0 if node_id is None else slots & ~before.get(node_id, 0)
+        for live in tuple(self._delivery) if moved else ():
+            if live.parts is not None:
+                live.parts.doubt(moved)
 
     def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
         """Who leads which of some slots; None: nobody."""

@@ -270,9 +270,11 @@ class Succession:
             self._newest.update(told)
 
     def look(self) -> None:
-        """Lets retention go on once it is known who holds; to be called ten times a second."""
+        """Lets retention go on once it is known who holds, and has heads ask new leaders; to be called ten times a second."""
         self.learn()
         self._holders.look()
+        if self._spread is not None:
+            self._spread.look()
         may_know = self._is_doubting and self._newest is None
         if may_know and self._replicas.knows_committed():
             self._is_doubting = False

@@ -195,7 +195,7 @@ class Delivery:
         while self._loop.within(self.all.tick):
             pass
         if self.host.replicator.is_on:
-            self.succession.look()
+            self._loop.within(self.succession.look)
         else:
             self._turn_soon()
 

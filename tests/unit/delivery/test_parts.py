@@ -474,6 +474,22 @@ async def test_a_part_settles_only_what_was_sent(log: PartedLog, other: str) -> 
     assert {"b1", "b2"} - set(texts(await log.pull())) == {sent}
 
 
+async def test_the_next_leader_is_asked_for_what_the_last_one_had_settled_in_vain(
+    log: PartedLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await filled(log, "b1", ack="auto")
+    live, ask = log.head.all.ask("work", "json", messages_max=100, bytes_max=1 << 20)
+    assert await log.done(live.pull(ask, 0))
+    # It answers its head, and nobody gets what it writes.
+    log.cut_off("b")
+    monkeypatch.setattr(log, "are_linked", lambda *_: True)
+    log.head.all.sent(live, ask)
+    waiting = await log.waiting()
+    await log.rest(LEASE_S)
+    await log.fail_over("b", "c")
+    assert texts(messages_of(await log.done(waiting))) == ["b1"]
+
+
 async def test_what_is_asked_for_before_its_head_serves_is_settled_by_being_sent(
     log: PartedLog,
 ) -> None:
