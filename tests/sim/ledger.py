@@ -382,7 +382,7 @@ class Ledger:
                     nodes = [one.node for one in self.leases.values() if one.message is message]
                     return f"has no ack of {message}, which was given by {nodes}"
         for at in holders:
-            if at.succession.in_parts and not heads[0].revision:
+            if at.all.can_divide and not heads[0].revision:
                 return "is not in parts"
             for live in at.all.lives:
                 if live.name == account.name and live.number != account.number:
