@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-# One seed of so many has subscriptions: it costs four times as much. A prime, so that some pairs have them, and some that run twice.
+# One seed of so many has subscriptions: it costs several times as much. A prime, so that some pairs have them, and some that run twice.
 every = 41
 SUBSCRIPTIONS_COUNT: Final = 3
 CONSUMERS_COUNT: Final = 2
