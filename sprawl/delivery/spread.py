@@ -346,7 +346,7 @@ class Spread:
             # What waits for their keys is free once they are stored.
             due_ns = min(due_ns, self._now_ns() + _DEAD_NS)
         answer.due_in_ns = None if due_ns == NEVER_NS else max(0, due_ns - self._now_ns())
-        answer.shares = live.native.shares() if wants_shares else []
+        answer.shares = sorted(live.native.shares()) if wants_shares else []
         answer.stalled = sorted(live.stalled)
         live.stalled.clear()
 
