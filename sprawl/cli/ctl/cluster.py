@@ -72,7 +72,7 @@ def _shown(members: Sequence[Member]) -> list[out.Row]:
     "--force",
     "is_forced",
     is_flag=True,
-    help="The other one of two nodes, which is lost for good: the one that is asked goes on alone.",
+    help="It is lost for good: as one of two, or with the last copy of some old messages.",
 )
 @yes_options
 @nodes_option
@@ -158,7 +158,7 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
 def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # it has to be said
     """Use what the version before cannot, once all nodes have this one.
 
-    Subscriptions and groups that one node had are spread over all.
+    Subscriptions and groups are spread over all nodes, their progress with their partitions. Of four or five nodes, three keep each old message.
     """
 
     async def work() -> int:
