@@ -113,14 +113,22 @@ class Parts:
         live = self._live
         due = [node_id for node_id, (at_ns, _) in self._due.items() if at_ns <= now_ns]
         for node_id in due:
-            self._marked |= self._due.pop(node_id)[1]
-            if node_id in self._shares or (
-                live.connections and live.config.on_full == "disconnect"
-            ):
+            _, slots = self._due.pop(node_id)
+            if live.connections and live.config.on_full == "disconnect":
+                self._reach.spawn(self._mark_without_stalled(node_id, slots))
+                continue
+            self._marked |= slots
+            if node_id in self._shares:
                 self._reach.spawn(self._tell(node_id, Look()))
         if due:
             # Who is woken may come back here.
             live.wake()
+
+    async def _mark_without_stalled(self, node_id: str | None, slots: Slots) -> None:
+        """Who stalls is disconnected first: else it took its messages once more, and they lost an attempt."""
+        await self._tell(node_id, Look())
+        self._marked |= slots
+        self._live.wake()
 
     # --- Messages. ---
 
@@ -196,6 +204,9 @@ class Parts:
             while answer.rest:
                 more = await self._reach.ask(node_id, self._address(0), Rest(answer.rest))
                 answer.data, answer.rest = answer.data + more.data, more.rest
+            if question.consumer in answer.stalled:
+                # It ends in the next turn, and is not to ask again before.
+                await asyncio.sleep(0)
         except asyncio.CancelledError:
             self._marked |= slots
             raise

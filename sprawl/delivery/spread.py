@@ -297,6 +297,11 @@ class Spread:
         return answer
 
     async def _take(self, live: Live, take: Take, answer: Answer) -> None:
+        live.expire()
+        if take.consumer in live.stalled:
+            # Its head disconnects it on this answer.
+            answer.has_more = True
+            return
         ask = Ask(
             consumer=take.consumer,
             form=take.form,

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -451,6 +453,23 @@ async def test_who_stalls_a_part_is_disconnected_by_the_head(log: PartedLog, ack
     assert not closed
     await log.until(lambda: closed)
     assert (closed, live.disconnected) == (["stalls"], 1)
+
+
+@pytest.mark.parametrize("asks", ["when it is woken", "before the head has heard"])
+async def test_who_stalls_a_part_is_not_given_its_message_again(log: PartedLog, asks: str) -> None:
+    await filled(log, "b1", max_in_flight=1, on_full="disconnect")
+    live, ask = stream(log, 5)
+    if asks == "before the head has heard":
+        # Nobody asks what such a consumer has.
+        ask = replace(ask, is_stream=False)
+    assert await log.done(live.pull(ask, 60))
+    if asks == "before the head has heard":
+        await log.rest(LEASE_S + 1)
+    again = asyncio.ensure_future(live.pull(ask, 60 if asks == "when it is woken" else 0))
+    live.connections[ask.consumer] = partial(asyncio.get_running_loop().call_soon, again.cancel)
+    await log.rest(LEASE_S + 1 if asks == "when it is woken" else 1)
+    assert again.cancelled()
+    assert [message["attempt"] for message in await log.pull()] == [2]
 
 
 @pytest.mark.parametrize("other", ["lost", "next"])
