@@ -7,7 +7,8 @@ each knows all and takes publishes), ``cluster-ten-memory`` (of the largest of t
 whatever processes it has started),
 ``third-node`` (from its start until each slot has three replicas that are in sync),
 ``cluster-subscribe`` (from the answer of one node until another one knows a subscription, and gives its message),
-``fourth-node-join``, ``fourth-node-copy`` and ``fourth-node-balance`` (``bench.fourth``), ``five-node-copies`` (``bench.shares``). Each writes
+``fourth-node-join``, ``fourth-node-copy`` and ``fourth-node-balance`` (``bench.fourth``), ``five-node-copies`` (``bench.shares``),
+``subscription-part`` (``bench.parts``). Each writes
 ``perf/results/<date>-<figure>.json`` as ``bench.disk`` does. The leader runs on core 0; the second
 node shares core 1 with the load, which is another machine in earnest.
 
@@ -33,7 +34,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench import failover, fourth, shares
+from bench import failover, fourth, parts, shares
 from bench.disk import MIB, Figure, launch_at, take_figures
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
 from bench.peers.process import Launch, Server, memory_bytes
@@ -177,14 +178,7 @@ def subscribe(folder: Path) -> dict[str, float]:
     """The longest times on three nodes, over all ways to give each a part, while topics have leaders of their own."""
     known_s, given_s = [], []
     with failover.three(folder) as nodes:
-
-        def is_spread() -> bool:
-            for topic in fourth.TOPICS:
-                fourth.put(nodes["one"].port, topic, b"work", "")
-            failover.ask(nodes["one"].port, "POST", "/v1/cluster:rebalance")
-            return len({row["leader"] for row in failover.slots(nodes["one"])} - {None}) == 3
-
-        failover.until(is_spread)
+        failover.until(partial(parts.is_spread, nodes["one"]))
         for topic, three in zip(fourth.TOPICS, cycle(permutations(nodes.values()))):
             found = hand_on(topic, *(node.port for node in three))
             known_s.append(found[0])
@@ -309,6 +303,11 @@ FIGURES: dict[str, Figure] = {
         "disks on which an old message of 1 KiB lies, of five, by the pages in use",
         "copies",
         shares.copies,
+    ),
+    "subscription-part": (
+        "pulls of 100 with their acks, where another node leads the partition",
+        "× where it is the same",
+        parts.cost,
     ),
 }
 

@@ -1,0 +1,98 @@
+"""What it costs a subscription when another node leads its partition.
+
+In: a folder. Out: the figure ``subscription-part`` of ``python -m bench.cluster``. Two subscriptions of one topic are drained in turns,
+each at the leader of its name: one of them leads the topic, too, and the other one has to ask that. Beside the value stand the
+messages a second of both (``own``, ``asked``), and the milliseconds of a pull of one message with the ack of the one before
+(``own_ms``, ``asked_ms``). All nodes and the client share two cores. A message that is missing makes a run no figure.
+"""
+
+import http.client
+import json
+import time
+from contextlib import closing
+from functools import partial
+from itertools import count
+from pathlib import Path
+from statistics import median
+
+from bench import fourth
+from bench.failover import PATIENT_S, Node, ask, slots, three, until
+from sprawl._native import slot_of
+
+TOPIC = "jobs"
+ROUNDS = 5
+PAGE = 100
+# Of each round: pulls of a page, and of one message.
+PULLS = 200
+LINE = json.dumps({"payload": "x" * 100}) + "\n"
+
+
+def cost(folder: Path) -> dict[str, float]:
+    """Messages a second of the subscription that asks, as a share of those of the other one."""
+    with three(folder) as nodes:
+        until(partial(is_spread, nodes["one"]))
+        fill(nodes["one"].port, ROUNDS * PULLS * (PAGE + 1))
+        table = slots(nodes["one"])
+        leaders = [row["leader"] for row in table for _ in range(row["start"], row["end"])]
+        own = leaders[slot_of(TOPIC, 0)]
+        names = map("work{}".format, count())
+        asking = next(name for name in names if leaders[slot_of(name, 0)] != own)
+        ports = {name: nodes[leaders[slot_of(name, 0)]].port for name in (TOPIC, asking)}
+        made = json.dumps({"topics": [TOPIC], "from": "earliest", "order": "none"})
+        for name, port in ports.items():
+            status, said = ask(port, "PUT", f"/v1/subscriptions/{name}", made, try_s=PATIENT_S)
+            assert status == 201, said
+        took_s: dict[tuple[str, int], list[float]] = {}
+        for at in range(ROUNDS):
+            for name in ports if at % 2 else reversed(ports):
+                for page in (PAGE, 1):
+                    took_s.setdefault((name, page), []).append(drain(ports[name], name, page))
+        assert slots(nodes["one"]) == table, "no slot has moved meanwhile"
+    pull_s = {key: median(found) / PULLS for key, found in took_s.items()}
+    return {
+        "value": pull_s[TOPIC, PAGE] / pull_s[asking, PAGE],
+        "own": PAGE / pull_s[TOPIC, PAGE],
+        "asked": PAGE / pull_s[asking, PAGE],
+        "own_ms": pull_s[TOPIC, 1] * 1e3,
+        "asked_ms": pull_s[asking, 1] * 1e3,
+    }
+
+
+def is_spread(node: Node) -> bool:
+    """Makes work, and has it shared: whether each of three nodes leads something."""
+    for topic in fourth.TOPICS:
+        fourth.put(node.port, topic, b"work", "")
+    ask(node.port, "POST", "/v1/cluster:rebalance")
+    return len({row["leader"] for row in slots(node)} - {None}) == 3
+
+
+def fill(port: int, messages: int) -> None:
+    """Publishes so many, a thousand at a time."""
+    headers = {"Content-Type": "application/x-ndjson"}
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
+        for _ in range(messages // 1_000):
+            connection.request("POST", f"/v1/topics/{TOPIC}/messages", LINE * 1_000, headers)
+            answer = connection.getresponse()
+            said = answer.read()
+            assert answer.status in {200, 201}, said
+
+
+def drain(port: int, name: str, page: int) -> float:
+    """Seconds for ``PULLS`` pages, each acknowledged with the pull of the next one."""
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENT_S)) as connection:
+
+        def say(verb: str, **body: object) -> list[str]:
+            connection.request("POST", f"/v1/subscriptions/{name}:{verb}", json.dumps(body))
+            answer = json.load(connection.getresponse())
+            assert set(answer["results"]) <= {"ok"}, answer
+            return [message["ack_id"] for message in answer.get("messages", ())]
+
+        ack_ids: list[str] = []
+        left = PULLS * page
+        began_s = time.perf_counter()
+        while left:
+            ack_ids = say("pull", max=min(page, left), ack_ids=ack_ids, wait_s=PATIENT_S / 2)
+            assert ack_ids, f"{left} messages are missing"
+            left -= len(ack_ids)
+        say("ack", ack_ids=ack_ids)
+        return time.perf_counter() - began_s
