@@ -90,6 +90,7 @@ pub struct SlotSet {
 #[pymethods]
 impl SlotSet {
     #[new]
+    #[allow(clippy::large_types_passed_by_value)] // PyO3 makes the array
     fn new(bits: SlotBits) -> Self {
         Self { bits: Arc::new(bits) }
     }

@@ -93,3 +93,44 @@ impl Scope {
         std::mem::take(&mut self.news)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const SLOTS: u16 = 8;
+
+    fn bits(served: u8) -> Arc<SlotBits> {
+        let mut bits = [0; size_of::<SlotBits>()];
+        bits[0] = served;
+        Arc::new(bits)
+    }
+
+    proptest! {
+        /// Two partitions in each slot, while the node gets slots and gives them away.
+        #[test]
+        fn a_partition_is_served_or_lies_elsewhere_and_whoever_leaves_is_news(turns in prop::collection::vec(any::<u8>(), 1..20)) {
+            let known = |number: u16| Known { part: number.into(), topic: 0, slot: number % SLOTS };
+            let mut scope = Scope::default();
+            let mut here: BTreeSet<u16> = (0..2 * SLOTS).collect();
+            for served in turns {
+                let is_served = |number: &u16| served >> (number % SLOTS) & 1 == 1;
+                let gone: Vec<u16> = here.iter().copied().filter(|number| !is_served(number)).collect();
+                for &number in &gone {
+                    here.remove(&number);
+                    scope.leave((7, number), known(number));
+                }
+                for ((_, number), _) in scope.serve(bits(served)) {
+                    prop_assert!(here.insert(number), "it came twice");
+                }
+                prop_assert_eq!(&here, &(0..2 * SLOTS).filter(is_served).collect());
+                prop_assert_eq!(scope.len() + here.len(), usize::from(2 * SLOTS));
+                prop_assert_eq!(scope.slots(), &(0..SLOTS).filter(|slot| !is_served(slot)).collect());
+                prop_assert_eq!(scope.take_news(), gone.iter().map(|number| number % SLOTS).collect());
+                (0..2 * SLOTS).for_each(|number| scope.tell((7, number)));
+                prop_assert_eq!(&scope.take_news(), scope.slots());
+            }
+        }
+    }
+}

@@ -379,7 +379,7 @@ impl Subscription {
             match self.by_place.get(&place) {
                 Some(&at) if at as usize >= known => self.go_on_at(log, at, progress),
                 None if log.known_part(place.0, place.1).is_none() => {
-                    drop(self.early.insert(place, progress))
+                    drop(self.early.insert(place, progress));
                 }
                 _ => {}
             }
