@@ -159,7 +159,7 @@ _PROGRAMS: Final = {
         "-c",
         (
             "from sprawl.cluster.links.hello import Hello; "
-            "Hello.__init__.__defaults__ = (False, (3, 3), 8); "
+            "Hello.__init__.__defaults__ = (False, (4, 4), 8); "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
