@@ -64,6 +64,9 @@ def nodes(tmp_path: Path, nursery: Nursery) -> Iterator[Nodes]:
     made = Nodes(tmp_path, nursery)
     yield made
     made.close()
+    # Shown where the test has failed: its folder is gone after three more runs.
+    for log in sorted(tmp_path.glob("*.log")):
+        print(f"== {log.name}", *log.read_text(errors="replace").splitlines()[-40:], sep="\n")  # noqa: T201
 
 
 def ask(node: NodeProcess, path: str, **more: Any) -> Any:

@@ -135,7 +135,8 @@ def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int
             body = garbage(rng, "gossip_body")[:1_200]
             udp.sendto(sealed(body, boot, next(numbers)), ("127.0.0.1", node.bind_port))
     peer = Peer(node, cluster_id, rng)
-    for channel, name in (*SAID.items(), (Channel.TABLE, "shares")):
+    more = (Channel.TABLE, "shares"), (Channel.FORWARD, "part_question")
+    for channel, name in (*SAID.items(), *more):
         for is_question in (True, False) * 5 if channel in TAKES_MESSAGES else (True,) * 5:
             is_runs = channel is Channel.REPLICATION and not is_question
             body = changed(runs[0][3:], runs, rng) if is_runs else garbage(rng, name)
