@@ -585,7 +585,7 @@ class LogStore:
 
     def index_get(self, key: bytes) -> bytes | None:
         """The index value under ``key``, or None."""
-        return self._get(self._index, key)
+        return self._get("index", key)
 
     def index_seek_le(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, bytes] | None:
         """The entry with the greatest key ≤ ``key``, None when there is none under ``prefix``."""
@@ -604,11 +604,11 @@ class LogStore:
 
         A transaction per ``INDEX_STRETCH_COUNT`` entries, none while the caller has them.
         """
-        return self._iter(self._index, prefix)
+        return self._iter("index", prefix)
 
     def state_get(self, name: bytes) -> bytes | None:
         """The state of this name, or None; LogDamaged when its checksum does not hold."""
-        value = self._get(self._state, name)
+        value = self._get("state", name)
         return None if value is None else _state_of(name, value)
 
     @contextlib.contextmanager
@@ -619,7 +619,7 @@ class LogStore:
 
     def state_iter(self, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """The states whose names begin with ``prefix``, in order."""
-        for name, value in self._iter(self._state, prefix):
+        for name, value in self._iter("state", prefix):
             yield name, _state_of(name, value)
 
     def state_names(self, prefix: bytes) -> list[bytes]:
@@ -694,6 +694,7 @@ class LogStore:
     # --- Inside. ---
 
     def _database(self, name: Database) -> lmdb._Database:
+        """To be asked inside a transaction: a reopening makes other handles."""
         return {"log": self._log, "index": self._index, "state": self._state}[name]
 
     def _open(self) -> None:
@@ -797,16 +798,16 @@ class LogStore:
             raise Closed(f"the log under {self.path} is closed")
         return self._environment
 
-    def _get(self, db: lmdb._Database, key: bytes) -> bytes | None:
+    def _get(self, database: Database, key: bytes) -> bytes | None:
         with self._reading() as txn:
-            value = txn.get(key, db=db)
+            value = txn.get(key, db=self._database(database))
             return None if value is None else bytes(value)
 
-    def _iter(self, db: lmdb._Database, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def _iter(self, database: Database, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         start = prefix
         while True:
             found: list[tuple[bytes, bytes]] = []
-            with self._reading() as txn, txn.cursor(db) as cursor:
+            with self._reading() as txn, txn.cursor(self._database(database)) as cursor:
                 has = cursor.set_range(start) if start else cursor.first()
                 while has and len(found) < INDEX_STRETCH_COUNT:
                     key = bytes(cursor.key())

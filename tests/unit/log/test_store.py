@@ -10,7 +10,7 @@ import struct
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -550,6 +550,28 @@ def test_the_age_of_the_oldest_read_is_told(tmp_path: Path) -> None:
             clock.advance(700)
             assert store.oldest_reader_age_ns() == 700
         assert store.oldest_reader_age_ns() == 0
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda store: store.state_get(b"s"),
+        lambda store: store.index_get(b"k"),
+        lambda store: dict(store.state_iter(b"s"))[b"s"],
+    ],
+)
+def test_a_read_that_was_called_before_a_reopening_reads_the_log_as_it_is_then(
+    store: LogStore, monkeypatch: pytest.MonkeyPatch, read: Callable[[LogStore], bytes]
+) -> None:
+    store.put_commit(pieces(0, 100), [(b"k", b"v")], state={b"s": b"v"})
+    begin = store._begin_read
+
+    def begin_late(token: int) -> Any:
+        store.reopen()
+        return begin(token)
+
+    monkeypatch.setattr(store, "_begin_read", begin_late)
+    assert read(store) == b"v"
 
 
 def test_reopening_waits_for_reads_and_reads_wait_for_it(store: LogStore) -> None:
