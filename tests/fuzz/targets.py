@@ -19,7 +19,7 @@ from sprawl._hot.streams import Stream, Streams
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Join, encode_request
-from sprawl.cluster.control.machine import Machine
+from sprawl.cluster.control.machine import DEFECT, Machine
 from sprawl.cluster.control.snapshot import decode_snapshot
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.wire import decode_frame, encode_frame, to_engine
@@ -231,6 +231,7 @@ def command(data: bytes) -> bool:
     """An entry that was agreed on: every node applies it, whatever it is."""
     machine = _founded()
     _, outcome = machine.apply(data)
+    assert outcome != DEFECT
     if outcome.is_ok:
         _use(machine)
     return outcome.code != "invalid"

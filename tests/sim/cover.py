@@ -13,11 +13,12 @@ if TYPE_CHECKING:
 
 # Percent of the lines of the cores that simulated lives run, at least.
 LINES_MIN: Final = 90
-_CLUSTER: Final = Path(__file__).parents[2] / "sprawl/cluster"
-# What decides, without clock, socket or thread; the hosts around it are simulated themselves.
+_PACKAGE: Final = Path(__file__).parents[2] / "sprawl"
+# What decides, without clock, socket or thread; the hosts around it are simulated themselves. Links and the forming of a cluster are
+# not simulated, and what is written in Rust is run and not counted (docs/adr/0053).
 CORES: Final = {
-    "balance": ("balancer", "planning"),
-    "control": (
+    "cluster/balance": ("balancer", "planning"),
+    "cluster/control": (
         "commands",
         "consensus",
         "engine",
@@ -28,7 +29,7 @@ CORES: Final = {
         "state",
         "wire",
     ),
-    "gossip": (
+    "cluster/gossip": (
         "member",
         "messages",
         "news",
@@ -39,15 +40,35 @@ CORES: Final = {
         "suspicion",
         "swim",
     ),
-    "membership": ("quorum",),
-    "replication": ("apart", "failover", "gifts", "places", "replicator", "seats", "stands"),
+    "cluster/membership": ("quorum",),
+    "cluster/replication": (
+        "apart",
+        "failover",
+        "gifts",
+        "places",
+        "replicator",
+        "seats",
+        "stands",
+    ),
+    "delivery": (
+        "holders",
+        "live",
+        "part_calls",
+        "parts",
+        "records",
+        "registry",
+        "shelf",
+        "spread",
+        "subscriptions",
+    ),
+    "log/cloud": ("building", "grants", "mover", "parts", "recorder"),
 }
 
 
 def _looking(folder: Path) -> "Coverage":
     from coverage import Coverage
 
-    files = [str(_CLUSTER / room / f"{name}.py") for room in CORES for name in CORES[room]]
+    files = [str(_PACKAGE / room / f"{name}.py") for room in CORES for name in CORES[room]]
     return Coverage(folder / "lines", data_suffix=True, config_file=False, include=files)
 
 

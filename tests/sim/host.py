@@ -25,7 +25,7 @@ from sprawl.cluster.control.commands import (
     encode_request,
 )
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus
-from sprawl.cluster.control.machine import Outcome
+from sprawl.cluster.control.machine import DEFECT, Outcome
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
@@ -95,6 +95,8 @@ class Host(Holder):
         self.balancer: Final = Balancer()
         wrong_ns = round(rng.uniform(-1, 1) * world.clock_s * SECOND_NS)
         self._ahead_ns = max(wrong_ns, disk.newest_ns - world.now_ns)
+        self._began_ns: Final = world.now_ns
+        self._drift: Final = world.draw_drift()
         self._stuck = frozenset(world.stuck)
         self._gone: set[str] = set()
         self._proposals: dict[bytes, Callable[[Outcome | None], None]] = {}
@@ -133,8 +135,13 @@ class Host(Holder):
         return cast("Replicas", FewReplicas(self.engine))
 
     def node_ns(self) -> int:
-        """The time of its log; gossip and the agreement go by a clock that nobody sets."""
-        return self.world.now_ns + self._ahead_ns
+        """The time of its log, which jumps at a start and toward nodes that are ahead."""
+        return self._monotone_ns() + self._ahead_ns
+
+    def _monotone_ns(self) -> int:
+        """The clock that nobody sets, by which the agreement and all ticks go; it may run fast or slow."""
+        now_ns = self.world.now_ns
+        return now_ns + int((now_ns - self._began_ns) * self._drift) if self._drift else now_ns
 
     def start(self, *, is_back: bool) -> None:
         """Begins all that comes again and again."""
@@ -145,7 +152,8 @@ class Host(Holder):
             (self._invite, INVITE_NS),
             (self._seal, SEAL_NS),
         ):
-            world.at(self, world.rng.randrange(every_ns), self._again, call, every_ns)
+            own_ns = round(every_ns / (1 + self._drift))
+            world.at(self, world.rng.randrange(every_ns), self._again, call, own_ns)
         if self.cloud is not None and self.disk.is_replica:
             self.cloud.start()
         if is_back:
@@ -170,7 +178,7 @@ class Host(Holder):
         world = self.world
         is_more = True
         while is_more:
-            self.consensus.tick(world.now_ns)
+            self.consensus.tick(self._monotone_ns())
             output = self.consensus.take()
             is_more = output.is_more
             for peer, body in output.frames:
@@ -193,6 +201,7 @@ class Host(Holder):
             self.learn()
             self._judge_quorum()
         for key, outcome in outcomes:
+            assert outcome != DEFECT, "the handler of a command raised"
             if done := self._proposals.pop(key, None):
                 done(outcome)
 
@@ -316,7 +325,7 @@ class Host(Holder):
 
     def hear(self, peer: str, channel: Channel, body: bytes) -> None:
         if channel == Channel.RAFT:
-            self.consensus.receive(peer, body, self.world.now_ns)
+            self.consensus.receive(peer, body, self._monotone_ns())
             self._step_raft()
         elif channel == Channel.CLOUD:
             if self.cloud is not None:
@@ -390,7 +399,7 @@ class Host(Holder):
 
     def _keep_time(self) -> None:
         """Goes on from the time of a node that is ahead, and notes where it stands."""
-        self._ahead_ns = max(self._ahead_ns, self.engine.newest_ns() - self.world.now_ns)
+        self._ahead_ns = max(self._ahead_ns, self.engine.newest_ns() - self._monotone_ns())
         self.disk.newest_ns, self.disk.lapses = self.node_ns(), self.engine.lapses()
 
     def _tick(self) -> None:

@@ -37,6 +37,8 @@ Result = TypeVar("Result")
 TWICE_EVERY: Final = 80
 # Beside one of this many there is a life of two nodes, which have rules of their own.
 PAIR_EVERY: Final = 16
+# Where lines are counted, one of this many lives has subscriptions, and one a cloud tier.
+_COUNTED_EVERY: Final = 11
 # The next seed that no process has begun; behind the last one once enough has failed.
 _next: "Synchronized[int]"
 _looking: "Coverage | None" = None
@@ -112,6 +114,11 @@ def begin(bug: str = "", lines: Path | None = None) -> None:
     from tests.sim import slots
 
     slots.few()
+    if lines is not None:
+        from tests.sim import cloud, consumers
+
+        # Lines are counted in few lives, too few of which would have these.
+        cloud.share, consumers.every = 1 / _COUNTED_EVERY, _COUNTED_EVERY
     _library = _Library()
     engine.own_copy = _library.own_copy
     # What nodes say of crashes and elections, and the library's debug lines.

@@ -122,6 +122,7 @@ def _life(seed: int, shape: str, has_stuck: bool, everybody: str = "abcde") -> N
 
 @pytest.mark.parametrize("shape", list(SHAPES))
 @pytest.mark.parametrize("has_stuck", [False, True], ids=["all can lead", "one cannot"])
+@pytest.mark.long
 def test_slots_with_a_majority_are_served_whoever_has_no_link_to_whom(
     shape: str, has_stuck: bool
 ) -> None:

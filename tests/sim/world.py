@@ -158,6 +158,9 @@ class World(Net):
         # In every fourth one each process has a time of its own.
         self.clock_s: Final = self.rng.choice((*9 * (0,), 2, 250, 86_400))
         """By how much the time of a process is off at most."""
+        # In every fourth one each clock runs at a pace of its own.
+        self._drifts: Final = Random(f"drift {seed}")
+        self._drift_max: Final = self._drifts.choice((*6 * (0,), 0.001, 0.05))
         # In every eighth one memory has room for a part of it only.
         self.memory_bytes: Final = self.rng.choice((*7 * (16 << 20,), 16 << 10))
         # Soon enough for so short a life.
@@ -199,6 +202,10 @@ class World(Net):
         return number
 
     # --- Time. ---
+
+    def draw_drift(self) -> float:
+        """By which share the clocks of a process that starts run too fast; below 0, too slow."""
+        return self._drifts.uniform(-1, 1) * self._drift_max
 
     def play_until(self, is_met: Callable[[], bool], seconds: float) -> bool:
         """Whether the condition held in time; it is asked ten times a second."""

@@ -6,6 +6,7 @@ states everywhere; a command that is refused changes nothing; the epoch of a slo
 one leader at most. No clock, file or randomness. Source: docs/design/control.md.
 """
 
+import logging
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from itertools import chain
@@ -94,6 +95,10 @@ _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(State)
 _REPLICAS: Final = itemgetter(2)
 _INVALID: Final = Outcome("invalid", "no command of this version")
+DEFECT: Final = Outcome("invalid", "the command met a defect; the log of each voter says which")
+"""Of a command whose handler raised."""
+
+_log: Final = logging.getLogger("sprawl.cluster.control")
 
 
 class Machine:
@@ -112,7 +117,7 @@ class Machine:
         known = self._outcomes.get(request.key)
         if known is not None:
             return request.key, known
-        outcome = self._change(request.command)
+        outcome = self._change_or_undo(request.command)
         if outcome.is_ok and not isinstance(request.command, Look):
             self.revision += 1
         self._outcomes[request.key] = outcome
@@ -150,6 +155,20 @@ class Machine:
         if count > 2:
             count -= 1 - count % 2
         return sorted(self.state.nodes[place] for place in sorted(held)[:count])
+
+    def _change_or_undo(self, command: Command) -> Outcome:
+        """A committed entry that raised would end all nodes, and each again at every start."""
+        # Handlers replace fields, and change nothing in place.
+        before = structs.replace(self.state)
+        try:
+            return self._change(command)
+        except MemoryError:
+            # Of this node alone: the others do the command, so it must not go on without.
+            raise
+        except Exception:  # noqa: BLE001 # the same on all nodes, as all else here
+            _log.exception("a command of the agreement met a defect, and is refused")
+            self.state = before
+            return DEFECT
 
     def _change(self, command: Command) -> Outcome:
         if isinstance(command, Look):

@@ -10,8 +10,9 @@ import pytest
 
 from sprawl.clock import SystemClock
 from sprawl.cluster.control import ClusterState, Control, SlotPlan, change_slots, forget_cluster
-from sprawl.cluster.control.commands import Found, Join, Look
+from sprawl.cluster.control.commands import Found, Join, Look, Mark, SetFeatureLevel
 from sprawl.cluster.control.engine import Timing
+from sprawl.cluster.control.machine import DEFECT, Machine, Outcome
 from sprawl.errors import Closed, DiskFailed, SprawlError, StartError, Timeout, Unavailable
 from tests.unit.cluster.control.cluster import found, member, vote
 
@@ -138,6 +139,28 @@ async def test_a_listener_that_fails_repeats_nothing(
     assert node.state.table.epoch(3) == 2
     assert epochs == sorted(epochs)
     assert "a listener failed at a change of the cluster" in caplog.messages
+
+
+async def test_a_command_that_raises_changes_nothing_and_later_ones_are_done(
+    hosts: Hosts, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def half_done(self: Machine, level: int) -> Outcome:
+        self.state.feature_level = level
+        raise RuntimeError("a defect")
+
+    monkeypatch.setattr(Machine, "_set_feature_level", half_done)
+    await hosts.form("a", "b")
+    assert await hosts.nodes["a"].propose(SetFeatureLevel(2)) == DEFECT
+    assert "a command of the agreement met a defect, and is refused" in caplog.messages
+    assert (await hosts.nodes["a"].propose(Mark("b", "draining"))).is_ok
+    # Its journal has the command, which it meets again.
+    await hosts.nodes["b"].stop()
+    await hosts.make("b").start()
+    for node in hosts.nodes.values():
+        state = await node.wait(
+            lambda state: "b" in state.members and state.members["b"].state == "draining", 30
+        )
+        assert state.feature_level == 1
 
 
 async def test_a_damaged_file_refuses_the_start(hosts: Hosts) -> None:

@@ -23,7 +23,7 @@ from sprawl.cluster.control.commands import (
     TakeLeadership,
     encode_request,
 )
-from sprawl.cluster.control.machine import Machine, Outcome, State, decode_state
+from sprawl.cluster.control.machine import DEFECT, Machine, Outcome, State, decode_state
 from sprawl.cluster.control.snapshot import decode_snapshot
 from sprawl.cluster.control.wire import ChangeCodec, decode_frame, encode_frame
 from tests.unit.cluster.control.cluster import found, member, vote
@@ -69,7 +69,9 @@ COMMANDS = st.one_of(
 
 
 def _apply(machine: Machine, command: Command, key: int = 0) -> Outcome:
-    return machine.apply(encode_request((key or id(command)).to_bytes(16), command))[1]
+    _, outcome = machine.apply(encode_request((key or id(command)).to_bytes(16), command))
+    assert outcome != DEFECT
+    return outcome
 
 
 @given(st.lists(COMMANDS, max_size=25))
@@ -103,7 +105,7 @@ def test_any_commands_keep_one_leader_for_a_slot_and_epoch(commands: list[Comman
 def test_any_bytes_have_an_outcome(requests: list[bytes]) -> None:
     machine = Machine()
     for request in requests:
-        assert isinstance(machine.apply(request)[1], Outcome)
+        assert machine.apply(request)[1] != DEFECT
 
 
 @given(st.binary(max_size=200))
