@@ -3,7 +3,7 @@
 Three nodes on this machine hold every slot.
 
 ``failover``: ``CLIENTS`` clients publish, message after message; one that is not answered tries the next node.
-``KILLS`` times the leader is killed (SIGKILL) in the middle of that, and started again. Out: the longest time that any publish took with
+``KILLS`` times the leader of their topic is killed (SIGKILL) in the middle of that, and started again. Out: the longest time that any publish took with
 its tries, which of so few kills is the p99; and the median from a kill until a new publish is acknowledged, in seconds.
 
 ``planned-restart``: beside the same clients each
@@ -30,12 +30,16 @@ from typing import Any
 
 from bench.disk import MIB, Figure, launch_at, take_figures
 from bench.peers.process import CpuTime, Server
+from sprawl._native import slot_of
 from tests.ports import free_port
 
 KILLS = 30
 NAMES = ("one", "two", "three")
 TOPIC = "/v1/topics/t/messages"
-PROBE = "/v1/topics/probe/messages"
+SLOT = slot_of("t", 0)
+# Each slot has a leader of its own.
+_PROBE = next(name for name in map("probe{}".format, count()) if slot_of(name, 0) == SLOT)
+PROBE = f"/v1/topics/{_PROBE}/messages"
 BETWEEN_S = 0.5
 TRY_S = 0.5
 CLIENTS = 3
@@ -198,7 +202,8 @@ def failover(folder: Path) -> dict[str, float]:
     gaps = []
     with loaded(folder) as (nodes, taken):
         for number in range(KILLS):
-            leader = nodes[slots(nodes["one"])[0]["leader"]]
+            before = slots(nodes["one"])[SLOT]
+            leader = nodes[before["leader"]]
             others = [node for node in nodes.values() if node is not leader]
             # Not a wait: the clients are at work for so long.
             time.sleep(BETWEEN_S)
@@ -212,6 +217,8 @@ def failover(folder: Path) -> dict[str, float]:
             leader.reap()
             leader.start()
             until(lambda: all(is_whole(node) for node in nodes.values()))
+            if slots(nodes["one"])[SLOT]["epoch"] == before["epoch"]:
+                raise SystemExit(f"bench: {leader.name} was killed, and did not lead the topic")
     return {
         "value": max(*gaps, *(seconds for seconds, _ in taken.values())),
         "median_s": median(gaps),
