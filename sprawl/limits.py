@@ -762,6 +762,8 @@ LINK_TOLD_MAX: Final = 256
 
 # Replicas of each slot, in a cluster that has so many nodes with a disk.
 REPLICAS_WANTED_COUNT: Final = 3
+# Weight of each member on the ring: all count as ordinary machines.
+RING_WEIGHT: Final = 128
 # Nodes that have all slots: the replicas of each are some of them. As many as can vote.
 HOLDERS_COUNT_MAX: Final = 5
 # Bytes of one message with envelopes, and how many of them a peer gets in one turn of the loop.

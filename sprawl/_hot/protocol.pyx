@@ -556,7 +556,7 @@ cdef class Listener:
             self.give_up_late(now)
         for protocol in list(self.closing):
             if protocol.due_ns <= now:
-                protocol.abort()
+                protocol.dismiss()
         self.look_for_leaders()
         while self.away:
             protocol = self.away[0]
@@ -672,6 +672,8 @@ cdef class Protocol:
     # Bytes of answers that its client has not taken, while they are above the budget of its buffer.
     cdef Py_ssize_t unsent
     cdef long long take_by_ns
+    # What it had not taken when it was paused, of a stream that another node gives.
+    cdef Py_ssize_t paused_bytes
     cdef Py_ssize_t body_bytes
     cdef bint is_open
     cdef bint is_admitted
@@ -809,7 +811,7 @@ cdef class Protocol:
         if self.handler is not None:
             self.handler.write_paused()
         elif self.connection.is_streaming:
-            pass
+            self.paused_bytes = self.transport.get_write_buffer_size()
         elif self.reader is None or self.is_waiting:
             self.owe(self.transport.get_write_buffer_size())
         if self.ways is not None:
@@ -900,6 +902,13 @@ cdef class Protocol:
         """Closes now; what is queued is dropped."""
         if self.transport is not None:
             self.transport.abort()
+
+    def dismiss(self):
+        """The same for a client that takes or says nothing: a node that forwards for it drops it, too."""
+        if self.hops and not self.listener.is_draining:
+            self.transport.abort(dismisses=True)
+        else:
+            self.abort()
 
     # Steps
 
@@ -1029,6 +1038,9 @@ cdef class Protocol:
         del self.ways[way.node_id]
         if way is not self.way:
             return
+        if way.stream.is_dismissed and not self.is_taking_much():
+            self.dismiss()
+            return
         step = self.connection.lost(unseen, self.listener.now())
         self.way = None
         self.is_choked = False
@@ -1042,6 +1054,12 @@ cdef class Protocol:
             self.abort()
         else:
             self.go_on(step)
+
+    cdef bint is_taking_much(self):
+        """Whether its client is on its way through something large, of which the other node sees nothing."""
+        return self.is_paused and (
+            self.transport.get_write_buffer_size() <= self.paused_bytes - <Py_ssize_t>WRITE_PROGRESS_BYTES_MIN
+        )
 
     cpdef void choke(self, bint is_choked):
         """Stops asking the client for more while what it sent waits for another node."""
@@ -1234,7 +1252,7 @@ cdef class Protocol:
         """Drops a client that takes its answer too slowly: what waits for it is everybody's memory."""
         cdef Py_ssize_t left = self.transport.get_write_buffer_size()
         if left > self.unsent - <Py_ssize_t>WRITE_PROGRESS_BYTES_MIN:
-            self.abort()
+            self.dismiss()
         else:
             self.owe(left)
 

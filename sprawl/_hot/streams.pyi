@@ -23,14 +23,18 @@ class Stream:
     def is_open(self) -> bool:
         """Whether the other side may still send or take something."""
 
+    @property
+    def is_dismissed(self) -> bool:
+        """Whether the other node has dropped its client, which is not to be served by another one."""
+
     def write(self, data: bytes) -> None:
         """Sends bytes, or keeps them until there is credit."""
 
     def end(self) -> None:
         """Says that nothing more is written, once everything was sent."""
 
-    def reset(self) -> None:
-        """Ends the stream now; the sink is not told."""
+    def reset(self, *, dismisses: bool = False) -> None:
+        """Ends the stream now; the sink is not told. ``dismisses``: because of its client."""
 
     def pause(self) -> None:
         """Gives the other side no more credit."""

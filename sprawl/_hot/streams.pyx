@@ -64,6 +64,8 @@ cdef class Stream:
     cdef public object sink
     # Its other node asks another one in turn.
     cdef public bint is_relayed
+    # The other node has dropped its client, which is not to be served by another one.
+    cdef readonly bint is_dismissed
     cdef Streams bundle
     cdef unsigned int number
     # 0 on streams that we opened, YOURS on those of the other node.
@@ -101,9 +103,9 @@ cdef class Stream:
             if not self.backlog_bytes:
                 self.say_end()
 
-    def reset(self):
+    def reset(self, *, bint dismisses=False):
         if self.is_open:
-            self.bundle.add(RESET | self.mark, self.number, b"")
+            self.bundle.add(RESET | self.mark, self.number, b"\x01" if dismisses else b"")
             self.bundle.drop(self)
 
     def pause(self):
@@ -357,6 +359,7 @@ cdef class Streams:
             stream.sink.ended(stream.written - get(said, 8))
         elif kind == RESET:
             self.drop(stream)
+            stream.is_dismissed = len(data) > 0
             stream.sink.cut(0)
         else:
             raise LinkBroken(f"a record of kind {kind} with {len(data)} bytes is not known")

@@ -101,6 +101,7 @@ class _Exchange:
         self._start: Message | None = None
         self._is_chunked = False
         self._is_broken_off = False
+        self._end = b""
         self._has_body = request.method != "HEAD"
 
     @property
@@ -143,6 +144,10 @@ class _Exchange:
         assert not self._is_finished
         self._connection.write(chunk(data) if self._is_chunked else data)
 
+    def prepare_end(self, data: bytes) -> None:
+        """Has the body end in order with these bytes, should its task be cancelled while it waits for the client."""
+        self._end = data
+
     def break_off(self) -> None:
         """Says that this node gives no more of the body: one that reads it for a client asks another for the rest."""
         self._is_broken_off = self._connection.is_forwarded
@@ -173,7 +178,14 @@ class _Exchange:
 
     def abort(self) -> None:
         """The task was cancelled: nobody gets the rest of this answer."""
-        if not self._is_finished:
+        if self._is_finished:
+            return
+        if self._end:
+            # Without its last chunk, a node that forwards it would ask for more.
+            self.write(self._end)
+            self._asks_to_close = True
+            self._finish()
+        else:
             self._is_finished = True
             self._connection.close()
 

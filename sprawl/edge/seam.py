@@ -77,6 +77,9 @@ class Body(Protocol):
     def write(self, data: bytes) -> None:
         """Queues bytes of it, in the order of all calls; ``data`` is not empty."""
 
+    def prepare_end(self, data: bytes) -> None:
+        """Has it end in order with these bytes, should its task be cancelled while it waits for the client."""
+
     def break_off(self) -> None:
         """Says that this node gives no more of it: one that reads it for a client asks another for the rest."""
 
@@ -124,6 +127,9 @@ class Connection(Protocol):
 
     def abort(self) -> None:
         """Closes now; what is queued is dropped."""
+
+    def dismiss(self) -> None:
+        """The same for a client that takes or says nothing: a node that forwards for it drops it, too."""
 
 
 class Host(Protocol):

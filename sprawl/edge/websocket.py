@@ -193,7 +193,7 @@ class WebSocket:
         taken for dead.
         """
         if not self._was_heard and (self._has_pinged or not self.is_open):
-            self._connection.abort()
+            self._connection.dismiss()
             return
         self._has_pinged = not self._was_heard
         self._was_heard = False

@@ -4,6 +4,7 @@ import json
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from socket import create_connection
 from typing import Any, Final
 
 import httpx
@@ -11,7 +12,7 @@ import pytest
 from websockets.sync.client import connect
 
 from tests.cluster.conftest import DEADLINE_S, Nodes, ask, payloads, publish, until
-from tests.cluster.test_delivery import start
+from tests.cluster.test_delivery import start, subscribe
 from tests.cluster.test_replicas import stored
 from tests.faults.node import NodeProcess
 
@@ -132,3 +133,23 @@ def test_lines_that_come_through_another_node_outlive_a_leader_that_stops(nodes:
     answer = httpx.post(other.url + _MESSAGES, content=lines(), headers=headers, timeout=DEADLINE_S)
     assert [json.loads(line)["offset"] for line in answer.text.splitlines()] == [*range(1, 40)]
     assert payloads(other, "t") == [str(number) for number in range(40)]
+
+
+def test_a_consumer_that_reads_nothing_is_disconnected_at_any_node(nodes: Nodes) -> None:
+    made = start(nodes)
+    home, other = made["one"], made["two"]
+    subscribe(home, "t", on_full="disconnect", max_in_flight=8, lease_s=0.5)
+    for _ in range(8):
+        until(lambda: publish(home, "t", "x" * 1_000_000).status_code < 300)
+    path = "/v1/subscriptions/work"
+    request = f"GET {path}:pull?max_bytes=16777216 HTTP/1.1\r\nHost: n\r\nAccept: {_EVENTS}\r\n\r\n"
+    with create_connection(("127.0.0.1", other.port), timeout=DEADLINE_S) as stalled:
+        stalled.sendall(request.encode())
+        until(lambda: ask(home, path)["disconnected"])
+        last = b""
+        while data := stalled.recv(1 << 20):
+            last = (last + data)[-1_000:]
+            if last.endswith(b"\r\n0\r\n\r\n"):
+                break
+    assert b'"code":"consumer_stalled"' in last
+    assert ask(home, path)["disconnected"] == 1

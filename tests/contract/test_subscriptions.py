@@ -630,8 +630,11 @@ def test_a_stream_that_reads_nothing_is_cut(start: Start) -> None:
             "it is disconnected",
             lambda: ask(node, "/v1/subscriptions/work")["disconnected"] == 1,
         )
-        while stalled.recv(1 << 20):
-            pass
+        last = b""
+        while data := stalled.recv(1 << 20):
+            last = (last + data)[-1_000:]
+    # So a node that forwards it knows that there is no more.
+    assert b'"code":"consumer_stalled"' in last and last.endswith(b"\r\n0\r\n\r\n")
     assert len(_pull(node, "work", max_bytes=1 << 24, wait_s=WAIT_S)) > 0
 
 

@@ -141,6 +141,8 @@ class PlainConnection:
     def abort(self) -> None:
         self.is_closed = self.is_aborted = True
 
+    dismiss = abort
+
 
 class PlainWatcher:
     """Keeps who watches; ``wake`` calls them as the compiled side does once per tick.

@@ -52,6 +52,7 @@ class Stream:
         "_taken",
         "backlog_bytes",
         "high",
+        "is_dismissed",
         "is_open",
         "low",
         "number",
@@ -62,6 +63,7 @@ class Stream:
     def __init__(self, bundle: "Streams", number: int, mark: int) -> None:
         self.number = number
         self.is_open = True
+        self.is_dismissed = False
         self.backlog_bytes = 0
         self.high = 0
         self.low = 0
@@ -102,10 +104,10 @@ class Stream:
             if not self._backlog:
                 self._say_end()
 
-    def reset(self) -> None:
+    def reset(self, *, dismisses: bool = False) -> None:
         """Ends the stream now; the sink is not told."""
         if self.is_open:
-            self._bundle.add(Kind.RESET | self._mark, self.number, b"")
+            self._bundle.add(Kind.RESET | self._mark, self.number, b"\x01" * dismisses)
             self._bundle.drop(self)
 
     def pause(self) -> None:
@@ -321,6 +323,7 @@ class Streams:
             stream.sink.ended(stream.written - taken)
         elif kind == Kind.RESET:
             self.drop(stream)
+            stream.is_dismissed = bool(data)
             stream.sink.cut(0)
         else:
             raise LinkBroken(f"kind {kind} is not known")

@@ -732,7 +732,7 @@ fn this_node_may_be_who_goes_on_with_a_stream_and_nobody_is_waited_for_without_e
 }
 
 #[test]
-fn an_event_too_large_to_be_held_passes_and_takes_the_connection_with_it() {
+fn a_large_event_that_is_cut_is_asked_for_again() {
     let sse = "text/event-stream";
     let mut pair = Pair::new();
     pair.send(&stream("", sse));
@@ -740,15 +740,11 @@ fn an_event_too_large_to_be_held_passes_and_takes_the_connection_with_it() {
     let large = event(0).replace("data: 0", &format!("data: {}", "x".repeat(2 * WRITE_BUFFER_BYTES_MAX)));
     let whole = chunk(&large);
     let (part, rest) = whole.split_at(WRITE_BUFFER_BYTES_MAX + 1_000);
-    assert!(pair.answered(part.as_bytes()).len() > WRITE_BUFFER_BYTES_MAX);
-    let mut cut = Pair::new();
-    cut.send(&stream("", sse));
-    cut.answered((begin(sse, 0) + part).as_bytes());
-    let (step, seen) = cut.lost(0);
-    assert!(matches!(step, Step::Close) && seen.is_empty());
-    // Behind its end all is as before.
-    let (_, asked) = pair.go_on(&(rest.to_owned() + &chunk("id: ")));
-    assert!(asked.contains(&cursor(1)), "{asked}");
+    let (seen, asked) = pair.go_on(part);
+    assert!(seen.is_empty() && asked.contains(&cursor(0)), "{asked}");
+    assert_eq!(pair.answered((begin(sse, 0) + part).as_bytes()), "");
+    let (seen, asked) = pair.go_on(&(rest.to_owned() + &chunk("id: ")));
+    assert!(seen == whole && asked.contains(&cursor(1)), "{asked}");
 }
 
 const SWITCHED: &str = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nSprawl-Cursor: ";
@@ -888,10 +884,17 @@ fn a_websocket_with_which_nobody_can_go_on_is_told_to_connect_again() {
     let mut pair = opened(&[frame(2, &7u64.to_be_bytes())]);
     said(&mut pair, &masked(1, b"{\"cre"));
     assert_eq!(goodbye(&mut pair), (Some(0x88), Some(1012)));
-    // Inside another frame, and behind a goodbye, there is nothing to say.
-    let large = frame(1, &vec![b'x'; 2 * WRITE_BUFFER_BYTES_MAX]);
-    assert_eq!(goodbye(&mut opened(&[large[..WRITE_BUFFER_BYTES_MAX + 9].to_vec()])), (None, None));
+    // Behind a goodbye there is nothing to say.
     assert_eq!(goodbye(&mut opened(&[frame(8, b"")])), (None, None));
+}
+
+#[test]
+fn a_large_frame_that_is_cut_is_asked_for_again() {
+    let mut pair = opened(&[]);
+    let large = frame(1, &vec![b'x'; 2 * WRITE_BUFFER_BYTES_MAX]);
+    assert!(raw(&mut pair, &large[..WRITE_BUFFER_BYTES_MAX + 9]).is_empty());
+    let (seen, asked) = pair.go_on("");
+    assert!(seen.is_empty() && asked.contains(&cursor(5)), "{asked}");
 }
 
 #[test]

@@ -7,7 +7,6 @@ request waits a moment, then its client is told. Source: docs/design/forwarding.
 
 import asyncio
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import cast
 
 from sprawl._hot.streams import Stream, Streams
@@ -21,8 +20,7 @@ class Forwarding:
 
     ``send(node_id, body)`` puts a frame on the link's channel for forwarding; False without a link or
     credit. ``hurry(node_id)`` has the link write it before this turn of the loop ends. ``accept()`` makes the protocol of a connection, as a listening socket would.
-    ``table_epoch()`` is that of the slot table in use; ``is_behind(node_id)`` is told of a node that
-    routes by a newer one. Requests for a node without a link wait ``link_wait_s`` for one.
+    ``table_epoch()`` is that of the slot table in use. Requests for a node without a link wait ``link_wait_s`` for one.
     """
 
     def __init__(
@@ -33,7 +31,6 @@ class Forwarding:
         *,
         hurry: Callable[[str], None] = lambda _: None,
         table_epoch: Callable[[], int] = lambda: 0,
-        is_behind: Callable[[str], None] = lambda _: None,
         link_wait_s: float = FORWARD_LINK_WAIT_S,
     ) -> None:
         self._node_id = node_id
@@ -41,7 +38,6 @@ class Forwarding:
         self._new_protocol = accept
         self._hurry = hurry
         self._table_epoch = table_epoch
-        self._is_behind = is_behind
         self._loop = asyncio.get_running_loop()
         self._link_wait_s = link_wait_s
         self._peers = {node_id: self._new_streams(node_id)}
@@ -102,9 +98,7 @@ class Forwarding:
             self._flush(node_id, streams)
             self._hurry(node_id)
 
-        streams = Streams(
-            partial(self._accept, node_id), wake=wake, hurry=hurry, failed=self._failed
-        )
+        streams = Streams(self._accept, wake=wake, hurry=hurry, failed=self._failed)
         return streams
 
     def _give_up(self, node_id: str, streams: Streams) -> None:
@@ -123,11 +117,8 @@ class Forwarding:
                 streams.give_back(frame)
                 return
 
-    def _accept(
-        self, node_id: str, address: str, port: int, hops: int, table_epoch: int, stream: Stream
-    ) -> None:
-        if table_epoch > self._table_epoch():
-            self._is_behind(node_id)
+    def _accept(self, address: str, port: int, hops: int, _epoch: int, stream: Stream) -> None:
+        # A newer table is on its way already, with the agreement.
         protocol = cast("asyncio.Protocol", self._new_protocol())
         client = Client(address, port, hops)
         protocol.connection_made(VirtualTransport(client, stream, protocol, self._loop))

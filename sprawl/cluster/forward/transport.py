@@ -73,11 +73,11 @@ class VirtualTransport(asyncio.Transport):
         self._is_closing = True
         self._stream.end()
 
-    def abort(self) -> None:
-        """Closes now."""
+    def abort(self, *, dismisses: bool = False) -> None:
+        """Closes now; with ``dismisses`` the client's node asks nobody else for the rest."""
         if self._stream.is_open:
             self._is_closing = True
-            self._stream.reset()
+            self._stream.reset(dismisses=dismisses)
             self._loop.call_soon(self._protocol.connection_lost, None)
 
     # --- Sink of the stream ---

@@ -11,10 +11,9 @@ from typing import Final
 
 from sprawl._native import HashRing
 from sprawl.cluster.control.commands import SlotPlan
-from sprawl.limits import REPLICAS_WANTED_COUNT, SLOTS_COUNT
+from sprawl.limits import REPLICAS_WANTED_COUNT, RING_WEIGHT, SLOTS_COUNT
 
-# All machines count as ordinary ones; none holds a tenth more than its share.
-_WEIGHT: Final = 128
+# No machine holds a tenth more than its share.
 _EPSILON_PERMILLE: Final = 100
 
 
@@ -38,7 +37,7 @@ def ring_seats(holders: tuple[str, ...]) -> list[tuple[str, ...]]:
     """By slot the three that the ring names among ``holders``, in its order; all of them where there are no more."""
     if len(holders) <= REPLICAS_WANTED_COUNT:
         return [holders] * SLOTS_COUNT
-    ring = HashRing([(name, _WEIGHT) for name in holders])
+    ring = HashRing([(name, RING_WEIGHT) for name in holders])
     placed = ring.placement(REPLICAS_WANTED_COUNT, epsilon_permille=_EPSILON_PERMILLE)
     return [tuple([holders[at] for at in places]) for places in placed]
 

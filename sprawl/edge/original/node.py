@@ -4,12 +4,13 @@ In: calls. Out: the node, and its cluster as it knows it.
 """
 
 from collections.abc import Sequence
+from functools import lru_cache
 from hashlib import sha256
 from itertools import chain, islice
 
 from starlette.responses import Response
 
-from sprawl._native import slot_of
+from sprawl._native import HashRing, slot_of
 from sprawl.broker.find_topic import all_topics, listed_topics
 from sprawl.cluster.sight import ClusterSight, SlotSight
 from sprawl.edge.call import Call
@@ -17,7 +18,7 @@ from sprawl.edge.formats import go_duration, json_response, rfc3339
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.query import flag
 from sprawl.errors import error_for
-from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
+from sprawl.limits import RING_WEIGHT, SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import SystemSample
 
 WARNING_PERCENT = 90.0
@@ -100,7 +101,9 @@ async def dht(call: Call) -> Response:
         "topic_count": count,
         "topics": held,
         "topic_map": hashed,
-        "finger_table": {str(at): [node_id] for at, node_id in enumerate(cluster.node_ids)},
+        "finger_table": {
+            str(at): [node_id] for at, node_id in enumerate(_in_ring_order(tuple(cluster.node_ids)))
+        },
         "slots": SLOTS_COUNT,
         "epoch": cluster.table_epoch,
     }
@@ -160,3 +163,11 @@ def _details(call: Call, sample: SystemSample) -> dict[str, object]:
         },
         "features": {"metrics": True, "failure_detection": True, "health_monitoring": True},
     }
+
+
+@lru_cache(maxsize=1)
+def _in_ring_order(node_ids: tuple[str, ...]) -> list[str]:
+    """Members as a walk of the ring from slot 0 meets them."""
+    ring = HashRing([(node_id, RING_WEIGHT) for node_id in node_ids])
+    met = chain.from_iterable(ring.placement(1, epsilon_permille=0))
+    return [node_ids[at] for at in dict.fromkeys(chain(met, range(len(node_ids))))]

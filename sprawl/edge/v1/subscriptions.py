@@ -396,17 +396,26 @@ def _stream(call: Call, form: Form, asked: dict[str, Any]) -> Response:
 
 async def _pieces(call: Call, live: Live, ask: Ask) -> AsyncIterator[bytes]:
     loop = asyncio.get_running_loop()
+
+    def disconnect() -> None:
+        if call.answer is not None:
+            call.answer.prepare_end(_stalled(ask.form))
+        life.reschedule(loop.time())
+
     try:
         # Its end comes when the consumer stalls, if the subscription wants that.
         async with asyncio.timeout(None) as life:
-            live.connections[ask.consumer] = lambda: life.reschedule(loop.time())
+            live.connections[ask.consumer] = disconnect
             async for piece in _given(call, live, ask):
                 yield piece
     except TimeoutError:
-        stalled = Unavailable(STALLED, code="consumer_stalled")
-        yield _PROBLEMS[ask.form] % orjson.dumps(stalled.problem)
+        yield _stalled(ask.form)
     finally:
         live.connections.pop(ask.consumer, None)
+
+
+def _stalled(form: Form) -> bytes:
+    return _PROBLEMS[form] % orjson.dumps(Unavailable(STALLED, code="consumer_stalled").problem)
 
 
 class _Outlet:

@@ -1,11 +1,12 @@
 //! Events and lines on their way through this node: what passes ends with a whole one.
 //!
-//! In: chunks of another node's answer. Out: chunks for the client, and where they have come to. Invariant: only an event above
-//! `HELD_BYTES_MAX` passes in parts. Design: `docs/design/forwarding.md`.
+//! In: chunks of another node's answer. Out: chunks for the client, and where they have come to. Invariant: no event passes in
+//! parts. Design: `docs/design/forwarding.md`.
 
 use super::lasting::{Place, HELD_BYTES_MAX};
 use crate::http::chunked::{Decoder, Progress};
 use crate::http::response;
+use crate::limits::WRITE_BUFFER_BYTES_MAX;
 use memchr::{memchr, memmem};
 
 /// A stream of them.
@@ -15,8 +16,6 @@ pub(super) struct Events {
     decoder: Decoder,
     /// One without its end.
     held: Vec<u8>,
-    /// Some of it has passed already.
-    is_torn: bool,
 }
 
 impl Events {
@@ -24,7 +23,7 @@ impl Events {
     pub fn of(content_type: &str) -> Option<Self> {
         let is_sse = content_type.starts_with("text/event-stream");
         let is_known = is_sse || content_type.starts_with("application/x-ndjson");
-        let begun = || Self { is_sse, decoder: Decoder::new(), held: Vec::new(), is_torn: false };
+        let begun = || Self { is_sse, decoder: Decoder::new(), held: Vec::new() };
         is_known.then(begun)
     }
 
@@ -33,10 +32,9 @@ impl Events {
         self.decoder = Decoder::new();
     }
 
-    /// Nobody does. `false` when the client has a part of one.
-    pub fn break_off(&mut self) -> bool {
-        self.held.clear();
-        !self.is_torn
+    /// Nobody does.
+    pub fn break_off(&mut self) {
+        self.held = Vec::new();
     }
 
     /// Passes on those that are whole; `None` for what is none.
@@ -46,13 +44,11 @@ impl Events {
         let progress = self.decoder.decode(data, &mut self.held, usize::MAX).ok()?;
         let whole =
             memmem::rfind(&self.held[from..], self.end()).map_or(0, |at| from + at + self.end().len());
-        self.let_go(if progress.done { self.held.len() } else { whole }, false, place, out);
+        self.let_go(if progress.done { self.held.len() } else { whole }, place, out);
         if progress.done {
             response::end_chunks(out);
-        } else if self.held.len() > HELD_BYTES_MAX {
-            self.let_go(self.held.len() - 1, true, place, out);
         }
-        Some(progress)
+        (self.held.len() <= HELD_BYTES_MAX).then_some(progress)
     }
 
     const fn end(&self) -> &'static [u8] {
@@ -63,23 +59,21 @@ impl Events {
         }
     }
 
-    fn let_go(&mut self, length: usize, is_torn: bool, place: &mut Place, out: &mut Vec<u8>) {
+    fn let_go(&mut self, length: usize, place: &mut Place, out: &mut Vec<u8>) {
         if length > 0 {
             self.follow(&self.held[..length], place);
             response::chunk(out, &self.held[..length]);
             self.held.drain(..length);
-            self.is_torn = is_torn;
+            self.held.shrink_to(WRITE_BUFFER_BYTES_MAX);
         }
     }
 
     fn follow(&self, mut events: &[u8], place: &mut Place) {
-        // What has begun before was followed then.
-        let mut is_old = self.is_torn;
         while !events.is_empty() {
             let length = memmem::find(events, self.end()).map_or(events.len(), |at| at + self.end().len());
             let (event, rest) = events.split_at(length);
             events = rest;
-            if !std::mem::take(&mut is_old) && self.follow_one(event, place) {
+            if self.follow_one(event, place) {
                 place.count(1);
             }
         }

@@ -1,7 +1,7 @@
 //! Answers without end that another node gives, and how the next one goes on with them.
 //!
 //! In: the answer of that node, and of whoever is asked for the rest once it is lost. Out: the bytes for the client. Invariants: the
-//! client sees one head, each message of a topic once, and nothing in two parts but what is very large. Design:
+//! client sees one head, each message of a topic once, and no event or frame in two parts. Design:
 //! `docs/design/forwarding.md`.
 
 use super::again::{is_pull, read_on};
@@ -13,11 +13,11 @@ use super::{route, Hot};
 use crate::cursor::{self, Entry};
 use crate::http::head;
 use crate::ids::{MessageId, Position};
-use crate::limits::{LEADER_PAUSE_NS, WRITE_BUFFER_BYTES_MAX};
+use crate::limits::{LEADER_PAUSE_NS, PAYLOAD_BYTES_MAX};
 use memchr::memchr;
 
-/// Bytes of an event or a frame that wait for its end. What is larger passes as it comes, and ends the client's connection when it is cut.
-pub(super) const HELD_BYTES_MAX: usize = WRITE_BUFFER_BYTES_MAX;
+/// Bytes of an event or a frame that wait for its end: more than any message has, though JSON may take six for each of its own.
+pub(super) const HELD_BYTES_MAX: usize = 8 * PAYLOAD_BYTES_MAX;
 
 /// For how long a node has to go on with an answer, to be asked for another such time when it is lost, ns.
 const SERVED_NS: i64 = 5_000_000_000;
@@ -155,7 +155,10 @@ impl Lasting {
         }
         self.stage = Stage::Lost;
         match &mut self.form {
-            Form::Events(events) => events.break_off() && self.place.left != Some(0),
+            Form::Events(events) => {
+                events.break_off();
+                self.place.left != Some(0)
+            }
             Form::Socket(socket) => socket.break_off(self.place.is_topic, out),
         }
     }

@@ -8,6 +8,7 @@ use super::encode::write_frame;
 use super::lasting::{Place, HELD_BYTES_MAX};
 use crate::credit::{Allowance, CREDIT_MAX};
 use crate::http::response::{write_problem, Refusal};
+use crate::limits::WRITE_BUFFER_BYTES_MAX;
 use crate::problem::{Code, Outcome, Problem};
 use serde_json::{json, Value};
 
@@ -73,8 +74,8 @@ impl<'a> Frame<'a> {
 }
 
 impl Frames {
-    /// Passes on those that are whole, each seen once.
-    fn pass(&mut self, data: &[u8], out: &mut Vec<u8>, mut see: impl FnMut(Frame<'_>)) {
+    /// Passes on those that are whole or above `held_max`, each seen once.
+    fn pass(&mut self, data: &[u8], held_max: usize, out: &mut Vec<u8>, mut see: impl FnMut(Frame<'_>)) {
         let (begun, data) = data.split_at(self.left.min(data.len()));
         if !self.is_void {
             out.extend_from_slice(begun);
@@ -85,7 +86,7 @@ impl Frames {
         let mut end = 0;
         while let Some(frame) = Frame::at(&self.held[end..]) {
             let there = self.held.len() - end;
-            if frame.length > there && there <= HELD_BYTES_MAX {
+            if frame.length > there && there <= held_max {
                 break;
             }
             see(frame);
@@ -94,6 +95,9 @@ impl Frames {
         }
         out.extend_from_slice(&self.held[..end]);
         self.held.drain(..end);
+        if end > 0 {
+            self.held.shrink_to(WRITE_BUFFER_BYTES_MAX);
+        }
     }
 }
 
@@ -119,7 +123,7 @@ impl Socket {
     /// Passes on what the other node gives.
     pub fn give(&mut self, data: &[u8], place: &mut Place, out: &mut Vec<u8>) {
         let mut given = std::mem::take(&mut self.given);
-        given.pass(data, out, |frame| {
+        given.pass(data, HELD_BYTES_MAX, out, |frame| {
             let is_message = match frame.opcode {
                 // Messages are shared by those who read them, and so never packed.
                 TEXT if !frame.is_packed && place.follow_object(frame.payload) => true,
@@ -152,7 +156,8 @@ impl Socket {
     /// Passes on what the client says.
     pub fn hear(&mut self, data: &[u8], out: &mut Vec<u8>) {
         let mut heard = std::mem::take(&mut self.heard);
-        heard.pass(data, out, |frame| match frame.opcode {
+        // A command that is cut gets a problem, so a client cannot have this node keep much.
+        heard.pass(data, WRITE_BUFFER_BYTES_MAX, out, |frame| match frame.opcode {
             TEXT | BINARY => {
                 if let Some((messages, bytes)) = grant_of(&frame) {
                     self.allowance.grant(messages, bytes);

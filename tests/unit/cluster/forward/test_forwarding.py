@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from typing import cast
+from typing import Any, cast
 
 import httpx
 import pytest
@@ -280,6 +280,10 @@ class Socket(asyncio.Transport):
     def __init__(self) -> None:
         super().__init__({"peername": ("127.0.0.1", 1)})
         self.out = bytearray()
+        self.is_aborted = False
+
+    def abort(self) -> None:
+        self.is_aborted = True
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self.out += data
@@ -317,6 +321,27 @@ async def test_a_client_that_was_slow_while_another_node_was_asked_gets_all(pair
         await until(lambda count=count: client.out.count(payload) == count)
         protocol.resume_writing()
         await until(lambda count=count: client.out.count(b"HTTP/1.1 503") == count)
+    protocol.connection_lost(None)
+
+
+@pytest.mark.parametrize("is_taking", [False, True])
+async def test_a_client_that_its_leader_drops_is_dropped_unless_it_takes_something_large(
+    pair: Pair, is_taking: bool
+) -> None:
+    await pair.http.post(MESSAGES, content=b"x" * 1_000_000)
+    there: list[Any] = []
+    pair.b.forwarding._new_protocol = lambda: there.append(pair.b.listener.factory()) or there[-1]
+    client, protocol = Socket(), cast("asyncio.Protocol", pair.a.listener.factory())
+    protocol.connection_made(client)
+    head = f"GET {MESSAGES}?from=earliest HTTP/1.1\r\nHost: a\r\nAccept: text/event-stream\r\n\r\n"
+    protocol.data_received(head.encode())
+    await until(lambda: len(client.out) > 1_000_000)
+    protocol.pause_writing()
+    if is_taking:
+        del client.out[:500_000]
+    there[0].dismiss()
+    await until(lambda: client.is_aborted or len(there) > 1)
+    assert client.is_aborted != is_taking
     protocol.connection_lost(None)
 
 

@@ -92,10 +92,11 @@ def play(module: Any, seed: int) -> list[object]:
         elif act == 8 and rng.random() < 0.3:
             rng.choice(streams).end()
         elif act == 9 and rng.random() < 0.3:
-            rng.choice(streams).reset()
+            rng.choice(streams).reset(dismisses=rng.random() < 0.5)
         else:
             two.bring()
         two.told.append((two.one.count, two.two.count, [s.backlog_bytes for s in streams]))
+        two.told.append([stream.is_dismissed for stream in streams])
     two.one.cut()
     return two.told
 
