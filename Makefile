@@ -2,7 +2,7 @@
 .PHONY: help run test lint build bench perf sim faults fuzz wheel image docs
 help:   ; @sed -n 's/^\([a-z]*\): .* \{2,\}# /  make \1\t/p' Makefile
 run:    ; @exec scripts/run.sh    # set everything up and start a node on the defaults
-test:   ; @scripts/test.sh    # set everything up and run every test; T='-k name' passes options to pytest
+test:   ; @scripts/test.sh    # set everything up and run the tests; SPRAWL_TESTS=all with the long ones, T='-k name' passes options to pytest
 lint:   ; @scripts/lint.sh    # formats, types, clippy, stubs against binaries, import directions
 build:  ; @scripts/setup.sh dev    # environment with the development tools, both extensions, nothing else
 bench:  ; @scripts/bench.sh   # how fast is it now, beside its peers

@@ -5,17 +5,19 @@
 #   scripts/minio.sh status [FOLDER]         the same lines of a running one; exit 3 when none runs
 #   scripts/minio.sh stop [FOLDER]           ends it; its data stay in FOLDER/data
 #   scripts/minio.sh find                    prints the program's path, building nothing; exit 77 when there is none
-#   scripts/minio.sh build                   prints the program's path, after building it where Go is
+#   scripts/minio.sh build                   prints the program's path, after getting it where micromamba or Go is
 #
 # FOLDER (build/minio) holds data, log and process id, so that several servers can run; PORT is a free one if not given.
-# The program is the first of: $MINIO_BIN, minio on PATH, the cache, one built into the cache by `go install` (about four
-# minutes on two cores, once). Where none can be had: exit 77 and one line.
+# The program is the first of: $MINIO_BIN, minio on PATH, the cache, conda-forge's put into the cache by micromamba (seconds), one built
+# there by `go install` (about four minutes on two cores, once). Where none can be had: exit 77 and one line.
 set -euo pipefail
 started_in=$PWD
 . "$(dirname "$0")/lib.sh"
 
 PIN=v0.0.0-20260212201848-7aac2a2c5b7c # upstream's last; it is frozen there
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/sprawl/minio-$PIN
+RELEASE=2025.01.20.14.49.07 # conda-forge's last
+INSTALLED=${CACHE%/*}/minio-$RELEASE
 READY_S=60 # it takes half a second on an idle machine
 
 lacking() {
@@ -31,15 +33,25 @@ find_program() {
     :
   elif [ -x "$CACHE" ]; then
     echo "$CACHE"
+  elif [ -x "$INSTALLED/bin/minio" ]; then
+    echo "$INSTALLED/bin/minio"
   else
     return 1
   fi
 }
 
+install_program() { # prints nothing; fails where it cannot be had this way
+  command -v micromamba >/dev/null || return 1
+  mkdir -p "${CACHE%/*}"
+  micromamba create --yes --prefix "$INSTALLED" --channel conda-forge "minio-server=$RELEASE" >"$INSTALLED.log" 2>&1 && return
+  say "micromamba did not install MinIO, see $INSTALLED.log"
+  return 1
+}
+
 build_program() { # prints nothing; afterwards CACHE is the program
   local folder log
   command -v go >/dev/null ||
-    lacking "set MINIO_BIN, put minio on PATH, or install Go (https://go.dev/dl, Debian: apt install golang)"
+    lacking "set MINIO_BIN, put minio on PATH, or install micromamba, or install Go (https://go.dev/dl, Debian: apt install golang)"
   mkdir -p "${CACHE%/*}"
   if command -v flock >/dev/null; then # one build at a time; whoever waited finds it done
     exec 9>"$CACHE.lock"
@@ -60,8 +72,8 @@ build_program() { # prints nothing; afterwards CACHE is the program
 
 program() {
   find_program && return
-  build_program
-  echo "$CACHE"
+  install_program || build_program
+  find_program
 }
 
 free_port() {
@@ -129,7 +141,7 @@ case $verb in
   start) start "${3:-}" ;;
   stop) stop ;;
   status) is_running && cat "$folder/access" || { echo "no MinIO runs in $folder" >&2; exit 3; } ;;
-  find) find_program || lacking "none in \$MINIO_BIN, on PATH or in the cache (scripts/minio.sh build; needs Go)" ;;
+  find) find_program || lacking "none in \$MINIO_BIN, on PATH or in the cache (scripts/minio.sh build; needs micromamba or Go)" ;;
   build) program ;;
   *) die "usage: scripts/minio.sh start|stop|status [FOLDER] [PORT] | find | build" ;;
 esac

@@ -2,7 +2,8 @@
 # Sets everything up, then runs the Rust tests and the Python tests. T='-k name' passes options on to pytest alone.
 #
 # What this machine lacks is named in one block at the end, "not run, because …"; with SPRAWL_REQUIRE=all (or a comma
-# list of names) a missing thing fails its tests instead.
+# list of names) a missing thing fails its tests instead. So are the longest scenarios, which would take this beyond a quarter of an
+# hour on two cores: SPRAWL_TESTS=all runs them, too.
 set -euo pipefail
 here=$(dirname "$0")
 . "$here/lib.sh"
@@ -13,6 +14,9 @@ if [ -n "${T:-}" ]; then
   # shellcheck disable=SC2086 # T holds several options
   exec "$VENV/bin/python" -m pytest $T
 fi
+
+export SPRAWL_TESTS=${SPRAWL_TESTS:-short}
+[[ $SPRAWL_TESTS == short || $SPRAWL_TESTS == all ]] || die "SPRAWL_TESTS is short or all, not $SPRAWL_TESTS"
 
 # The Rust tests need nothing of the set-up, whose longest step uses one core.
 require_compiler
@@ -32,7 +36,7 @@ end_rust() {
 }
 trap end_rust EXIT
 scripts/setup.sh dev
-# The first time this takes minutes; what is lacking the block at the end says.
+# The first time this may take minutes; what is lacking the block at the end says.
 scripts/minio.sh build >/dev/null || true
 
 run_tests() { shift && "$VENV/bin/python" -m pytest "$@"; }

@@ -1,6 +1,7 @@
 """Marker ``needs`` and the closing block that names what this machine lacked; what holds for all draws.
 
 ``SPRAWL_REQUIRE=all`` (or a comma list of names) turns each missing thing into a failure of the tests that need it.
+``SPRAWL_TESTS=short``, which ``make test`` sets unless it is ``all``, leaves out what is marked ``long``, and says so there.
 The seed that pytest names in its first lines repeats the order of a run and what it drew (``T=--randomly-seed=N make
 test``); hypothesis says itself how its example is repeated.
 """
@@ -34,6 +35,10 @@ os.environ.pop("SSL_CERT_FILE", None)
 os.environ["SSL_CERT_DIR"] = ssl.get_default_verify_paths().openssl_capath
 
 _missing: Counter[tuple[str, str]] = Counter()
+_LONG = (
+    "long",
+    "they take seconds of a processor each; SPRAWL_TESTS=all make test runs them, as CI does",
+)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -67,16 +72,22 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", f"needs(*names): runs only where the machine has these; names: {names}"
     )
+    config.addinivalue_line("markers", "long: left out where SPRAWL_TESTS is short")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Refuses a name that nobody can find: such a test would be skipped for ever."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Leaves long tests out of a short run; refuses a name that nobody can find: such a test would be skipped for ever."""
     for item in items:
         for marker in item.iter_markers("needs"):
             if unknown := set(marker.args) - FINDERS.keys():
                 raise pytest.UsageError(
                     f"{item.nodeid} needs {sorted(unknown)}; known: {sorted(FINDERS)}"
                 )
+    long = [item for item in items if item.get_closest_marker("long")]
+    if long and os.environ.get("SPRAWL_TESTS") == "short":
+        config.hook.pytest_deselected(items=long)
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
+        _missing[_LONG] = len(long)
 
 
 def pytest_collection_finish() -> None:

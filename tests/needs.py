@@ -338,7 +338,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "go": (go, "no go on PATH (https://go.dev/dl, Debian: apt install golang)"),
     "minio": (
         minio,
-        "no MinIO server (scripts/minio.sh build, which needs Go; or MINIO_BIN=path); not proven: M1, M2, M4, M5",
+        "no MinIO server (scripts/minio.sh build, which needs micromamba or Go; or MINIO_BIN=path); not proven: M1, M2, M4, M5",
     ),
     "s3s-fs": (
         s3s_fs,

@@ -3,6 +3,7 @@
 from datetime import UTC, datetime, timedelta
 
 import httpx
+import pytest
 
 from tests.cluster.conftest import Nodes, ask, publish, until
 from tests.faults.node import NodeProcess
@@ -22,6 +23,7 @@ def is_ahead(node: NodeProcess) -> bool:
     return node_time - datetime.now(UTC) > timedelta(hours=23)
 
 
+@pytest.mark.long
 def test_a_leader_whose_clock_is_a_day_ahead_has_nobody_remove_messages(nodes: Nodes) -> None:
     first = nodes.start("one")
     assert publish(first, "other", "before").status_code == 201
@@ -52,6 +54,7 @@ def test_a_leader_whose_clock_is_a_day_ahead_has_nobody_remove_messages(nodes: N
         assert [message["payload"] for message in page["messages"]] == ["here"], node.name
 
 
+@pytest.mark.long
 def test_who_has_another_time_than_the_others_does_not_lead_for_long(nodes: Nodes) -> None:
     first = nodes.start("one")
     all_nodes = [first, nodes.start("two", first), nodes.start("three", first)]

@@ -54,6 +54,7 @@ def move_all(made: Sequence[NodeProcess]) -> None:
         until(lambda node=node: is_moved(node))
 
 
+@pytest.mark.long
 def test_three_nodes_get_a_cloud_tier_one_after_another(nodes: Nodes, tmp_path: Path) -> None:
     objects, wrong = tmp_path / "objects", tmp_path / "wrong"
     a = nodes.start("a")
@@ -88,6 +89,7 @@ def test_three_nodes_get_a_cloud_tier_one_after_another(nodes: Nodes, tmp_path: 
         c.start()
 
 
+@pytest.mark.long
 def test_two_nodes_begin_at_once_though_the_leader_has_dropped_what_the_other_has(
     nodes: Nodes, tmp_path: Path
 ) -> None:

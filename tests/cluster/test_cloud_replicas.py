@@ -22,6 +22,7 @@ from tests.faults.node import NodeProcess, StartFailed
 
 @pytest.mark.needs("duckdb")
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_leaders_that_die_while_they_move_leave_each_message_in_the_bucket_once(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -40,6 +41,7 @@ def test_leaders_that_die_while_they_move_leave_each_message_in_the_bucket_once(
     assert cluster.in_bucket() == (count, count)
 
 
+@pytest.mark.long
 def test_nodes_that_begin_together_with_a_cloud_tier_hold_everything_at_once(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -93,6 +95,7 @@ def move(home: NodeProcess, objects: Path, count: int) -> None:
     until(is_moved)
 
 
+@pytest.mark.long
 def test_nodes_from_before_a_restore_leave_the_bucket_to_the_restored_ones(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -137,6 +140,7 @@ def test_nodes_from_before_a_restore_leave_the_bucket_to_the_restored_ones(
     assert payloads(joined, "a") == ["before", "and on", "after"]
 
 
+@pytest.mark.long
 def test_nodes_that_were_given_up_leave_the_bucket_to_the_last_of_three(
     nodes: Nodes, tmp_path: Path
 ) -> None:
@@ -167,6 +171,7 @@ def test_nodes_that_were_given_up_leave_the_bucket_to_the_last_of_three(
     assert payloads(new, "a") == ["before", "after"]
 
 
+@pytest.mark.long
 def test_the_last_node_does_not_found_a_cluster_without_what_only_the_bucket_has(
     nodes: Nodes, tmp_path: Path
 ) -> None:

@@ -114,6 +114,7 @@ def lose_the_first(containers: list[Container]) -> None:
         until(lambda node=node: "node1" not in ask(node, "/status")["cluster_members"])
 
 
+@pytest.mark.long
 def test_the_seed_joins_anew_after_it_lost_its_volume_and_was_removed(
     containers: list[Container],
 ) -> None:
@@ -132,6 +133,7 @@ def test_the_seed_joins_anew_after_it_lost_its_volume_and_was_removed(
 
 
 @pytest.mark.parametrize("has_taken", [False, True])
+@pytest.mark.long
 def test_a_second_cluster_that_the_seed_founded_unseen_ends_once_it_is_found(
     containers: list[Container], has_taken: bool
 ) -> None:

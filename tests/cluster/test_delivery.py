@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 import httpx
+import pytest
 
 from sprawl._native import slot_of
 from sprawl.clock import SystemClock
@@ -89,6 +90,7 @@ def _is_answered(node: NodeProcess, path: str, body: dict[str, Any], status: int
     return httpx.post(f"{node.url}{path}", json=body, timeout=60).status_code == status
 
 
+@pytest.mark.long
 def test_a_pattern_has_the_topics_of_three_leaders_also_when_the_home_is_lost(nodes: Nodes) -> None:
     made = start(nodes, "spread")
     home, other = made["one"], made["two"]

@@ -58,6 +58,7 @@ def test_a_second_node_that_is_killed_is_not_missed(nodes: Nodes) -> None:
 
 
 @pytest.mark.parametrize("name", ["two", ""])
+@pytest.mark.long
 def test_a_second_node_comes_back_without_its_directory(nodes: Nodes, name: str) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first, SPRAWL_NODE_ID=name, **DOOR)
@@ -175,6 +176,7 @@ def slots(node: NodeProcess) -> list[dict[str, Any]]:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.long
 def test_when_two_of_five_die_at_once_all_topics_go_on_with_the_leader_that_is_left(
     nodes: Nodes,
 ) -> None:
@@ -200,6 +202,7 @@ def test_when_two_of_five_die_at_once_all_topics_go_on_with_the_leader_that_is_l
     until(takes_all, 120)
 
 
+@pytest.mark.long
 def test_who_was_away_when_a_member_came_does_not_call_it_removed(nodes: Nodes) -> None:
     first = nodes.start("one")
     second, third = nodes.start("two", first), nodes.start("three", first)

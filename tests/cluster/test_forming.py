@@ -67,6 +67,7 @@ def test_a_second_node_waits_for_the_first_and_answers_meanwhile(nodes: Nodes) -
     assert members(first) == ["one", "two"]
 
 
+@pytest.mark.long
 def test_a_node_that_was_killed_while_it_founded_a_cluster_founds_it_at_its_next_start(
     nodes: Nodes,
 ) -> None:
@@ -171,6 +172,7 @@ def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes) -> None:
     until(lambda: [takes(node) for node in twins].count(True) == 1)
 
 
+@pytest.mark.long
 def test_a_node_that_lost_its_disk_founds_no_second_cluster(nodes: Nodes) -> None:
     """All have the first as their only seed, itself among them."""
     ports = nodes.make("one")
@@ -209,6 +211,7 @@ def test_a_seed_that_lost_its_disk_is_refused_at_another_address_too(nodes: Node
     assert publish(first, "t", "lost").status_code == 503
 
 
+@pytest.mark.long
 def test_a_node_that_comes_back_empty_does_not_lead_as_it_once_did(nodes: Nodes) -> None:
     """It learns anew what was agreed on, from when it was alone: that counts for nobody."""
     first = nodes.start("one")
@@ -238,6 +241,7 @@ def test_a_node_that_comes_back_empty_does_not_lead_as_it_once_did(nodes: Nodes)
 
 
 @pytest.mark.parametrize("has_new_id", [False, True])
+@pytest.mark.long
 def test_a_lone_node_that_lost_its_disk_ends_when_its_cluster_calls(
     nodes: Nodes, has_new_id: bool
 ) -> None:

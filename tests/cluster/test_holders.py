@@ -90,6 +90,7 @@ def clients() -> Iterator[_Clients]:
         yield _Clients(http)
 
 
+@pytest.mark.long
 def test_a_fourth_node_takes_part_and_two_others_may_be_lost_one_after_the_other(
     nodes: Nodes, clients: _Clients
 ) -> None:

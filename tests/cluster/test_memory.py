@@ -52,6 +52,7 @@ def has_all(node: NodeProcess, publisher: Publisher) -> bool:
     return count == len(publisher.sent)
 
 
+@pytest.mark.long
 def test_quorum_is_the_default_and_survives_who_leads(three: list[NodeProcess]) -> None:
     receipt = publish(three[1], "other", "0")
     assert receipt.headers["Sprawl-Durability"] == "quorum"
@@ -79,6 +80,7 @@ def test_quorum_is_the_default_and_survives_who_leads(three: list[NodeProcess]) 
 
 
 @pytest.mark.parametrize("lose", [lose_memory, lose_directory])
+@pytest.mark.long
 def test_who_lost_everything_gets_it_from_the_others_and_counts_again(
     three: list[NodeProcess], lose: Callable[[NodeProcess], None]
 ) -> None:
@@ -100,6 +102,7 @@ def test_who_lost_everything_gets_it_from_the_others_and_counts_again(
     assert payloads(lost, "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_when_all_lost_their_memory_they_go_on_with_nothing(three: list[NodeProcess]) -> None:
     for node in three:
         node.kill()
@@ -118,6 +121,7 @@ def test_when_all_lost_their_memory_they_go_on_with_nothing(three: list[NodeProc
     assert payloads(left[1], "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_the_last_one_that_is_left_founds_a_cluster_with_its_messages(
     three: list[NodeProcess],
 ) -> None:
@@ -147,6 +151,7 @@ def test_what_was_there_before_the_others_stays_on_one_node_until_that_starts_ag
     assert payloads(first, "t") == ["after"]
 
 
+@pytest.mark.long
 def test_a_replica_does_not_change_to_disks_unnoticed(three: list[NodeProcess]) -> None:
     node = three[2]
     node.stop()

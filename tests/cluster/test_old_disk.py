@@ -82,6 +82,7 @@ def why_not_ready(node: NodeProcess) -> str:
 
 
 @pytest.mark.parametrize("kind", ["disk", "memory", "cloud"])
+@pytest.mark.long
 def test_an_old_disk_is_set_aside_and_its_node_gets_all_anew(
     nodes: Nodes, tmp_path: Path, kind: str
 ) -> None:
@@ -116,6 +117,7 @@ def test_an_old_disk_is_set_aside_and_its_node_gets_all_anew(
         assert payloads(node, "t") == published.sent
 
 
+@pytest.mark.long
 def test_it_is_killed_after_each_step_and_goes_on(nodes: Nodes) -> None:
     made = three_of(nodes)
     one, two, three = made
@@ -138,6 +140,7 @@ def test_it_is_killed_after_each_step_and_goes_on(nodes: Nodes) -> None:
 
 
 @pytest.mark.parametrize("comes", ["the right disk", "the third node"])
+@pytest.mark.long
 def test_it_waits_and_does_not_vote_while_only_who_is_away_has_everything(
     nodes: Nodes, comes: str
 ) -> None:
@@ -198,6 +201,7 @@ def test_a_copy_that_waits_ends_when_the_node_is_back_with_its_right_disk(
     assert Publisher().publish(three)
 
 
+@pytest.mark.long
 def test_one_of_two_is_refused_and_its_right_disk_still_counts(nodes: Nodes) -> None:
     one = nodes.start("one")
     two = nodes.start("two", one)
@@ -218,6 +222,7 @@ def test_one_of_two_is_refused_and_its_right_disk_still_counts(nodes: Nodes) -> 
     assert payloads(two, "t") == ["0"]
 
 
+@pytest.mark.long
 def test_one_of_two_that_had_left_all_to_the_other_one_gets_it_anew(nodes: Nodes) -> None:
     one = nodes.start("one")
     two = nodes.start("two", one)
@@ -233,6 +238,7 @@ def test_one_of_two_that_had_left_all_to_the_other_one_gets_it_anew(nodes: Nodes
     assert payloads(two, "t") == ["0"]
 
 
+@pytest.mark.long
 def test_a_disk_from_before_its_node_was_removed_is_an_old_one(nodes: Nodes) -> None:
     made = three_of(nodes)
     one, two, three = made

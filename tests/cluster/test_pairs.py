@@ -85,6 +85,7 @@ class Retrying:
         assert not self._thread.is_alive()
 
 
+@pytest.mark.long
 def test_each_stops_in_turn_and_nobody_asks_more_than_twice(pair: Pair, tmp_path: Path) -> None:
     plan = Plan(topics=1, producers=1, readers=2, pace_s=0.02, answer_s=20)
     with History(tmp_path / "history.jsonl") as history:
@@ -115,6 +116,7 @@ def test_each_stops_in_turn_and_nobody_asks_more_than_twice(pair: Pair, tmp_path
 
 
 @pytest.mark.parametrize("starts_first", ["who stopped last", "who stopped first"])
+@pytest.mark.long
 def test_both_stop_and_who_stopped_last_has_everything(pair: Pair, starts_first: str) -> None:
     first, last = random.Random(starts_first).sample(pair, 2)
     publish(first, "t", "0")
@@ -192,6 +194,7 @@ def remove(node: NodeProcess, name: str) -> httpx.Response:
     return httpx.post(f"{node.url}/v1/cluster/members/{name}:remove?force=true", timeout=60)
 
 
+@pytest.mark.long
 def test_one_is_lost_for_good_and_the_other_one_goes_on_alone(pair: Pair) -> None:
     lost, left = pair
     publish(left, "t", "0")
@@ -236,6 +239,7 @@ def test_who_leads_is_removed_and_lost_at_once_and_the_other_one_is_told_to_go_o
 
 
 @pytest.mark.parametrize("asked", [0, 1])
+@pytest.mark.long
 def test_who_leads_is_removed_and_the_other_one_goes_on_alone(pair: Pair, asked: int) -> None:
     leader = ask(pair[0], "/v1/cluster")["leader"]
     gone, left = pair if pair[0].node_id == leader else pair[::-1]
@@ -247,6 +251,7 @@ def test_who_leads_is_removed_and_the_other_one_goes_on_alone(pair: Pair, asked:
     assert payloads(left, "t") == ["a", "b"]
 
 
+@pytest.mark.long
 def test_one_loses_its_disk_and_comes_back_as_a_new_node(pair: Pair) -> None:
     left, lost = pair
     publish(left, "t", "0")

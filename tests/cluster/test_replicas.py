@@ -255,6 +255,7 @@ def test_a_subscription_goes_on_where_it_was(three: list[NodeProcess]) -> None:
     assert [message["payload"] for message in (*given, *rest)] == ["0", "1", "2", "3"]
 
 
+@pytest.mark.long
 def test_all_are_killed_at_once_and_come_back(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     for node in three * 5:
@@ -270,6 +271,7 @@ def test_all_are_killed_at_once_and_come_back(three: list[NodeProcess]) -> None:
         assert payloads(node, "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_who_is_needed_for_a_majority_is_not_removed(three: list[NodeProcess]) -> None:
     one, two, three_ = three
     three_.kill()
@@ -286,6 +288,7 @@ def test_who_is_needed_for_a_majority_is_not_removed(three: list[NodeProcess]) -
     assert Publisher().publish(two)
 
 
+@pytest.mark.long
 def test_the_last_of_three_founds_a_cluster_of_its_own(three: list[NodeProcess]) -> None:
     """Two are lost for good: docs/operations.md says what to do."""
     publisher = Publisher()
@@ -393,6 +396,7 @@ def test_a_node_gets_from_disk_what_memory_let_go_of(nodes: Nodes) -> None:
     assert payloads(second, "t") == payloads(third, "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_a_log_older_than_its_retention_gets_replicas(nodes: Nodes) -> None:
     first = nodes.start("one")
     publisher = Publisher()

@@ -3,6 +3,8 @@
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until
 from tests.faults.node import NodeProcess
 
@@ -53,6 +55,7 @@ def are_in_sync(nodes: list[NodeProcess]) -> bool:
     return all(len(slot["isr"]) == len(nodes) for slot in slots)
 
 
+@pytest.mark.long
 def test_a_secret_is_replaced_by_restarts_one_after_another(nodes: Nodes) -> None:
     one = nodes.start("one", SPRAWL_CLUSTER_SECRET=OLD)
     # They got the next one already.

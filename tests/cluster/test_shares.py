@@ -114,6 +114,7 @@ def test_old_messages_lie_on_three_of_five_disks_and_outlive_the_loss_of_three_n
     assert [_disk(node)["damaged_count"] for node in holders] == [0, 0]
 
 
+@pytest.mark.long
 def test_a_new_holder_begins_with_a_log_that_has_shed_and_gets_its_share(nodes: Nodes) -> None:
     holders, sent = _holders(nodes, 4), Sent()
     _publish(holders[0], sent)
@@ -136,6 +137,7 @@ def test_a_new_holder_begins_with_a_log_that_has_shed_and_gets_its_share(nodes: 
 
 
 @pytest.mark.needs("duckdb")
+@pytest.mark.long
 def test_a_leader_moves_what_it_has_shed_and_the_last_node_with_a_message_is_not_removed(
     nodes: Nodes, tmp_path: Path
 ) -> None:

@@ -136,7 +136,9 @@ def test_each_node_says_who_is_there_and_who_leads(pair: Pair) -> None:
         (row,) = ask(node, "/v1/slots")["slots"]
         assert (row["start"], row["end"], row["leader"]) == (0, 4096, "one")
         assert ask(node, "/health")["cluster_size"] == 2
-        assert ask(node, "/dht?detailed=true")["node_count"] == 2
+        dht = ask(node, "/dht?detailed=true")
+        assert dht["node_count"] == 2
+        assert dht["finger_table"] == {"0": ["two"], "1": ["one"]}
 
 
 def test_both_nodes_keep_everything(pair: Pair) -> None:
@@ -180,6 +182,7 @@ def test_the_tests_of_sprawlctl_pass_against_both_nodes_at_once(pair: Pair) -> N
     assert done.stdout.count("Metrics for") == 2
 
 
+@pytest.mark.long
 def test_the_tests_of_sprawlctl_fail_by_name_where_a_node_is_not_there(pair: Pair) -> None:
     done = ctl(pair[0], "test", "-n", "http://127.0.0.1:1")
     assert done.returncode == 1

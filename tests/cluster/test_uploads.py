@@ -31,6 +31,7 @@ def publish_and_move(node: NodeProcess, topics: Iterable[str], payload: str) -> 
 
 @pytest.mark.needs("duckdb")
 @pytest.mark.timeout(300)
+@pytest.mark.long
 def test_each_leader_uploads_and_a_home_without_its_store_gives_its_slots_away(
     nodes: Nodes, tmp_path: Path
 ) -> None:

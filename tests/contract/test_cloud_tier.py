@@ -412,6 +412,7 @@ def test_messages_with_lifetimes_of_their_own_count_alike_before_and_after_a_sta
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.long
 def test_a_kill_at_any_time_of_a_move_loses_nothing(start: Start, cloud: dict[str, str]) -> None:
     node = start(**cloud)
     total = 0

@@ -55,6 +55,7 @@ def _retained(node: NodeProcess, topic: str) -> None:
 
 
 @pytest.mark.parametrize("tier", ["memory", "disk", "cloud"])
+@pytest.mark.long
 def test_retention_takes_what_is_settled_and_no_more(
     tier: str, start: Start, tmp_path: Path
 ) -> None:

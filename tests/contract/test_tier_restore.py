@@ -99,6 +99,7 @@ def test_what_was_moved_is_served_and_the_rest_is_a_gap(
         assert (done.returncode, len(done.stdout.splitlines()), done.stderr) == (0, 4, "")
 
 
+@pytest.mark.long
 def test_a_restored_node_moves_on_and_can_be_restored_again(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:
@@ -133,6 +134,7 @@ def test_a_restored_node_moves_on_and_can_be_restored_again(
         assert json.loads(done.stdout)["records"] == 10 * (life + 1)
 
 
+@pytest.mark.long
 def test_the_bucket_is_that_of_the_first_restored_node_that_starts(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:
@@ -159,6 +161,7 @@ def test_the_bucket_is_that_of_the_first_restored_node_that_starts(
         assert messages(first, "a") == kept and len(kept) == 4
 
 
+@pytest.mark.long
 def test_subscriptions_go_on_where_they_were(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:

@@ -9,6 +9,7 @@ from tests.contract.tier_calls import Start, until
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.long
 def test_each_acknowledged_message_is_looked_up_where_its_receipt_says(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,6 +30,7 @@ ROOT: Final = Path(__file__).parents[3]
 
 @pytest.mark.needs("schemathesis")
 @pytest.mark.timeout(SECONDS_MAX + 30)
+@pytest.mark.long
 def test_every_answer_is_one_that_the_document_has(node: RunningNode, tmp_path: Path) -> None:
     forecast = f"{node.url}/ai/predictions?resource=message_rate"
     # A node a few seconds old has too few points for a forecast, and rightly says 503.

@@ -42,6 +42,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 @pytest.mark.parametrize("pace", [LAN, LOCAL])
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
 def test_nobody_dies_at_5_percent_loss_with_one_slow_member(seed: int, pace: Pace) -> None:
     network = Network(seed, loss=0.05, duplicates=0.02, delay_ms=(0.1, 20), pace=pace)
     network.form(5)

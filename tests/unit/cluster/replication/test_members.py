@@ -278,6 +278,7 @@ def test_nobody_counts_a_new_holder_before_it_has_what_all_of_them_lead(
 
 
 @pytest.mark.parametrize("slow", [{"ab", "ad"}, {"ab"}])
+@pytest.mark.long
 def test_who_is_removed_while_another_one_comes_takes_no_answer_along(
     world: Changing, slow: set[str]
 ) -> None:
