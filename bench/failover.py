@@ -124,6 +124,11 @@ def slots(node: Node) -> list[dict[str, Any]]:
     return found
 
 
+def topic_row(node: Node) -> dict[str, Any]:
+    """What it knows of the slot of the topic."""
+    return next(row for row in slots(node) if row["start"] <= SLOT < row["end"])
+
+
 def is_whole(node: Node) -> bool:
     """Whether it knows that all nodes hold every slot, and who leads them."""
     rows = slots(node)
@@ -202,7 +207,7 @@ def failover(folder: Path) -> dict[str, float]:
     gaps = []
     with loaded(folder) as (nodes, taken):
         for number in range(KILLS):
-            before = slots(nodes["one"])[SLOT]
+            before = topic_row(nodes["one"])
             leader = nodes[before["leader"]]
             others = [node for node in nodes.values() if node is not leader]
             # Not a wait: the clients are at work for so long.
@@ -217,7 +222,9 @@ def failover(folder: Path) -> dict[str, float]:
             leader.reap()
             leader.start()
             until(lambda: all(is_whole(node) for node in nodes.values()))
-            if slots(nodes["one"])[SLOT]["epoch"] == before["epoch"]:
+            # Who has just started shows the table of its last life.
+            until(lambda: len({topic_row(node)["epoch"] for node in nodes.values()}) == 1)
+            if topic_row(nodes["one"])["epoch"] == before["epoch"]:
                 raise SystemExit(f"bench: {leader.name} was killed, and did not lead the topic")
     return {
         "value": max(*gaps, *(seconds for seconds, _ in taken.values())),
