@@ -20,6 +20,7 @@ from tests.faults.deliveries import Death, Deliveries, check_deliveries
 from tests.faults.history import (
     Ack,
     Audit,
+    Epochs,
     Give,
     Happened,
     Move,
@@ -35,6 +36,8 @@ SECOND: Final = 1_000_000_000
 LATE_S: Final = 1
 STALE_S: Final = 2
 EXAMPLES_MAX: Final = 5
+# The figure that says under how many epochs publishes were acknowledged, in the slot that has most.
+EPOCHS: Final = "epochs of a slot"
 WARNINGS: Final = frozenset({"late-delivery"})
 # How strong a level is; what is asked for must have been reached.
 STRENGTH: Final = {"memory": 0, "disk": 1, "quorum": 1, "quorum-disk": 2, "cloud": 3}
@@ -102,6 +105,7 @@ class _Partition:
     polls: list[Poll] = field(default_factory=list)
     moves: list[Move] = field(default_factory=list)
     audits: list[Audit] = field(default_factory=list)
+    epochs: Epochs | None = None
     deliveries: dict[str, Deliveries] = field(default_factory=lambda: defaultdict(Deliveries))
 
 
@@ -198,6 +202,8 @@ def _sort_out(records: Iterable[Record], report: Report) -> _Input:
             partitions[record.topic, record.partition].moves.append(record)
         elif kind is Audit:
             partitions[record.topic, record.partition].audits.append(record)
+        elif kind is Epochs:
+            partitions[record.topic, record.partition].epochs = record
         elif kind is Happened:
             history.faults.append(record)
     history.nodes.discard("")
@@ -240,6 +246,7 @@ class _Check:
         self._commits()
         self._deliveries()
         self._audits()
+        self._epochs()
 
     def _say(self, check: str, text: str) -> None:
         self.report.add(check, self.where, text)
@@ -504,10 +511,29 @@ class _Check:
                 if at < 0 or publish.offset >= ranges[at][1]:
                     self._say("overstated", f"{publish.msg_id} {publish.reached}, not in the files")
 
+    def _epochs(self) -> None:
+        """Gives each acknowledged publish its slot, and the epoch that it was stored under: no receipt names one."""
+        if (epochs := self.partition.epochs) is None:
+            return
+        begins = [first for first, _, _ in epochs.runs]
+        for publish in self.partition.publishes:
+            if publish.outcome != "ok":
+                continue
+            offset = publish.offset
+            at = bisect_right(begins, offset) - 1
+            if at >= 0 and offset < epochs.runs[at][1]:
+                publish.slot, publish.epoch = epochs.slot, epochs.runs[at][2]
+            elif offset in self.final and not any(a <= offset < b for a, b in self.gaps):
+                self._say("no-epoch", f"{publish.msg_id} {offset} is there, under no epoch")
+
 
 def _check_epochs(answered: list[Publish], report: Report) -> None:
-    """No answer of a leader after one of its successor was seen, slot by slot."""
-    if len(set(map(attrgetter("epoch"), answered))) < 2:
+    """No answer of a leader after one of its successor was seen, slot by slot.
+
+    Only what was first sent after that answer had come counts. So neither an answer that was long on its way is a finding, nor
+    the receipt of a duplicate, which has the epoch of an earlier try.
+    """
+    if max(map(attrgetter("epoch"), answered), default=-1) < 0:
         return
     slots: dict[Any, list[Publish]] = defaultdict(list)
     for publish in answered:
@@ -515,7 +541,10 @@ def _check_epochs(answered: list[Publish], report: Report) -> None:
             slot = publish.slot if publish.slot >= 0 else (publish.topic, publish.partition)
             slots[slot].append(publish)
     for slot, publishes in slots.items():
-        _check_slot(f"slot {slot}", publishes, report)
+        count = len(set(map(attrgetter("epoch"), publishes)))
+        report.figures[EPOCHS] = max(report.figures[EPOCHS], count)
+        if count > 1:
+            _check_slot(f"slot {slot}", publishes, report)
 
 
 def _check_slot(where: str, answered: list[Publish], report: Report) -> None:

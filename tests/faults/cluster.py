@@ -2,7 +2,7 @@
 
 In: a folder, a directory for each node, a seed, the program that they run. Out: a ``Cluster``. Invariants: every node has clients of its own,
 which reach it whatever is cut between nodes; ``verdict`` looks at what the files of a majority hold, then reads every partition by each
-node, also once whoever led is gone.
+node, also once whoever led is gone. A history in which a slot got another leader, and whose publishes show one epoch, is not good.
 """
 
 import random
@@ -19,7 +19,7 @@ import httpx
 
 from sprawl._native import topic_id_parse
 from tests.faults.bucket import moved_offsets, settings_of
-from tests.faults.checker import Report, check
+from tests.faults.checker import EPOCHS, Report, check
 from tests.faults.files import Ranges, held_offsets
 from tests.faults.history import History, now, read_records
 from tests.faults.node import NodeProcess
@@ -69,8 +69,12 @@ class Cluster:
             self.nodes.append(self._make(folder, name, directory, program, planted))
         self._workloads: Final[dict[str, Workload]] = {}
         self._topic_ids: Final[dict[str, int]] = {}
-        # Of the partitions that are published to.
-        self._places: Final[set[int]] = set()
+        # The slots of the partitions that are published to.
+        self._places: Final[dict[tuple[str, int], int]] = {}
+        # Each of these with everybody who led it all through a wait for publishes.
+        self._led: Final[set[tuple[int, str]]] = set()
+        # Making a client takes longer than a question; no connection is kept, since nodes die.
+        self._http: Final = httpx.Client(timeout=60, headers={"Connection": "close"})
         self._objects: Path | None = None
         # Messages that the bucket had when the nodes were dead.
         self.moved_count = 0
@@ -138,15 +142,18 @@ class Cluster:
         return 2 * len(voters & names) > len(voters) and any(
             len(names.intersection(row["replicas"])) > _REPLICAS_COUNT // 2
             for row in self._slots(nodes[0])
-            if self._places.intersection(range(row["start"], row["end"]))
+            if any(row["start"] <= slot < row["end"] for slot in self._places.values())
         )
 
     def wait_for(self, count: int, nodes: Iterable[NodeProcess] | None = None) -> None:
         """Returns when each of the nodes has acknowledged ``count`` publishes more."""
-        workloads = [self._workloads[node.name] for node in nodes or self.nodes]
+        chosen = list(nodes or self.nodes)
+        led = self._leaders(chosen[0])
+        workloads = [self._workloads[node.name] for node in chosen]
         goals = [workload.acked_count + count for workload in workloads]
         for workload, goal in zip(workloads, goals, strict=True):
             workload.wait_until(lambda: workload.acked_count >= goal, _PATIENCE_S)  # noqa: B023 # it has run before the next
+        self._led.update(led & self._leaders(chosen[0]))
 
     def wait_until_refused(self, node: NodeProcess, *, is_alone: bool = False) -> float:
         """Returns once the node refuses what is published to a topic that has no part in the history: seconds until it did.
@@ -238,7 +245,7 @@ class Cluster:
             row, title = f"{row}-slots", f"{title}, while slots change their leaders"
         named = {name.replace("_", " "): figure for name, figure in figures.items()}
         named["acknowledged"] = report.figures[f"acknowledged at {LEVEL}"]
-        for name in ("acknowledged when sent again", "of these stored before"):
+        for name in ("acknowledged when sent again", "of these stored before", EPOCHS):
             named[name] = report.figures[name]
         named["longest gap s"] = round(report.longest_gap_s, 1)
         note_result(row, title, self.seed, named)
@@ -262,12 +269,17 @@ class Cluster:
         self.start_all()
         for node in self.nodes:
             self._final_read(node)
+        for (topic, partition), slot in self._places.items():
+            self._workloads[_NAMES[0]].read_epochs(topic, partition, slot, _PATIENCE_S)
         # What the next leader has is what another replica has.
         leader = self.home()
         leader.kill()
         for node in self.others(leader):
             self._final_read(node)
         report = check(read_records(self.history.path), allows_damage=damage is not None)
+        has_failed_over = len(self._led) > len({slot for slot, _ in self._led})
+        if has_failed_over and report.figures[EPOCHS] < 2:
+            report.add("no-epoch", "all slots", f"one epoch each, and led by {sorted(self._led)}")
         print("\n".join(report.lines()))  # noqa: T201
         return report
 
@@ -293,7 +305,8 @@ class Cluster:
         found = answer.json()
         self._topic_ids[topic] = topic_id_parse(found["topic_id"]) or 0
         if topic != ASIDE:
-            self._places.update(partition["slot"] for partition in found["partitions"])
+            for partition in found["partitions"]:
+                self._places[topic, partition["partition"]] = partition["slot"]
         return True
 
     def _audit(self) -> None:
@@ -317,11 +330,19 @@ class Cluster:
         is_whole = all(len(replicas) == _REPLICAS_COUNT for replicas in rows)
         return is_whole and any(node.node_id in replicas for replicas in rows)
 
-    @staticmethod
-    def _slots(node: NodeProcess) -> list[dict[str, Any]]:
+    def _leaders(self, node: NodeProcess) -> set[tuple[int, str]]:
+        """The slots that are published to, each with who leads it as far as the node knows."""
+        return {
+            (slot, row["leader"])
+            for row in self._slots(node)
+            for slot in self._places.values()
+            if row["start"] <= slot < row["end"] and row["leader"]
+        }
+
+    def _slots(self, node: NodeProcess) -> list[dict[str, Any]]:
         """The slot table as the node knows it; nothing while it starts itself again."""
         try:
-            answer = httpx.get(f"{node.url}/v1/slots", timeout=60)
+            answer = self._http.get(f"{node.url}/v1/slots")
         except httpx.TransportError:
             return []
         rows: list[dict[str, Any]] = answer.json()["slots"]
@@ -342,6 +363,7 @@ class Cluster:
         finally:
             for node in self.nodes:
                 node.close()
+            self._http.close()
             self._network.close()
             self.history.close()
 

@@ -9,11 +9,11 @@ Events, absent members are unknown or do not apply:
 
     {t_inv, t_ret, proc, op, topic, partition, slot, producer, seq, msg_id, hash, level, reached,
      outcome, offset, epoch, node, status, ttl_s, key, seen, gaps, group, generation, assignment, final,
-     tries, duplicate, up_to_date, ranges, subscription, lease_s, results}
+     tries, duplicate, up_to_date, ranges, runs, subscription, lease_s, results}
     {t, fault, target, phase}
 
 ``op`` is pub, poll, commit, committed, seek, sub, admin, audit (``ranges`` holds what the files held of
-a partition at ``t_inv``, at ``level``), or of a subscription give, ack, settled (all below ``offset``).
+a partition at ``t_inv``, at ``level``), epochs (``runs`` is ``[[first, end, epoch], …]``: under which epoch of its ``slot`` each offset was stored), or of a subscription give, ack, settled (all below ``offset``).
 ``results`` is ``[[offset, "ok" | "stale" | "unknown"], …]``, what became of each ack. ``seen`` is ``[[offset, msg_id, hash, attempt], …]``,
 ``gaps`` is ``[[first, end, reason], …]``, ``assignment`` counts the times a reader began anew,
 ``final`` marks the last read of all, ``up_to_date`` that it came to the end of the partition.
@@ -191,6 +191,15 @@ class Audit(msgspec.Struct):
     ranges: list[tuple[int, int]]
 
 
+class Epochs(msgspec.Struct):
+    """Under which epoch the offsets of a partition were stored: ``(first, end, epoch)``, ascending."""
+
+    topic: str
+    partition: int
+    slot: int
+    runs: list[tuple[int, int, int]]
+
+
 class Happened(msgspec.Struct):
     """A line of a fault."""
 
@@ -206,7 +215,7 @@ class Other(msgspec.Struct):
     op: str
 
 
-Record = Publish | Poll | Ack | Settled | Move | Audit | Happened | Other
+Record = Publish | Poll | Ack | Settled | Move | Audit | Epochs | Happened | Other
 _KINDS: Final[dict[str, type[Record]]] = {
     "pub": Publish,
     "poll": Poll,
@@ -217,6 +226,7 @@ _KINDS: Final[dict[str, type[Record]]] = {
     "committed": Move,
     "seek": Move,
     "audit": Audit,
+    "epochs": Epochs,
 }
 # The many lines are decoded at once: a quote inside a string is escaped, so these can only be the member itself.
 _PUBLISH_MARK: Final = b'"op":"pub"'

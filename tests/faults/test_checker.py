@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.faults.checker import SECOND, Report
+from tests.faults.checker import EPOCHS, SECOND, Report
 from tests.faults.checker import check as check_records
 from tests.faults.good_history import good_history
 from tests.faults.history import (
@@ -220,6 +220,25 @@ def answer_from_an_old_leader(events: list[Event], draw: random.Random) -> None:
     mine[-1]["t_ret"] += 10 * SECOND
 
 
+def note_epochs(events: list[Event], runs: list[list[int]]) -> None:
+    """As in a cluster: receipts name no epoch, and the stored batches of partition 0 do."""
+    for event in acked(events):
+        del event["epoch"]
+    topic = acked(events)[0]["topic"]
+    events.append({"op": "epochs", "topic": topic, "partition": 0, "slot": 7, "runs": runs})
+
+
+def store_under_an_old_epoch(events: list[Event], draw: random.Random) -> None:
+    last = max((e for e in acked(events) if e["partition"] == 0), key=lambda e: e["offset"])
+    last["t_inv"] += 10 * SECOND
+    last["t_ret"] += 10 * SECOND
+    note_epochs(events, [[0, last["offset"], 3], [last["offset"], 1 << 40, 2]])
+
+
+def read_half_of_the_epochs(events: list[Event], draw: random.Random) -> None:
+    note_epochs(events, [[0, 5, 1]])
+
+
 def drop_before_ttl(events: list[Event], draw: random.Random) -> None:
     publish = draw.choice(acked(events))
     publish["ttl_s"] = 100_000
@@ -268,6 +287,8 @@ MUTATIONS: list[tuple[Mutation, str]] = [
     (commit_back, "commit-back"),
     (forget_a_commit, "commit-lost"),
     (answer_from_an_old_leader, "stale-epoch"),
+    (store_under_an_old_epoch, "stale-epoch"),
+    (read_half_of_the_epochs, "no-epoch"),
     (drop_before_ttl, "early-expiry"),
     (deliver_after_ttl, "late-delivery"),
     (acknowledge_less_than_asked, "overstated"),
@@ -335,6 +356,17 @@ def test_a_gap_excuses_what_it_names_and_damage_only_when_allowed() -> None:
     assert check(events, allows_damage=True).is_good
     final["gaps"][0][2] = "retention"
     assert check(events).is_good
+
+
+def test_an_old_epoch_may_be_answered_late_when_it_was_sent_in_time() -> None:
+    """So it is with an answer that was long on its way, and with the receipt of a duplicate."""
+    events = good_history(3, level="quorum-disk")
+    late = next(e for e in acked(events) if e["partition"] == 0 and e["offset"] > 3)
+    late["t_ret"] += 1_000 * SECOND
+    note_epochs(events, [[0, late["offset"] + 1, 1], [late["offset"] + 1, 1 << 40, 2]])
+    report = check(events)
+    assert report.is_good, report.lines()
+    assert report.figures[EPOCHS] == 2
 
 
 def test_a_late_delivery_is_a_warning() -> None:

@@ -16,6 +16,7 @@ from typing import Final
 import httpx
 import pytest
 
+from tests.faults.checker import check
 from tests.faults.cluster import ASIDE, Cluster
 from tests.faults.faults import (
     DiskFull,
@@ -27,6 +28,7 @@ from tests.faults.faults import (
     Removal,
     Shape,
 )
+from tests.faults.history import Epochs, read_records
 from tests.faults.node import NodeProcess
 from tests.faults.planted import REPLICAS_BUGS
 from tests.faults.scene import FORM, per_form
@@ -39,6 +41,7 @@ _SHAPES: Final[tuple[Shape, ...]] = ("silence", "refusal", "mute", "deaf")
 _ACKS: Final = 20
 _STAGGER_S: Final = 0.2
 _REFUSES_S: Final = 2
+_EPOCH_MAX: Final = (1 << 31) - 1
 
 
 def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
@@ -286,6 +289,16 @@ def test_whoever_stood_still_gives_up_what_only_it_has(cluster: Cluster) -> None
         # Its clients ask at once: it may believe that it still leads.
     cluster.wait_for(_ACKS)
     cluster.judge("N5", "whoever leads stands still until another one does", count)
+    assert "stale-epoch" in findings_with_epochs_reversed(cluster)
+
+
+def findings_with_epochs_reversed(cluster: Cluster) -> set[str]:
+    """Of the same history, had each leader answered after its successor."""
+    records = list(read_records(cluster.history.path))
+    for record in records:
+        if isinstance(record, Epochs):
+            record.runs = [(first, end, _EPOCH_MAX - epoch) for first, end, epoch in record.runs]
+    return set(check(records).counts)
 
 
 @pytest.mark.N4

@@ -23,6 +23,7 @@ import httpx
 
 from tests.contract.outside.wire import Answer, Wire
 from tests.faults.history import Event, History, content_hash, now, outcome_of
+from tests.models.batch import HEADER
 
 ANSWER_S: Final = 60
 _READ_COUNT: Final = 1_000
@@ -33,6 +34,8 @@ _REPEAT_NS: Final = 120_000_000_000
 ID_HEADER: Final = "id"
 # Of a group that nobody changes.
 _GENERATION: Final = 1
+# Base offset and length of a batch, which the length does not count.
+_UNCOUNTED_BYTES: Final = 12
 _EARLIEST: Final = re.compile(r"the earliest is (\d+)")
 
 
@@ -192,6 +195,28 @@ class Workload:
                     is_at_end = event["up_to_date"]
                     self._history.write(event | {"final": True})
                     end_s = time.monotonic() + patience_s
+
+    def read_epochs(self, topic: str, partition: int, slot: int, patience_s: float) -> None:
+        """Notes the epochs that the stored batches of a partition name; for so long nobody may answer a read."""
+        runs: list[list[int]] = []
+        place, is_at_end, end_s = "earliest", False, time.monotonic() + patience_s
+        with _Client(self._place) as client:
+            while not is_at_end:
+                target = f"/v1/topics/{topic}/messages?partition={partition}&from={place}"
+                lines = [f"GET {target}&limit={_READ_COUNT} HTTP/1.1", "Host: localhost"]
+                lines += ["Accept: application/x-sprawl-batch", "", ""]
+                answer = client.exchange("\r\n".join(lines).encode())
+                if answer is None or answer.status == 503:
+                    assert time.monotonic() < end_s, f"no answer to {target}"
+                    time.sleep(_RETRY_S)
+                    continue
+                assert answer.status == 200, f"{target}: {answer.status} {answer.body[:500]!r}"
+                _add_runs(runs, answer.body)
+                place = f"cursor:{answer.headers['sprawl-cursor']}"
+                is_at_end = answer.headers.get("sprawl-up-to-date") == "true"
+                end_s = time.monotonic() + patience_s
+        where = {"topic": topic, "partition": partition, "slot": slot}
+        self._history.write({"op": "epochs", **where, "runs": runs})
 
     def _spawn(self, run: Callable[[int], None], number: int) -> None:
         def guarded() -> None:
@@ -482,6 +507,18 @@ def _poll(
     event["up_to_date"] = found["up_to_date"]
     ends = [entry[0] + 1 for entry in event["seen"]] + [gap[1] for gap in event["gaps"]]
     return event, max(ends, default=position)
+
+
+def _add_runs(runs: list[list[int]], batches: bytes) -> None:
+    """Adds ``[first, end, epoch]`` of these batches; one that goes on with the run before makes that longer."""
+    at = 0
+    while at < len(batches):
+        first, length, epoch, _, _, _, last_delta, *_ = HEADER.unpack_from(batches, at)
+        at += _UNCOUNTED_BYTES + length
+        end = first + last_delta + 1
+        if runs and runs[-1][1:] == [first, epoch]:
+            first, _, _ = runs.pop()
+        runs.append([first, end, epoch])
 
 
 def _commit(client: _Client, place: Event, offset: int) -> Iterator[Event]:
