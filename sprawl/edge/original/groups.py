@@ -48,8 +48,9 @@ async def put(call: Call) -> Response:
         return answer
     count = call.context.delivery.registry.groups_count
     outcome = _groups(call, name).put(name, topics, consumers, metadata, registered_count=count)
-    await call.settled()
+    # Before the wait, in which others may change or delete the group, and its slot may go.
     shown = _shown(call, _groups(call, name).get(name))
+    await call.settled()
     return json_response(shown, 201 if outcome == "created" else 200)
 
 
