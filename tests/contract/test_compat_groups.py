@@ -1,5 +1,6 @@
 """Consumer groups and offsets of the original, on a real node and over its kills."""
 
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import httpx
@@ -11,6 +12,17 @@ from tests.faults.node import NodeProcess
 def _call(node: NodeProcess, method: str, path: str, body: object = None) -> tuple[int, Any]:
     answer = httpx.request(method, f"{node.url}{path}", json=body, timeout=WAIT_S)
     return answer.status_code, answer.json()
+
+
+def test_a_put_is_answered_with_what_it_made_whatever_others_do_meanwhile(start: Start) -> None:
+    node = start()
+    with httpx.Client(base_url=node.url, timeout=WAIT_S) as http, ThreadPoolExecutor(8) as threads:
+
+        def shown(number: int) -> object:
+            body = {"topic": "jobs", "metadata": number}
+            return http.put("/consumer-groups/g", json=body).json()["metadata"]
+
+        assert list(threads.map(shown, range(100))) == list(range(100))
 
 
 def test_members_of_a_group_divide_the_partitions(start: Start) -> None:
