@@ -16,9 +16,11 @@ from itertools import accumulate, chain, pairwise
 from operator import attrgetter, ge
 from typing import Any, Final
 
+from tests.faults.administration import check_objects, check_tables
 from tests.faults.deliveries import Death, Deliveries, check_deliveries
 from tests.faults.history import (
     Ack,
+    Administered,
     Audit,
     Epochs,
     Give,
@@ -29,6 +31,7 @@ from tests.faults.history import (
     Record,
     Seen,
     Settled,
+    Table,
 )
 
 SECOND: Final = 1_000_000_000
@@ -118,6 +121,8 @@ class _Input:
     )
     answered: list[Publish] = field(default_factory=list)
     faults: list[Happened] = field(default_factory=list)
+    administered: list[Administered] = field(default_factory=list)
+    tables: list[Table] = field(default_factory=list)
     nodes: set[str] = field(default_factory=set)
 
     @property
@@ -163,6 +168,9 @@ def _check(records: Iterable[Record], allows_damage: bool) -> Report:
         one = _Check(f"{topic}/{number}", partition, history, report, last_crash, reasons)
         one.run((topic, number))
     _check_epochs(history.answered, report)
+    objects = check_objects(history.administered, report.figures)
+    for finding in chain(objects, check_tables(history.tables)):
+        report.add(*finding)
     _measure(history, report)
     return report
 
@@ -204,6 +212,10 @@ def _sort_out(records: Iterable[Record], report: Report) -> _Input:
             partitions[record.topic, record.partition].audits.append(record)
         elif kind is Epochs:
             partitions[record.topic, record.partition].epochs = record
+        elif kind is Administered:
+            history.administered.append(record)
+        elif kind is Table:
+            history.tables.append(record)
         elif kind is Happened:
             history.faults.append(record)
     history.nodes.discard("")

@@ -6,11 +6,13 @@ node, also once whoever led is gone. A history in which a slot got another leade
 """
 
 import random
+import statistics
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
@@ -18,12 +20,15 @@ from typing import Any, Final, Self
 import httpx
 
 from sprawl._native import topic_id_parse
+from tests.faults.administration import CHANGES
+from tests.faults.administrators import Administrators
 from tests.faults.bucket import moved_offsets, settings_of
 from tests.faults.checker import EPOCHS, Report, check
 from tests.faults.files import Ranges, held_offsets
 from tests.faults.history import History, now, read_records
 from tests.faults.node import NodeProcess
-from tests.faults.scene import note_result
+from tests.faults.resumption import pauses_s
+from tests.faults.scene import FORM, note_result
 from tests.faults.spaces import Network, Space
 from tests.faults.workload import Plan, Workload
 
@@ -40,6 +45,9 @@ _REPLICAS_COUNT: Final = 3
 _ASK_S: Final = 0.1
 _ASKED_MAX: Final = 40
 _TAKEN_S: Final = 3
+# What is promised: who has lost its majority refuses, and after a single fault publishes go on (G11, G12).
+REFUSES_S: Final = 2
+RESUMES_S: Final = 5
 ASIDE: Final = "aside"
 _AGES: Final = ("SPRAWL_STORAGE_MEMORY_TO_DISK_AGE", "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE")
 _DEATHS: Final = ("gives no sign of life", "answers no gossip")
@@ -68,6 +76,7 @@ class Cluster:
         for name, directory in zip(names, directories, strict=True):
             self.nodes.append(self._make(folder, name, directory, program, planted))
         self._workloads: Final[dict[str, Workload]] = {}
+        self._administrators: Administrators | None = None
         self._topic_ids: Final[dict[str, int]] = {}
         # The slots of the partitions that are published to.
         self._places: Final[dict[tuple[str, int], int]] = {}
@@ -75,6 +84,8 @@ class Cluster:
         self._led: Final[set[tuple[int, str]]] = set()
         # Making a client takes longer than a question; no connection is kept, since nodes die.
         self._http: Final = httpx.Client(timeout=60, headers={"Connection": "close"})
+        # Seconds after which each node refused that ``time_refusals`` was asked of.
+        self.refusals_s: Final[list[float]] = []
         self._objects: Path | None = None
         # Messages that the bucket had when the nodes were dead.
         self.moved_count = 0
@@ -116,6 +127,12 @@ class Cluster:
         self._make_topics(chosen)
         for workload in self._workloads.values():
             workload.start()
+
+    def administer(self) -> None:
+        """From now on topics and groups are made, changed and deleted through all nodes, and the verdict is of that, too."""
+        nodes = [(self.spaces[node.name], node.port) for node in self.nodes]
+        slots = sorted(self._places.values())
+        self._administrators = Administrators(nodes, self.history, self.seed, ASIDE, slots)
 
     def others(self, node: NodeProcess) -> list[NodeProcess]:
         """All but this one."""
@@ -188,6 +205,16 @@ class Cluster:
             answer.result()
         return refused_s
 
+    def time_refusals(self, nodes: Sequence[NodeProcess], *, is_alone: bool = False) -> None:
+        """Returns once all these refuse, which have just lost their majority, and notes how long each took."""
+        with ThreadPoolExecutor(len(nodes)) as threads:
+            wait = partial(self.wait_until_refused, is_alone=is_alone)
+            self.refusals_s.extend(threads.map(wait, nodes))
+
+    def pauses_s(self) -> list[float]:
+        """Of each fault until now, how long it held up the partition that it held up longest."""
+        return pauses_s(read_records(self.history.path))
+
     def start_all(self, nodes: Sequence[NodeProcess] = ()) -> None:
         """Starts those that do not run; on return all are ready, which none is without a majority, and replicas."""
         chosen = nodes or self.nodes
@@ -247,11 +274,17 @@ class Cluster:
         named["acknowledged"] = report.figures[f"acknowledged at {LEVEL}"]
         for name in ("acknowledged when sent again", "of these stored before", EPOCHS):
             named[name] = report.figures[name]
+        if self._administrators is not None:
+            named[CHANGES] = report.figures[CHANGES]
+        if self.refusals_s:
+            named["refuses after s"] = round(max(self.refusals_s), 2)
         named["longest gap s"] = round(report.longest_gap_s, 1)
         note_result(row, title, self.seed, named)
 
     def rest(self) -> None:
         """Ends the clients."""
+        if self._administrators is not None:
+            self._administrators.stop()
         for workload in self._workloads.values():
             workload.stop()
 
@@ -276,7 +309,10 @@ class Cluster:
         leader.kill()
         for node in self.others(leader):
             self._final_read(node)
+        if self._administrators is not None:
+            self._administrators.final_read(self.others(leader)[0].url, _PATIENCE_S)
         report = check(read_records(self.history.path), allows_damage=damage is not None)
+        assert self._administrators is None or report.figures[CHANGES], "nothing was changed"
         has_failed_over = len(self._led) > len({slot for slot, _ in self._led})
         if has_failed_over and report.figures[EPOCHS] < 2:
             report.add("no-epoch", "all slots", f"one epoch each, and led by {sorted(self._led)}")
@@ -325,9 +361,9 @@ class Cluster:
             self.history.write(audit | {"topic": topic, "partition": number, "ranges": ranges})
 
     def _is_replica(self, node: NodeProcess) -> bool:
-        """Whether it knows that three nodes count for every slot, and itself for some."""
+        """Whether it knows that three nodes count for every slot, or both of two, and itself for some."""
         rows = [row["replicas"] for row in self._slots(node)]
-        is_whole = all(len(replicas) == _REPLICAS_COUNT for replicas in rows)
+        is_whole = all(len(replicas) == min(_REPLICAS_COUNT, len(self.nodes)) for replicas in rows)
         return is_whole and any(node.node_id in replicas for replicas in rows)
 
     def _leaders(self, node: NodeProcess) -> set[tuple[int, str]]:
@@ -358,6 +394,8 @@ class Cluster:
         trace: TracebackType | None,
     ) -> None:
         try:
+            if self._administrators is not None:
+                self._administrators.abandon()
             for workload in self._workloads.values():
                 workload.abandon()
         finally:
@@ -366,6 +404,15 @@ class Cluster:
             self._http.close()
             self._network.close()
             self.history.close()
+
+
+def assert_in_time(times_s: Sequence[float], bound_s: float) -> None:
+    """Of all in the long form. The short one shares the machine with other runs, which may hold up a node at any time: there of the median."""
+    assert times_s, "nothing was timed"
+    print(f"within {bound_s} s: {[round(time_s, 2) for time_s in times_s]}")  # noqa: T201
+    judged_s = max(times_s) if FORM == "long" else statistics.median_low(times_s)
+    # The form ``test`` has one of each, and one alone says nothing.
+    assert FORM == "test" or judged_s <= bound_s, times_s
 
 
 def held_by_two(replicas: Iterable[Ranges]) -> Ranges:

@@ -14,6 +14,7 @@ Events, absent members are unknown or do not apply:
 
 ``op`` is pub, poll, commit, committed, seek, sub, admin, audit (``ranges`` holds what the files held of
 a partition at ``t_inv``, at ``level``), epochs (``runs`` is ``[[first, end, epoch], …]``: under which epoch of its ``slot`` each offset was stored), or of a subscription give, ack, settled (all below ``offset``).
+Of administrators it is object or table, with the members of ``Administered`` and ``Table``.
 ``results`` is ``[[offset, "ok" | "stale" | "unknown"], …]``, what became of each ack. ``seen`` is ``[[offset, msg_id, hash, attempt], …]``,
 ``gaps`` is ``[[first, end, reason], …]``, ``assignment`` counts the times a reader began anew,
 ``final`` marks the last read of all, ``up_to_date`` that it came to the end of the partition.
@@ -37,6 +38,8 @@ Outcome = Literal["ok", "fail", "unknown"]
 Level = Literal["memory", "disk", "quorum", "quorum-disk", "cloud"]
 Seen = tuple[int, str, str, int]
 """Offset, message id, hash and attempt of a message that was read."""
+Content = tuple[int, int]
+"""Of a topic ``ttl_s`` and ``dedup_window_s``, of a group its metadata and its generation."""
 
 # Statuses after which certainly nothing is stored; 409 says so of its own call only.
 REFUSED: Final = frozenset(
@@ -200,6 +203,35 @@ class Epochs(msgspec.Struct):
     runs: list[tuple[int, int, int]]
 
 
+class Administered(msgspec.Struct):
+    """One request about a topic or a group: a put makes that ``member`` of its content ``value``; the answer has ``shown`` the content."""
+
+    t_inv: int
+    t_ret: int
+    kind: Literal["topic", "group"]
+    name: str
+    verb: Literal["put", "delete", "get"]
+    outcome: Outcome
+    member: int = 0
+    value: int = 0
+    was_there: bool = False
+    shown: Content | None = None
+    final: bool = False
+    node: str = ""
+
+    @property
+    def is_answered(self) -> bool:
+        return self.outcome == "ok"
+
+
+class Table(msgspec.Struct):
+    """The slot table of this ``epoch`` as a node showed it: of some slots ``(slot, epoch, leader)``."""
+
+    epoch: int
+    slots: list[tuple[int, int, str | None]]
+    node: str = ""
+
+
 class Happened(msgspec.Struct):
     """A line of a fault."""
 
@@ -215,7 +247,9 @@ class Other(msgspec.Struct):
     op: str
 
 
-Record = Publish | Poll | Ack | Settled | Move | Audit | Epochs | Happened | Other
+Record = (
+    Publish | Poll | Ack | Settled | Move | Audit | Epochs | Administered | Table | Happened | Other
+)
 _KINDS: Final[dict[str, type[Record]]] = {
     "pub": Publish,
     "poll": Poll,
@@ -227,6 +261,8 @@ _KINDS: Final[dict[str, type[Record]]] = {
     "seek": Move,
     "audit": Audit,
     "epochs": Epochs,
+    "object": Administered,
+    "table": Table,
 }
 # The many lines are decoded at once: a quote inside a string is escaped, so these can only be the member itself.
 _PUBLISH_MARK: Final = b'"op":"pub"'

@@ -7,7 +7,10 @@ what is refused to the sender's own loopback device, where the kernel answers it
 """
 
 import contextlib
+import ctypes
+import os
 from dataclasses import dataclass
+from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
@@ -18,6 +21,7 @@ RESET: Final = ("ss", "--kill", "--tcp")
 
 _NOBODY: Final = "02:00:00:00:00:00"
 _BRIDGES_COUNT: Final = 250
+_CLONE_NEWNET: Final = 0x4000_0000
 # Answers for an address on the device that has it alone: one that is refused lies on another one.
 _OWN_ADDRESSES_ONLY: Final = "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore"
 
@@ -33,6 +37,12 @@ class Space:
     def command(self) -> list[str]:
         """What runs a program in it."""
         return ["nsenter", f"--net=/run/netns/{self.name}"]
+
+    def enter(self) -> None:
+        """The thread that calls is in it for the rest of its life."""
+        with Path("/run/netns", self.name).open("rb") as file:
+            if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), self.name)
 
     def lose(self, to: "Space") -> None:
         """What goes from here to there is lost, and nobody is told."""

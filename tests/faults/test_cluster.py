@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from tests.faults.checker import check
-from tests.faults.cluster import ASIDE, Cluster
+from tests.faults.cluster import ASIDE, LEVEL, REFUSES_S, RESUMES_S, Cluster, assert_in_time
 from tests.faults.faults import (
     DiskFull,
     HangingDisk,
@@ -31,7 +31,7 @@ from tests.faults.faults import (
 from tests.faults.history import Epochs, read_records
 from tests.faults.node import NodeProcess
 from tests.faults.planted import REPLICAS_BUGS
-from tests.faults.scene import FORM, per_form
+from tests.faults.scene import FORM, note_result, per_form
 from tests.faults.volume import Volume
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
@@ -40,32 +40,33 @@ _SHAPES: Final[tuple[Shape, ...]] = ("silence", "refusal", "mute", "deaf")
 # Acknowledged by each node that can, between two steps of a fault.
 _ACKS: Final = 20
 _STAGGER_S: Final = 0.2
-_REFUSES_S: Final = 2
+# A disk counts as hanging after `DISK_STUCK_S`, which is looked at every two seconds: G12 is not kept.
+_HANG_RESUMES_S: Final = 12
 _EPOCH_MAX: Final = (1 << 31) - 1
 
 
 def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
     """Cuts so many nodes off from the others, one after another, then judges."""
     cluster.begin()
+    cluster.administer()
     shapes = cluster.draw.sample(_SHAPES, len(_SHAPES))
     # Each node in turn; twelve are each node in every way.
     cuts = list(zip(cluster.nodes * len(shapes), shapes * len(cluster.nodes), strict=True))
     cuts = cuts[:nodes_count] * rounds
-    refused_s = []
     for node, shape in cuts:
         cluster.wait_for(_ACKS)
         others = cluster.others(node)
         cut = Partition(cluster.history, shape, [cluster.spaces[other.name] for other in others])
         with cut.active(cluster.spaces[node.name]):
-            refused_s.append(cluster.wait_until_refused(node, is_alone=True))
+            cluster.time_refusals([node], is_alone=True)
             cluster.wait_for(_ACKS, others)
             # Whatever it led, others lead under a later epoch by now.
             cluster.wait_until_refused(node, is_alone=True)
     cluster.wait_for(_ACKS)
     title = "one node of three cut off from the others"
-    cluster.judge("N1", title, len(cuts), refuses_after_s=round(max(refused_s), 2))
-    # The shorter forms share the machine with other runs, which may hold up a node at any time: one cut alone says nothing.
-    assert FORM == "test" or (max if FORM == "long" else min)(refused_s) <= _REFUSES_S, refused_s
+    cluster.judge("N1", title, len(cuts))
+    assert_in_time(cluster.refusals_s, REFUSES_S)
+    assert_in_time(cluster.pauses_s(), RESUMES_S)
 
 
 @pytest.mark.N1
@@ -79,7 +80,7 @@ def test_whoever_is_cut_off_is_not_missed(cluster: Cluster) -> None:
 def test_a_planted_bug_of_replicas_is_found(tmp_path: Path, seed: int, bug: str) -> None:
     directories = [tmp_path / name for name in ("one", "two", "three")]
     # Messages are lost, or nothing is answered any more once the replicas differ.
-    says = r"lost-|inconsistent|overstated|is alone|not in \d+ s"
+    says = r"lost-|inconsistent|not-linearizable|overstated|is alone|not in \d+ s"
     with (
         Cluster(tmp_path, directories, seed, "planted", bug) as cluster,
         pytest.raises(AssertionError, match=says),
@@ -107,9 +108,32 @@ def test_two_that_do_not_hear_each_other_have_a_third_one(cluster: Cluster) -> N
     cluster.judge("N1-pairs", "two nodes of three cut off from each other", count)
 
 
+@pytest.mark.N1
+def test_both_of_a_pair_refuse_when_they_are_cut_apart(tmp_path: Path, seed: int) -> None:
+    with Cluster(tmp_path, [tmp_path / "one", tmp_path / "two"], seed) as pair:
+        pair.start_all()
+        one, other = pair.nodes
+        count = per_form(1, 2, 40)
+        for shape in itertools.islice(itertools.cycle(_SHAPES), count):
+            pair.wait_until(lambda: all(map(is_taken_by_both, pair.nodes)))
+            cut = Partition(pair.history, shape, [pair.spaces[other.name]])
+            with cut.active(pair.spaces[one.name]):
+                pair.time_refusals(pair.nodes, is_alone=True)
+    figures = {"times": count, "refuses after s": round(max(pair.refusals_s), 2)}
+    note_result("N1-two", "a cluster of two cut apart", seed, figures)
+    assert_in_time(pair.refusals_s, REFUSES_S)
+
+
+def is_taken_by_both(node: NodeProcess) -> bool:
+    """Whether a node of a pair answers a publish, and only once both have it."""
+    answer = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", content=b"", timeout=60)
+    return answer.headers.get("Sprawl-Durability") == LEVEL
+
+
 @pytest.mark.K2
 def test_leaders_and_whole_clusters_are_killed(cluster: Cluster) -> None:
     cluster.begin()
+    cluster.administer()
     count = per_form(1, 3, 50)
     for _ in range(count):
         cluster.wait_for(cluster.draw.randint(1, 2 * _ACKS))
@@ -122,6 +146,8 @@ def test_leaders_and_whole_clusters_are_killed(cluster: Cluster) -> None:
         cluster.start_all()
     cluster.wait_for(_ACKS)
     cluster.judge("K2", "kill -9 of the leader, then of all three nodes", 2 * count)
+    # The kills of all nodes are no single fault.
+    assert_in_time(cluster.pauses_s()[:: 1 + len(cluster.nodes)], RESUMES_S)
 
 
 def at_once(cluster: Cluster, do: Callable[[NodeProcess], None]) -> None:
@@ -250,7 +276,8 @@ def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
     tmp_path: Path, seed: int, kind: type[DiskFull | HangingDisk]
 ) -> None:
     with on_volumes(tmp_path, seed) as (cluster, volumes):
-        cluster.begin()
+        # What a disk holds up is answered after 15 s: clients that wait for that do not see when others lead.
+        cluster.begin(answer_s=1)
         count = per_form(1, 1, 20)
         for _ in range(count):
             cluster.wait_for(_ACKS)
@@ -260,6 +287,7 @@ def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
         cluster.wait_for(_ACKS)
         row, what = ("D1", "is full") if kind is DiskFull else ("D2", "hangs")
         cluster.judge(f"{row}-leader", f"the disk of whoever leads {what}", count)
+        assert_in_time(cluster.pauses_s(), RESUMES_S if kind is DiskFull else _HANG_RESUMES_S)
 
 
 @pytest.mark.D1
@@ -289,6 +317,7 @@ def test_whoever_stood_still_gives_up_what_only_it_has(cluster: Cluster) -> None
         # Its clients ask at once: it may believe that it still leads.
     cluster.wait_for(_ACKS)
     cluster.judge("N5", "whoever leads stands still until another one does", count)
+    assert_in_time(cluster.pauses_s(), RESUMES_S)
     assert "stale-epoch" in findings_with_epochs_reversed(cluster)
 
 
@@ -317,3 +346,4 @@ def test_members_are_removed_and_come_back_empty(cluster: Cluster) -> None:
         cluster.start_all()
     cluster.wait_for(_ACKS)
     cluster.judge("N4", "a node removed, and added with an empty disk", count)
+    assert_in_time(cluster.pauses_s(), RESUMES_S)

@@ -16,7 +16,7 @@ from typing import Any, Final
 import httpx
 import pytest
 
-from tests.faults.cluster import Cluster
+from tests.faults.cluster import REFUSES_S, Cluster, assert_in_time
 from tests.faults.faults import Kill9, Partition, Removal, Shape
 from tests.faults.node import NodeProcess
 from tests.faults.scene import per_form
@@ -73,6 +73,7 @@ def minority(cluster: Cluster, *, has_home: bool) -> Cuts:
 def split(cluster: Cluster, cuts: Cuts) -> None:
     """Three go on, and two refuse."""
     with cut(cluster, cuts):
+        cluster.time_refusals([node for node, _ in cuts])
         cluster.wait_for(_ACKS, cuts[0][1])
         for node, _ in cuts:
             cluster.wait_until_refused(node)
@@ -106,6 +107,7 @@ def one_way(cluster: Cluster) -> None:
     home = cluster.home()
     others = cluster.others(home)
     with cut(cluster, [(home, others)], cluster.draw.choice(["mute", "deaf"])):
+        cluster.time_refusals([home], is_alone=True)
         cluster.wait_for(_ACKS, others)
         cluster.wait_until_refused(home, is_alone=True)
 
@@ -139,6 +141,7 @@ def test_five_nodes_are_split_in_every_way(five: Cluster) -> None:
             _WAYS[name](five)
     five.wait_for(_ACKS)
     five.judge("N1-five", "five nodes split in six ways", count * (len(_WAYS) + 1))
+    assert_in_time(five.refusals_s, REFUSES_S)
 
 
 @pytest.mark.K2

@@ -7,7 +7,7 @@ from typing import Any, Final
 import httpx
 import pytest
 
-from tests.faults.cluster import Cluster
+from tests.faults.cluster import RESUMES_S, Cluster, assert_in_time
 from tests.faults.faults import BitFlip, LostDisk, Removal
 from tests.faults.history import Poll, Publish, read_records
 from tests.faults.node import NodeProcess
@@ -38,6 +38,7 @@ def test_who_lost_its_disk_is_let_in_as_a_new_node_only(cluster: Cluster, progra
         cluster.start_all()
     cluster.wait_for(_ACKS)
     cluster.judge("P4", "a node that lost its disk: refused, removed, taken in anew", count)
+    assert_in_time(cluster.pauses_s(), RESUMES_S)
 
 
 def readiness(node: NodeProcess) -> str:

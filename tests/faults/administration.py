@@ -1,0 +1,82 @@
+"""Decides whether what administrators were told of topics, groups and the slot table keeps what is promised.
+
+In: their records of a history. Out: findings and figures. The promise: changes of a topic or a group are linearizable, with what
+they answer, and so is the last read, when all is healed. Any other read, and the 404 of a deletion, is answered by a leader
+without asking anybody: it may be stale, or show a change that is never committed, but nothing that was refused or never asked for.
+Each node shows the slot table as far as it has got in one sequence of tables, in which no epoch falls or has two leaders.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from typing import Final
+
+from tests.faults.history import Administered, Content, Table
+from tests.faults.linearizable import unexplained
+
+# `ttl_s` and `dedup_window_s` of a topic that was made without them.
+_DEFAULTS: Final = (0, 600)
+CHANGES: Final = "changes of topics and groups"
+
+
+def check_objects(
+    records: Iterable[Administered], figures: Counter[str]
+) -> Iterator[tuple[str, str, str]]:
+    """Check, object and text of each finding."""
+    objects: dict[str, list[Administered]] = defaultdict(list)
+    for record in records:
+        if record.outcome != "fail":
+            objects[f"{record.kind} {record.name}"].append(record)
+    for where, operations in objects.items():
+        changes = [op for op in operations if _is_change(op)]
+        finals = [op for op in operations if op.final]
+        figures[CHANGES] += sum(op.is_answered for op in changes)
+        figures["changes without an answer"] += sum(not op.is_answered for op in changes)
+        if not finals:
+            yield "no-final-read", where, f"{len(changes)} changes"
+        if stuck := unexplained(changes + finals, None, _step):
+            yield "not-linearizable", where, f"none of these can be next: {stuck}"
+        for read in operations:
+            if read.verb == "get" and read.shown is not None and not _was_put(read, changes):
+                yield "phantom", where, f"nobody put what this shows: {read}"
+
+
+def check_tables(tables: Iterable[Table]) -> Iterator[tuple[str, str, str]]:
+    """The same of slot tables, whoever showed them, and whenever."""
+    leaders: dict[tuple[int, int], str] = {}
+    ordered = sorted(tables, key=lambda table: table.epoch)
+    for table in ordered:
+        for slot, epoch, leader in table.slots:
+            if leader is not None and leaders.setdefault((slot, epoch), leader) != leader:
+                yield "two-leaders", f"slot {slot}", f"{epoch}: {leaders[slot, epoch]} and {leader}"
+    for before, after in pairwise(ordered):
+        falls = any(new[1] < old[1] for old, new in zip(before.slots, after.slots, strict=True))
+        if falls or (before.epoch == after.epoch and before.slots != after.slots):
+            yield "forked-table", f"table {after.epoch}", f"{after} after {before}"
+
+
+def _is_change(op: Administered) -> bool:
+    return op.verb == "put" or (op.verb == "delete" and (op.was_there or not op.is_answered))
+
+
+def _step(state: Content | None, op: Administered) -> list[Content | None]:
+    """What the object is afterwards; nothing where it would have answered otherwise."""
+    after = {"put": _put(state, op), "delete": None, "get": state}[op.verb]
+    is_so = (op.was_there, op.shown) == (state is not None, after)
+    return [after] if is_so or not op.is_answered else []
+
+
+def _put(state: Content | None, op: Administered) -> Content:
+    """A group is replaced and counts that; of a topic stays what is not named."""
+    if op.kind == "group":
+        return op.value, 1 if state is None else state[1] + 1
+    first, second = state or _DEFAULTS
+    return (first, op.value) if op.member else (op.value, second)
+
+
+def _was_put(read: Administered, changes: Iterable[Administered]) -> bool:
+    put = {(op.member, op.value) for op in changes if op.verb == "put" and op.t_inv <= read.t_ret}
+    shown = list(enumerate(read.shown or ()))
+    if read.kind == "group":
+        return shown[0] in put
+    return put.union(enumerate(_DEFAULTS)).issuperset(shown)

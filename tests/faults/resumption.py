@@ -1,0 +1,30 @@
+"""How long publishing paused after each fault of a history (G12).
+
+In: records of ``history``. Out: seconds. Invariant: each partition counts for itself, so those that go on hide none that waits.
+"""
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import pairwise
+
+from tests.faults.checker import SECOND
+from tests.faults.history import Happened, Publish, Record
+
+
+def pauses_s(records: Iterable[Record]) -> list[float]:
+    """Of each fault, in their order, the longest time between two successes in a partition that ended before the next fault began."""
+    begins: list[int] = []
+    answers: dict[tuple[str, int], list[int]] = defaultdict(list)
+    for record in records:
+        if isinstance(record, Happened) and record.phase == "start":
+            begins.append(record.t)
+        elif isinstance(record, Publish) and record.outcome == "ok":
+            answers[record.topic, record.partition].append(record.t_ret)
+    begins.sort()
+    longest = [0.0] * len(begins)
+    for times in answers.values():
+        for before, after in pairwise(sorted(times)):
+            if count := bisect_left(begins, after):
+                longest[count - 1] = max(longest[count - 1], (after - before) / SECOND)
+    return longest
