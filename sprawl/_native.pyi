@@ -674,6 +674,8 @@ class Engine:
     """Write only: why publishes are refused (``no_quorum``) until it is None again."""
     shows_committed: bool
     """Write only: whether reads of slots that nobody leads are answered by what is known here to be committed."""
+    is_replaceable: bool
+    """Write only: whether others can elect a leader without this node, so that with ``no_quorum`` it refuses reads, too."""
 
     levels: list[str]
     """The durability levels offered here, weakest first."""

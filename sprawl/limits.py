@@ -812,8 +812,8 @@ REPLICA_GONE_TICKS: Final = 600
 REPLICA_APART_TICKS: Final = 5
 # The same after which others do the work of that node.
 REPLICA_LOST_TICKS: Final = 15
-# Seconds for which a disk syncs nothing of what waits for it before other nodes lead what this one leads.
-DISK_STUCK_S: Final = 5.0
+# Seconds for which a disk syncs nothing of what waits for it before other nodes lead what this one leads: publishing is to resume within five.
+DISK_STUCK_S: Final = 2.5
 # Looks for which two holders have no link to one another before one node leads all: longer than it takes to know that one is gone.
 REPLICA_TORN_TICKS: Final = 50
 # Looks for which a slot without a leader waits for replicas that do not answer, where most of the others may have lost what they had

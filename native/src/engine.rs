@@ -743,6 +743,11 @@ impl Engine {
         self.lock().edge.shows_committed = value;
     }
 
+    #[setter]
+    fn set_is_replaceable(&self, value: bool) {
+        self.lock().edge.is_replaceable = value;
+    }
+
     #[getter]
     fn leads_all(&self) -> bool {
         self.lock().edge.log.leads_all()

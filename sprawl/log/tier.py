@@ -260,8 +260,8 @@ class DiskTier:
         # What $sys.subscriptions held at the start, by key.
         self.subscriptions: Final = subscriptions
         self.is_full = False
-        # What was synced when it was last asked whether anything is, and since when that is so.
-        self._seen_lsn, self._seen_s = -1, 0.0
+        # When the disk last synced something, or had nothing to sync; when that was last looked at.
+        self._well_s = self._asked_s = 0.0
         self._start = start
         self._engine = engine
         self._clock = clock
@@ -829,7 +829,7 @@ class DiskTier:
     def _on_durable(self, end_lsn: int, mark: int) -> None:
         assert self._listener is not None
         self._listener.synced(end_lsn, mark)
-        self._durable_lsn = end_lsn
+        self._durable_lsn, self._well_s = end_lsn, self._loop.time()
         if self._on_durable_too is not None:
             self._on_durable_too()
         if self._durable:
@@ -847,13 +847,15 @@ class DiskTier:
     def is_stuck(self) -> bool:
         """Whether the disk takes nothing: it is full or nearly so, or has synced nothing for some seconds of what waits for it.
 
-        To be asked every few seconds: it knows how long that lasts by when it was asked.
+        To be asked every second: what came after a pause counts as waiting since it was asked last.
         """
-        now_s, synced_lsn = self._loop.time(), self._durable_lsn
-        if synced_lsn != self._seen_lsn or self._engine.head_lsn() <= synced_lsn:
-            self._seen_lsn, self._seen_s = synced_lsn, now_s
+        now_s = self._loop.time()
+        if self._engine.head_lsn() <= self._durable_lsn or now_s - self._asked_s >= DISK_STUCK_S:
+            # Where nobody asked, or this process stood still, the disk is not to blame.
+            self._well_s = now_s
+        self._asked_s = now_s
         is_full = self.is_full or self.keeping.is_out_of_room
-        return is_full or now_s - self._seen_s >= DISK_STUCK_S
+        return is_full or now_s - self._well_s >= DISK_STUCK_S
 
     def _on_full(self, is_full: bool) -> None:
         self.is_full = is_full

@@ -40,8 +40,6 @@ _SHAPES: Final[tuple[Shape, ...]] = ("silence", "refusal", "mute", "deaf")
 # Acknowledged by each node that can, between two steps of a fault.
 _ACKS: Final = 20
 _STAGGER_S: Final = 0.2
-# A disk counts as hanging after `DISK_STUCK_S`, which is looked at every two seconds: G12 is not kept.
-_HANG_RESUMES_S: Final = 12
 _EPOCH_MAX: Final = (1 << 31) - 1
 
 
@@ -62,6 +60,8 @@ def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
             cluster.wait_for(_ACKS, others)
             # Whatever it led, others lead under a later epoch by now.
             cluster.wait_until_refused(node, is_alone=True)
+            stale = httpx.get(f"{node.url}/v1/topics/faults-0/messages", timeout=60)
+            assert stale.status_code == 503, f"{node.name} is alone: {stale.text[:200]}"
     cluster.wait_for(_ACKS)
     title = "one node of three cut off from the others"
     cluster.judge("N1", title, len(cuts))
@@ -287,7 +287,7 @@ def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
         cluster.wait_for(_ACKS)
         row, what = ("D1", "is full") if kind is DiskFull else ("D2", "hangs")
         cluster.judge(f"{row}-leader", f"the disk of whoever leads {what}", count)
-        assert_in_time(cluster.pauses_s(), RESUMES_S if kind is DiskFull else _HANG_RESUMES_S)
+        assert_in_time(cluster.pauses_s(), RESUMES_S)
 
 
 @pytest.mark.D1

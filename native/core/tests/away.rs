@@ -483,6 +483,28 @@ fn reads_are_said_to_go_on_only_where_they_do() {
 }
 
 #[test]
+fn a_leader_that_others_may_have_replaced_answers_only_who_asks_a_follower() {
+    let messages = format!("/v1/topics/{}/messages", topic(0, 0));
+    for is_replaceable in [false, true] {
+        let mut edge = edge("a", 1, &Arc::new(SlotTable::single("a", 1).unwrap()));
+        let ask = |edge: &mut Edge, request: String| {
+            let mut out = Vec::new();
+            edge.receive(&mut Connection::new(1, true), request.as_bytes(), NOW, &mut out);
+            text(out).contains("\"code\":\"no_quorum\"")
+        };
+        edge.is_replaceable = is_replaceable;
+        assert!(!ask(&mut edge, publish(&topic(0, 0), "x")) && !ask(&mut edge, get(&messages)));
+        edge.no_quorum = Some("1 of 3 voters can be reached".into());
+        for path in [&messages, "/v1/topics", "/v1/subscriptions/work"] {
+            assert_eq!(ask(&mut edge, get(path)), is_replaceable, "{path}");
+        }
+        for path in [&format!("{messages}?read=follower"), "/status"] {
+            assert!(!ask(&mut edge, get(path)), "{path}");
+        }
+    }
+}
+
+#[test]
 fn who_is_sent_by_somebody_who_knows_the_topic_waits_for_word_of_it() {
     let topic = topic(1, 0);
     let (table, single) = (table(None), Arc::new(SlotTable::single("a", 1).unwrap()));

@@ -107,8 +107,8 @@ _DRAIN: Final = b"drain"
 # Has memory let go of what it has now; an older version does not, and answers with its topics.
 _LET_GO: Final = b"let go"
 _LET_GO_TIMEOUT_S: Final = 30.0
-# Between two looks at the clocks and the load of the others.
-_LOOK_S: Final = 2.0
+# Between two looks at the clocks and the load of the others; so long a disk that hangs goes unnoticed beyond `DISK_STUCK_S`.
+_LOOK_S: Final = 1.0
 # A seed may have to load what a cluster needs first.
 _SEED_TIMEOUT_S: Final = 5.0
 _JOIN_TIMEOUT_S: Final = 10.0
@@ -134,6 +134,7 @@ class Routing(Protocol):
 
     no_quorum: str | None
     shows_committed: bool
+    is_replaceable: bool
 
     def set_slots(self, table: SlotTable) -> None:
         """Routes by this table from now on."""
@@ -1268,6 +1269,7 @@ class Cluster:
             self._engine.no_quorum = missing_quorum(replace(self._state, leader_id=None), answering)
         else:
             self._engine.no_quorum = missing_quorum(self._state, reached)
+        self._engine.is_replaceable = len(self._state.voters) > 2
         # Of two nothing is acknowledged that one of them lacks. A start that the other one has not heard of knows nothing that is committed.
         is_sound = self._log is not None and not self._log.is_lost
         is_left = len(self._state.voters) == 2 and missing_voters(self._state, reached) != ""

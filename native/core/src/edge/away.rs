@@ -469,7 +469,11 @@ impl Edge {
         };
         let Some(slot) = slot else { return Ok(Placed::Here) };
         let counts_subscribers = || slot == HOME_SLOT && hot.is_none() && head.path.starts_with("/topics");
-        match self.log.place(slot) {
+        let place = self.log.place(slot);
+        if let Some(problem) = self.fence(head, hot).filter(|_| matches!(place, Place::Here)) {
+            return Err(problem);
+        }
+        match place {
             Place::Here if !self.log.delivers(slot) && (delivery.is_some() || counts_subscribers()) => {
                 Err(no_leader(&format!("the subscriptions of slot {slot} are not loaded yet")))
             }
@@ -484,6 +488,14 @@ impl Edge {
                 .missing_quorum(self.shows_committed)
                 .unwrap_or_else(|| no_leader(&format!("slot {slot} has no leader at the moment")))),
         }
+    }
+
+    /// Why a leader does not answer that may be none any more. Publishes are refused later, each in its own form, and who asks a follower
+    /// takes what is old.
+    fn fence(&self, head: &Head<'_>, hot: Option<&Hot<'_>>) -> Option<Problem> {
+        let problem = self.missing_quorum(false).filter(|_| self.is_replaceable)?;
+        let is_fenced = hot.is_none_or(|hot| matches!(hot, Hot::Fetch(_)) && !asks_follower(head));
+        is_fenced.then_some(problem)
     }
 
     /// What a read is about that other nodes lead, beside what this one leads, and of which it lacks a part that readers have seen.

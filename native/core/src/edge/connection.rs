@@ -757,7 +757,7 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Served {
         // What is away was sent when another node led: its answer comes first.
-        if connection.is_hot && (!self.log.serves_all() || connection.is_away()) {
+        if connection.is_hot && (!self.log.serves_all() || connection.is_away() || self.no_quorum.is_some()) {
             let served = self.send_away(connection, head, hot.as_ref(), body, consumed, now_ns, out);
             if let Some(served) = served {
                 return served;

@@ -107,6 +107,8 @@ pub struct Edge {
     pub no_quorum: Option<Box<str>>,
     /// Whether reads of what nobody leads are answered here by what is known to be committed.
     pub shows_committed: bool,
+    /// Whether others can elect a leader without this node: while it has `no_quorum`, what it leads may have gone on elsewhere.
+    pub is_replaceable: bool,
     /// Bytes of large answers that clients have not taken yet, as the driver counts them.
     pub unsent: Credit,
     /// The rates of publishes.
@@ -155,6 +157,7 @@ impl Edge {
             is_draining: false,
             no_quorum: None,
             shows_committed: false,
+            is_replaceable: false,
             unsent: Credit::of(UNSENT_BYTES_MAX as u64),
             admission: Admission::default(),
             encoded: Encoded::default(),

@@ -319,7 +319,7 @@ impl Edge {
 
     /// Whether a majority can be reached, without which nothing lasts that is written.
     pub(super) fn check_quorum(&self) -> Result<(), Problem> {
-        self.missing_quorum(true).map_or(Ok(()), Err)
+        self.missing_quorum(!self.is_replaceable).map_or(Ok(()), Err)
     }
 
     /// What is said without a majority to somebody who wants what this node can show, or cannot.
