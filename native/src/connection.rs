@@ -173,6 +173,11 @@ impl Connection {
     }
 
     #[getter]
+    fn is_consuming(&self) -> bool {
+        self.lock().is_consuming()
+    }
+
+    #[getter]
     fn awaits_receipt(&self) -> bool {
         self.lock().awaits_receipt()
     }

@@ -556,7 +556,7 @@ cdef class Listener:
             self.give_up_late(now)
         for protocol in list(self.closing):
             if protocol.due_ns <= now:
-                protocol.dismiss()
+                protocol.abort()
         self.look_for_leaders()
         while self.away:
             protocol = self.away[0]
@@ -672,8 +672,6 @@ cdef class Protocol:
     # Bytes of answers that its client has not taken, while they are above the budget of its buffer.
     cdef Py_ssize_t unsent
     cdef long long take_by_ns
-    # What it had not taken when it was paused, of a stream that another node gives.
-    cdef Py_ssize_t paused_bytes
     cdef Py_ssize_t body_bytes
     cdef bint is_open
     cdef bint is_admitted
@@ -810,8 +808,8 @@ cdef class Protocol:
         self.is_paused = True
         if self.handler is not None:
             self.handler.write_paused()
-        elif self.connection.is_streaming:
-            self.paused_bytes = self.transport.get_write_buffer_size()
+        elif self.connection.is_streaming and not self.connection.is_consuming:
+            pass
         elif self.reader is None or self.is_waiting:
             self.owe(self.transport.get_write_buffer_size())
         if self.ways is not None:
@@ -904,7 +902,7 @@ cdef class Protocol:
             self.transport.abort()
 
     def dismiss(self):
-        """The same for a client that takes or says nothing: a node that forwards for it drops it, too."""
+        """The same for a client that says nothing: a node that forwards for it drops it, too."""
         if self.hops and not self.listener.is_draining:
             self.transport.abort(dismisses=True)
         else:
@@ -1018,6 +1016,9 @@ cdef class Protocol:
             return
         self.moved_ns = read_clock(CLOCK_MONOTONIC)
         self.go_on(self.connection.answered(data, self.listener.time.value(self.moved_ns)))
+        if self.unsent and self.is_open:
+            # What was on its way when it was paused, a window at most, is not its fault.
+            self.owe(self.transport.get_write_buffer_size())
         if self.ends and self.is_open and self.connection.is_streaming:
             # It began after this node had begun to stop.
             self.shut()
@@ -1038,7 +1039,7 @@ cdef class Protocol:
         del self.ways[way.node_id]
         if way is not self.way:
             return
-        if way.stream.is_dismissed and not self.is_taking_much():
+        if way.stream.is_dismissed:
             self.dismiss()
             return
         step = self.connection.lost(unseen, self.listener.now())
@@ -1054,12 +1055,6 @@ cdef class Protocol:
             self.abort()
         else:
             self.go_on(step)
-
-    cdef bint is_taking_much(self):
-        """Whether its client is on its way through something large, of which the other node sees nothing."""
-        return self.is_paused and (
-            self.transport.get_write_buffer_size() <= self.paused_bytes - <Py_ssize_t>WRITE_PROGRESS_BYTES_MIN
-        )
 
     cpdef void choke(self, bint is_choked):
         """Stops asking the client for more while what it sent waits for another node."""
@@ -1242,7 +1237,8 @@ cdef class Protocol:
             return
         listener.engine.add_unsent(unsent - self.unsent)
         self.unsent = unsent
-        if unsent:
+        # Only the node that has the client sees how it gets on.
+        if unsent and not self.hops:
             self.take_by_ns = read_clock(CLOCK_MONOTONIC) + <long long>WRITE_STALL_TIMEOUT_S * SECOND_NS
             listener.owing.add(self)
         else:
@@ -1252,7 +1248,7 @@ cdef class Protocol:
         """Drops a client that takes its answer too slowly: what waits for it is everybody's memory."""
         cdef Py_ssize_t left = self.transport.get_write_buffer_size()
         if left > self.unsent - <Py_ssize_t>WRITE_PROGRESS_BYTES_MIN:
-            self.dismiss()
+            self.abort()
         else:
             self.owe(left)
 

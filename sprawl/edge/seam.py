@@ -129,7 +129,7 @@ class Connection(Protocol):
         """Closes now; what is queued is dropped."""
 
     def dismiss(self) -> None:
-        """The same for a client that takes or says nothing: a node that forwards for it drops it, too."""
+        """The same for a client that says nothing: a node that forwards for it drops it, too."""
 
 
 class Host(Protocol):

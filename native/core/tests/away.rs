@@ -487,9 +487,13 @@ fn a_leader_that_others_may_have_replaced_answers_only_who_asks_a_follower() {
     let messages = format!("/v1/topics/{}/messages", topic(0, 0));
     for is_replaceable in [false, true] {
         let mut edge = edge("a", 1, &Arc::new(SlotTable::single("a", 1).unwrap()));
-        let ask = |edge: &mut Edge, request: String| {
-            let mut out = Vec::new();
-            edge.receive(&mut Connection::new(1, true), request.as_bytes(), NOW, &mut out);
+        let mut now_ns = NOW;
+        let mut ask = |edge: &mut Edge, request: String| {
+            let (mut connection, mut out) = (Connection::new(1, true), Vec::new());
+            edge.receive(&mut connection, request.as_bytes(), now_ns, &mut out);
+            assert!(!text(out.clone()).contains("no_quorum"), "an election has a moment");
+            now_ns += LEADER_WAIT_NS;
+            edge.release(&mut connection, now_ns, &mut out);
             text(out).contains("\"code\":\"no_quorum\"")
         };
         edge.is_replaceable = is_replaceable;

@@ -355,6 +355,12 @@ impl Connection {
         matches!(answer, Some(Answer::Chunks { .. } | Answer::Lasting(_) | Answer::Rest))
     }
 
+    /// Whether that is the events of a subscription, which are others' once this client has let them wait.
+    #[must_use]
+    pub fn is_consuming(&self) -> bool {
+        matches!(self.away.as_ref().map(|away| &away.answer), Some(Answer::Lasting(it)) if it.is_consumed())
+    }
+
     /// Takes the bytes that go to another member, an index into the slot table of now.
     pub fn take_away(&mut self) -> Option<(u16, Vec<u8>)> {
         let away = self.away.as_mut().filter(|away| !away.untaken.is_empty())?;
@@ -675,10 +681,17 @@ impl Edge {
                 }
                 other => other.err()?,
             };
+            let mut patience_ns = again::patience_ns(head, body);
+            if self.is_replaceable
+                && (matches!(head.method, Method::Get | Method::Head) || again::is_pull(head))
+            {
+                // An election that takes a little longer is no reason to refuse it.
+                patience_ns = patience_ns.max(LEADER_WAIT_NS);
+            }
             // What came in chunks cannot be looked at again, and a body for which there is no room is not to wait in memory.
             if head.framing != Framing::Chunked
                 && problem.code != Code::TooManyRequests
-                && self.await_leader(connection, again::patience_ns(head, body), now_ns)
+                && self.await_leader(connection, patience_ns, now_ns)
             {
                 return Some(Served::Starved);
             }

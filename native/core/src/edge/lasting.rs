@@ -163,6 +163,11 @@ impl Lasting {
         }
     }
 
+    /// Whether it is the events or lines of a subscription.
+    pub const fn is_consumed(&self) -> bool {
+        !self.place.is_topic && matches!(self.form, Form::Events(_))
+    }
+
     /// Whether somebody is to be asked for the rest.
     pub const fn is_lost(&self) -> bool {
         matches!(self.stage, Stage::Lost)

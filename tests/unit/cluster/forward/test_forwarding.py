@@ -324,24 +324,38 @@ async def test_a_client_that_was_slow_while_another_node_was_asked_gets_all(pair
     protocol.connection_lost(None)
 
 
-@pytest.mark.parametrize("is_taking", [False, True])
-async def test_a_client_that_its_leader_drops_is_dropped_unless_it_takes_something_large(
-    pair: Pair, is_taking: bool
-) -> None:
+async def _stream(pair: Pair, path: str) -> tuple[Socket, asyncio.Protocol]:
+    """A client of the first node that has been sent a large message, and has taken none of it."""
     await pair.http.post(MESSAGES, content=b"x" * 1_000_000)
-    there: list[Any] = []
-    pair.b.forwarding._new_protocol = lambda: there.append(pair.b.listener.factory()) or there[-1]
     client, protocol = Socket(), cast("asyncio.Protocol", pair.a.listener.factory())
     protocol.connection_made(client)
-    head = f"GET {MESSAGES}?from=earliest HTTP/1.1\r\nHost: a\r\nAccept: text/event-stream\r\n\r\n"
+    head = f"GET {path} HTTP/1.1\r\nHost: a\r\nAccept: text/event-stream\r\n\r\n"
     protocol.data_received(head.encode())
     await until(lambda: len(client.out) > 1_000_000)
     protocol.pause_writing()
-    if is_taking:
-        del client.out[:500_000]
-    there[0].dismiss()
-    await until(lambda: client.is_aborted or len(there) > 1)
-    assert client.is_aborted != is_taking
+    return client, protocol
+
+
+async def test_a_client_that_its_leader_dismisses_is_dropped(pair: Pair) -> None:
+    there: list[Any] = []
+    pair.b.forwarding._new_protocol = lambda: there.append(pair.b.listener.factory()) or there[-1]
+    client, protocol = await _stream(pair, f"{MESSAGES}?from=earliest")
+    there[-1].dismiss()
+    await until(lambda: client.is_aborted)
+    protocol.connection_lost(None)
+
+
+async def test_the_node_of_a_consumer_judges_whether_it_takes_its_messages(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sprawl._hot.protocol.WRITE_STALL_TIMEOUT_S", 0)
+    await subscribe(pair)
+    client, protocol = await _stream(pair, "/v1/subscriptions/work:pull")
+    del client.out[:100_000]
+    pair.a.listener.tick()
+    assert not client.is_aborted
+    pair.a.listener.tick()
+    assert client.is_aborted
     protocol.connection_lost(None)
 
 
