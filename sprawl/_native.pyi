@@ -1174,6 +1174,9 @@ class Connection:
     is_streaming: bool
     """Whether the one that comes now may go on for ever."""
 
+    is_consuming: bool
+    """Whether that is the events of a subscription."""
+
     awaits_receipt: bool
     """Whether the oldest is to a request that changes something: it has a deadline."""
 

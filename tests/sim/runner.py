@@ -236,6 +236,8 @@ def _run(end: int, end_s: float, failures_max: int) -> Report:
         total.add(report)
         if len(total.failures) >= failures_max:
             _next.value = end
+        # Tasks that the first one closes have something to do in their world, which only the second one takes.
+        gc.collect()
         gc.collect()
         # What outlives a life, as copies of the library, is not looked at again.
         gc.freeze()
