@@ -9,7 +9,7 @@ require_rust
 require_compiler
 
 export PATH=$PWD/build/tools/bin:$PATH
-if ! cargo fuzz --version >/dev/null 2>&1; then
+if [ "$*" != peers ] && ! cargo fuzz --version >/dev/null 2>&1; then
   say "cargo-fuzz is missing; building it into build/tools (once)"
   cargo install --quiet --locked --root build/tools cargo-fuzz
 fi

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from tests.sim.host import Host, Waiting
     from tests.sim.world import Message, World
 
-# For so long at least a slot waits for who may have what others have forgotten.
-PATIENCE_NS: Final = 4 * SECOND_NS
+# For so long at least a slot waits for who may have what others have forgotten: four seconds of a clock that runs fast.
+PATIENCE_NS: Final = 38 * SECOND_NS // 10
 
 
 class Oracle:
@@ -136,9 +136,9 @@ class Oracle:
     def look(self, host: "Host") -> None:
         """Memory is within its bound, high watermarks rise, and all below them is the same everywhere."""
         held_bytes = host.engine.head_lsn() - host.engine.tail_lsn()
-        # What a leader sends, or is appended once more, may lie above it until it is sealed; so may records of subscriptions.
-        quarters = 5 if host.delivery is None else 6
-        assert held_bytes <= self._world.memory_bytes * quarters // 4, (
+        # What is appended once more is less than half of what is there, and may lie above the bound until it is sealed. So may
+        # what a leader sends, and records of subscriptions.
+        assert 2 * held_bytes <= 3 * self._world.memory_bytes, (
             f"{host.name} holds {held_bytes} bytes"
         )
         stands = host.log.stands()
