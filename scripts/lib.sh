@@ -19,7 +19,9 @@ die() {
 # Says once what the tests of several logs were not run for.
 say_lacking() { # LOG...
   local lacking
-  lacking=$(sed -n '/^=* not run, because … =*$/,/^=/{/^=/!p}' "$@" | sort -u)
+  lacking=$(sed -n '/^=* not run, because … =*$/,/^=/{/^=/!p}' "$@" |
+    awk 'match($0, / \([0-9]+ tests?\)$/) { count[substr($0, 1, RSTART - 1)] += substr($0, RSTART + 2) }
+      END { for (what in count) printf "%s (%d test%s)\n", what, count[what], count[what] == 1 ? "" : "s" }' | sort)
   if [ -n "$lacking" ]; then
     say "not run, because …"
     echo "$lacking"

@@ -42,7 +42,7 @@ scripts/minio.sh build >/dev/null || true
 run_tests() { shift && "$VENV/bin/python" -m pytest "$@"; }
 say "cargo test and pytest, in runs that take about as long as each other; one is shown as it goes, the others after it"
 runs+=("$rust") logs+=(build/tests-rust.log)
-beside build/tests-unit.log tests/unit
-beside build/tests-sim.log tests/sim tests/cluster/test_[a-m]*.py
-beside build/tests-cluster.log tests/cluster/test_[n-z]*.py tests/contract/test_tier*.py
+beside build/tests-unit.log tests/unit/cli* tests/unit/[d-z]*
+beside build/tests-sim.log tests/sim tests/cluster/test_[a-m]*.py tests/contract/test_[a-b]*.py
+beside build/tests-cluster.log tests/cluster/test_[n-z]*.py tests/contract/test_tier*.py tests/unit/cluster
 and_the_rest build/tests-others.log tests
