@@ -2,8 +2,8 @@
 # Sets everything up, then runs the Rust tests and the Python tests. T='-k name' passes options on to pytest alone.
 #
 # What this machine lacks is named in one block at the end, "not run, because …"; with SPRAWL_REQUIRE=all (or a comma
-# list of names) a missing thing fails its tests instead. So are the longest scenarios, which would take this beyond a quarter of an
-# hour on two cores: SPRAWL_TESTS=all runs them, too.
+# list of names) a missing thing fails its tests instead. That block also names the long scenarios, which are left out since
+# they would take this beyond a quarter of an hour on two cores; SPRAWL_TESTS=all runs them, too.
 set -euo pipefail
 here=$(dirname "$0")
 . "$here/lib.sh"
