@@ -1301,6 +1301,9 @@ class Reader:
     def refuse(self, now_ns: int) -> bytes:
         """The answer 503 to a plain read, for a colder tier that cannot be read now."""
 
+    def label(self) -> int:
+        """Has each binary frame name its partition to the node that passes it on; the bytes that a message takes more."""
+
     def adopt(self, topics: list[int]) -> list[int]:
         """Takes new topics of a pattern in; its handles when there were any. Above 64 partitions it has ``ended``."""
 

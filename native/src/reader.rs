@@ -167,6 +167,10 @@ impl Reader {
         inner.take_out(py)
     }
 
+    fn label(&self) -> usize {
+        self.lock().waiting.reader.label()
+    }
+
     fn adopt(&self, topics: Vec<u32>) -> Vec<u32> {
         let inner = self.engine.get().lock();
         let mut state = self.lock();

@@ -134,6 +134,9 @@ class Reader(Protocol):
         so that a large one cannot block its reader.
         """
 
+    def label(self) -> int:
+        """Has each binary frame name its partition to the node that passes it on; the bytes that a message takes more."""
+
 
 class Engine(Protocol):
     """The log and its topics."""

@@ -65,6 +65,8 @@ class TopicSocket:
         self._call_soon = call_soon
         self._now_ns = now_ns
         self._credit = Credit()
+        # Of each message, which the client does not get.
+        self._label_bytes = 0
         self._is_scheduled = False
         self._is_fetching = False
         # Answers that wait for the disk or for other nodes, each with its mark, and marks that are reached and
@@ -93,6 +95,8 @@ class TopicSocket:
     def opened(self, socket: WebSocket) -> None:
         """Begins to watch; delivers nothing before the first credit."""
         self._socket = socket
+        if socket.is_forwarded:
+            self._label_bytes = self._reader.label()
         self._watcher.watch(self._reader, self._pump)
 
     def text(self, message: bytes) -> None:
@@ -256,7 +260,8 @@ class TopicSocket:
         bytes_max = min(_PULL_BYTES_MAX, size)
         frames = reader.pull(bytes_max, messages_max, self._now_ns())
         if frames is not None:
-            self._credit.spend(reader.messages, len(frames))
+            count = reader.messages
+            self._credit.spend(count, len(frames) - count * self._label_bytes)
             socket.send_frames(frames)
         if reader.ended:
             socket.close(_NORMAL_CLOSURE, "nothing will follow")

@@ -106,6 +106,11 @@ class WebSocket:
         return self._is_paused
 
     @property
+    def is_forwarded(self) -> bool:
+        """Whether another node passes it on to its client."""
+        return self._connection.is_forwarded
+
+    @property
     def subprotocol(self) -> str | None:
         """The subprotocol that was agreed on, known after ``handshake``."""
         return self._core.subprotocol
@@ -213,7 +218,7 @@ class WebSocket:
 
         One that passes it on to its client asks another node to go on, unless it is told that it is over.
         """
-        if self._connection.is_forwarded:
+        if self.is_forwarded:
             self._connection.close()
         else:
             self.close(code, reason)

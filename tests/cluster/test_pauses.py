@@ -1,5 +1,6 @@
 """Clients of nodes that stay, while whoever leads what they read is killed, or stops."""
 
+import itertools
 import json
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -10,7 +11,9 @@ from typing import Any, Final
 import httpx
 import pytest
 from websockets.sync.client import connect
+from websockets.typing import Subprotocol
 
+from sprawl._native import decode_batches
 from tests.cluster.conftest import DEADLINE_S, Nodes, ask, payloads, publish, until
 from tests.cluster.test_delivery import start, subscribe
 from tests.cluster.test_replicas import stored
@@ -19,6 +22,8 @@ from tests.faults.node import NodeProcess
 _MESSAGES: Final = "/v1/topics/t/messages"
 _EVENTS: Final = "text/event-stream"
 _LINES: Final = "application/x-ndjson"
+# Of a frame below 126 bytes; they count as credit.
+_SHORT_HEAD_BYTES: Final = 2
 
 
 class Client(threading.Thread):
@@ -113,6 +118,60 @@ def test_who_reads_through_another_node_sees_no_more_than_a_pause(
     assert [(client.seen, client.error) for client in pulls] == [(["now"], None)] * 2
     nodes.close()
     for client in streams:
+        client.join(DEADLINE_S)
+
+
+def batches(node: NodeProcess, path: str, go_on: threading.Event) -> Iterator[dict[str, Any]]:
+    """What a binary WebSocket brings that allows as many bytes more as have come, in fragments: it rests inside the 20th grant."""
+
+    def grant(size: int, *, rests: bool) -> Iterator[str]:
+        yield '{"credit":'
+        assert not rests or go_on.wait(DEADLINE_S)
+        yield f'{{"bytes":{size}}}}}'
+
+    address, binary = node.url.replace("http", "ws") + path, [Subprotocol("sprawl.binary")]
+    with connect(
+        address, subprotocols=binary, open_timeout=DEADLINE_S, ping_interval=None
+    ) as opened:
+        opened.send(grant(1, rests=False))
+        for count in itertools.count(1):
+            batch = opened.recv()
+            assert isinstance(batch, bytes), batch
+            (record,) = decode_batches(batch)
+            yield {"payload": (record[3] or b"").decode()}
+            opened.send(grant(_SHORT_HEAD_BYTES + len(batch), rests=count == 20))
+
+
+@pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop])
+def test_a_binary_websocket_of_several_partitions_outlives_their_leader(
+    nodes: Nodes, end: Callable[[NodeProcess], object]
+) -> None:
+    made = start(nodes)
+    home, others = made.pop("one"), list(made.values())
+    assert httpx.put(f"{home.url}/v1/topics/t", json={"partitions": 4}, timeout=60).is_success
+
+    def send(number: int) -> None:
+        path, headers = f"{_MESSAGES}?partition={number % 4}", {"Idempotency-Key": str(number)}
+        url = others[0].url + path
+        until(lambda: httpx.post(url, content=str(number), headers=headers, timeout=60).is_success)
+
+    for number in range(30):
+        send(number)
+    go_on = threading.Event()
+    paths = _MESSAGES, "/v1/topics/*/messages"
+    clients = [Client(partial(batches, node, path, go_on)) for node in others for path in paths]
+    until(lambda: all(client.error or len(client.seen) == 20 for client in clients))
+    end(home)
+    for number in range(30, 40):
+        send(number)
+    go_on.set()
+    until(lambda: all(client.error or len(client.seen) >= 40 for client in clients))
+    assert [client.error for client in clients] == [None] * 4
+    for client in clients:
+        in_partitions = sorted(map(int, client.seen), key=lambda number: number % 4)
+        assert in_partitions == [number for first in range(4) for number in range(first, 40, 4)]
+    nodes.close()
+    for client in clients:
         client.join(DEADLINE_S)
 
 

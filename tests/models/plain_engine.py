@@ -61,6 +61,9 @@ class PlainReader:
     def cursor(self) -> str:
         return f"at-{self.offset}"
 
+    def label(self) -> int:
+        return 0
+
     def pull(self, bytes_max: int, messages_max: int, now_ns: int) -> bytes | None:
         given: list[bytes] = []
         if self.is_cold:

@@ -2,7 +2,7 @@
 
 use sprawl_core::batch::{Builder, Producer, Record};
 use sprawl_core::cursor::{self, Entry};
-use sprawl_core::edge::encode::write_frame;
+use sprawl_core::edge::encode::{write_frame, write_label};
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::ids::{slot_of, slot_of_topic_id, MessageId, Position};
 use sprawl_core::limits::{
@@ -777,14 +777,43 @@ const SWITCHED: &str = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r
 
 /// A WebSocket of a client that has been told this much.
 fn opened(given: &[Vec<u8>]) -> Pair {
-    let mut pair = Pair::new();
+    let mut pair = switched(Pair::new(), &cursor(5));
+    assert_eq!(raw(&mut pair, &given.concat()), given.concat());
+    pair
+}
+
+/// One that begins at this cursor.
+fn switched(mut pair: Pair, cursor: &str) -> Pair {
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                    Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
     pair.send(&stream("", "*/*").replace("\r\n\r\n", &format!("\r\n{upgrade}\r\n")));
-    let head = format!("{SWITCHED}{}\r\n\r\n", cursor(5));
+    let head = format!("{SWITCHED}{cursor}\r\n\r\n");
     assert_eq!(pair.answered(head.as_bytes()), head);
-    assert_eq!(raw(&mut pair, &given.concat()), given.concat());
     pair
+}
+
+/// Has another node go on with a WebSocket: what the client is told, and what that node gets behind the handshake.
+fn switch_over(pair: &mut Pair) -> (String, Vec<u8>) {
+    let mut out = Vec::new();
+    assert!(matches!(pair.a.lost(&mut pair.client, 0, NOW, &mut out), Step::More));
+    pair.ask_on();
+    raw(pair, format!("{SWITCHED}{}\r\n\r\n", cursor(5)).as_bytes());
+    (String::from_utf8_lossy(&out).into(), said(pair, b""))
+}
+
+fn two_partitions(first: u64, second: u64) -> String {
+    let entry = |partition, next| Entry { topic_id: 7, partition, epoch: 0, next };
+    cursor::encode(&[entry(0, first), entry(1, second)])
+}
+
+fn label(partition: u16) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_label(&mut out, 7, partition);
+    out
+}
+
+fn batch_frame(offset: u64) -> Vec<u8> {
+    frame(2, &offset.to_be_bytes())
 }
 
 fn raw(pair: &mut Pair, data: &[u8]) -> Vec<u8> {
@@ -906,12 +935,59 @@ fn a_websocket_with_which_nobody_can_go_on_is_told_to_connect_again() {
         assert!(matches!(pair.a.lost(&mut pair.client, 0, NOW, &mut out), Step::Close));
         (out.first().copied(), out.get(2..4).map(|code| u16::from_be_bytes([code[0], code[1]])))
     };
-    // A command in several frames may have been credit.
-    let mut pair = opened(&[frame(2, &7u64.to_be_bytes())]);
-    said(&mut pair, &masked(1, b"{\"cre"));
+    // An older version does not say of which partition a batch is.
+    let mut pair = switched(Pair::new(), &two_partitions(5, 0));
+    raw(&mut pair, &[label(1), batch_frame(0), batch_frame(5)].concat());
     assert_eq!(goodbye(&mut pair), (Some(0x88), Some(1012)));
     // Behind a goodbye there is nothing to say.
     assert_eq!(goodbye(&mut opened(&[frame(8, b"")])), (None, None));
+}
+
+#[test]
+fn batches_of_several_partitions_go_on_by_labels_that_only_nodes_see() {
+    for hops in [0, 1] {
+        let pair = Pair { client: Connection::new(1, true).forwarded(hops), ..Pair::new() };
+        let mut pair = switched(pair, &two_partitions(5, 0));
+        let given = [label(1), batch_frame(0), label(0), batch_frame(8), label(1)].concat();
+        let seen: Vec<u8> = given.chunks(3).flat_map(|piece| raw(&mut pair, piece)).collect();
+        assert_eq!(seen, if hops == 0 { [batch_frame(0), batch_frame(8)].concat() } else { given });
+        let (_, asked) = pair.go_on("");
+        assert!(asked.contains(&two_partitions(9, 1)), "{asked}");
+    }
+}
+
+#[test]
+fn batches_of_one_partition_need_no_labels() {
+    let (_, asked) = opened(&[batch_frame(7)]).go_on("");
+    assert!(asked.contains(&cursor(8)), "{asked}");
+}
+
+#[test]
+fn credit_may_come_in_fragments_also_while_nobody_serves() {
+    let mut pair = opened(&[]);
+    let whole = [masked(1, b"{\"credit\":"), masked(0, b"{\"messages\""), masked(0x80, b":3}}")].concat();
+    let begun = [whole, masked(1, b"{\"cre"), masked(0, b"dit")].concat();
+    assert_eq!(said(&mut pair, &begun), begun);
+    let as_client = |first: u8, text: &[u8]| [&[first, 0x80 | text.len() as u8, 0, 0, 0, 0], text].concat();
+    let greeting = [as_client(0x81, b"{\"credit\":{\"messages\":3}}"), as_client(1, b"{\"credit")].concat();
+    assert_eq!(switch_over(&mut pair), (String::new(), greeting));
+    let rest = masked(0x80, b"\":{\"messages\":4}}");
+    assert_eq!(said(&mut pair, &rest), rest);
+    assert_eq!(switch_over(&mut pair), (String::new(), as_client(0x81, b"{\"credit\":{\"messages\":7}}")));
+}
+
+#[test]
+fn a_large_command_in_fragments_gets_one_problem_and_its_rest_goes_nowhere() {
+    let mut pair = opened(&[]);
+    let more = masked(0, &[b' '; 100]);
+    let begun = [masked(1, b"{"), more.repeat(WRITE_BUFFER_BYTES_MAX / 100 + 1)].concat();
+    assert_eq!(said(&mut pair, &begun), begun);
+    let (told, greeting) = switch_over(&mut pair);
+    assert_eq!((told.matches("{\"problem\":").count(), greeting), (1, Vec::new()));
+    let (ping, next) = (masked(0x89, b""), masked(0x81, b"{\"credit\":{\"bytes\":1}}"));
+    let rest = [more, ping.clone(), masked(0x80, b"}"), next.clone()].concat();
+    assert_eq!(said(&mut pair, &rest), [ping, next].concat());
+    assert!(!switch_over(&mut pair).0.contains("problem"));
 }
 
 #[test]

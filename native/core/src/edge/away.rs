@@ -223,13 +223,13 @@ impl Answer {
     }
 
     /// Has another node go on, once this one is lost, with what follows this `head`, if the `request` was for something without end.
-    fn follow(&mut self, request: Option<&[u8]>, head: &[u8]) {
+    fn follow(&mut self, request: Option<&[u8]>, head: &[u8], is_relayed: bool) {
         let closes = match self {
             Self::Chunks { closes, .. } => *closes,
             Self::Rest => true,
             _ => return,
         };
-        if let Some(lasting) = request.and_then(|request| Lasting::begin(request, head, closes)) {
+        if let Some(lasting) = request.and_then(|request| Lasting::begin(request, head, closes, is_relayed)) {
             *self = Self::Lasting(Box::new(lasting));
         }
     }
@@ -308,8 +308,9 @@ impl Away {
         }
     }
 
-    /// Passes on answers; whether the connection ends with them. `None` when they are none.
-    fn pass(&mut self, mut data: &[u8], out: &mut Vec<u8>) -> Option<bool> {
+    /// Passes on answers; whether the connection ends with them. `None` when they are none. With `is_relayed` they go to
+    /// another node.
+    fn pass(&mut self, mut data: &[u8], is_relayed: bool, out: &mut Vec<u8>) -> Option<bool> {
         while !data.is_empty() {
             // What comes unasked is the end of a connection that was idle.
             let Some(sent) = self.open.front_mut() else { return Some(false) };
@@ -317,7 +318,7 @@ impl Away {
             let (used, passed) = self.answer.pass(data, sent.head_only, out)?;
             if self.answer.has_begun() && !had_begun {
                 sent.asked = None;
-                self.answer.follow(sent.again.as_deref(), &out[before..]);
+                self.answer.follow(sent.again.as_deref(), &out[before..], is_relayed);
             }
             data = &data[used..];
             if passed == Passed::More {
@@ -880,7 +881,7 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Step {
         let Some(away) = connection.away.as_deref_mut() else { return Step::More };
-        let passed = away.pass(data, out);
+        let passed = away.pass(data, connection.hops > 0, out);
         if away.is_broken_off() {
             return Self::pause(connection);
         }

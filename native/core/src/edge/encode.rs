@@ -181,6 +181,29 @@ pub fn write_frame(out: &mut Vec<u8>, opcode: u8, write: impl FnOnce(&mut Vec<u8
     }
 }
 
+/// With this begins the payload of a pong that names the partition of the next binary frame.
+const LABEL_TAG: &[u8; 4] = b"\xffSP1";
+/// Bytes of a label, which count against nobody's credit.
+pub const LABEL_LEN: usize = 2 + LABEL_TAG.len() + 8 + 2;
+
+/// Appends a label: what a node that passes a batch on has to know of it, and its client does not get.
+///
+/// It is a pong, since a client may get those unasked (RFC 6455 §5.5.3), as it does through a node of an older version.
+pub fn write_label(out: &mut Vec<u8>, topic_id: u64, partition: u16) {
+    #[allow(clippy::cast_possible_truncation)] // a small constant
+    out.extend_from_slice(&[0x8a, LABEL_LEN as u8 - 2]);
+    out.extend_from_slice(LABEL_TAG);
+    out.extend_from_slice(&topic_id.to_le_bytes());
+    out.extend_from_slice(&partition.to_le_bytes());
+}
+
+/// The topic id and partition that the payload of a pong names; `None` when it is no label.
+#[must_use]
+pub fn read_label(payload: &[u8]) -> Option<(u64, u16)> {
+    let (topic_id, partition) = payload.strip_prefix(LABEL_TAG)?.split_first_chunk()?;
+    Some((u64::from_le_bytes(*topic_id), u16::from_le_bytes(partition.try_into().ok()?)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,12 +8,13 @@ use super::again::{is_pull, read_on};
 use super::away::{field, read_head, Answer, Passed};
 use super::events::Events;
 use super::fetch::Fetch;
+use super::reader::is_pattern;
 use super::socket::Socket;
 use super::{route, Hot};
 use crate::cursor::{self, Entry};
 use crate::http::head;
 use crate::ids::{MessageId, Position};
-use crate::limits::{LEADER_PAUSE_NS, PAYLOAD_BYTES_MAX};
+use crate::limits::{LEADER_PAUSE_NS, PAYLOAD_BYTES_MAX, READ_PARTITIONS_MAX};
 use memchr::memchr;
 
 /// Bytes of an event or a frame that wait for its end: more than any message has, though JSON may take six for each of its own.
@@ -56,10 +57,12 @@ enum Stage {
 }
 
 /// Where it goes on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Place {
     /// Of a subscription whoever asks gets what is not settled.
     is_topic: bool,
+    /// Whether all its messages are of the one partition that it began with.
+    is_single: bool,
     entries: Vec<Entry>,
     /// The id of the last event, which says it for all partitions.
     id: String,
@@ -68,23 +71,23 @@ pub(super) struct Place {
 }
 
 impl Lasting {
-    /// What follows this head of an answer, if it lasts and can be asked for again.
-    pub fn begin(request: &[u8], answer: &[u8], closes: bool) -> Option<Self> {
+    /// What follows this head of an answer, if it lasts and can be asked for again. With `is_relayed` another node asked for it.
+    pub fn begin(request: &[u8], answer: &[u8], closes: bool, is_relayed: bool) -> Option<Self> {
         let (asked, said) = (head::parse(request).ok()??, read_head(answer)?);
         let form = match said.status {
-            101 => Form::Socket(Box::default()),
+            101 => Form::Socket(Box::new(Socket::new(is_relayed))),
             200 if said.is_chunked => Form::Events(Events::of(&field(answer, "content-type")?)?),
             _ => return None,
         };
-        let is_topic = matches!(route(&asked), Some(Hot::Fetch(_)));
-        let (mut entries, mut left) = (Vec::new(), None);
-        if is_topic {
-            entries = cursor::decode(&field(answer, "sprawl-cursor")?).ok()?;
-            left = Fetch::parse(asked.query, None, 0).ok()?.limit;
+        let mut place = Place::default();
+        if let Some(Hot::Fetch(topic)) = route(&asked) {
+            place.is_topic = true;
+            place.entries = cursor::decode(&field(answer, "sprawl-cursor")?).ok()?;
+            place.is_single = place.entries.len() == 1 && !is_pattern(&topic);
+            place.left = Fetch::parse(asked.query, None, 0).ok()?.limit;
         } else if !is_pull(&asked) {
             return None;
         }
-        let place = Place { is_topic, entries, id: String::new(), left };
         Some(Self {
             request: request.into(),
             place,
@@ -182,7 +185,7 @@ impl Lasting {
             }
             return None;
         }
-        let Place { is_topic, entries, id, left } = &self.place;
+        let Place { is_topic, entries, id, left, .. } = &self.place;
         if !is_topic {
             return Some(self.request.to_vec());
         }
@@ -233,22 +236,30 @@ impl Place {
             return false;
         };
         if self.is_topic {
-            let is_its = |entry: &&mut Entry| (entry.topic_id, entry.partition) == (topic_id, partition);
-            match self.entries.iter_mut().find(is_its) {
-                Some(entry) => entry.next = offset + 1,
-                None => self.entries.push(Entry { topic_id, partition, epoch: 0, next: offset + 1 }),
-            }
+            self.move_behind(topic_id, partition, offset);
         }
         true
     }
 
-    /// Moves on over a batch of one record. `false` where nobody knows of which partition it is.
-    pub fn follow_batch(&mut self, batch: &[u8]) -> bool {
-        match (&mut self.entries[..], batch.first_chunk()) {
-            ([entry], Some(offset)) => entry.next = u64::from_be_bytes(*offset) + 1,
-            _ => return false,
-        }
+    /// Moves on over a batch of one record, with the topic id and partition of its label. `false` where nobody knows of which
+    /// partition it is: an older version writes no labels.
+    pub fn follow_batch(&mut self, batch: &[u8], label: Option<(u64, u16)>) -> bool {
+        let only = self.entries.first().filter(|_| self.is_single);
+        let named = label.or(only.map(|entry| (entry.topic_id, entry.partition)));
+        let (Some((topic_id, partition)), Some(offset)) = (named, batch.first_chunk()) else { return false };
+        self.move_behind(topic_id, partition, u64::from_be_bytes(*offset));
         true
+    }
+
+    fn move_behind(&mut self, topic_id: u64, partition: u16, offset: u64) {
+        let next = offset.saturating_add(1);
+        let is_its = |entry: &&mut Entry| (entry.topic_id, entry.partition) == (topic_id, partition);
+        if let Some(entry) = self.entries.iter_mut().find(is_its) {
+            entry.next = next;
+        } else if self.entries.len() <= READ_PARTITIONS_MAX {
+            // One more than a cursor holds says that there is none.
+            self.entries.push(Entry { topic_id, partition, epoch: 0, next });
+        }
     }
 
     /// So many messages more were given.

@@ -127,6 +127,8 @@ pub struct Reader {
     form: Form,
     json_values: bool,
     show_topic: bool,
+    /// Whether a label goes before each binary frame.
+    is_labelled: bool,
     filter: Filter,
     /// Topics that may join: a pattern, or the name of a topic that does not exist yet.
     awaited: Option<String>,
@@ -160,6 +162,7 @@ impl Reader {
             form,
             json_values,
             show_topic,
+            is_labelled: false,
             filter,
             awaited,
             ended: false,
@@ -175,6 +178,13 @@ impl Reader {
     #[must_use]
     pub fn form(&self) -> Form {
         self.form
+    }
+
+    /// Another node passes its frames on: has each batch follow a label, where it may be of several partitions. Gives the bytes that
+    /// each message takes more from now on.
+    pub fn label(&mut self) -> usize {
+        self.is_labelled = self.form == Form::WsBinary && (self.places.len() != 1 || self.awaited.is_some());
+        usize::from(self.is_labelled) * encode::LABEL_LEN
     }
 
     /// Its partitions.
@@ -216,7 +226,7 @@ impl Reader {
     #[must_use]
     pub fn share_key(&self, log: &Log, now_ns: i64) -> Option<u128> {
         let [place] = &self.places[..] else { return None };
-        if self.awaited.is_some() || self.left.is_some() {
+        if self.awaited.is_some() || self.left.is_some() || self.is_labelled {
             return None;
         }
         let mut hash = Xxh3Default::default();
@@ -585,7 +595,7 @@ impl Pull<'_, '_> {
             out.extend_from_slice(batch.bytes);
             pulled.messages += count;
         } else if whole && count == 1 && self.reader.form == Form::WsBinary {
-            encode::write_frame(out, 2, |out| out.extend_from_slice(batch.bytes));
+            self.batch_frame(out, |out| out.extend_from_slice(batch.bytes));
             pulled.messages += 1;
         } else {
             let topic = self.reader.places[self.at].topic;
@@ -688,10 +698,18 @@ impl Pull<'_, '_> {
             Form::WsBinary => {
                 let mut builder = Builder::default();
                 copy_record(&mut builder, record).expect("one record of a verified batch fits a batch");
-                encode::write_frame(out, 2, |out| builder.finish_into(out, record.offset, epoch, None));
+                self.batch_frame(out, |out| builder.finish_into(out, record.offset, epoch, None));
             }
             Form::Binary => unreachable!("binary reads write whole batches"),
         }
+    }
+
+    fn batch_frame(&self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        if self.reader.is_labelled {
+            let place = &self.reader.places[self.at];
+            encode::write_label(out, place.topic_id, place.number);
+        }
+        encode::write_frame(out, 2, write);
     }
 }
 

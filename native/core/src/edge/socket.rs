@@ -1,10 +1,11 @@
 //! A WebSocket on its way through this node (RFC 6455, RFC 7692).
 //!
 //! In: the frames of its client and of the node that serves it. Out: the same ones, each whole before it passes, and once that node is
-//! lost what the two sides have to know: a problem for each command without an answer, and the credit that is left. Invariants: nothing
-//! is given without credit but what overdraws it; no command is sent twice. Design: `docs/design/forwarding.md`.
+//! lost what the two sides have to know: a problem for each command without an answer, the credit that is left, and the begin of a
+//! command in fragments. Invariants: nothing is given without credit but what overdraws it; no command is done twice. Design:
+//! `docs/design/forwarding.md`.
 
-use super::encode::write_frame;
+use super::encode::{read_label, write_frame};
 use super::lasting::{Place, HELD_BYTES_MAX};
 use crate::credit::{Allowance, CREDIT_MAX};
 use crate::http::response::{write_problem, Refusal};
@@ -12,6 +13,9 @@ use crate::limits::WRITE_BUFFER_BYTES_MAX;
 use crate::problem::{Code, Outcome, Problem};
 use serde_json::{json, Value};
 
+const LAST: u8 = 0x80;
+const PACKED: u8 = 0x40;
+const CONTINUATION: u8 = 0;
 const TEXT: u8 = 1;
 const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
@@ -59,8 +63,8 @@ impl<'a> Frame<'a> {
         let at = if is_masked { at + 4 } else { at };
         let length = usize::try_from(size).unwrap_or(usize::MAX).saturating_add(at);
         Some(Self {
-            is_last: first & 0x80 != 0,
-            is_packed: first & 0x40 != 0,
+            is_last: first & LAST != 0,
+            is_packed: first & PACKED != 0,
             opcode: first & 0x0f,
             mask,
             payload: &bytes[at..length.min(bytes.len())],
@@ -74,8 +78,14 @@ impl<'a> Frame<'a> {
 }
 
 impl Frames {
-    /// Passes on those that are whole or above `held_max`, each seen once.
-    fn pass(&mut self, data: &[u8], held_max: usize, out: &mut Vec<u8>, mut see: impl FnMut(Frame<'_>)) {
+    /// Shows each to `passes` once it is whole or above `held_max`, and passes it on unless that says no.
+    fn pass(
+        &mut self,
+        data: &[u8],
+        held_max: usize,
+        out: &mut Vec<u8>,
+        mut passes: impl FnMut(Frame<'_>) -> bool,
+    ) {
         let (begun, data) = data.split_at(self.left.min(data.len()));
         if !self.is_void {
             out.extend_from_slice(begun);
@@ -89,16 +99,31 @@ impl Frames {
             if frame.length > there && there <= held_max {
                 break;
             }
-            see(frame);
+            let start = end;
             self.left = frame.length.saturating_sub(there);
             end += frame.length.min(there);
+            if passes(frame) {
+                out.extend_from_slice(&self.held[start..end]);
+            } else {
+                self.is_void = self.left > 0;
+            }
         }
-        out.extend_from_slice(&self.held[..end]);
         self.held.drain(..end);
         if end > 0 {
             self.held.shrink_to(WRITE_BUFFER_BYTES_MAX);
         }
     }
+}
+
+/// A command of which the client has sent some fragments, and not the last one.
+#[derive(Debug)]
+enum Begun {
+    /// Whoever goes on gets these again. `kind` is the first byte of its first frame.
+    Kept { kind: u8, payload: Vec<u8> },
+    /// It is too large for that, and counts as a command without an answer already.
+    Large,
+    /// The node that had its begin is lost: the rest goes nowhere.
+    Void,
 }
 
 /// What is known of both sides.
@@ -107,6 +132,11 @@ pub(super) struct Socket {
     given: Frames,
     heard: Frames,
     allowance: Allowance,
+    begun: Option<Begun>,
+    /// The topic id and partition of the batch that comes next.
+    label: Option<(u64, u16)>,
+    /// Its client is another node, which needs the labels, too.
+    is_relayed: bool,
     /// Commands of the client that the other node has not answered.
     unanswered: usize,
     /// The last ping of the client without an answer.
@@ -120,6 +150,11 @@ pub(super) struct Socket {
 }
 
 impl Socket {
+    /// One of which nothing has passed yet.
+    pub fn new(is_relayed: bool) -> Self {
+        Self { is_relayed, ..Self::default() }
+    }
+
     /// Passes on what the other node gives.
     pub fn give(&mut self, data: &[u8], place: &mut Place, out: &mut Vec<u8>) {
         let mut given = std::mem::take(&mut self.given);
@@ -132,7 +167,7 @@ impl Socket {
                     false
                 }
                 BINARY => {
-                    self.is_unclear |= !place.follow_batch(frame.payload);
+                    self.is_unclear |= !place.follow_batch(frame.payload, self.label.take());
                     true
                 }
                 CLOSE => {
@@ -140,6 +175,10 @@ impl Socket {
                     false
                 }
                 PONG => {
+                    if let Some(label) = read_label(frame.payload) {
+                        self.label = Some(label);
+                        return self.is_relayed;
+                    }
                     self.ping = None;
                     false
                 }
@@ -149,6 +188,7 @@ impl Socket {
                 place.count(1);
                 self.allowance.spend(1, frame.length as u64);
             }
+            true
         });
         self.given = given;
     }
@@ -157,21 +197,41 @@ impl Socket {
     pub fn hear(&mut self, data: &[u8], out: &mut Vec<u8>) {
         let mut heard = std::mem::take(&mut self.heard);
         // A command that is cut gets a problem, so a client cannot have this node keep much.
-        heard.pass(data, WRITE_BUFFER_BYTES_MAX, out, |frame| match frame.opcode {
-            TEXT | BINARY => {
-                if let Some((messages, bytes)) = grant_of(&frame) {
-                    self.allowance.grant(messages, bytes);
-                } else {
-                    self.unanswered += 1;
-                    // It may be credit.
-                    self.is_unclear |= !frame.is_last;
-                }
+        heard.pass(data, WRITE_BUFFER_BYTES_MAX, out, |frame| {
+            match frame.opcode {
+                TEXT | BINARY if frame.is_last && frame.length > GRANT_BYTES_MAX => self.unanswered += 1,
+                TEXT | BINARY | CONTINUATION => return self.hear_fragment(&frame),
+                CLOSE => self.is_over = true,
+                PING => self.ping = Some(frame.unmasked()),
+                _ => {}
             }
-            CLOSE => self.is_over = true,
-            PING => self.ping = Some(frame.unmasked()),
-            _ => {}
+            true
         });
         self.heard = heard;
+    }
+
+    /// Takes a part of a command, which may be all of it; whether the other node is to get it.
+    fn hear_fragment(&mut self, frame: &Frame<'_>) -> bool {
+        if frame.opcode != CONTINUATION {
+            let kind = frame.opcode | if frame.is_packed { PACKED } else { 0 };
+            self.begun = Some(Begun::Kept { kind, payload: Vec::new() });
+        }
+        let passes = !matches!(self.begun, Some(Begun::Void));
+        if let Some(Begun::Kept { payload, .. }) = &mut self.begun {
+            if frame.length.saturating_add(payload.len()) <= WRITE_BUFFER_BYTES_MAX {
+                payload.append(&mut frame.unmasked());
+            } else {
+                self.unanswered += 1;
+                self.begun = Some(Begun::Large);
+            }
+        }
+        if let Some(Begun::Kept { kind, payload }) = self.begun.take_if(|_| frame.is_last) {
+            match grant_of(kind, payload) {
+                Some((messages, bytes)) => self.allowance.grant(messages, bytes),
+                None => self.unanswered += 1,
+            }
+        }
+        passes
     }
 
     /// The other node is gone: the client learns what it has to. `false` when nobody can go on. What is asked of a topic is to publish,
@@ -182,7 +242,11 @@ impl Socket {
             self.say_goodbye(out);
             return false;
         }
+        self.label = None;
         self.heard.is_void = self.heard.left > 0;
+        if matches!(self.begun, Some(Begun::Large)) {
+            self.begun = Some(Begun::Void);
+        }
         if let Some(ping) = self.ping.take() {
             write_frame(out, PONG, |out| out.extend_from_slice(&ping));
         }
@@ -219,7 +283,7 @@ impl Socket {
         self.greets = true;
     }
 
-    /// What the client still allows, as a frame for a node that does not know it.
+    /// What the client still allows, and what it has begun to say, as frames for a node that does not know it.
     pub fn take_greeting(&mut self) -> Option<Vec<u8>> {
         if !std::mem::take(&mut self.greets) {
             return None;
@@ -230,22 +294,32 @@ impl Socket {
         let left: serde_json::Map<String, Value> =
             kinds.into_iter().filter_map(|(kind, left)| Some((kind.into(), left?.max(0).into()))).collect();
         if !left.is_empty() {
-            let text = json!({ "credit": left }).to_string();
-            // Whoever speaks to a server has to mask, if only with nothing: no proxy is between nodes.
-            out.extend_from_slice(&[0x80 | TEXT, 0x80 | u8::try_from(text.len()).unwrap_or(125), 0, 0, 0, 0]);
-            out.extend_from_slice(text.as_bytes());
+            write_masked(&mut out, LAST | TEXT, json!({ "credit": left }).to_string().as_bytes());
+        }
+        if let Some(Begun::Kept { kind, payload }) = &self.begun {
+            write_masked(&mut out, *kind, payload);
         }
         Some(out)
     }
 }
 
-/// Messages and bytes that a frame grants; `None` for any other command.
-fn grant_of(frame: &Frame<'_>) -> Option<(Option<u64>, Option<u64>)> {
-    if frame.opcode != TEXT || !frame.is_last || frame.payload.len() > GRANT_BYTES_MAX {
+/// Appends a frame with this first byte, as a client writes it.
+fn write_masked(out: &mut Vec<u8>, first: u8, payload: &[u8]) {
+    let at = out.len();
+    write_frame(out, 0, |out| out.extend_from_slice(payload));
+    out[at] = first;
+    // Whoever speaks to a server has to mask, if only with nothing: no proxy is between nodes.
+    out[at + 1] |= 0x80;
+    let mask_at = out.len() - payload.len();
+    out.splice(mask_at..mask_at, [0; 4]);
+}
+
+/// Messages and bytes that a whole command grants; `None` for any other one.
+fn grant_of(kind: u8, mut text: Vec<u8>) -> Option<(Option<u64>, Option<u64>)> {
+    if kind & !PACKED != TEXT || text.len() > GRANT_BYTES_MAX {
         return None;
     }
-    let mut text = frame.unmasked();
-    if frame.is_packed {
+    if kind & PACKED != 0 {
         // The end that the sender leaves out (RFC 7692 §7.2.2).
         text.extend_from_slice(&[0, 0, 0xff, 0xff]);
         let mut unpacked = Vec::with_capacity(GRANT_BYTES_MAX);
