@@ -22,7 +22,7 @@ fn edge(node_id: &str, seed: u64, table: &Arc<SlotTable>) -> Edge {
         memory_bytes_max: 1 << 20,
         chunk_bytes: 32 * 1024,
         dedup_keys_max: 100,
-        topics_max: 200,
+        topics_max: 400,
         seed,
         auto_create: true,
         delete_grace_s: 10,
@@ -783,10 +783,14 @@ fn opened(given: &[Vec<u8>]) -> Pair {
 }
 
 /// One that begins at this cursor.
-fn switched(mut pair: Pair, cursor: &str) -> Pair {
+fn switched(pair: Pair, cursor: &str) -> Pair {
+    switched_with(pair, "", cursor)
+}
+
+fn switched_with(mut pair: Pair, query: &str, cursor: &str) -> Pair {
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                    Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
-    pair.send(&stream("", "*/*").replace("\r\n\r\n", &format!("\r\n{upgrade}\r\n")));
+    pair.send(&stream(query, "*/*").replace("\r\n\r\n", &format!("\r\n{upgrade}\r\n")));
     let head = format!("{SWITCHED}{cursor}\r\n\r\n");
     assert_eq!(pair.answered(head.as_bytes()), head);
     pair
@@ -957,7 +961,7 @@ fn batches_of_several_partitions_go_on_by_labels_that_only_nodes_see() {
 }
 
 #[test]
-fn batches_of_one_partition_need_no_labels() {
+fn batches_of_one_partition_need_no_labels_as_an_older_version_gives_them() {
     let (_, asked) = opened(&[batch_frame(7)]).go_on("");
     assert!(asked.contains(&cursor(8)), "{asked}");
 }
@@ -988,6 +992,57 @@ fn a_large_command_in_fragments_gets_one_problem_and_its_rest_goes_nowhere() {
     let rest = [more, ping.clone(), masked(0x80, b"}"), next.clone()].concat();
     assert_eq!(said(&mut pair, &rest), [ping, next].concat());
     assert!(!switch_over(&mut pair).0.contains("problem"));
+}
+
+#[test]
+fn who_has_all_that_was_asked_for_is_told_so_and_gets_no_more() {
+    let mut pair = switched_with(Pair::new(), "?limit=1", &cursor(5));
+    raw(&mut pair, &batch_frame(5));
+    let mut out = Vec::new();
+    assert!(matches!(pair.a.lost(&mut pair.client, 0, NOW, &mut out), Step::Close));
+    assert_eq!(out, frame(8, &[&1000u16.to_be_bytes()[..], b"nothing will follow"].concat()));
+    let (mut pair, sse) = (Pair::new(), "text/event-stream");
+    pair.send(&stream("?limit=1", sse));
+    pair.answered((begin(sse, 0) + &chunk(&event(0))).as_bytes());
+    assert!(matches!(pair.lost(0), (Step::Close, end) if end == "0\r\n\r\n"));
+}
+
+#[test]
+fn a_read_from_a_while_ago_goes_on_from_the_same_time() {
+    let (lines, then) = ("application/x-ndjson", "&from=time:2023-11-14T22:13:18.000Z ");
+    let mut pair = Pair::new();
+    pair.send(&stream("?from=-2s", lines));
+    let (_, asked) = pair.go_on(&begin(lines, 0));
+    assert!(asked.contains(then), "{asked}");
+    let mut pair = Pair::new();
+    pair.send(&get(&format!("/v1/topics/{}/messages?from=-2s&wait=30", topic(1, 0))));
+    pair.a.lost(&mut pair.client, 0, NOW + 5_000_000_000, &mut Vec::new());
+    let asked = pair.away();
+    assert!(asked.contains(then), "{asked}");
+}
+
+#[test]
+fn a_stream_forgets_topics_that_are_gone_once_no_cursor_would_hold_them() {
+    let mut pair = switched(Pair::new(), &cursor::encode(&[]));
+    let mut living = Vec::new();
+    for number in 0..300 {
+        let name = topic(0, number);
+        pair.a.log.put_topic(name.as_bytes(), &Config::default(), NOW).unwrap();
+        let index = pair.a.log.topic(name.as_bytes()).unwrap();
+        let topic_id = pair.a.log.topics().get(index).id;
+        let mut given = Vec::new();
+        write_label(&mut given, topic_id, 0);
+        raw(&mut pair, &[given, batch_frame(3)].concat());
+        if number % 50 == 0 {
+            living.push(Entry { topic_id, partition: 0, epoch: 0, next: 4 });
+        } else {
+            assert!(pair.a.log.delete_topic(name.as_bytes(), NOW));
+        }
+    }
+    let (_, asked) = pair.go_on("");
+    let named = asked.split("Last-Event-ID: ").nth(1).and_then(|rest| rest.lines().next()).unwrap();
+    let entries = cursor::decode(named).unwrap();
+    assert!(living.iter().all(|entry| entries.contains(entry)), "{entries:?}");
 }
 
 #[test]

@@ -264,6 +264,16 @@ def test_a_read_by_time_begins_in_the_tier_that_has_it(world: World, second: int
     assert world.read("t", query) == [n for n in range(1, 7) if n >= second]
 
 
+@pytest.mark.parametrize("second", range(8))
+def test_a_stream_by_time_that_goes_on_at_its_first_cursor_gives_nothing_from_before(
+    world: World, second: int
+) -> None:
+    query = b"from=time:2023-11-14T22:13:2%dZ" % second
+    first = world.engine.reader("t", query, "ndjson", None, world.now_ns).cursor
+    again = query + b"&last_event_id=" + first.encode()
+    assert world.read("t", again) == [n for n in range(1, 7) if n >= second]
+
+
 def test_a_read_finds_what_is_in_the_cloud_alone() -> None:
     world = World()
     world.publish("t", 4)

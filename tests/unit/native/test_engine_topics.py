@@ -77,6 +77,16 @@ def test_a_reader_goes_over_what_expired_without_a_gap() -> None:
     assert given is not None and b'"offset":1' in given and b"gap" not in given
 
 
+def test_a_pattern_reads_the_partition_that_it_names_of_later_topics_too() -> None:
+    native = engine()
+    reader = native.reader("*", b"partition=1", "ndjson", None, NOW)
+    native.topic_put("wide", {"partitions": 3})
+    publish(native, "narrow", NOW)
+    _, born, _ = native.end_tick(NOW)
+    assert reader.adopt(born) == native.reader("wide", b"partition=1", "ndjson", None, NOW).handles
+    assert native.reader("*", b"partition=1", "ndjson", reader.cursor, NOW).cursor == reader.cursor
+
+
 def test_readers_of_a_forgotten_topic_see_nothing_of_its_successor() -> None:
     native = engine()
     publish(native, "old", NOW)

@@ -6,6 +6,7 @@
 use super::encode::Form;
 use super::fetch::Fetch;
 use super::split::begin_request;
+use super::time::Clock;
 use super::{route, wanted_form, Hot};
 use crate::http::{head, response, Head, Known, Method};
 use crate::limits::LEADER_PAUSE_NS;
@@ -55,8 +56,8 @@ pub(super) fn left_ns(request: Option<&[u8]>, waited_ns: i64) -> i64 {
     wait_ns(&head, &request[head.consumed..]) - waited_ns
 }
 
-/// A read that was asked so long ago, for the rest of the time that it may wait; from `cursor` on if that is known.
-pub(super) fn repeat(request: &[u8], waited_ns: i64, cursor: &str) -> Vec<u8> {
+/// A read that was asked at `asked_ns`, for the rest of the time that it may wait; from `cursor` on if that is known.
+pub(super) fn repeat(request: &[u8], asked_ns: i64, now_ns: i64, cursor: &str) -> Vec<u8> {
     let as_it_was = || request.to_vec();
     let Ok(Some(head)) = head::parse(request) else { return as_it_was() };
     let body = &request[head.consumed..];
@@ -65,9 +66,9 @@ pub(super) fn repeat(request: &[u8], waited_ns: i64, cursor: &str) -> Vec<u8> {
         return as_it_was();
     }
     #[allow(clippy::cast_precision_loss)] // nobody counts these nanoseconds
-    let left_s = (wait_ns - waited_ns).max(0) as f64 / 1e9;
+    let left_s = (wait_ns - (now_ns - asked_ns)).max(0) as f64 / 1e9;
     if !is_pull(&head) {
-        return read_on(&head, &format!("wait={left_s:.3}"), cursor);
+        return read_on(&head, asked_ns, &format!("wait={left_s:.3}"), cursor);
     }
     let Ok(Value::Object(mut asked)) = serde_json::from_slice(body) else { return as_it_was() };
     asked.insert("wait_s".into(), left_s.into());
@@ -79,10 +80,17 @@ pub(super) fn repeat(request: &[u8], waited_ns: i64, cursor: &str) -> Vec<u8> {
     out
 }
 
-/// A read of the same messages with one more parameter, from `cursor` on if there is one.
-pub(super) fn read_on(head: &Head<'_>, parameter: &str, cursor: &str) -> Vec<u8> {
+/// A read of the same messages as at `asked_ns` with one more parameter, from `cursor` on if there is one.
+pub(super) fn read_on(head: &Head<'_>, asked_ns: i64, parameter: &str, cursor: &str) -> Vec<u8> {
     // Of a parameter that comes twice the last one counts, and a cursor before any place.
-    let mut out = begin_request(head, &format!("{}&{parameter}", head.query));
+    let mut query = format!("{}&{parameter}", head.query);
+    if let Some(ns) =
+        Fetch::parse(head.query, None, asked_ns).ok().and_then(|fetch| fetch.relative_start_ns())
+    {
+        query.push_str("&from=time:");
+        query.push_str(&String::from_utf8_lossy(Clock::default().timestamp(ns.max(0) / 1_000_000)));
+    }
+    let mut out = begin_request(head, &query);
     let cursor = if cursor.is_empty() { head.get_str(Known::LastEventId) } else { Some(cursor) };
     if let Some(cursor) = cursor {
         response::header(&mut out, "Last-Event-ID", cursor.as_bytes());

@@ -882,6 +882,9 @@ impl Edge {
     ) -> Step {
         let Some(away) = connection.away.as_deref_mut() else { return Step::More };
         let passed = away.pass(data, connection.hops > 0, out);
+        if let Answer::Lasting(lasting) = &mut away.answer {
+            lasting.forget_gone(&self.log);
+        }
         if away.is_broken_off() {
             return Self::pause(connection);
         }
@@ -940,7 +943,7 @@ impl Edge {
             let mut input: Vec<u8> = Vec::new();
             for sent in &away.open {
                 let request = sent.again.as_deref().unwrap_or_default();
-                input.append(&mut again::repeat(request, now_ns - sent.since_ns, &cursor));
+                input.append(&mut again::repeat(request, sent.since_ns, now_ns, &cursor));
                 cursor.clear();
             }
             self.bodies.spend(input.len() as u64);
@@ -993,7 +996,8 @@ impl Edge {
     pub(super) fn go_on(&mut self, connection: &mut Connection, now_ns: i64, out: &mut Vec<u8>) -> Step {
         let Some(mut away) = connection.away.take() else { return Step::More };
         let Answer::Lasting(lasting) = &mut away.answer else { return Step::More };
-        let rest = lasting.rest(now_ns, out).unwrap_or_default();
+        let asked_ns = away.open.front().map_or(now_ns, |sent| sent.since_ns);
+        let rest = lasting.rest(asked_ns, now_ns, out).unwrap_or_default();
         let Ok(Some(head)) = head::parse(&rest) else {
             self.forget_away(connection);
             return Step::Close;

@@ -29,6 +29,8 @@ pub enum From {
 /// A read as asked for.
 pub struct Fetch {
     from: Option<From>,
+    /// The time that `from` names, unless by how long ago it was: that is another one whenever it is asked.
+    named_ns: Option<i64>,
     pub(super) partition: Option<u32>,
     filter: Filter,
     json_values: bool,
@@ -93,6 +95,7 @@ impl Fetch {
     pub fn parse(query: &str, last_event_id: Option<&str>, now_ns: i64) -> Result<Self, Problem> {
         let mut fetch = Self {
             from: None,
+            named_ns: None,
             partition: None,
             filter: Filter::default(),
             json_values: false,
@@ -106,7 +109,10 @@ impl Fetch {
             let (name, value) = pair?;
             let (name, value) = (&*name, &*value);
             match name {
-                "from" => fetch.from = Some(from(value, now_ns)?),
+                "from" => {
+                    fetch.from = Some(from(value, now_ns)?);
+                    fetch.named_ns = value.strip_prefix("time:").and_then(parse_rfc3339);
+                }
                 "partition" => fetch.partition = Some(u32::try_from(number(name, value, 1023)?).unwrap_or(0)),
                 "limit" => fetch.limit = Some(number(name, value, FETCH_MESSAGES_MAX)?.max(1)),
                 "max_bytes" => {
@@ -149,6 +155,15 @@ impl Fetch {
     pub fn wait_ns(&self) -> i64 {
         let latest = matches!(self.from, Some(From::Place(Start::Latest)));
         self.wait_ns.unwrap_or(if latest { LATEST_WAIT_NS } else { 0 })
+    }
+
+    /// The time at which it begins, where it says how long ago that was; ns since the Unix epoch.
+    #[must_use]
+    pub fn relative_start_ns(&self) -> Option<i64> {
+        match self.from {
+            Some(From::Place(Start::Time(ns))) if self.named_ns.is_none() => Some(ns),
+            _ => None,
+        }
     }
 
     /// Messages of one plain answer.
@@ -229,15 +244,14 @@ impl Fetch {
         match self.from.unwrap_or(From::Place(Start::Earliest)) {
             From::Place(start) => {
                 for place in &mut places {
-                    place.next = log.resolve(place.part, start);
-                    if let Start::Time(ns) = start {
-                        place.since_ns = log.time_on_disk(place.part, ns);
-                        place.next = if place.since_ns == 0 { place.next } else { log.part(place.part).low };
-                    }
+                    begin_at(log, place, start);
                 }
             }
             From::Cursor(entries) => {
                 resume(log, &mut places, &entries, topic)?;
+                if let Some(ns) = self.named_ns.filter(|_| streams) {
+                    places.iter_mut().for_each(|place| leave_out_before(log, place, ns));
+                }
                 if streams {
                     // A stream that goes on tells what it missed by a gap event; a 410 would end an EventSource.
                     let kept = |p: &Place| Place { next: p.next.max(log.part(p.part).low), ..*p };
@@ -249,8 +263,29 @@ impl Fetch {
         let awaited = (is_pattern || is_early).then(|| topic.to_owned());
         let mut reader = Reader::new(places, form, self.json_values, self.filter, awaited);
         reader.left = self.limit.filter(|_| streams);
+        reader.partition = self.partition;
         reader.names_no_offset = names_no_offset;
         Ok(reader)
+    }
+}
+
+fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
+    place.next = log.resolve(place.part, start);
+    if let Start::Time(ns) = start {
+        place.since_ns = log.time_on_disk(place.part, ns);
+        place.next = if place.since_ns == 0 { place.next } else { log.part(place.part).low };
+    }
+}
+
+/// A cursor that was given before the disk had said where a time lies names the oldest message: the time still holds then.
+fn leave_out_before(log: &mut Log, place: &mut Place, ns: i64) {
+    let (next, low) = (place.next, log.part(place.part).low);
+    if next <= low {
+        begin_at(log, place, Start::Time(ns));
+        if place.next == low {
+            // What retention took may have been after that time.
+            place.next = next;
+        }
     }
 }
 

@@ -15,10 +15,14 @@ use crate::cursor::{self, Entry};
 use crate::http::head;
 use crate::ids::{MessageId, Position};
 use crate::limits::{LEADER_PAUSE_NS, PAYLOAD_BYTES_MAX, READ_PARTITIONS_MAX};
+use crate::log::Log;
 use memchr::memchr;
 
 /// Bytes of an event or a frame that wait for its end: more than any message has, though JSON may take six for each of its own.
 pub(super) const HELD_BYTES_MAX: usize = 8 * PAYLOAD_BYTES_MAX;
+
+/// Partitions of which a place is kept until those of topics that are gone are forgotten. Who has so many has missed some.
+const ENTRIES_MAX: usize = 4 * READ_PARTITIONS_MAX;
 
 /// For how long a node has to go on with an answer, to be asked for another such time when it is lost, ns.
 const SERVED_NS: i64 = 5_000_000_000;
@@ -157,12 +161,33 @@ impl Lasting {
             self.lost_ns = Some(now_ns);
         }
         self.stage = Stage::Lost;
+        let is_complete = self.place.left == Some(0);
         match &mut self.form {
             Form::Events(events) => {
                 events.break_off();
-                self.place.left != Some(0)
+                if is_complete {
+                    crate::http::response::end_chunks(out);
+                }
+                !is_complete
+            }
+            Form::Socket(socket) if is_complete => {
+                socket.say_complete(out);
+                false
             }
             Form::Socket(socket) => socket.break_off(self.place.is_topic, out),
+        }
+    }
+
+    /// Forgets topics of a pattern that are gone, oldest first, while it has more partitions than a cursor holds: so does its leader.
+    pub fn forget_gone(&mut self, log: &Log) {
+        let entries = &mut self.place.entries;
+        let find = |entry: &Entry| log.topics().find_id(entry.topic_id);
+        while (READ_PARTITIONS_MAX + 1..ENTRIES_MAX).contains(&entries.len()) {
+            // Of those behind the newest one that is known here, this node may not have heard yet.
+            let known = entries.iter().rposition(|entry| find(entry).is_some()).map_or(0, |at| at + 1);
+            let is_gone = |entry| find(entry).is_none_or(|at| log.topics().get(at).deleted_ns != 0);
+            let Some(at) = entries[..known].iter().position(is_gone) else { return };
+            entries.remove(at);
         }
     }
 
@@ -176,15 +201,18 @@ impl Lasting {
         matches!(self.stage, Stage::Lost)
     }
 
-    /// The request for what follows. `None` when nobody has served it for so long that the client should ask elsewhere, or it has come
-    /// to more partitions than one request names.
-    pub fn rest(&self, now_ns: i64, out: &mut Vec<u8>) -> Option<Vec<u8>> {
-        if self.lost_ns.is_some_and(|lost_ns| now_ns >= lost_ns + LEADER_PAUSE_NS) {
-            if let Form::Socket(socket) = &self.form {
-                socket.say_goodbye(out);
-            }
-            return None;
+    /// The request for what follows of that which the client asked for at `asked_ns`. `None` when nobody has served it for so long that
+    /// the client should ask elsewhere, or it has come to more partitions than one request names.
+    pub fn rest(&self, asked_ns: i64, now_ns: i64, out: &mut Vec<u8>) -> Option<Vec<u8>> {
+        let is_late = self.lost_ns.is_some_and(|lost_ns| now_ns >= lost_ns + LEADER_PAUSE_NS);
+        let rest = if is_late { None } else { self.request_from_place(asked_ns) };
+        if let (None, Form::Socket(socket)) = (&rest, &self.form) {
+            socket.say_goodbye(out);
         }
+        rest
+    }
+
+    fn request_from_place(&self, asked_ns: i64) -> Option<Vec<u8>> {
         let Place { is_topic, entries, id, left, .. } = &self.place;
         if !is_topic {
             return Some(self.request.to_vec());
@@ -192,7 +220,7 @@ impl Lasting {
         let asked = head::parse(&self.request).ok()??;
         let cursor = if id.is_empty() { cursor::try_encode(entries).ok()? } else { id.clone() };
         let limit = left.map_or_else(String::new, |left| format!("limit={left}"));
-        Some(read_on(&asked, &limit, &cursor))
+        Some(read_on(&asked, asked_ns, &limit, &cursor))
     }
 
     /// Somebody is asked for the rest.
@@ -256,8 +284,7 @@ impl Place {
         let is_its = |entry: &&mut Entry| (entry.topic_id, entry.partition) == (topic_id, partition);
         if let Some(entry) = self.entries.iter_mut().find(is_its) {
             entry.next = next;
-        } else if self.entries.len() <= READ_PARTITIONS_MAX {
-            // One more than a cursor holds says that there is none.
+        } else if self.entries.len() < ENTRIES_MAX {
             self.entries.push(Entry { topic_id, partition, epoch: 0, next });
         }
     }

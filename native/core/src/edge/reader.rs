@@ -137,6 +137,8 @@ pub struct Reader {
     page: Option<Arc<Page>>,
     /// Gaps of a plain read, for the end of its answer.
     gaps: Vec<Gap>,
+    /// The only partition that it reads of topics that join.
+    pub partition: Option<u32>,
     /// Messages still wanted; `None` = no limit.
     pub left: Option<u64>,
     /// Whether a plain answer will tell the gaps.
@@ -168,6 +170,7 @@ impl Reader {
             ended: false,
             page: None,
             gaps: Vec::new(),
+            partition: None,
             left: None,
             tells_gaps: false,
             names_no_offset: false,
@@ -180,10 +183,9 @@ impl Reader {
         self.form
     }
 
-    /// Another node passes its frames on: has each batch follow a label, where it may be of several partitions. Gives the bytes that
-    /// each message takes more from now on.
+    /// Another node passes its frames on: has each batch follow a label. Gives the bytes that each message takes more from now on.
     pub fn label(&mut self) -> usize {
-        self.is_labelled = self.form == Form::WsBinary && (self.places.len() != 1 || self.awaited.is_some());
+        self.is_labelled = self.form == Form::WsBinary;
         usize::from(self.is_labelled) * encode::LABEL_LEN
     }
 
@@ -226,7 +228,7 @@ impl Reader {
     #[must_use]
     pub fn share_key(&self, log: &Log, now_ns: i64) -> Option<u128> {
         let [place] = &self.places[..] else { return None };
-        if self.awaited.is_some() || self.left.is_some() || self.is_labelled {
+        if self.awaited.is_some() || self.left.is_some() {
             return None;
         }
         let mut hash = Xxh3Default::default();
@@ -236,7 +238,8 @@ impl Reader {
             return None;
         }
         let is_deleted = log.is_deleted(place.topic, place.topic_id);
-        (part.low, part.visible, is_deleted, now_ns.div_euclid(1_000_000_000)).hash(&mut hash);
+        (part.low, part.visible, is_deleted, self.is_labelled, now_ns.div_euclid(1_000_000_000))
+            .hash(&mut hash);
         if !self.filter.is_empty() {
             self.filter.hash(&mut hash);
         }
@@ -348,7 +351,10 @@ impl Reader {
         }
         let known = self.places.len();
         let mut grew = false;
-        for &part in entry.parts.as_slice() {
+        for (number, &part) in (0..).zip(entry.parts.as_slice()) {
+            if self.partition.is_some_and(|wanted| wanted != number) {
+                continue;
+            }
             match self.places.iter_mut().find(|p| p.part == part) {
                 Some(known) if known.topic_id == entry.id => continue,
                 // The partition of a topic that was forgotten is this topic's now.

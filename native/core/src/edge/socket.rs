@@ -21,6 +21,7 @@ const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
+const NORMAL_CLOSURE: u16 = 1000;
 /// "Service restart" of the registry of RFC 6455.
 const SERVICE_RESTART: u16 = 1012;
 /// Bytes of the longest grant of credit that clients write.
@@ -268,12 +269,22 @@ impl Socket {
         true
     }
 
-    /// Has the client connect again, unless that would be inside another frame or behind a goodbye.
+    /// Has the client connect again.
     pub fn say_goodbye(&self, out: &mut Vec<u8>) {
+        self.close(SERVICE_RESTART, "the node that served this was lost: connect again", out);
+    }
+
+    /// Tells the client that it has all that it asked for.
+    pub fn say_complete(&self, out: &mut Vec<u8>) {
+        self.close(NORMAL_CLOSURE, "nothing will follow", out);
+    }
+
+    /// Says nothing where that would be inside another frame or behind a goodbye.
+    fn close(&self, code: u16, reason: &str, out: &mut Vec<u8>) {
         if self.given.left == 0 && !self.is_over {
             write_frame(out, CLOSE, |out| {
-                out.extend_from_slice(&SERVICE_RESTART.to_be_bytes());
-                out.extend_from_slice(b"the node that served this was lost: connect again");
+                out.extend_from_slice(&code.to_be_bytes());
+                out.extend_from_slice(reason.as_bytes());
             });
         }
     }
@@ -316,7 +327,8 @@ fn write_masked(out: &mut Vec<u8>, first: u8, payload: &[u8]) {
 
 /// Messages and bytes that a whole command grants; `None` for any other one.
 fn grant_of(kind: u8, mut text: Vec<u8>) -> Option<(Option<u64>, Option<u64>)> {
-    if kind & !PACKED != TEXT || text.len() > GRANT_BYTES_MAX {
+    // Short fragments grow by being packed; what comes out of them is bounded below.
+    if kind & !PACKED != TEXT || (kind == TEXT && text.len() > GRANT_BYTES_MAX) {
         return None;
     }
     if kind & PACKED != 0 {
