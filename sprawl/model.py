@@ -41,7 +41,7 @@ def node_id_of(random_bytes: bytes) -> str:
 def first_start(now_ns: int) -> int:
     """The number of a new data directory's first start; those that follow count on from it.
 
-    No other directory has it, not one that the same node had before. ``start_of`` gives what people are told.
+    No directory that the same node had before has it, and no other one but of the same millisecond. ``start_of`` gives what people are told.
     """
     return now_ns // 1_000_000 * _STARTS_COUNT_MAX + 1
 

@@ -1,7 +1,7 @@
 """Clusters of real nodes: each its own process, ports and directory."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -71,12 +71,7 @@ def nodes(tmp_path: Path, nursery: Nursery) -> Iterator[Nodes]:
 
 def ask(node: NodeProcess, path: str, **more: Any) -> Any:
     """What the node answers to a GET, as JSON; one that is refused while leaders change is sent again, as clients do."""
-
-    def answered() -> httpx.Response | None:
-        answer = httpx.get(node.url + path, timeout=60, **more)
-        return None if answer.status_code == 503 else answer
-
-    answer: httpx.Response = until(answered)
+    answer = unrefused(lambda: httpx.get(node.url + path, timeout=60, **more))
     assert answer.status_code == 200, answer.text
     return answer.json()
 
@@ -96,6 +91,27 @@ def until_both_hold(pair: Pair) -> None:
         until(lambda node=node: is_so(node))
 
 
+def until_all_vote(nodes: Collection[NodeProcess]) -> None:
+    """Returns once each knows that all of them vote, and none stops: only then may one be lost."""
+    for node in nodes:
+        until(lambda node=node: _active_voters(node) == len(nodes))
+
+
+def _active_voters(node: NodeProcess) -> int:
+    return sum(m["voter"] and m["state"] == "active" for m in ask(node, "/v1/cluster")["members"])
+
+
+def unrefused(request: Callable[[], httpx.Response]) -> httpx.Response:
+    """The first answer that is no 503: a machine that stalls for a second has an election, and that says that nothing was done."""
+
+    def answered() -> httpx.Response | None:
+        answer = request()
+        return None if answer.status_code == 503 else answer
+
+    answer: httpx.Response = until(answered)
+    return answer
+
+
 def loads(node: NodeProcess) -> list[dict[str, Any]]:
     """What each member has to do, by the word of this node; returns once all have answered it."""
 
@@ -109,6 +125,12 @@ def loads(node: NodeProcess) -> list[dict[str, Any]]:
 
 def publish(node: NodeProcess, topic: str, payload: str, **more: Any) -> httpx.Response:
     return httpx.post(f"{node.url}/v1/topics/{topic}/messages", content=payload, timeout=60, **more)
+
+
+def store(node: NodeProcess, topic: str, payload: str, **more: Any) -> None:
+    """Publishes, again where that is refused; on return it is stored."""
+    answer = unrefused(lambda: publish(node, topic, payload, **more))
+    assert answer.status_code == 201, answer.text
 
 
 def payloads(node: NodeProcess, topic: str) -> list[str]:

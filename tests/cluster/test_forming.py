@@ -1,13 +1,17 @@
 """How nodes find each other, and whom they do not let in."""
 
 import shutil
+import signal
 import socket
 from contextlib import suppress
+from dataclasses import replace
 
 import httpx
 import pytest
 
-from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, until
+from sprawl.model import first_start
+from sprawl.node.directory import open_directory
+from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, store, until
 from tests.faults.node import NodeProcess, StartFailed
 
 
@@ -39,7 +43,7 @@ def test_three_nodes_with_one_list_of_seeds_form_one_cluster(nodes: Nodes) -> No
     together(made)
     for number, node in enumerate(made):
         until(lambda node=node: members(node) == names)
-        assert publish(node, "t", str(number)).status_code == 201
+        store(node, "t", str(number))
     for node in made:
         assert payloads(node, "t") == ["0", "1", "2"]
     assert len({ask(node, "/v1/cluster")["cluster_id"] for node in made}) == 1
@@ -51,7 +55,7 @@ def test_nodes_that_name_each_other_and_not_themselves_form_one_cluster(nodes: N
         others = [other.bind_port for other in made if other is not node]
         node.settings["SPRAWL_CLUSTER_SEEDS"] = ",".join(f"localhost:{port}" for port in others)
     together(made)
-    assert {tuple(sorted(members(node))) for node in made} == {("n1", "n2", "n3")}
+    until(lambda: {tuple(sorted(members(node))) for node in made} == {("n1", "n2", "n3")})
 
 
 def test_a_second_node_waits_for_the_first_and_answers_meanwhile(nodes: Nodes) -> None:
@@ -155,11 +159,25 @@ def test_a_node_with_the_id_of_its_seed_founds_nothing(nodes: Nodes) -> None:
     assert publish(twin, "t", "lost").status_code == 503
 
 
-def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes) -> None:
+def stops(node: NodeProcess) -> list[str]:
+    """The lines that say why it ends."""
+    return [line for line in node.log.read_text().splitlines() if " stopping: " in line]
+
+
+@pytest.mark.parametrize("apart_ms", [0, 1])
+def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes, apart_ms: int) -> None:
     first = nodes.start("one")
     twins = [nodes.make(name, first, SPRAWL_NODE_ID="two") for name in ("left", "right")]
+    for node, made_ms in zip(twins, (1_000, 1_000 + apart_ms), strict=True):
+        with open_directory(str(node.directory), node.bind_port, "two", "0", str) as made:
+            number = first_start(made_ms * 1_000_000)
+            made.identity = replace(made.identity, boot_counter=number, told_starts=(number,))
+            made.sign_clean()
+    # So both are taken in before either is heard of.
+    first.signal(signal.SIGSTOP)
     for node in twins:
-        node.spawn()
+        node.start("/health")
+    first.signal(signal.SIGCONT)
     until(lambda: any("another node with the" in node.log.read_text() for node in twins))
 
     def takes(node: NodeProcess) -> bool:
@@ -170,6 +188,8 @@ def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes) -> None:
 
     # Whoever was taken in first may have ended, or the other one waits.
     until(lambda: [takes(node) for node in twins].count(True) == 1)
+    for node in twins:
+        assert all("another node with the" in line for line in stops(node)), stops(node)
 
 
 @pytest.mark.long

@@ -1043,8 +1043,17 @@ class Cluster:
         if outcome.code == "unknown_member":
             raise StartError(_removed(self._place.directory), code="cannot_join")
         if not outcome.is_ok:
-            raise StartError(outcome.detail, code="cannot_join")
+            known = control.state.members.get(self._me.node_id)
+            why = _taken(known) if known and self._is_new and self._is_twin(known) else ""
+            raise StartError(why or outcome.detail, code="cannot_join")
         return True
+
+    def _is_twin(self, known: Member) -> bool:
+        """Whether a member with this node's id has another directory: those that were made in one millisecond count their starts alike."""
+        me = self._me
+        if known.boot_count == me.boot_count:
+            return (known.host, known.port) != (me.host, me.port)
+        return not is_of_one_directory(known.boot_count, me.boot_count)
 
     async def _is_removed(self, links: Links) -> bool:
         """Whether a member says so: a node that was removed is not told."""
@@ -1196,11 +1205,7 @@ class Cluster:
             self._members = self._members.union(state.members)
             return
         self._is_coming = False
-        if (
-            self._has_booted
-            and known
-            and not is_of_one_directory(known.boot_count, self._me.boot_count)
-        ):
+        if self._has_booted and known and self._is_twin(known):
             # Both came at the same moment. Nobody had given this one a slot.
             self._failed(StartError(_taken(known), code="cannot_join"))
             return
