@@ -37,7 +37,7 @@ from sprawl.edge.strict import (
     Text,
     read_object,
 )
-from sprawl.errors import InvalidRequest, NotFound, SprawlError, Unavailable
+from sprawl.errors import InvalidRequest, NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     ATTEMPTS_MAX,
     HEARTBEAT_S,
@@ -169,8 +169,7 @@ async def put(call: Call) -> Response:
     delivery = call.context.delivery
     outcome = await reach(call.engine, lambda: delivery.put(name, config, replaces=replaces))
     call.context.pushing.follow(name)
-    await call.settled()
-    return await _shown(call, 201 if outcome == "created" else 200)
+    return await _settled_details(call, 201 if outcome == "created" else 200)
 
 
 async def get(call: Call) -> Response:
@@ -315,9 +314,16 @@ async def _pause(call: Call, *, is_paused: bool) -> Response:
     return await _settled_details(call)
 
 
-async def _settled_details(call: Call) -> Response:
+async def _settled_details(call: Call, status: int = 200) -> Response:
     await call.settled()
-    return await _shown(call)
+    try:
+        return await _shown(call, status)
+    except (NotFound, Unavailable) as error:
+        # Either would say that nothing was done.
+        detail = (
+            f"it was stored, but how the subscription stands since is not known: {error.detail}"
+        )
+        raise Timeout(detail, code="publish_timeout") from error
 
 
 async def ack(call: Call) -> Response:
