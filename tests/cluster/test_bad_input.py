@@ -156,7 +156,7 @@ def test_a_node_whose_gossip_is_lost_lives_as_long_as_it_has_links(nodes: Nodes)
     until(lambda: [[m[2:] for m in sight] for sight in sights(*trio)] == [[(4_096, True)] * 3] * 3)
     for node in (first, third):
         until(lambda node=node: is_logged(node, "Node two answers no gossip, but has a link"))
-    assert sights(first, third) == ALL_WELL[:2]
+    until(lambda: sights(first, third) == ALL_WELL[:2])
     assert publish(second, "t", "0").status_code == 201
     assert not is_logged(first, "others lead its slots")
 

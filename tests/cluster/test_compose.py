@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.conftest import ask, payloads, publish, until
+from tests.cluster.conftest import ask, payloads, publish, store, until
 from tests.compose import Compose
 from tests.faults.node import NodeProcess
 from tests.ports import free_ports
@@ -80,7 +80,7 @@ def test_the_nodes_of_the_compose_file_hold_every_message(containers: list[Conta
         node.spawn()
     for node in containers:
         until(node.is_ready)
-    assert publish(containers[1], "t", "hello").status_code == 201
+    store(containers[1], "t", "hello")
     assert payloads(containers[2], "t") == ["hello"]
     names = ["node1", "node2", "node3"]
 

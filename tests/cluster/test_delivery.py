@@ -15,7 +15,7 @@ from sprawl.clock import SystemClock
 from sprawl.delivery.groups import slot_of_group
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, counter
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
+from tests.cluster.conftest import Nodes, ask, payloads, publish, unrefused, until, until_all_vote
 from tests.faults.node import NodeProcess
 
 # In the order in which they lead slots.
@@ -30,6 +30,7 @@ def start(nodes: Nodes, program: str = "sprawl") -> dict[str, NodeProcess]:
         node.program = program
         node.start()
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(first, "/v1/slots")["slots"]))
+    until_all_vote(made.values())
     return made
 
 
@@ -41,7 +42,8 @@ def topic_of(leader: str, prefix: str) -> str:
 
 def subscribe(node: NodeProcess, *topics: str, name: str = "work", **settings: object) -> None:
     body = {"topics": topics, "from": "earliest", "order": "none"} | settings
-    answer = httpx.put(f"{node.url}/v1/subscriptions/{name}", json=body, timeout=60)
+    url = f"{node.url}/v1/subscriptions/{name}"
+    answer = unrefused(lambda: httpx.put(url, json=body, timeout=60))
     assert answer.status_code == 201, answer.text
 
 
@@ -65,7 +67,8 @@ def pull(node: NodeProcess, count: int, name: str = "work") -> list[dict[str, An
 
 def judge(node: NodeProcess, verb: str, *messages: dict[str, Any], name: str = "work") -> None:
     ids = {"ack_ids": [message["ack_id"] for message in messages]}
-    answer = httpx.post(f"{node.url}/v1/subscriptions/{name}:{verb}", json=ids, timeout=60)
+    url = f"{node.url}/v1/subscriptions/{name}:{verb}"
+    answer = unrefused(lambda: httpx.post(url, json=ids, timeout=60))
     assert answer.json() == {"results": ["ok"] * len(messages)}
 
 
@@ -238,11 +241,12 @@ def test_consumers_keep_their_messages_while_each_node_stops_in_turn(nodes: Node
     given = pull(made[0], 3)
     for node, other, message in zip(made, [*made[1:], made[0]], given, strict=True):
         assert node.stop() == 0
-        answer = httpx.post(f"{other.url}/v1/subscriptions/work:pull", json={}, timeout=60)
-        assert answer.json()["messages"] == []
+        url = f"{other.url}/v1/subscriptions/work:pull"
+        assert unrefused(partial(httpx.post, url, json={}, timeout=60)).json()["messages"] == []
         judge(other, "extend", message)
         judge(other, "ack", message)
         node.start()
+        until_all_vote(made)
     assert ask(made[0], "/v1/subscriptions/work")["backlog"] == 0
 
 

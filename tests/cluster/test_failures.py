@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, until
+from tests.cluster.conftest import DOOR, Nodes, ask, payloads, publish, until, until_all_vote
 from tests.cluster.test_replicas import replicas
 from tests.faults.node import NodeProcess
 
@@ -151,6 +151,7 @@ def test_who_is_left_of_three_and_leads_nothing_says_what_it_can(nodes: Nodes) -
     first = nodes.start("one")
     others = [nodes.start(name, first) for name in ("two", "three")]
     until(lambda: all(replicas(node) == {3} for node in (first, *others)))
+    until_all_vote((first, *others))
     home = ask(first, "/v1/slots")["slots"][0]["leader"]
     left, *lost = sorted(
         (first, *others), key=lambda node: ask(node, "/v1/node")["node_id"] == home

@@ -13,7 +13,7 @@ from sprawl.clock import SystemClock
 from sprawl.delivery.records import by_slot, progress_of
 from sprawl.log.lasting import subscriptions_known
 from sprawl.log.store import LogStore
-from tests.cluster.conftest import Nodes, ask, publish, until
+from tests.cluster.conftest import Nodes, ask, publish, store, until
 from tests.cluster.test_delivery import NAMES, judge, pull, spread, subscribe, texts, topic_of
 from tests.faults.node import NodeProcess
 
@@ -36,8 +36,7 @@ def _fill(node: NodeProcess, *marks: str) -> None:
     """A message for each partition and mark, which says both."""
     for mark in marks:
         for at in range(3):
-            answer = publish(node, _TOPIC, f"{at}{mark}", params={"partition": at})
-            assert answer.status_code == 201, answer.text
+            store(node, _TOPIC, f"{at}{mark}", params={"partition": at})
 
 
 def _begin(nodes: Nodes, **settings: object) -> dict[str, NodeProcess]:

@@ -185,6 +185,7 @@ def test_lines_that_come_through_another_node_outlive_a_leader_that_stops(nodes:
     def lines() -> Iterator[bytes]:
         for number in range(1, 40):
             if number == 20:
+                until(lambda: len(payloads(other, "t")) == 20)
                 assert home.stop() == 0
             yield b'{"payload":"%d"}\n' % number
 

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
+from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_all_vote
 from tests.faults.node import NodeProcess
 
 
@@ -25,6 +25,7 @@ def three(nodes: Nodes) -> list[NodeProcess]:
     publish(first, "t", "before")
     made = [first, nodes.start("two", first), nodes.start("three", first)]
     until(lambda: all(replicas(node) == {3} for node in made))
+    until_all_vote(made)
     return made
 
 

@@ -151,6 +151,17 @@ class Cluster:
         self.wait_until(is_led)
         return found[0]
 
+    def leader(self) -> NodeProcess:
+        """Who leads a slot that is published to, once somebody does."""
+        found: set[tuple[int, str]] = set()
+
+        def is_led() -> bool:
+            found.update(self._leaders(self.home()))
+            return bool(found)
+
+        self.wait_until(is_led)
+        return next(node for node in self.nodes if node.node_id == min(found)[1])
+
     def can_publish(self, nodes: Sequence[NodeProcess]) -> bool:
         """Whether these nodes alone can agree, and hold the majority of a slot that is published to."""
         names = {node.node_id for node in nodes}
@@ -181,15 +192,18 @@ class Cluster:
         began_s = time.monotonic()
         asked_s = 0.0
         asked: list[Future[bool]] = []
-        with httpx.Client(timeout=_TAKEN_S) as http, ThreadPoolExecutor(_ASKED_MAX) as threads:
+        refused_s: list[float] = []
+        with ThreadPoolExecutor(_ASKED_MAX) as threads:
 
             def is_refused() -> bool:
                 try:
-                    answer = http.post(url, content=b"")
+                    answer = self._http.post(url, content=b"", timeout=_TAKEN_S)
                 except httpx.TimeoutException:
                     # It was taken, and waits for others.
                     return False
                 assert not (is_alone and answer.is_success), f"{node.name} is alone: {answer.text}"
+                if answer.status_code == 503:
+                    refused_s.append(time.monotonic() - began_s)
                 return answer.status_code == 503
 
             def ask() -> bool:
@@ -200,10 +214,9 @@ class Cluster:
                 return any(answer.done() and answer.result() for answer in asked)
 
             self.wait_until(ask)
-            refused_s = time.monotonic() - began_s
         for answer in asked:
             answer.result()
-        return refused_s
+        return min(refused_s)
 
     def time_refusals(self, nodes: Sequence[NodeProcess], *, is_alone: bool = False) -> None:
         """Returns once all these refuse, which have just lost their majority, and notes how long each took."""

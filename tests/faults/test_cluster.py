@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -43,6 +44,12 @@ _STAGGER_S: Final = 0.2
 _EPOCH_MAX: Final = (1 << 31) - 1
 
 
+def misses_majority(node: NodeProcess) -> bool:
+    """Whether it knows that, and does not only miss a leader."""
+    answer = httpx.post(f"{node.url}/v1/topics/{ASIDE}/messages", timeout=60)
+    return bool(answer.json().get("code") == "no_quorum")
+
+
 def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
     """Cuts so many nodes off from the others, one after another, then judges."""
     cluster.begin()
@@ -60,6 +67,7 @@ def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
             cluster.wait_for(_ACKS, others)
             # Whatever it led, others lead under a later epoch by now.
             cluster.wait_until_refused(node, is_alone=True)
+            cluster.wait_until(partial(misses_majority, node))
             stale = httpx.get(f"{node.url}/v1/topics/faults-0/messages", timeout=60)
             assert stale.status_code == 503, f"{node.name} is alone: {stale.text[:200]}"
     cluster.wait_for(_ACKS)
@@ -278,7 +286,7 @@ def test_others_lead_when_the_disk_of_the_leader_takes_nothing(
     with on_volumes(tmp_path, seed) as (cluster, volumes):
         # What a disk holds up is answered after 15 s: clients that wait for that do not see when others lead.
         cluster.begin(answer_s=1)
-        count = per_form(1, 1, 20)
+        count = per_form(1, 2, 20)
         for _ in range(count):
             cluster.wait_for(_ACKS)
             leader = cluster.home()
@@ -311,7 +319,7 @@ def test_whoever_stood_still_gives_up_what_only_it_has(cluster: Cluster) -> None
     count = per_form(1, 2, 50)
     for _ in range(count):
         cluster.wait_for(_ACKS)
-        leader = cluster.home()
+        leader = cluster.leader()
         with Pause(cluster.history).active(leader):
             cluster.wait_for(_ACKS, cluster.others(leader))
         # Its clients ask at once: it may believe that it still leads.
