@@ -1014,6 +1014,12 @@ fn a_read_from_a_while_ago_goes_on_from_the_same_time() {
     pair.send(&stream("?from=-2s", lines));
     let (_, asked) = pair.go_on(&begin(lines, 0));
     assert!(asked.contains(then), "{asked}");
+    // Of one that came with a cursor the time means nothing.
+    let mut pair = Pair::new();
+    pair.send(
+        &stream("?from=-2s", lines).replace("Host:", &format!("Last-Event-ID: {}\r\nHost:", cursor(0))),
+    );
+    assert!(!pair.go_on(&begin(lines, 0)).1.contains("time:"));
     let mut pair = Pair::new();
     pair.send(&get(&format!("/v1/topics/{}/messages?from=-2s&wait=30", topic(1, 0))));
     pair.a.lost(&mut pair.client, 0, NOW + 5_000_000_000, &mut Vec::new());

@@ -84,8 +84,9 @@ pub(super) fn repeat(request: &[u8], asked_ns: i64, now_ns: i64, cursor: &str) -
 pub(super) fn read_on(head: &Head<'_>, asked_ns: i64, parameter: &str, cursor: &str) -> Vec<u8> {
     // Of a parameter that comes twice the last one counts, and a cursor before any place.
     let mut query = format!("{}&{parameter}", head.query);
-    if let Some(ns) =
-        Fetch::parse(head.query, None, asked_ns).ok().and_then(|fetch| fetch.relative_start_ns())
+    if let Some(ns) = Fetch::parse(head.query, head.get_str(Known::LastEventId), asked_ns)
+        .ok()
+        .and_then(|fetch| fetch.relative_start_ns())
     {
         query.push_str("&from=time:");
         query.push_str(&String::from_utf8_lossy(Clock::default().timestamp(ns.max(0) / 1_000_000)));

@@ -250,7 +250,9 @@ impl Fetch {
             From::Cursor(entries) => {
                 resume(log, &mut places, &entries, topic)?;
                 if let Some(ns) = self.named_ns.filter(|_| streams) {
-                    places.iter_mut().for_each(|place| leave_out_before(log, place, ns));
+                    for place in &mut places {
+                        leave_out_before(log, place, ns);
+                    }
                 }
                 if streams {
                     // A stream that goes on tells what it missed by a gap event; a 410 would end an EventSource.
