@@ -14,4 +14,4 @@ say "simulation from seed $first on"
 say "lines of the cores"
 "$VENV/bin/python" -m tests.sim --first "$first" --seeds 200 --lines ${RESULTS:+--results "$RESULTS"}
 say "planted defects"
-exec "$VENV/bin/python" -m tests.sim --bugs
+exec "$VENV/bin/python" -m tests.sim --bugs ${RESULTS:+--results "$RESULTS"}

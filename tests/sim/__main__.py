@@ -24,7 +24,6 @@ LONG_SEEDS_MIN = 20_000
 
 def _note(folder: Path, report: Report, took_s: float, command: str, lines_percent: float) -> None:
     """Writes the figures as the fault tests write theirs; those of ``--lines`` are a row of their own."""
-    day = datetime.datetime.now(datetime.UTC).date().isoformat()
     row, title = "fault-simulation", "whole clusters in one process, from seeds"
     figures: dict[str, float] = {
         "seeds": report.seeds,
@@ -47,6 +46,11 @@ def _note(folder: Path, report: Report, took_s: float, command: str, lines_perce
     if lines_percent:
         row, title = f"{row}-lines", "lines of the cluster's cores that simulated lives run"
         figures = {"seeds": report.seeds, "percent": round(lines_percent, 1)}
+    _write(folder, row, title, command, figures)
+
+
+def _write(folder: Path, row: str, title: str, command: str, figures: dict[str, float]) -> None:
+    day = datetime.datetime.now(datetime.UTC).date().isoformat()
     result = {
         "row": row,
         "title": title,
@@ -59,7 +63,7 @@ def _note(folder: Path, report: Report, took_s: float, command: str, lines_perce
     file.write_text(json.dumps(result, indent=1) + "\n", encoding="utf-8")
 
 
-def _find_bugs(first: int) -> int:
+def _find_bugs(first: int, results: Path | None) -> int:
     """Plants each defect in turn; how many were not found."""
     missed = 0
     for bug in BUGS:
@@ -67,6 +71,10 @@ def _find_bugs(first: int) -> int:
         seeds = ", ".join(map(str, report.failures))
         missed += not report.failures
         sys.stdout.write(f"{bug}: {f'found by seed {seeds}' if seeds else 'NOT FOUND'}\n")
+    if results is not None:
+        figures: dict[str, float] = {"planted": len(BUGS), "found": len(BUGS) - missed}
+        title = "defects that were planted in the cluster's cores, one at a time"
+        _write(results, "fault-simulation-bugs", title, "python -m tests.sim --bugs", figures)
     return missed
 
 
@@ -87,7 +95,7 @@ def main() -> int:
     )
     given = parser.parse_args()
     if given.bugs:
-        return 1 if _find_bugs(given.first) else 0
+        return 1 if _find_bugs(given.first, given.results) else 0
     began_s, percent = time.monotonic(), 0.0
     with tempfile.TemporaryDirectory(prefix="sprawl-sim-lines-") as folder:
         lines = Path(folder) if given.lines else None

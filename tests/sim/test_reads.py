@@ -23,7 +23,7 @@ ANSWER: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 _TRAVEL_S: Final = 0.0002
 _READ_S: Final = 0.001
 _LOAD_S: Final = 0.0001
-_LOOK_S: Final = 2.0
+_LOOK_S: Final = 1.0
 _START_NS: Final = 1_700_000_000 * 1_000_000_000
 
 

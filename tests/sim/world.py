@@ -7,7 +7,7 @@ its answer. Source: docs/guarantees.md (its page on the simulation).
 
 import heapq
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache, partial
 from itertools import count
@@ -45,6 +45,8 @@ TOPICS_COUNT: Final = 6
 # Messages of a run, over how long, and when all faults are over.
 PUBLISHES_COUNT: Final = 300
 PUBLISHES_S: Final = 22
+# By then something grave has happened, while publishes still come.
+GRAVE_S: Final = 20
 END_S: Final = 30
 # Longer than this nothing may take once everybody can speak again.
 HEALED_S: Final = 40
@@ -153,6 +155,8 @@ class World(Net):
         """Those of a life with subscriptions."""
         self.outcomes: Counter[str] = Counter()
         self.faults: list[str] = []
+        # Whether a process has crashed or the network was cut: a fault that was planned may have found nobody.
+        self._has_suffered = False
         # In every other life memory has all of it.
         self.window_bytes: Final = self.rng.choice((1 << 40, 2_000)) if not self.bucket else 2_000
         # In every fourth one each process has a time of its own.
@@ -249,6 +253,7 @@ class World(Net):
         host = self.hosts.get(name)
         if host is None:
             return
+        self._has_suffered = True
         if host.writing is not None and self.rng.random() < 0.5:
             self.oracle.look_at_cuts(host, host.disk.write(host.writing[2]))
         self.part_with(host, has_power=has_power)
@@ -257,6 +262,10 @@ class World(Net):
         with (self.folder / name / "raft/journal").open("ab") as journal:
             # The write that was under way.
             journal.write(self.rng.randbytes(self.rng.randrange(40)))
+
+    def block(self, pairs: Iterable[tuple[str, str]]) -> None:
+        self._has_suffered = True
+        super().block(pairs)
 
     def restart(self, name: str) -> None:
         if name not in self.hosts and name not in self.gone and name not in self.awaited:
@@ -503,6 +512,12 @@ class World(Net):
         for _ in range(self.rng.randint(6, 16) if has_spare else self.rng.randint(2, 7)):
             self.later(self.rng.uniform(0, PUBLISHES_S), self.move)
         befall(self)
+        self.play(max(0, GRAVE_S - (self.now_ns - begin_ns) / SECOND_NS))
+        if not self._has_suffered:
+            victim = self.rng.choice(sorted(self.hosts))
+            self.crash(victim, has_power=True)
+            self.later(self.rng.uniform(0, 5), self.restart, victim)
+            self.faults.append("kill")
         self.play(END_S - (self.now_ns - begin_ns) / SECOND_NS)
         self.heal_all()
         if self.consumers is not None:
