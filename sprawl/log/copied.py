@@ -6,7 +6,7 @@ does it, and synced; after a crash there is the old log or the new one. Blocks: 
 docs/design/replication.md.
 
 ``copy/`` is under way, ``copied/`` is whole, ``log.old`` is what it takes the place of; ``log.damaged`` is
-kept until a copy is here, and ``copied/keeps`` says that ``log`` becomes that.
+kept until a copy is here, and ``copied/keeps`` says that ``log`` becomes that. ``log.damaged.N`` is one that a person removes.
 """
 
 import shutil
@@ -148,6 +148,16 @@ def set_aside(directory: Path, start: int, clock: Clock, states: Mapping[bytes, 
     finally:
         copy.close()
     take_copy(directory)
+
+
+def has_damaged(directory: Path) -> bool:
+    """Whether a damaged log was set aside, and is still there."""
+    return (directory / _DAMAGED_NAME).exists()
+
+
+def keep_damaged(directory: Path, start: int) -> Path:
+    """Gives a damaged log a name by which nothing removes it, and says which."""
+    return (directory / _DAMAGED_NAME).rename(directory / f"{_DAMAGED_NAME}.{start}")
 
 
 def forget_damaged(directory: Path) -> None:

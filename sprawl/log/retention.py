@@ -123,7 +123,7 @@ class Cleaner:
     """Looks at the oldest window, a bounded step at a time.
 
     ``keeps_damaged`` says whether a batch that cannot be read here keeps its window: where others hold the log and it
-    moves to the cloud, they let go of theirs by what was moved.
+    moves to the cloud, now or later, they let go of theirs by what was moved.
     """
 
     def __init__(

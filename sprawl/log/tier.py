@@ -45,7 +45,14 @@ from sprawl.log.catalogue import (
     cloud_is_off,
 )
 from sprawl.log.committer import Commit, Committer
-from sprawl.log.copied import LogCopy, forget_damaged, set_aside, take_copy
+from sprawl.log.copied import (
+    LogCopy,
+    forget_damaged,
+    has_damaged,
+    keep_damaged,
+    set_aside,
+    take_copy,
+)
 from sprawl.log.damages import Damages
 from sprawl.log.figures import DiskFigures
 from sprawl.log.journal import Engine as Committing
@@ -92,7 +99,7 @@ from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogSt
 from sprawl.log.streams import read_stream
 from sprawl.log.times import Lapse, known_time, time_state
 from sprawl.log.windows import Found, IndexDamaged, Window, Windows, window_of
-from sprawl.model import Absence, slots_of
+from sprawl.model import Absence, slots_of, start_of
 
 _log: Final = logging.getLogger("sprawl.log")
 # A window is at most this part of the memory tier, so that memory can always let go of some.
@@ -305,7 +312,7 @@ class DiskTier:
             mend=self._mend,
             now_ns=now_ns,
             is_lent=lambda: self.lending.is_lent,
-            keeps_damaged=lambda: self.is_replica and catalogue is not None,
+            keeps_damaged=lambda: self.is_replica,
             refilled=lambda: self.shedding,
             bytes_max=disk_bytes_max,
             cold_ranges=None if catalogue is None else self._cold_spans,
@@ -1158,12 +1165,25 @@ def _open_log(
         raise
     else:
         if store.state_get(REPLICA_STATE) != LOST_REPLICA:
-            forget_damaged(directory)
+            _part_with_damaged(directory, store, starts)
         return store, journal, found
     # Whose bucket it has stays true.
     kept = {name: value for name, value in found_states.items() if value is not None}
     set_aside(directory, starts.with_log, clock, kept)
     return _open_log(directory, starts, disk_bytes_max, clock, is_volatile=is_volatile)
+
+
+def _part_with_damaged(directory: Path, store: LogStore, starts: Starts) -> None:
+    """Removes a damaged log in whose place a copy is, unless that lacks old messages: it may have the last of these."""
+    if not has_damaged(directory):
+        return
+    if not Lacks(store):
+        forget_damaged(directory)
+        return
+    _log.warning(
+        "The damaged log is in %s: remove it once /v1/tiers shows lacking_slots 0 and no damage",
+        keep_damaged(directory, start_of(starts.number)),
+    )
 
 
 def _require_agreement(store: LogStore, *, has_cloud: bool) -> None:

@@ -7,7 +7,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, until
+from tests.cluster.conftest import Nodes, ask, payloads, unrefused, until, until_all_vote
+from tests.cluster.test_two_nodes import ctl
 from tests.faults.bucket import rows_of, settings_of
 from tests.faults.node import NodeProcess
 
@@ -134,6 +135,39 @@ def test_a_new_holder_begins_with_a_log_that_has_shed_and_gets_its_share(nodes: 
         until(node.is_ready)
     _check(fifth, sent)
     until(_are_three(holders, sent))
+
+
+@pytest.mark.long
+def test_the_last_copy_of_old_messages_is_given_up_by_force_alone_and_readers_are_told(
+    nodes: Nodes,
+) -> None:
+    holders, sent = _holders(nodes, 5, "reluctant"), Sent()
+    home, last = holders[0], holders[2]
+
+    def post(path: str) -> httpx.Response:
+        return httpx.post(home.url + path, timeout=60)
+
+    _publish(home, sent, _TOPICS * 2)
+    until(lambda: _copies(holders, sent) == 5)
+    assert until(lambda: post("/v1/cluster:upgrade").json().get("changed"))
+    until(_are_three(holders, sent))
+    for node in holders[:2:-1]:
+        until(lambda: post(f"/v1/cluster/members/{node.name}:remove").is_success)  # noqa: B023 # it has run before the next
+    _until_held_by(holders[:3])
+    until_all_vote(holders[:3])
+    last.kill()
+    path = f"/v1/cluster/members/{last.name}:remove"
+    assert unrefused(lambda: post(path)).json()["code"] == "last_replica"
+    told = ctl(home, "cluster", "remove", last.name, "--force", "--dry-run", "-o", "json").stdout
+    assert "are lost for good" in told and "goes on alone" not in told
+    until(lambda: post(f"{path}?force=true").is_success)
+    pages = {topic: ask(home, f"/v1/topics/{topic}/messages") for topic in sent}
+    lost = {topic for topic, page in pages.items() if page.get("gaps")}
+    assert lost and lost != sent.keys()
+    for topic in lost:
+        (gap,) = pages[topic]["gaps"]
+        assert (gap["from"], gap["to"], gap["reason"]) == (0, 2, "damaged")
+    _check(home, {topic: texts for topic, texts in sent.items() if topic not in lost})
 
 
 @pytest.mark.needs("duckdb")

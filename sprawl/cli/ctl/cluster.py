@@ -25,6 +25,10 @@ _FORCED: Final = (
     "does not run, and never say the same to both nodes: each would go on with messages of its own, and those "
     "of one of them are lost"
 )
+_FORCED_OF_MANY: Final = (
+    "But where more than three nodes held messages, old ones that only {0} still has are lost for good, and readers get a "
+    "gap: without --force the cluster says whether there are any"
+)
 
 
 @click.group(invoke_without_command=True)
@@ -91,7 +95,8 @@ def remove(
                 table = read(await client.get("/v1/slots"), _Slots).slots
                 effect = what_goes(node_id, table)
                 if is_forced:
-                    effect += f". {_FORCED.format(node_id)}"
+                    warnings = [_FORCED_OF_MANY, *([_FORCED] if len(known) <= 2 else [])]
+                    effect = ". ".join((effect, *(text.format(node_id) for text in warnings)))
                 if dry_run:
                     row = {"node_id": node_id, "status": "would be asked for", "effect": effect}
                     out.record(row, output)

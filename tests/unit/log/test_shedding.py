@@ -567,6 +567,19 @@ async def test_a_window_is_cleaned_although_its_refill_finds_that_less_stays(
 # --- Copies. ---
 
 
+async def test_a_damaged_log_stays_where_the_copy_in_its_place_lacks_something(
+    holders: Holders, tmp_path: Path
+) -> None:
+    await holders.settle()
+    folder = tmp_path / "copy"
+    (folder / "log.damaged").mkdir(parents=True)
+    (folder / "log.damaged/data.mdb").write_bytes(b"the last copy")
+    await copied(holders["a"], folder, nothing, start=2)
+    take_copy(folder)
+    await holders.restart(keepers(SHED[0])[0], folder)
+    assert [file.read_bytes() for file in folder.glob("log.damaged.*/*")] == [b"the last copy"]
+
+
 async def test_a_copy_lacks_the_same_and_gets_its_own_share_and_nothing_changes_meanwhile(
     holders: Holders, tmp_path: Path
 ) -> None:
