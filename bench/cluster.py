@@ -84,13 +84,14 @@ def pair(folder: Path, cores: tuple[int, int]) -> Iterator[dict[int, Server]]:
 
 
 def form(folder: Path) -> dict[str, float]:
-    """Milliseconds from both starts until both are ready and know each other."""
+    """Milliseconds from both starts until both know each other and take publishes."""
     (leader, first), (door, second) = launches(folder)
     is_first_ready, is_second_ready = first.ready, second.ready
 
     def is_formed() -> bool:
         ready = is_first_ready() and is_second_ready()
-        return ready and members_of(leader) == members_of(door) == 2
+        is_one = ready and members_of(leader) == members_of(door) == 2
+        return is_one and takes_publish(leader) and takes_publish(door)
 
     at_once = replace(first, ready=lambda: True)
     began = time.perf_counter()

@@ -126,7 +126,9 @@ def slots(node: Node) -> list[dict[str, Any]]:
 
 def topic_row(node: Node) -> dict[str, Any]:
     """What it knows of the slot of the topic."""
-    return next(row for row in slots(node) if row["start"] <= SLOT < row["end"])
+    rows: list[dict[str, Any]] = []
+    until(lambda: rows.extend(slots(node)) or rows)
+    return next(row for row in rows if row["start"] <= SLOT < row["end"])
 
 
 def is_whole(node: Node) -> bool:

@@ -11,15 +11,18 @@ import random
 import time
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import count
+from multiprocessing import Manager
 from pathlib import Path
 from statistics import fmean
 from threading import Event, Thread
+from typing import Any
 
 from bench.failover import Node, ask, slots, until
 from sprawl.client import Client as Caller
+from sprawl.limits import BALANCE_LASTS_S, SLOTS_COUNT
 
 TOPICS = tuple(f"t{number}" for number in range(48))
 CLIENTS = 8
@@ -94,22 +97,34 @@ def check_count(node: Node, sent: int) -> None:
 
 
 @contextmanager
+def publishing(nodes: list[Node]) -> Iterator[list[Client]]:
+    """Clients at work."""
+    over = Event()
+    clients = [Client(number, [node.port for node in nodes], over) for number in range(CLIENTS)]
+    for client in clients:
+        client.start()
+    try:
+        yield clients
+    finally:
+        over.set()
+        for client in clients:
+            client.join()
+
+
+def sent_by(clients: list[Client]) -> int:
+    """Messages that were acknowledged."""
+    return sum(len(client.took) for client in clients)
+
+
+@contextmanager
 def loaded(folder: Path, held: int = 0) -> Iterator[tuple[Node, list[Client]]]:
     """The same under load; at the end all that was acknowledged has to be there."""
-    over = Event()
     with four(folder) as (*old, fourth):
         for number in range(held):
             put(old[0].port, "held", random.randbytes(HELD_BYTES), f"h{number}")
-        clients = [Client(number, [node.port for node in old], over) for number in range(CLIENTS)]
-        for client in clients:
-            client.start()
-        try:
+        with publishing(old) as clients:
             yield fourth, clients
-        finally:
-            over.set()
-            for client in clients:
-                client.join()
-        check_count(old[0], sum(len(client.took) for client in clients))
+        check_count(old[0], sent_by(clients))
 
 
 def copies(node: Node) -> Counter[str]:
@@ -168,15 +183,17 @@ def join(folder: Path, held: int = 0) -> dict[str, float]:
         "during_ms": during,
         "starting_ms": p99_ms(clients, started_s, began_s),
         "copies": held["four"] / held.total(),
+        # Each of these has one other replica of its three.
+        "slots_with_it": held["four"] / SLOTS_COUNT,
         "seconds": ended_s - began_s,
     }
 
 
-async def keep_busy(nodes: list[Node], over: Event) -> int:
+async def keep_busy(ports: list[int], over: Event) -> int:
     """Publishes ``BUSY_RATE`` messages a second, to the busiest topic five times as many as to the calmest; gives how many."""
     weights = [1 + 4 * at / (len(TOPICS) - 1) for at in range(len(TOPICS))]
     counts = [round(BUSY_RATE * BURST_S * weight / sum(weights)) for weight in weights]
-    urls, sent, due_s = [f"http://127.0.0.1:{node.port}" for node in nodes], 0, time.monotonic()
+    urls, sent, due_s = [f"http://127.0.0.1:{port}" for port in ports], 0, time.monotonic()
     async with Caller(urls) as client, client.producer() as producer:
         while not over.is_set():
             for topic, messages in zip(TOPICS, counts, strict=True):
@@ -187,38 +204,66 @@ async def keep_busy(nodes: list[Node], over: Event) -> int:
     return sent
 
 
+def run_busy(ports: list[int], over: Event) -> int:
+    """The same in a process of its own: else the other clients would wait for it, and not for the nodes."""
+    return asyncio.run(keep_busy(ports, over))
+
+
+def leaders(table: list[dict[str, Any]]) -> list[str]:
+    """Who leads each slot."""
+    return [row["leader"] for row in table for _ in range(row["start"], row["end"])]
+
+
 def balance(folder: Path) -> dict[str, float]:
     """By which share of the mean the busiest of four nodes is above it, once they have shared the work without being asked to.
 
-    That is by what each has counted, in the minute after the last change of the slot table.
+    That is by what each has counted, in the minute after the last change of the slot table. Single publishes beside that load show
+    what the moves cost, against the time before the balancer may begin.
     """
-    over = Event()
-    with four(folder) as (*old, fourth), ThreadPoolExecutor(1) as threads:
+    with four(folder) as (*old, fourth), Manager() as shared, ProcessPoolExecutor(1) as processes:
         fourth.start()
         wait_for(fourth)
-        busy = threads.submit(asyncio.run, keep_busy(old, over))
-        began_s = changed_s = time.monotonic()
-        table, looks = slots(fourth), list[list[float]]()
+        over, first = shared.Event(), slots(fourth)
+        busy = processes.submit(run_busy, [node.port for node in old], over)
+        began_s = time.monotonic()
         try:
-            while time.monotonic() - changed_s < CALM_S:
-                if time.monotonic() - began_s > BALANCED_S_MAX:
-                    raise SystemExit(f"bench: slots still move after {BALANCED_S_MAX} s")
-                time.sleep(5)
-                # Without an answer it is as it was.
-                if (found := slots(fourth) or table) != table:
-                    table, changed_s, looks = found, time.monotonic(), []
-                elif rates := appended(fourth):
-                    looks.append(rates)
+            with publishing(old) as clients:
+                changed_s, looks = watch_moves(fourth, first)
         finally:
             over.set()
-        check_count(old[0], busy.result())
+        check_count(old[0], busy.result() + sent_by(clients))
+        pairs = zip(leaders(first), leaders(slots(fourth)), strict=True)
+        moved = sum(before != after for before, after in pairs)
     # The first one may have been counted before the change.
     rates = [fmean(of_one) for of_one in zip(*looks[1:], strict=True)]
+    # The first messages make topics.
+    before = p99_ms(clients, began_s + WATCHED_S / 3, began_s + BALANCE_LASTS_S)
+    during = p99_ms(clients, began_s + BALANCE_LASTS_S, changed_s)
     return {
         "value": max(rates) / fmean(rates) - 1,
         "seconds": changed_s - began_s,
         "rate": sum(rates),
+        "leaders_moved": moved / SLOTS_COUNT,
+        "before_ms": before,
+        "during_ms": during,
+        "p99_ratio": during / before,
     }
+
+
+def watch_moves(node: Node, table: list[dict[str, Any]]) -> tuple[float, list[list[float]]]:
+    """Returns once the table has been calm: when it was last seen to change, and what each member took at each look since."""
+    began_s = changed_s = time.monotonic()
+    looks = list[list[float]]()
+    while time.monotonic() - changed_s < CALM_S:
+        if time.monotonic() - began_s > BALANCED_S_MAX:
+            raise SystemExit(f"bench: slots still move after {BALANCED_S_MAX} s")
+        time.sleep(5)
+        # Without an answer it is as it was.
+        if (found := slots(node) or table) != table:
+            table, changed_s, looks = found, time.monotonic(), []
+        elif rates := appended(node):
+            looks.append(rates)
+    return changed_s, looks
 
 
 def appended(node: Node) -> list[float]:
