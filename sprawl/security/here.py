@@ -6,7 +6,7 @@ another host is never taken for one of ours; the kernel drops what comes from ou
 
 import socket
 from collections.abc import Callable
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from typing import Final
 
 import psutil
@@ -40,9 +40,14 @@ class Here:
         self._read_ns: int | None = None
 
     def has(self, address: str, now_ns: int) -> bool:
-        """Whether ``address``, an IP address, is this host's."""
-        plain = address.partition("%")[0]
-        if plain in self._addresses or ip_address(plain).is_loopback:
+        """Whether ``address``, an IP address as a socket gives it, is this host's; not an empty one, as of a peer that has gone."""
+        if not address:
+            return False
+        parsed = ip_address(address.partition("%")[0])
+        if isinstance(parsed, IPv6Address) and parsed.ipv4_mapped:
+            parsed = parsed.ipv4_mapped
+        plain = str(parsed)
+        if plain in self._addresses or parsed.is_loopback:
             return True
         if self._read_ns is None or now_ns - self._read_ns >= _STALE_NS:
             self._addresses = self._read()

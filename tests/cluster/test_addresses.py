@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import DOOR, Nodes, ask, until
+from tests.cluster.conftest import DOOR, Nodes, ask, payloads, store, until, until_all_vote
 from tests.faults.node import NodeProcess
 from tests.faults.spaces import Network
 
@@ -29,6 +29,49 @@ def test_hosts_without_a_way_outside_form_a_cluster(nodes: Nodes, tmp_path: Path
             node.start()
             assert address_told(node) == space.address
         assert ask(nodes.all[0], "/status")["cluster_members"] == ["one", "two"]
+
+
+@pytest.mark.needs("namespaces")
+def test_without_a_secret_any_address_of_this_host_is_let_in_and_no_other_host(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    with Network(2) as network:
+        here, there = network.spaces
+        for name, space in (("one", here), ("two", here), ("far", there)):
+            seeds = "".join(f"{node.address}:{node.bind_port}" for node in nodes.all[:1])
+            settings = {"SPRAWL_NODE_ID": name, "SPRAWL_CLUSTER_SEEDS": seeds}
+            log = tmp_path / f"{name}.log"
+            node = NodeProcess(tmp_path / name, log, settings, address=space.address)
+            node.run_by = space.command
+            nodes.all.append(node)
+            node.start("/ready" if space is here else "/health")
+        first, _, far = nodes.all
+        until(lambda: "set SPRAWL_CLUSTER_SECRET" in far.log.read_text())
+        assert ask(first, "/status")["cluster_members"] == ["one", "two"]
+
+
+@pytest.mark.long
+def test_members_come_back_with_their_disks_at_other_addresses(nodes: Nodes) -> None:
+    """As pods do: one of them, then all, of which the seed alone is found by its name."""
+    first = nodes.make("one")
+    made = [first, *(nodes.make(name, first) for name in ("two", "three"))]
+    for node in made:
+        node.bind_address, node.settings["SPRAWL_ADVERTISE_ADDR"] = "127.0.0.1", "127.0.0.1"
+        node.start()
+    until_all_vote(made)
+    sent = []
+    for address, moved in (("127.0.0.2", made[2:]), ("127.0.0.3", made)):
+        for node in moved:
+            node.kill()
+        for node in moved:
+            node.bind_address = node.settings["SPRAWL_ADVERTISE_ADDR"] = address
+            node.settings["SPRAWL_CLUSTER_SEEDS"] = f"{first.bind_address}:{first.bind_port}"
+            node.spawn()
+        for node in made:
+            until(node.is_ready)
+            sent.append(f"{node.name} at {address}")
+            store(node, "t", sent[-1])
+    assert [payloads(node, "t") for node in made] == [sent] * 3
 
 
 def test_nodes_that_listen_by_ipv6_tell_such_an_address(nodes: Nodes) -> None:

@@ -8,7 +8,7 @@ from random import Random
 import httpx
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, loads, payloads, publish, until
+from tests.cluster.conftest import Nodes, ask, loads, payloads, publish, store, until
 from tests.faults.node import NodeProcess, StartFailed
 
 NOWHERE = "nowhere.invalid"
@@ -101,6 +101,22 @@ def test_clocks_that_differ_are_told_on_both_sides(nodes: Nodes) -> None:
     # Lifetimes go by the node that leads.
     assert publish(second, "t", "0", headers={"Sprawl-TTL": "3600"}).status_code == 201
     assert payloads(first, "t") == payloads(second, "t") == ["0"]
+
+
+def test_a_member_that_comes_back_with_another_secret_says_so(nodes: Nodes) -> None:
+    first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
+    second, third = (nodes.start(n, first, SPRAWL_CLUSTER_SECRET="right") for n in ("two", "three"))
+    until(lambda: sights(first, second, third) == ALL_WELL)
+    assert third.stop() == 0
+    third.settings["SPRAWL_CLUSTER_SECRET"] = "wrong"
+    third.start("/health")
+    line = "no link to node one: the two nodes have different cluster secrets"
+    until(lambda: line in why_not_ready(third))
+    store(second, "t", "0")
+    third.kill()
+    third.settings["SPRAWL_CLUSTER_SECRET"] = "right"
+    third.start()
+    assert payloads(third, "t") == ["0"]
 
 
 def sights(*nodes: NodeProcess) -> list[list[tuple[str, str, int, bool]]]:

@@ -2,7 +2,8 @@
 
 import re
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
+from tests.cluster.conftest import Nodes, ask, payloads, publish, store, until
+from tests.cluster.test_delivery import start
 from tests.cluster.test_leaders import leaders
 from tests.cluster.test_replicas import replicas
 from tests.cluster.test_two_nodes import ctl
@@ -34,3 +35,14 @@ def test_another_node_leads_after_the_leader_was_killed(nodes: Nodes) -> None:
     until(lambda: leaders(made[leader]) == {other})
     assert leaders(made[other]) == {other}
     assert payloads(made[leader], "t") == ["before", "after"]
+
+
+def test_who_stops_tries_again_until_others_lead(nodes: Nodes) -> None:
+    made = start(nodes, "hesitant")
+    store(made["one"], "t", "before")
+    assert leaders(made["two"]) == {"one"}
+    assert made["one"].stop() == 0
+    assert "stops while it leads" not in made["one"].log.read_text()
+    until(lambda: leaders(made["two"]) <= {"two", "three"})
+    assert "Node one is gone" not in made["two"].log.read_text() + made["three"].log.read_text()
+    assert payloads(made["two"], "t") == ["before"]

@@ -164,6 +164,7 @@ def test_whatever_one_node_is_sent_the_cluster_goes_on(nodes: Nodes) -> None:
         sizes.append(memory_bytes(first))
     log = first.log.read_text()
     assert "refused: it has another cluster secret" in log
+    assert "sends datagrams that are no gossip" in log
     assert "Link to node stranger is down: message between replicas: " in log
     assert sizes[-1] - sizes[1] < 4 * MIB, sizes
     assert [payloads(node, "t") for node in (first, *others)] == [sent] * 3

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import Nodes, ask, payloads, publish, until
+from tests.cluster.conftest import Nodes, ask, payloads, publish, until, until_all_vote
 from tests.faults.node import NodeProcess
 
 OLD, NEW = "the first secret\n", "the next secret\n"
@@ -43,6 +43,9 @@ def test_a_secret_is_replaced_without_a_failed_request(nodes: Nodes, tmp_path: P
     file.write_text(NEW)
     third = nodes.start("three", first, **named)
     assert payloads(third, "kept") == sent
+    # It knows the new secret alone: gossip that went on with the old one would be refused, both ways.
+    until_all_vote((first, second, third))
+    assert not [node.name for node in (first, second, third) if "refus" in node.log.read_text()]
     late = nodes.make("late", first, SPRAWL_CLUSTER_SECRET_FILE=str(old))
     late.start("/health")
     until(lambda: "different cluster secrets" in late.log.read_text())

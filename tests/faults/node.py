@@ -142,6 +142,15 @@ _PROGRAMS: Final = {
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
+    # The first time that it shall give up what it leads it does not, as while a move is under way.
+    "hesitant": [
+        "-c",
+        (
+            "from sprawl.cluster.replication import Replicator as R; leave = R.leave; "
+            "R.leave = lambda _: setattr(R, 'leave', leave) or True; "
+            "from sprawl.cli.node import main; raise SystemExit(main())"
+        ),
+    ],
     # Learns one by one what was agreed on before it came.
     "plodding": ["-m", "tests.cluster.plodding"],
     # Is killed on its way back from an old disk.

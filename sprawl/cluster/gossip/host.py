@@ -256,6 +256,8 @@ class Gossip:
                 self._refuse(data, source, Reason.OTHER_SECRET)
             elif opened is Drop.VERSION:
                 self._complaints.say(_OTHER_VERSION, source, now_ns)
+            elif opened in (Drop.MALFORMED, Drop.OVERSIZED):
+                self._complaints.say(_NO_GOSSIP, source, now_ns)
             return
         if opened.sender == self.me.node_id and boot_of(data) != self._sealer.boot:
             self._refuse(data, source, Reason.SAME_ID)
@@ -408,6 +410,7 @@ class Gossip:
 _OTHER_VERSION: Final = (
     "node at %s refused: its gossip has another version; run neighbouring versions only"
 )
+_NO_GOSSIP: Final = "%s sends datagrams that are no gossip to the cluster port; they are dropped"
 _NO_ANSWER: Final = "seed %s does not answer; it is asked again every second"
 _NO_ADDRESS: Final = "seed %s has no address; it is looked up again every second"
 

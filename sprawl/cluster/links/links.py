@@ -16,11 +16,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from sprawl.clock import SECOND_NS
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, Draw, refused
 from sprawl.cluster.links.hello import NONCE_BYTES, VERSION_MIN, Hello, Identity, Refusal
-from sprawl.cluster.links.reach import is_this_host
 from sprawl.cluster.links.told import Told
 from sprawl.errors import (
     Closed,
@@ -43,7 +43,7 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
 )
 from sprawl.model import short_id
-from sprawl.security import Certificates, KeyRing
+from sprawl.security import Certificates, Here, KeyRing
 
 _log: Final = logging.getLogger("sprawl.links")
 
@@ -95,6 +95,7 @@ class Links:
         self._certificates: Final = certificates
         self._keys = ring.derive(PURPOSE)
         self._is_open_to_all = ring.is_secret or is_insecure
+        self._here: Final = Here()
         self._spawn = spawn
         self._rng = rng
         self._entropy = entropy
@@ -135,6 +136,12 @@ class Links:
     def vacant(self) -> frozenset[str]:
         """Wanted nodes whose machine answered that nobody listens at their address: their process is gone."""
         return frozenset(node_id for node_id, peer in self._peers.items() if peer.is_vacant)
+
+    @property
+    def refusals(self) -> dict[str, str]:
+        """Wanted nodes with which the last try ended in a refusal, and why."""
+        peers = (peer for peer in self._peers.values() if peer.node_id not in self._links)
+        return {peer.node_id: peer.refusal for peer in peers if peer.refusal}
 
     @property
     def unanswering(self) -> frozenset[str]:
@@ -301,7 +308,8 @@ class Links:
             oldest = next(unknown, None) or next(iter(self._strangers))
             oldest.close(ConnectionFailed("too many connections have not said who they are"))
         self._strangers[connection] = None
-        if not self._is_open_to_all and not is_this_host(connection.host):
+        now_ns = round(self._loop.time() * SECOND_NS)
+        if not self._is_open_to_all and not self._here.has(connection.host, now_ns):
             raise refused(Refusal.NO_SECRET)
         peer = self._peers.get(connection.expected)
         is_coming = connection.expected in self._answered and not (peer and self._is_late(peer))
@@ -377,7 +385,7 @@ class Links:
         self._links[node_id] = connection
         if wanted := self._peers.get(node_id):
             wanted.up_s, wanted.is_vacant, wanted.rival_s = self._loop.time(), False, None
-            wanted.hello_s = None
+            wanted.hello_s, wanted.refusal = None, ""
         _log.info("Link to node %s is up", short_id(node_id), extra={"host": connection.host})
         self._on_up(connection.peer)
 
@@ -493,9 +501,10 @@ class Links:
         except TimeoutError:
             late = ConnectionFailed("no answer to the attempt to connect")
             self._tell(_text(peer.address), late)
-            peer.is_vacant = False
+            peer.is_vacant, peer.refusal = False, ""
         except SprawlError as error:
             self._tell(_text(peer.address), error)
+            peer.refusal = error.detail if isinstance(error, LinkRefused) else ""
             peer.is_vacant = isinstance(error.__cause__, ConnectionRefusedError)
             if peer.is_vacant and not was_vacant:
                 self._on_vacant(peer.node_id)
@@ -536,6 +545,7 @@ class _Peer:
         self.address = address
         self.is_down = asyncio.Event()
         self.is_vacant = False
+        self.refusal = ""
         self.up_s = 0.0
         # Since when it has a link to another process with our id, and none to this one.
         self.rival_s: float | None = None

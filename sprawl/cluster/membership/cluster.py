@@ -120,6 +120,8 @@ _AGAIN_S: Final = 1.0
 _ELECTION_S: Final = 0.7
 # Seconds that a node that stops waits until others lead what it led.
 _HAND_OVER_S: Final = 1.0
+# Seconds for which it tries that again: a move may have been under way, or nobody had all of it yet.
+_HAND_OVER_AGAIN_S: Final = 3.0
 # Seconds that one of two holders that stops waits until the other one needs it no more, and between two tries.
 _WITHDRAW_S: Final = 5.0
 _WITHDRAW_AGAIN_S: Final = 0.1
@@ -426,6 +428,20 @@ class Cluster:
                 async with asyncio.timeout(_WITHDRAW_S):
                     await self._withdraw(control, replication)
         await self._hand_over(control)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_HAND_OVER_AGAIN_S):
+                while self._has_heir(control.state):
+                    await self._hand_over(control)
+                    await asyncio.sleep(_WITHDRAW_AGAIN_S)
+        if self._has_heir(control.state):
+            _log.warning("This node stops while it leads: others go on once they miss it")
+
+    def _has_heir(self, state: ClusterState) -> bool:
+        """Whether this node still leads something, and the others that stay could do without it."""
+        me, linked = self._me.node_id, self._links.node_ids if self._links else ()
+        active = {name for name, member in state.members.items() if member.state == "active"}
+        staying = state.holders & active & {*linked}
+        return me in state.leaders and len(staying) > 1
 
     async def _withdraw(self, control: Control, replication: Replication) -> None:
         """Leaves everything to the other one of two holders. Of two that stop at once one is left with it."""
@@ -482,7 +498,9 @@ class Cluster:
         if why := self._old or self._rival:
             return why
         missing = self._missing()
-        return missing and f"missing: {missing}"
+        refusals = self._links.refusals if missing and self._links else {}
+        causes = [f"no link to node {short_id(name)}: {why}" for name, why in refusals.items()]
+        return missing and "; ".join((f"missing: {missing}", *causes))
 
     def _missing(self) -> str:
         return missing_voters(self._state, self._links.node_ids if self._links else ())

@@ -13,6 +13,7 @@ import uvloop
 
 from sprawl.clock import SystemClock
 from sprawl.cluster.gossip import LAN, LOCAL, Gossip, Member
+from sprawl.cluster.gossip.messages import encoded_state
 from sprawl.errors import Unavailable
 from sprawl.security import Here, KeyRing
 from tests.ports import free_ports
@@ -295,6 +296,19 @@ async def test_whole_states_go_over_a_link_where_there_is_one(nodes: Nodes) -> N
     counters = nodes.hosts[1].counters()
     assert counters["exchanges_without_link"] == 1
     assert "states_refused" not in counters
+
+
+async def test_a_state_that_came_over_a_link_names_members_of_which_no_datagram_told(
+    nodes: Nodes,
+) -> None:
+    first, second = nodes.start("n0"), nodes.start("n1")
+    third = nodes.start("n2", seed(second))
+    await until(lambda: len(second.members()) == 2)
+    second.stop()
+    third.stop()
+    own = encoded_state("c", first._swim.updates())
+    first.answer_state("n1", second.answer_state("n0", own))
+    assert [member.node_id for member in first.members()] == ["n0", "n1", "n2"]
 
 
 async def test_the_pace_is_that_of_one_machine_while_all_are_on_it(nodes: Nodes) -> None:

@@ -25,6 +25,24 @@ def detection_s(network: Network, names: list[str]) -> float:
     return found
 
 
+def test_who_hears_nobody_takes_itself_for_slow_and_not_who_misses_one() -> None:
+    """Lifeguard: the others say that they could not reach it either."""
+    network = Network(1)
+    *others, last = network.form(5)
+    detection_s(network, [*others, last])
+    assert sum(network.nodes[name].swim.counts["probes_failed"] for name in others) > 0
+    assert [network.nodes[name].swim.health_score for name in others] == [0] * 4
+    cut, *rest = (network.nodes[name].swim for name in others)
+    network.part(others[:1], others[1:])
+    before = cut.counts["probes"], rest[0].counts["probes"]
+    network.run(5)
+    assert cut.health_score > 0
+    assert cut.counts["probes"] - before[0] < rest[0].counts["probes"] - before[1]
+    network.heal()
+    network.run(120)
+    assert cut.health_score == 0
+
+
 def test_the_same_seed_gives_the_same_run() -> None:
     def run(seed: int) -> str:
         network = Network(seed, loss=0.2, duplicates=0.1)

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from sprawl.cluster.links import Channel, links
+from sprawl.cluster.links import Channel
 from sprawl.cluster.links.channels import CREDIT
 from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import Dialer
@@ -38,7 +38,7 @@ from sprawl.limits import (
     LINK_RETRY_S_MIN,
     LINK_STRANGERS_MAX,
 )
-from sprawl.security import KeyRing
+from sprawl.security import Here, KeyRing
 from tests.unit.cluster.links.nodes import SECRET, Node, T, until
 from tests.unit.cluster.links.shaken import KEYS, ONE, draw
 
@@ -536,7 +536,7 @@ async def test_without_a_secret_only_this_host_is_let_in(
     none = KeyRing()
     one, two = await make("one", ring=none), await make("two", ring=none)
     assert await one.ask(two) == b"one:hello"
-    monkeypatch.setattr(links, "is_this_host", lambda _: False)
+    monkeypatch.setattr(Here, "has", lambda *_: False)
     assert reason(await one.ask(two)) == "no_secret"
     secret = await make("three", ring=SECRET)
     assert reason(await secret.ask(two)) == "no_secret"
