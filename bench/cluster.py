@@ -34,7 +34,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench import failover, fourth, parts, shares
+from bench import failover, fourth, holders, parts, shares
 from bench.disk import MIB, Figure, launch_at, take_figures
 from bench.peers.measure import LOAD_CORE, SERVER_CORE, check, load_command, run_load
 from bench.peers.process import Launch, Server, memory_bytes
@@ -304,6 +304,11 @@ FIGURES: dict[str, Figure] = {
         "disks on which an old message of 1 KiB lies, of five, by the pages in use",
         "copies",
         shares.copies,
+    ),
+    "ten-node-holders": (
+        "processor time of a node that leads all, for a message that ten hold",
+        "× with three",
+        holders.cost,
     ),
     "subscription-part": (
         "pulls of 100 with their acks, where another node leads the partition",

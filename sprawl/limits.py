@@ -764,8 +764,8 @@ LINK_TOLD_MAX: Final = 256
 REPLICAS_WANTED_COUNT: Final = 3
 # Weight of each member on the ring: all count as ordinary machines.
 RING_WEIGHT: Final = 128
-# Nodes that have all slots: the replicas of each are some of them. As many as can vote.
-HOLDERS_COUNT_MAX: Final = 5
+# Nodes that have all slots: the replicas of each are some of them. Each costs a leader one more copy of all that it takes.
+HOLDERS_COUNT_MAX: Final = 16
 # Bytes of one message with envelopes, and how many of them a peer gets in one turn of the loop.
 REPLICA_RUNS_BYTES: Final = 256 * KIB
 REPLICA_RUNS_COUNT: Final = 4

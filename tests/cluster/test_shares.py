@@ -73,8 +73,8 @@ def _copies(holders: Iterable[NodeProcess], sent: Sent) -> float:
     if any(disk["messages"] != count or disk["lacking_slots"] for disk in disks):
         return 0
     shed_bytes = sum(disk["shed_bytes"] for disk in disks)
-    # Envelope, batch and key add some 160 bytes.
-    return len(disks) - shed_bytes / (count * (_MESSAGE_BYTES + 160))
+    # Envelope, batch and key add some 142 bytes.
+    return len(disks) - shed_bytes / (count * (_MESSAGE_BYTES + 142))
 
 
 def _are_three(holders: Sequence[NodeProcess], sent: Sent) -> Callable[[], bool]:
@@ -113,6 +113,18 @@ def test_old_messages_lie_on_three_of_five_disks_and_outlive_the_loss_of_three_n
     holders.pop(0).kill()
     _check(holders[0], sent)
     assert [_disk(node)["damaged_count"] for node in holders] == [0, 0]
+
+
+@pytest.mark.long
+def test_a_sixth_and_a_seventh_node_take_their_shares_and_no_vote(nodes: Nodes) -> None:
+    holders, sent = _holders(nodes, 7), Sent()
+    _publish(holders[0], sent)
+    until(_are_three(holders, sent))
+    assert all(_disk(node)["shed_bytes"] for node in holders)
+    until(lambda: sum(m["voter"] for m in _told(holders[0], "/v1/cluster")["members"]) == 5)
+    holders.pop(0).kill()
+    _publish(holders[-1], sent, _TOPICS)
+    _check(holders[-1], sent)
 
 
 @pytest.mark.long

@@ -39,7 +39,7 @@ _PATIENCE_S: Final = 180
 _PACE_S: Final = 0.02
 # A client asks anew when a node that is cut off does not answer.
 _ANSWER_S: Final = 20
-_NAMES: Final = ("one", "two", "three", "four", "five")
+_NAMES: Final = ("one", "two", "three", "four", "five", "six", "seven")
 _REPLICAS_COUNT: Final = 3
 # A node that may refuse is asked so often, by so many at once, and has so long for an answer.
 _ASK_S: Final = 0.1

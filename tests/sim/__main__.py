@@ -22,7 +22,9 @@ BUG_SEEDS_MAX = 2_000
 LONG_SEEDS_MIN = 20_000
 
 
-def _note(folder: Path, report: Report, took_s: float, command: str, lines_percent: float) -> None:
+def _note(
+    folder: Path, report: Report, took_s: float, command: str, lines_percent: float, nodes: int
+) -> None:
     """Writes the figures as the fault tests write theirs; those of ``--lines`` are a row of their own."""
     row, title = "fault-simulation", "whole clusters in one process, from seeds"
     figures: dict[str, float] = {
@@ -43,6 +45,8 @@ def _note(folder: Path, report: Report, took_s: float, command: str, lines_perce
     }
     if report.seeds >= LONG_SEEDS_MIN:
         row, title = f"{row}-long", "the same in one long run"
+    if nodes:
+        row, title = "fault-simulation-large", f"the same with {nodes} nodes in each"
     if lines_percent:
         row, title = f"{row}-lines", "lines of the cluster's cores that simulated lives run"
         figures = {"seeds": report.seeds, "percent": round(lines_percent, 1)}
@@ -85,6 +89,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="the first of them")
     parser.add_argument("--seconds", type=float, default=1e9, help="after which none is begun")
     parser.add_argument("--processes", type=int, default=0, help="0: one for each processor")
+    parser.add_argument("--nodes", type=int, default=0, help="of each cluster; 0: three to five")
     parser.add_argument("--bug", default="", choices=["", *BUGS], help="a defect to plant")
     parser.add_argument("--bugs", action="store_true", help="plant all, one after another")
     parser.add_argument("--results", type=Path, help="a folder for the figures")
@@ -107,6 +112,7 @@ def main() -> int:
             bug=given.bug,
             failures_max=1 if given.bug else 3,
             lines=lines,
+            nodes=given.nodes,
         )
         took_s = time.monotonic() - began_s
         if lines is not None:
@@ -119,7 +125,9 @@ def main() -> int:
     sys.stdout.write(told(report, given.bug))
     if given.results is not None:
         command = f"make sim SEEDS={report.seeds} FIRST={given.first}"
-        _note(given.results, report, took_s, command, percent)
+        if given.nodes:
+            command = f"python -m tests.sim --nodes {given.nodes} --first {given.first} --seeds {report.seeds}"
+        _note(given.results, report, took_s, command, percent, given.nodes)
     if given.lines and percent < LINES_MIN:
         sys.stdout.write(f"{percent:.1f} % of the lines of the cores are run, not {LINES_MIN} %\n")
         return 1

@@ -21,6 +21,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
+from string import ascii_lowercase
 from types import ModuleType
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -95,10 +96,14 @@ def _folder() -> Iterator[Path]:
         yield Path(name)
 
 
-def _begin_run(next_seed: "Synchronized[int]", bug: str, lines: Path | None) -> None:
+def _begin_run(next_seed: "Synchronized[int]", bug: str, lines: Path | None, nodes: int) -> None:
     global _next  # noqa: PLW0603 # of the process
     _next = next_seed
     begin(bug, lines)
+    if nodes:
+        from tests.sim import world
+
+        world.clusters[:] = [ascii_lowercase[:nodes]]
 
 
 def begin(bug: str = "", lines: Path | None = None) -> None:
@@ -257,10 +262,11 @@ def run(
     bug: str = "",
     failures_max: int = 3,
     lines: Path | None = None,
+    nodes: int = 0,
 ) -> Report:
     """Runs seeds from ``first`` on, until all are done, the time is over, or some failed; a process that gets one runs it whatever the time.
 
-    In the folder ``lines`` each leaves which lines of the cores it ran.
+    In the folder ``lines`` each leaves which lines of the cores it ran. With ``nodes`` all clusters have so many.
     """
     processes = min(count, processes or os.cpu_count() or 1)
     end_s = time.monotonic() + seconds
@@ -273,7 +279,7 @@ def run(
             processes,
             context,
             initializer=_begin_run,
-            initargs=(context.Value("q", first), bug, lines),
+            initargs=(context.Value("q", first), bug, lines, nodes),
         ) as pool:
             runs = [pool.submit(_run, first + count, end_s, failures_max) for _ in range(processes)]
             for each in runs:

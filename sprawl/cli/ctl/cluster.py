@@ -163,7 +163,7 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
 def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # it has to be said
     """Use what the version before cannot, once all nodes have this one.
 
-    Subscriptions and groups are spread over all nodes, their progress with their partitions. Of four or five nodes, three keep each old message.
+    Subscriptions and groups are spread over all nodes, their progress with their partitions. Of more than three nodes, three keep each old message.
     """
 
     async def work() -> int:

@@ -430,18 +430,19 @@ class Cluster:
         await self._hand_over(control)
         with suppress(TimeoutError):
             async with asyncio.timeout(_HAND_OVER_AGAIN_S):
-                while self._has_heir(control.state):
+                # What has no leader yet may come back to it, since it has most.
+                while self._has_heir(control.state, {self._me.node_id, None}):
                     await self._hand_over(control)
                     await asyncio.sleep(_WITHDRAW_AGAIN_S)
-        if self._has_heir(control.state):
+        if self._has_heir(control.state, {self._me.node_id}):
             _log.warning("This node stops while it leads: others go on once they miss it")
 
-    def _has_heir(self, state: ClusterState) -> bool:
-        """Whether this node still leads something, and the others that stay could do without it."""
+    def _has_heir(self, state: ClusterState, leaders: set[str | None]) -> bool:
+        """Whether one of these still leads something, and the holders that stay could do without this one."""
         me, linked = self._me.node_id, self._links.node_ids if self._links else ()
         active = {name for name, member in state.members.items() if member.state == "active"}
         staying = state.holders & active & {*linked}
-        return me in state.leaders and len(staying) > 1
+        return me in state.holders and not leaders.isdisjoint(state.leaders) and len(staying) > 1
 
     async def _withdraw(self, control: Control, replication: Replication) -> None:
         """Leaves everything to the other one of two holders. Of two that stop at once one is left with it."""

@@ -843,10 +843,11 @@ class Replicator:
     def _take_duties(self) -> None:
         """Has the log do what this node is for each slot now, where that is something new."""
         had = frozenset[int]().union(*self._duties.values())
-        duties: dict[tuple[int, _Duty], frozenset[int]] = {}
-        given, comes = (self._gift.plans, self._gift.to) if self._gift is not None else ({}, "")
+        found: dict[tuple[int, _Duty], set[int]] = {}
+        gift = self._gift
+        given, comes = (frozenset(gift.plans), gift.to) if gift else (frozenset[int](), "")
         for group in self._places.groups:
-            joined = group.slots.intersection(given)
+            joined = group.slots & given
             rest = group.slots - joined if joined else group.slots
             for slots, joins in ((rest, ""), (joined, comes)):
                 if not slots:
@@ -856,8 +857,8 @@ class Replicator:
                     # What it held before, and does not any more.
                     duty, slots = _REST, slots & had  # noqa: PLW2901
                 if slots:
-                    place = group.epoch, duty
-                    duties[place] = duties.get(place, frozenset()) | slots
+                    found.setdefault((group.epoch, duty), set()).update(slots)
+        duties = {place: frozenset(slots) for place, slots in found.items()}
         before, self._duties = self._duties, duties
         changed: dict[_Duty, list[tuple[int, int]]] = {}
         for (epoch, duty), slots in duties.items():
@@ -887,13 +888,14 @@ class Replicator:
 
     def _new_to_lead(self) -> set[int]:
         """What this node leads by the table, and not yet at the same epoch."""
-        had = [
-            (epoch, slots) for (epoch, duty), slots in self._duties.items() if duty.kind == "lead"
-        ]
+        had: dict[int, set[int]] = {}
+        for (epoch, duty), slots in self._duties.items():
+            if duty.kind == "lead":
+                had.setdefault(epoch, set()).update(slots)
         new: set[int] = set()
         for group in self._places.groups:
             if group.leader == self._me:
-                new |= group.slots.difference(*(s for epoch, s in had if epoch == group.epoch))
+                new |= group.slots - had.get(group.epoch, set())
         return new
 
     def _settle(self) -> None:

@@ -22,7 +22,7 @@ from sprawl.cluster.control.machine import Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication import Replication, host
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.limits import REPLICA_RUNS_BYTES, SLOTS_COUNT
+from sprawl.limits import HOLDERS_COUNT_MAX, REPLICA_RUNS_BYTES, SLOTS_COUNT
 from tests.unit.cluster.links.nodes import Node, spawn, until
 
 
@@ -250,7 +250,7 @@ async def test_the_feature_level_rises_once_a_fourth_node_can_hold_slots_and_all
         agree.assert_called_once_with(SetFeatureLevel(FEATURE_HOLDERS))
         assert asked == [host._CAN_HOLD] * 3
         learn(FEATURE_HOLDERS, FEATURE_HOLDERS)
-        assert list(replication._room()) == [1, 2]
+        assert replication._room() == range(1, HOLDERS_COUNT_MAX - 2)
     finally:
         for node in nodes:
             await node.links.stop()
