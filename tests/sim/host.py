@@ -355,7 +355,7 @@ class Host(Holder):
         self.world.at(self, 0, self._step_raft)
 
     def tell_apart(self, apart: frozenset[str]) -> None:
-        self.world.say_of(self.name, encode_apart(apart, self.state.voters))
+        self.world.say_of(self.name, encode_apart(apart, self.state.voters, self.state.holders))
 
     def route(self, table: FewSlots) -> None:
         self.table = table

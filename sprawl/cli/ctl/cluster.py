@@ -95,7 +95,8 @@ def remove(
                 table = read(await client.get("/v1/slots"), _Slots).slots
                 effect = what_goes(node_id, table)
                 if is_forced:
-                    warnings = [_FORCED_OF_MANY, *([_FORCED] if len(known) <= 2 else [])]
+                    holders = {holder for slots in table for holder in slots.replicas}
+                    warnings = [_FORCED_OF_MANY, *([_FORCED] if len(holders) <= 2 else [])]
                     effect = ". ".join((effect, *(text.format(node_id) for text in warnings)))
                 if dry_run:
                     row = {"node_id": node_id, "status": "would be asked for", "effect": effect}

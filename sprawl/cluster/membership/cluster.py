@@ -1173,7 +1173,7 @@ class Cluster:
         """There is no link to these, though they live."""
         self._apart = apart
         if self._gossip is not None:
-            self._gossip.set_meta(encode_apart(apart, self._state.voters))
+            self._gossip.set_meta(encode_apart(apart, self._state.voters, self._state.holders))
         self._find_relays()
 
     def _words(self) -> dict[str, frozenset[str] | None]:

@@ -28,9 +28,11 @@ class _Word(msgspec.Struct, frozen=True, array_like=True):
 _decoder: Final = msgspec.msgpack.Decoder(_Word)
 
 
-def encode_apart(apart: Collection[str], voters: Collection[str] = ()) -> bytes:
-    """As many of them as there is room for, voters first."""
-    names = sorted(apart, key=lambda name: (name not in voters, name))
+def encode_apart(
+    apart: Collection[str], voters: Collection[str] = (), holders: Collection[str] = ()
+) -> bytes:
+    """As many of them as there is room for: voters first, then holders."""
+    names = sorted(apart, key=lambda name: (name not in voters, name not in holders, name))
     while len(told := msgspec.msgpack.encode(_Word(tuple(names)))) > GOSSIP_META_BYTES_MAX:
         names.pop()
     return told

@@ -27,7 +27,7 @@ WARNING_PERCENT = 90.0
 def health(call: Call) -> Response:
     """``ok``, ``warning`` when processor or memory are nearly used up, or, 503, ``critical``.
 
-    That is when less than half of the members are well; who votes nowhere is not missed.
+    That is when less than half of the members that vote are well.
     """
     view = call.view
     sample, uptime_s = view.system(), view.uptime_s()
@@ -135,9 +135,8 @@ def _status_word(sample: SystemSample) -> str:
 
 
 def _is_critical(cluster: ClusterSight) -> bool:
-    well_count = cluster.count("alive")
-    missed_count = sum(m.is_voter and m.liveness != "alive" for m in cluster.members)
-    return well_count < missed_count
+    voters = [member for member in cluster.members if member.is_voter]
+    return 2 * sum(voter.liveness == "alive" for voter in voters) < len(voters)
 
 
 def _details(call: Call, sample: SystemSample) -> dict[str, object]:

@@ -57,6 +57,9 @@ async def test_health_is_critical_when_most_are_gone_that_vote(
     view.sight = replace(sight, members=(member, *gone))
     answer = await client.get("/health")
     assert (answer.status_code, answer.json()["status"]) == (503, "critical")
+    voteless = [replace(member, node_id=name, is_voter=False) for name in ("N4", "N5")]
+    view.sight = replace(sight, members=(member, *gone, *voteless))
+    assert (await client.get("/health")).json()["status"] == "critical"
     doors = [replace(other, is_voter=False) for other in gone]
     view.sight = replace(sight, members=(member, *doors))
     assert (await client.get("/health")).json()["status"] == "ok"

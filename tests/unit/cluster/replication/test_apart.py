@@ -39,16 +39,16 @@ def test_requests_go_through_whoever_says_that_it_has_a_link_to_both() -> None:
     assert relays({"x"}, words, ["a", "d"]) == {}
 
 
-def test_what_gossip_carries_is_bounded_and_names_voters_first() -> None:
+def test_what_gossip_carries_is_bounded_and_names_voters_and_holders_first() -> None:
     for few in (set[str](), {"a", "b"}):
         assert decode_apart(encode_apart(few)) == few
     many = {f"node-{number:>03}" + 50 * "x" for number in range(100)}
-    last = max(many)
-    told = encode_apart(many, {last})
+    *_, holder, last = sorted(many)
+    told = encode_apart(many, {last}, {holder})
     assert len(told) <= GOSSIP_META_BYTES_MAX
     found = decode_apart(told)
     assert found is not None
-    assert last in found < many
+    assert {last, holder} < found < many
     assert len(found) > 5
 
 
