@@ -433,6 +433,35 @@ fn whoever_does_not_lead_forwards_once_more_and_then_refuses() {
 }
 
 #[test]
+fn a_read_that_can_go_no_further_is_left_to_whoever_passed_it_on() {
+    let topic = topic(1, 0);
+    let path = format!("/v1/topics/{topic}/messages");
+    let events = get(&path).replace("\r\n\r\n", "\r\nAccept: text/event-stream\r\n\r\n");
+    for request in [events, get(&format!("{path}?wait=20"))] {
+        let mut edge = edge("a", 1, &table(None));
+        let mut connection = Connection::new(1, true).forwarded(FORWARD_HOPS_MAX);
+        let mut out = Vec::new();
+        edge.receive(&mut connection, request.as_bytes(), NOW, &mut out);
+        assert!(connection.awaits_leader());
+        let step = edge.release(&mut connection, NOW + LEADER_WAIT_NS, &mut out);
+        assert!(matches!(step, Step::Close) && out.is_empty(), "{request}: {step:?}");
+    }
+}
+
+#[test]
+fn a_handshake_that_is_refused_ends_the_connection() {
+    let mut pair = Pair::new();
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                   Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
+    pair.send(&stream("", "*/*").replace("\r\n\r\n", &format!("\r\n{upgrade}\r\n")));
+    let refusal = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
+    let mut out = Vec::new();
+    // The next request would be taken for frames, and its answer for nobody's.
+    let step = pair.a.answered(&mut pair.client, refusal, NOW, &mut out);
+    assert!(matches!(step, Step::Close) && out == refusal, "{step:?}");
+}
+
+#[test]
 fn a_slot_without_leader_stores_nothing_and_says_when_to_come_again() {
     let topic = topic(0, 0);
     let mut edge = edge("a", 1, &table(Some(&topic)));

@@ -683,6 +683,11 @@ impl Edge {
                 other => other.err()?,
             };
             let mut patience_ns = again::patience_ns(head, body);
+            // It can be passed to nobody, so it would wait in vain wherever another node gets to lead.
+            let is_stranded = patience_ns > 0 && connection.hops >= FORWARD_HOPS_MAX;
+            if is_stranded {
+                patience_ns = patience_ns.min(LEADER_WAIT_NS);
+            }
             if self.is_replaceable
                 && (matches!(head.method, Method::Get | Method::Head) || again::is_pull(head))
             {
@@ -695,6 +700,10 @@ impl Edge {
                 && self.await_leader(connection, patience_ns, now_ns)
             {
                 return Some(Served::Starved);
+            }
+            if is_stranded {
+                // Without an answer whoever passed it on asks again, by the table of now.
+                return Some(Served::Step(consumed, Step::Close));
             }
             self.stats.refused_requests += 1;
             self.answer_lost(&sent(head, None), &problem, Outcome::None, head.connection(), now_ns, out);
@@ -892,7 +901,8 @@ impl Edge {
             connection.is_blocked = false;
             return self.receive(connection, &[], now_ns, out);
         }
-        let is_last = away.open.is_empty() && matches!(connection.state, State::Closed);
+        // What follows a handshake is no request, also where that was refused.
+        let is_last = away.open.is_empty() && matches!(connection.state, State::Closed | State::Spliced);
         if passed != Some(false) || is_last {
             // What is left of the client's requests was sent behind the last one.
             self.stats.bytes_out += out.len() as u64;
