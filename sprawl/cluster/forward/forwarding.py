@@ -12,7 +12,7 @@ from typing import cast
 from sprawl._hot.streams import Stream, Streams
 from sprawl.cluster.forward.sink import Client, Sink
 from sprawl.cluster.forward.transport import VirtualTransport
-from sprawl.limits import FORWARD_LINK_WAIT_S
+from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_LINK_WAIT_S
 
 
 class Forwarding:
@@ -52,8 +52,12 @@ class Forwarding:
 
     def open(self, node_id: str, address: str, port: int, hops: int, sink: Sink) -> Stream:
         """A stream to a node for one client; when no link comes up in time, its sink is told."""
-        relay = None if node_id in self._peers else self.relays.get(node_id)
-        node_id = relay or node_id
+        may_relay = node_id not in self._peers and hops < FORWARD_HOPS_MAX
+        relay = self.relays.get(node_id) if may_relay else None
+        if relay is not None:
+            # The relay gets one hop, which has to be the last: of a leader that has just died
+            # each survivor believes that the others still reach it.
+            node_id, hops = relay, FORWARD_HOPS_MAX - 1
         streams = self._peers.get(node_id) or self._unlinked.get(node_id)
         if streams is None:
             streams = self._unlinked[node_id] = self._new_streams(node_id)

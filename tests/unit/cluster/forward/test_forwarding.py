@@ -392,3 +392,15 @@ async def test_a_leader_without_a_link_is_asked_through_another_node(pair: Pair)
     pair.a.forwarding.relays = {}
     refused = await pair.http.post(MESSAGES, content=b"three")
     assert refused.status_code == 503
+
+
+async def test_nodes_that_take_each_other_for_relays_do_not_pass_a_request_back(pair: Pair) -> None:
+    """So it is when a leader has just died: the request waits at the relay, which asks who leads next."""
+    table = SlotTable([A, B, "far"], [(2, 1, [2], 0)] * SLOTS_COUNT, 2)
+    for node, other in ((pair.a, B), (pair.b, A)):
+        node.engine.set_slots(table)
+        node.forwarding.relays = {"far": other}
+    refused = await pair.http.post(MESSAGES, content=b"one")
+    assert (refused.status_code, refused.json()["code"]) == (503, "no_leader")
+    for node in (pair.a, pair.b):
+        assert node.engine.stats()["counters"]["misrouted_requests"] == 0
