@@ -17,6 +17,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from sprawl.log.readers import MEMORY, TABLE_NAME
 from tests.faults.nursery import Nursery
 from tests.needs import FINDERS
 
@@ -46,6 +47,15 @@ def _own_garbage() -> Iterator[None]:
     """What a module left open is found in it, not in whichever test the collector runs."""
     yield
     gc.collect()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _no_reader_tables(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """A node that is killed leaves its reader table in the machine's memory, for a next start that never comes."""
+    yield
+    for link in tmp_path_factory.getbasetemp().rglob(TABLE_NAME):
+        if link.is_symlink() and link.readlink().parent == MEMORY:
+            link.readlink().unlink(missing_ok=True)
 
 
 @pytest.fixture(scope="session")

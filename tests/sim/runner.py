@@ -170,13 +170,18 @@ class _Library:
 
 def live(seed: int, life: Callable[["World"], Result], names: str = "") -> Result:
     """One life of a cluster, maybe of these nodes, in a process that has begun with ``begin``."""
+    from sprawl.log.readers import ReaderTable
     from tests.sim.world import World
 
-    try:
-        with _folder() as folder:
-            return life(World(seed, folder, names))
-    finally:
-        _library.end_life()
+    with _folder() as folder:
+        world = World(seed, folder, names)
+        try:
+            return life(world)
+        finally:
+            _library.end_life()
+            for shelf in world.shelves:
+                # It lies in the machine's memory, and would stay there.
+                ReaderTable(shelf).remove()
 
 
 def run_seed(seed: int) -> tuple[Report, str]:

@@ -29,7 +29,8 @@ class Node:
     is_up: bool = True
     wakes_ns: Callable[[], int] | None = None
     next_wake_ns: int = 0
-    timer: int = 0
+    due_ns: int | None = None
+    """When its timer ends, while one runs."""
     inbox: list[tuple[bytes, str, Address]] = field(default_factory=list)
     seen: list[tuple[int, str, State]] = field(default_factory=list)
     """Every change that it told its host: when, who, what."""
@@ -173,12 +174,15 @@ class Network:
         if effects.exchanges:
             self._perform(name, node)
             return
-        node.timer += 1
-        timer = node.timer
-        self._at(
-            max(self.now_ns, node.swim.deadline_ns),
-            lambda: self._tick(name, node) if node.timer == timer else None,
-        )
+        due_ns = max(self.now_ns, node.swim.deadline_ns)
+        if due_ns != node.due_ns:
+            node.due_ns = due_ns
+            self._at(due_ns, lambda: self._end_timer(name, node))
+
+    def _end_timer(self, name: str, node: Node) -> None:
+        if node.due_ns == self.now_ns:
+            node.due_ns = None
+            self._tick(name, node)
 
     def _carry(self, name: str, source: Address, address: Address, body: bytes) -> None:
         self.datagrams_count += 1
