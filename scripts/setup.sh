@@ -29,30 +29,49 @@ installed=$(cat "$VENV/installed.stamp" 2>/dev/null || true)
 wanted=$run_stamp
 [ "$set_name" = run ] || wanted="$run_stamp $dev_stamp"
 case "$installed" in
-"$wanted" | "$wanted "*) ;;
-*)
-  [ "$set_name" = dev ] || locks="$locks requirements/build.lock"
-  say "installing $locks"
-  # shellcheck disable=SC2046 # one -r per file is meant
-  "$VENV/bin/python" -m pip install --disable-pip-version-check --no-deps --require-hashes \
-    $( [ -t 2 ] || echo --quiet ) $(printf -- '-r %s ' $locks)
-  echo "$wanted" >"$VENV/installed.stamp"
-  ;;
+"$wanted" | "$wanted "*) lacks_packages= ;;
+*) lacks_packages=yes ;;
 esac
 
 profile=${SPRAWL_BUILD_PROFILE:-release}
-wanted="$profile $(hash_of setup.py pyproject.toml native sprawl/_hot)"
+built="$profile $(hash_of setup.py pyproject.toml native sprawl/_hot)"
 extensions_present() { ls sprawl/_native.*.so >/dev/null 2>&1 && [ -x "$VENV/bin/sprawl" ]; }
-if [ "$wanted" != "$(cat "$VENV/built.stamp" 2>/dev/null || true)" ] || ! extensions_present; then
+lacks_build=
+if [ "$built" != "$(cat "$VENV/built.stamp" 2>/dev/null || true)" ] || ! extensions_present; then
   require_compiler
   require_rust
+  lacks_build=yes
+fi
+
+install() { # LOCK
+  # shellcheck disable=SC2046 # no option, or one
+  "$VENV/bin/python" -m pip install --disable-pip-version-check --no-deps --require-hashes \
+    $( [ -t 2 ] || echo --quiet ) -r "$1"
+}
+install_packages() {
+  [ -n "$lacks_packages" ] || return 0
+  install "$locks"
+  echo "$wanted" >"$VENV/installed.stamp"
+}
+build_extensions() {
+  [ -n "$lacks_build" ] || return 0
   say "building both extensions (profile $profile; the first time takes a minute or two)"
   "$VENV/bin/python" setup.py --quiet build_ext --inplace
+}
+
+if [ -n "$lacks_packages" ]; then
+  say "installing requirements/build.lock and $locks"
+  install requirements/build.lock
+fi
+# Beside each other, since the build needs its tools alone. As a pipeline, both get a Ctrl-C and both are waited for.
+install_packages >&2 | build_extensions
+
+if [ -n "$lacks_build" ]; then
   # Metadata and commands; the extensions are there, so the build step inside only looks at them.
   native=$("$VENV/bin/python" -c 'import sysconfig; print("sprawl/_native" + sysconfig.get_config_var("EXT_SUFFIX"))')
   SPRAWL_NATIVE_PREBUILT=$native "$VENV/bin/python" -m pip install --disable-pip-version-check --quiet \
     --no-deps --no-build-isolation --editable .
-  echo "$wanted" >"$VENV/built.stamp"
+  echo "$built" >"$VENV/built.stamp"
 fi
 
 # A start need not compile the sources then, also where Python may write no bytecode: that halves its time.

@@ -18,14 +18,14 @@ fi
 export SPRAWL_TESTS=${SPRAWL_TESTS:-short}
 [[ $SPRAWL_TESTS == short || $SPRAWL_TESTS == all ]] || die "SPRAWL_TESTS is short or all, not $SPRAWL_TESTS"
 
-# The Rust tests need nothing of the set-up, whose longest step uses one core.
+# The Rust tests need nothing of the set-up, whose longest step uses one core: they take what it leaves.
 require_compiler
 require_rust
 mkdir -p build
 # Not incremental: that makes a first build longer, and a later one runs beside pytest.
 # In a process group of their own, so that compilers and test programs end with cargo when this script ends before them.
 set -m
-(cd native && CARGO_INCREMENTAL=0 exec cargo test --locked --package sprawl-core) </dev/null >build/tests-rust.log 2>&1 &
+(cd native && CARGO_INCREMENTAL=0 exec nice -n 15 cargo test --locked --package sprawl-core) </dev/null >build/tests-rust.log 2>&1 &
 rust=$!
 set +m
 end_rust() {
@@ -42,7 +42,8 @@ scripts/minio.sh build >/dev/null || true
 run_tests() { shift && "$VENV/bin/python" -m pytest "$@"; }
 say "cargo test and pytest, in runs that take about as long as each other; one is shown as it goes, the others after it"
 runs+=("$rust") logs+=(build/tests-rust.log)
-beside build/tests-unit.log tests/unit/cli* tests/unit/[d-z]*
-beside build/tests-sim.log tests/sim tests/cluster/test_[a-m]*.py tests/contract/test_[a-b]*.py
-beside build/tests-cluster.log tests/cluster/test_[n-z]*.py tests/contract/test_tier*.py tests/unit/cluster
+beside build/tests-unit.log tests/unit/cli* tests/unit/[d-o]* tests/unit/[q-z]*
+beside build/tests-sim.log tests/sim tests/cluster/test_[a-m]*.py tests/contract/test_[a-b]*.py \
+  tests/contract/test_s[pt]*.py tests/unit/p* tests/unit/cluster/g*
+beside build/tests-cluster.log tests/cluster/test_[n-z]*.py tests/contract/test_tier*.py tests/unit/cluster/[a-fh-z]*
 and_the_rest build/tests-others.log tests
