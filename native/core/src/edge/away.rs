@@ -424,9 +424,11 @@ impl Edge {
         }
         let topic = crate::http::query::percent_decode_path(path.split('/').next()?).ok()?;
         let slot = slot_of_name(&topic)?;
+        let is_unknown = self.log.topic(topic.as_bytes()).is_none();
         let is_new = match self.log.place(HOME_SLOT) {
-            Place::Here => self.log.topic(topic.as_bytes()).is_none(),
-            _ => connection.hops > 0 && matches!(self.log.place(slot), Place::Here),
+            Place::Here => is_unknown,
+            // A relay has one hop left, and hears of topics as the home does.
+            _ => connection.hops > 0 && (is_unknown || matches!(self.log.place(slot), Place::Here)),
         };
         Some(if is_new { slot } else { HOME_SLOT })
     }
