@@ -310,7 +310,7 @@ fn subscribers_of_a_topic_are_known_to_the_leader_of_the_first_slot() {
     assert_eq!(ask(&mut home, &format!("/topics/{second}"), 1), Some(1));
     assert_eq!(ask(&mut other, &format!("/topics/{second}"), 2), None);
     // Nor does a relay, from which the home could pass it no further.
-    let names = ["a", "b", "c"].map(String::from).to_vec();
+    let names = vec!["a".into(), "b".into(), "c".into()];
     let entry = |slot| SlotEntry { leader: slot % 2, epoch: 1, replicas: vec![0, 1, 2], in_sync: 7 };
     let entries: Vec<_> = (0u16..).take(SLOTS_COUNT).map(entry).collect();
     let mut relay = edge("c", 3, &Arc::new(SlotTable::new(names, &entries, 2).unwrap()));
