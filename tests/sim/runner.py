@@ -181,7 +181,7 @@ def live(seed: int, life: Callable[["World"], Result], names: str = "") -> Resul
             _library.end_life()
             for shelf in world.shelves:
                 # It lies in the machine's memory, and would stay there.
-                ReaderTable(shelf).remove()
+                ReaderTable(shelf.store.path).remove()
 
 
 def run_seed(seed: int) -> tuple[Report, str]:

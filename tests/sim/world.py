@@ -127,8 +127,8 @@ class World(Net):
     def __init__(self, seed: int, folder: Path, names: str = "") -> None:
         super().__init__(Random(seed), folder, PACE)
         self.now_ns = _EPOCH_NS
-        self.shelves: Final[list[Path]] = []
-        """Folders of all shelves that there have been."""
+        self.shelves: Final[list[Shelf]] = []
+        """All that there have been."""
         names = names or self.rng.choice(clusters)
         self.names: Final = tuple(names)
         self.awaited = set(names[3:]) if self.rng.random() < 0.5 else set()
@@ -192,8 +192,8 @@ class World(Net):
     def _new_disk(self, name: str) -> Disk:
         disk = Disk(slots.COUNT)
         if self.bucket is not None:
-            self.shelves.append(self.folder / f"{name}-shelf-{len(self.shelves) + 1}")
-            disk.shelf = Shelf(self.shelves[-1])
+            disk.shelf = Shelf(self.folder / f"{name}-shelf-{len(self.shelves) + 1}")
+            self.shelves.append(disk.shelf)
         return disk
 
     @property
