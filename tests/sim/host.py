@@ -56,8 +56,6 @@ SEAL_NS: Final = 2 * SECOND_NS
 MEMORY_NS: Final = 4 * SECOND_NS
 CREDIT_BYTES: Final = 4 << 20
 COMMIT_BYTES: Final = 4 << 20
-# Each message is compared with these, and a member of an enum is slow to get.
-_RAFT, _CLOUD, _FORWARD = Channel.RAFT, Channel.CLOUD, Channel.FORWARD
 
 
 def member_of(name: str, boot_count: int) -> Member:
@@ -138,7 +136,7 @@ class Host(Holder):
 
     def node_ns(self) -> int:
         """The time of its log, which jumps at a start and toward nodes that are ahead."""
-        return (self._monotone_ns() if self._drift else self.world.now_ns) + self._ahead_ns
+        return self._monotone_ns() + self._ahead_ns
 
     def _monotone_ns(self) -> int:
         """The clock that nobody sets, by which the agreement and all ticks go; it may run fast or slow."""
@@ -184,7 +182,7 @@ class Host(Holder):
             output = self.consensus.take()
             is_more = output.is_more
             for peer, body in output.frames:
-                self.send(peer, _RAFT, body)
+                self.send(peer, Channel.RAFT, body)
             if output.outcomes or output.state is not None:
                 # The loop hears of it in a later turn, in this order.
                 due_ns = world.now_ns + world.rng.randrange(2 * MS)
@@ -326,13 +324,13 @@ class Host(Holder):
     # --- Replication, as its host does it. ---
 
     def hear(self, peer: str, channel: Channel, body: bytes) -> None:
-        if channel is _RAFT:
+        if channel == Channel.RAFT:
             self.consensus.receive(peer, body, self._monotone_ns())
             self._step_raft()
-        elif channel is _CLOUD:
+        elif channel == Channel.CLOUD:
             if self.cloud is not None:
                 self.cloud.hear(peer, body)
-        elif channel is _FORWARD:
+        elif channel == Channel.FORWARD:
             assert self.delivery is not None, "all nodes of a life have subscriptions, or none"
             self.delivery.calls.hear(peer, body)
         else:

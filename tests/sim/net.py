@@ -8,7 +8,6 @@ from one generator. The product's links are tested on their own (tests/unit/clus
 import struct
 from collections.abc import Callable, Iterable
 from functools import partial
-from heapq import heappush
 from pathlib import Path
 from random import Random
 from typing import Final, Protocol
@@ -78,8 +77,7 @@ class Net(Network):
 
     def at(self, side: Side, delay_ns: int, call: Callable[..., None], *given: object) -> None:
         """Something happens to a node, unless its process has ended by then."""
-        event = partial(self._happen, side, call, given)
-        heappush(self._events, (self.now_ns + delay_ns, next(self._order), event))
+        self._at(self.now_ns + delay_ns, partial(self._happen, side, call, given))
 
     def _happen(self, side: Side, call: Callable[..., None], given: tuple[object, ...]) -> None:
         if self.sides.get(side.name) is not side:
@@ -234,8 +232,7 @@ class Net(Network):
         way, (least_ms, most_ms) = (sender, channel), self.delay_ms
         due_ns = self.now_ns + int((least_ms + (most_ms - least_ms) * self.rng.random()) * MS)
         due_ns = link.last_ns[way] = max(due_ns, link.last_ns.get(way, 0))
-        event = partial(self._deliver, link, sender, receiver, channel, body)
-        heappush(self._events, (due_ns, next(self._order), event))
+        self._at(due_ns, partial(self._deliver, link, sender, receiver, channel, body))
 
     def _deliver(
         self, link: Link, sender: str, receiver: str, channel: Channel, body: bytes

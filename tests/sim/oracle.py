@@ -6,7 +6,6 @@ say of themselves and what lies on the disks, and never tells them anything.
 
 from collections import defaultdict
 from collections.abc import Mapping
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.clock import SECOND_NS
@@ -20,8 +19,6 @@ if TYPE_CHECKING:
 
 # For so long at least a slot waits for who may have what others have forgotten: four seconds of a clock that runs fast.
 PATIENCE_NS: Final = 38 * SECOND_NS // 10
-# The high watermark in what a log says of a slot.
-_MARK: Final = itemgetter(5)
 
 
 class Oracle:
@@ -145,7 +142,7 @@ class Oracle:
             f"{host.name} holds {held_bytes} bytes"
         )
         stands = host.log.stands()
-        marks = tuple(map(_MARK, stands))
+        marks = tuple([stand[5] for stand in stands])
         before = self._marks.get(host, marks)
         if marks == before and host in self._marks:
             return
