@@ -151,6 +151,18 @@ class Cluster:
         self.wait_until(is_led)
         return found[0]
 
+    def raft_leader(self) -> NodeProcess:
+        """Who leads the agreement, once all nodes name the same one."""
+        named: set[str | None] = set()
+
+        def is_agreed() -> bool:
+            named.clear()
+            named.update(self._http.get(f"{n.url}/v1/cluster").json()["leader"] for n in self.nodes)
+            return len(named) == 1 and None not in named
+
+        self.wait_until(is_agreed)
+        return next(node for node in self.nodes if node.node_id in named)
+
     def leader(self) -> NodeProcess:
         """Who leads a slot that is published to, once somebody does."""
         found: set[tuple[int, str]] = set()
@@ -183,40 +195,45 @@ class Cluster:
             workload.wait_until(lambda: workload.acked_count >= goal, _PATIENCE_S)  # noqa: B023 # it has run before the next
         self._led.update(led & self._leaders(chosen[0]))
 
-    def wait_until_refused(self, node: NodeProcess, *, is_alone: bool = False) -> float:
+    def wait_until_refused(
+        self, node: NodeProcess, *, is_alone: bool = False, watched_s: float = 0
+    ) -> float:
         """Returns once the node refuses what is published to a topic that has no part in the history: seconds until it did.
 
-        One that ``is_alone`` has no majority for any slot, and may acknowledge none of it.
+        One that ``is_alone`` has no majority for any slot, and may acknowledge none of it. For ``watched_s`` it is asked in any case,
+        and a refusal does not count after which it took a publish again within these.
         """
         url = f"{node.url}/v1/topics/{ASIDE}/messages"
         began_s = time.monotonic()
         asked_s = 0.0
-        asked: list[Future[bool]] = []
-        refused_s: list[float] = []
+        asked: list[tuple[float, Future[float | None]]] = []
         with ThreadPoolExecutor(_ASKED_MAX) as threads:
 
-            def is_refused() -> bool:
+            def refused_s() -> float | None:
                 try:
                     answer = self._http.post(url, content=b"", timeout=_TAKEN_S)
                 except httpx.TimeoutException:
                     # It was taken, and waits for others.
-                    return False
+                    return None
                 assert not (is_alone and answer.is_success), f"{node.name} is alone: {answer.text}"
-                if answer.status_code == 503:
-                    refused_s.append(time.monotonic() - began_s)
-                return answer.status_code == 503
+                return time.monotonic() - began_s if answer.status_code == 503 else None
 
             def ask() -> bool:
                 nonlocal asked_s
                 if time.monotonic() - asked_s > _ASK_S:
                     asked_s = time.monotonic()
-                    asked.append(threads.submit(is_refused))
-                return any(answer.done() and answer.result() for answer in asked)
+                    asked.append((asked_s - began_s, threads.submit(refused_s)))
+                return any(
+                    at_s >= watched_s and answer.done() and answer.result()
+                    for at_s, answer in asked
+                )
 
             self.wait_until(ask)
-        for answer in asked:
-            answer.result()
-        return min(refused_s)
+        answers = [(at_s, answer.result()) for at_s, answer in asked]
+        taken_s = max(
+            (at_s for at_s, after_s in answers if at_s < watched_s and not after_s), default=-1
+        )
+        return min(after_s for at_s, after_s in answers if after_s and at_s > taken_s)
 
     def time_refusals(self, nodes: Sequence[NodeProcess], *, is_alone: bool = False) -> None:
         """Returns once all these refuse, which have just lost their majority, and notes how long each took."""

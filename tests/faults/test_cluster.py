@@ -84,6 +84,25 @@ def test_whoever_is_cut_off_is_not_missed(cluster: Cluster) -> None:
 
 @pytest.mark.N1
 @pytest.mark.skipif(FORM != "long", reason="make faults")
+def test_a_leader_that_hears_of_its_successor_and_is_not_heard_goes_on_refusing(
+    cluster: Cluster,
+) -> None:
+    cluster.begin()
+    count = 100
+    for _ in range(count):
+        cluster.wait_for(_ACKS)
+        node = cluster.raft_leader()
+        others = [cluster.spaces[other.name] for other in cluster.others(node)]
+        with Partition(cluster.history, "mute", others).active(cluster.spaces[node.name]):
+            after_s = cluster.wait_until_refused(node, is_alone=True, watched_s=REFUSES_S + 1)
+            cluster.refusals_s.append(after_s)
+    cluster.wait_for(_ACKS)
+    cluster.judge("N1-mute", "the leader of three hears the others, and is not heard", count)
+    assert_in_time(cluster.refusals_s, REFUSES_S)
+
+
+@pytest.mark.N1
+@pytest.mark.skipif(FORM != "long", reason="make faults")
 @pytest.mark.parametrize("bug", REPLICAS_BUGS)
 def test_a_planted_bug_of_replicas_is_found(tmp_path: Path, seed: int, bug: str) -> None:
     directories = [tmp_path / name for name in ("one", "two", "three")]

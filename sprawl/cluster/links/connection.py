@@ -270,9 +270,9 @@ class Connection(asyncio.Protocol):
             self._flush_soon()
 
     @property
-    def is_answering(self) -> bool:
-        """Whether the peer has answered one of the last looks."""
-        return self._link is not None and self._link.is_answering
+    def unanswered_looks(self) -> int:
+        """Looks since the peer has answered one."""
+        return 0 if self._link is None else self._link.unanswered_looks
 
     def look(self, *, in_doubt: bool) -> None:
         """Asks the peer for a sign of life, and gives it up when there is none, ``in_doubt`` sooner."""

@@ -20,7 +20,6 @@ from sprawl.limits import (
     LINK_PART_BYTES,
     LINK_REQUESTS_MAX,
     LINK_SILENT_LOOKS_MAX,
-    LINK_UNANSWERED_LOOKS_MAX,
 )
 
 _RETURNED_SHARE: Final = 4
@@ -72,9 +71,9 @@ class Link:
         return self._urgent.bytes + self._bulk.bytes
 
     @property
-    def is_answering(self) -> bool:
-        """Whether the peer hears this node: what it sends by itself comes for seconds after it has ceased to."""
-        return self._unanswered_looks <= LINK_UNANSWERED_LOOKS_MAX
+    def unanswered_looks(self) -> int:
+        """Looks since the peer has shown that it hears this node: what it sends by itself comes for seconds after it has ceased to."""
+        return self._unanswered_looks
 
     def credit(self, channel: int) -> int:
         """Bytes that may be sent on the channel now; a last body may overdraw them."""

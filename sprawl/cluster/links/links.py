@@ -39,6 +39,7 @@ from sprawl.limits import (
     LINK_RETRY_S_MAX,
     LINK_RETRY_S_MIN,
     LINK_STRANGERS_MAX,
+    LINK_UNANSWERED_LOOKS_MAX,
     LISTEN_BACKLOG_MAX,
     MEMBERS_COUNT_MAX,
 )
@@ -145,9 +146,10 @@ class Links:
 
     @property
     def unanswering(self) -> frozenset[str]:
-        """Nodes that do not hear this one, by their link or, where that has ended since, by the last look at it."""
-        linked = {node_id for node_id, link in self._links.items() if not link.is_answering}
-        return self._unanswering.intersection(self._peers).difference(self._links) | linked
+        """Nodes that have answered none of the last looks, whether their link has lasted through these or not."""
+        looks = {node_id: peer.unanswered_looks for node_id, peer in self._peers.items()}
+        looks |= {node_id: link.unanswered_looks for node_id, link in self._links.items()}
+        return frozenset(name for name, count in looks.items() if count > LINK_UNANSWERED_LOOKS_MAX)
 
     def on_message(self, channel: Channel, handler: MessageHandler) -> None:
         """``handler(node_id, body)`` gets the messages of a channel, in order."""
@@ -173,7 +175,7 @@ class Links:
                 ssl_handshake_timeout=LINK_HANDSHAKE_S if known else None,
             )
             self._servers.append(server)
-        self._looking = self._spawn("links.look", self._look())
+        self._looking = self._spawn("links.look", self._keep_looking())
 
     async def stop(self) -> None:
         """Ends every link; calls that are open fail with ConnectionFailed."""
@@ -189,6 +191,16 @@ class Links:
             self._looking.cancel()
         if running := {task for task in tasks if task}:
             await asyncio.wait(running)
+
+    def look(self) -> None:
+        """Asks every peer for a sign of life, and gives up who has given none; ``start`` has that done in equal pauses."""
+        for node_id in self._peers.keys() - self._links.keys():
+            self._peers[node_id].unanswered_looks += 1
+        for connection in (*self._links.values(), *self._strangers):
+            connection.look(in_doubt=self.in_doubt)
+        if (unanswering := self.unanswering) != self._unanswering:
+            self._unanswering = unanswering
+            self._on_unanswering()
 
     def join(self, cluster_id: str) -> None:
         """The node belongs to this cluster now; links to nodes of another one end."""
@@ -404,6 +416,7 @@ class Links:
             self._tell(connection.host, error)
         if is_link:
             if peer := self._peers.get(node_id):
+                peer.unanswered_looks = connection.unanswered_looks
                 peer.is_down.set()
             self._on_down(node_id)
 
@@ -517,14 +530,10 @@ class Links:
                 peer.dial.close(Closed("the dial was given up"))
             peer.dial = None
 
-    async def _look(self) -> None:
+    async def _keep_looking(self) -> None:
         while True:
             await asyncio.sleep(LINK_LOOK_S)
-            for connection in (*self._links.values(), *self._strangers):
-                connection.look(in_doubt=self.in_doubt)
-            if (unanswering := self.unanswering) != self._unanswering:
-                self._unanswering = unanswering
-                self._on_unanswering()
+            self.look()
 
     def _tell(self, host: str, error: SprawlError) -> None:
         """Writes why there is no link, once in a while."""
@@ -547,6 +556,8 @@ class _Peer:
         self.is_vacant = False
         self.refusal = ""
         self.up_s = 0.0
+        # While there is no link: looks since its last answer, with those of the link that has ended.
+        self.unanswered_looks = 0
         # Since when it has a link to another process with our id, and none to this one.
         self.rival_s: float | None = None
         # Since when it says hello, without a link since then.

@@ -66,6 +66,7 @@ from sprawl.cluster.membership.quorum import (
     missing_majority,
     missing_quorum,
     missing_voters,
+    unreached,
 )
 from sprawl.cluster.membership.renewal import renew
 from sprawl.cluster.membership.resync import Witnesses, obstacle, refusal
@@ -293,6 +294,8 @@ class Cluster:
         # By which this node routes, and whose link has ended and is not back.
         self._table: SlotTable | None = None
         self._lost: Final[set[str]] = set()
+        # Who does not hear this node, while it refuses publishes.
+        self._unheard_by: frozenset[str] = frozenset()
         # To whom there is no link, though they live.
         self._apart: frozenset[str] = frozenset()
         self._leader_id: str | None = None
@@ -596,8 +599,8 @@ class Cluster:
         """
         self._table = table
         relayed = self._forwarding.relays if self._forwarding is not None else {}
-        unreached = self._lost - relayed.keys()
-        lost = {at for at, node_id in enumerate(table.members) if node_id in unreached}
+        away = unreached(self._lost, self._unheard_by, relayed)
+        lost = {at for at, node_id in enumerate(table.members) if node_id in away}
         if lost:
             groups = table.groups()
             slots = [slot for (leader, *_), led in groups if leader in lost for slot in led]
@@ -1283,16 +1286,17 @@ class Cluster:
 
     def _is_cut_off(self) -> bool:
         links = self._links
-        return links is not None and is_cut_off(self._state, links.node_ids, links.unanswering)
+        return links is not None and is_cut_off(self._state, links.unanswering)
 
     def _refuse(self) -> None:
         self._refusing = None
         reached = self._links.node_ids if self._links else ()
-        if self._links is not None and self._is_cut_off():
-            answering = set(reached) - self._links.unanswering
-            self._engine.no_quorum = missing_quorum(replace(self._state, leader_id=None), answering)
-        else:
-            self._engine.no_quorum = missing_quorum(self._state, reached)
+        unanswering = self._links.unanswering if self._links else frozenset()
+        state = replace(self._state, leader_id=None) if self._is_cut_off() else self._state
+        why = self._engine.no_quorum = missing_quorum(state, set(reached) - unanswering)
+        before, self._unheard_by = self._unheard_by, unanswering if why else frozenset()
+        if before != self._unheard_by and self._table is not None:
+            self._route(self._table)
         self._engine.is_replaceable = len(self._state.voters) > 2
         # Of two nothing is acknowledged that one of them lacks. A start that the other one has not heard of knows nothing that is committed.
         is_sound = self._log is not None and not self._log.is_lost

@@ -4,7 +4,7 @@ In: what was agreed on, who can be reached. Out: a sentence, or None; whether re
 and is added to it (``native/core/src/edge/publish.rs``). Invariant: it names who is missing and what can be done. Source: docs/design/cluster.md.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from sprawl.cluster.control import ClusterState
 from sprawl.model import short_id
@@ -25,15 +25,25 @@ def missing_quorum(state: ClusterState, reached: Collection[str]) -> str | None:
     )
 
 
-def is_cut_off(state: ClusterState, linked: Collection[str], unanswering: Collection[str]) -> bool:
-    """Whether neither the leader nor a majority hears this node, though it may hear them and know who leads.
+def is_cut_off(state: ClusterState, unanswering: Collection[str]) -> bool:
+    """Whether no majority hears this node, though it may hear them and know who leads.
 
-    Links that have just ended say nothing here: the agreement judges those, and has a moment for an election.
+    That the leader hears it says nothing: both may be in a minority, and it would learn of that two timeouts later. Nor does a
+    link that has just ended, until its node is ``unanswering``: it may be back at once, and an election has a moment.
     """
-    answering = {state.node_id, *linked}.difference(unanswering)
-    if state.leader_id in answering or state.voters.isdisjoint(unanswering):
-        return False
-    return not _is_majority(state.voters & answering, state.voters)
+    answering = state.voters.difference(unanswering)
+    return answering != state.voters and not _is_majority(answering, state.voters)
+
+
+def unreached(
+    lost: Collection[str], unheard_by: Collection[str], relays: Mapping[str, str]
+) -> set[str]:
+    """To whom no request is passed on: who was ``lost``, or does not hear this node, unless its relay does.
+
+    A link that carries nothing any more may last for seconds, and what is given to it would not be refused until then.
+    """
+    relayed = {node_id for node_id, relay in relays.items() if relay not in unheard_by}
+    return {*lost, *unheard_by} - relayed
 
 
 def missing_majority(state: ClusterState, reached: Collection[str]) -> str:

@@ -20,7 +20,6 @@ from sprawl.limits import (
     LINK_RECORD_BYTES_MAX,
     LINK_REQUESTS_MAX,
     LINK_SILENT_LOOKS_MAX,
-    LINK_UNANSWERED_LOOKS_MAX,
 )
 from tests.unit.cluster.links.shaken import carry, links, written
 
@@ -250,16 +249,14 @@ def test_an_idle_peer_gives_signs_of_life_when_it_is_asked() -> None:
 def test_a_peer_that_talks_and_does_not_hear_is_not_answering() -> None:
     one, two = links()
     carry(one, two)
-    answering = []
-    for _ in range(LINK_UNANSWERED_LOOKS_MAX + 1):
+    for count in range(1, 5):
         send(two, (Channel.RAFT, b"I lead"))
         carry(two, one)
         assert one.look(in_doubt=False)
-        answering.append(one.is_answering)
-    assert answering == [True] * LINK_UNANSWERED_LOOKS_MAX + [False]
+        assert one.unanswered_looks == count
     carry(one, two)
     carry(two, one)
-    assert one.is_answering
+    assert one.unanswered_looks == 0
 
 
 def test_a_silent_peer_is_dead_after_so_many_looks() -> None:

@@ -37,6 +37,7 @@ from sprawl.limits import (
     LINK_REQUESTS_MAX,
     LINK_RETRY_S_MIN,
     LINK_STRANGERS_MAX,
+    LINK_UNANSWERED_LOOKS_MAX,
 )
 from sprawl.security import Here, KeyRing
 from tests.unit.cluster.links.nodes import SECRET, Node, T, until
@@ -352,6 +353,27 @@ async def test_who_did_not_answer_is_known_for_that_until_a_new_link(make: Make)
         relay.set()
         await until(lambda: not told[-1])
         assert one.links.node_ids == ("two",)
+
+
+async def test_looks_without_an_answer_are_counted_on_when_the_link_ends(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The looks are those of the test.
+    monkeypatch.setattr("sprawl.cluster.links.links.LINK_LOOK_S", 3_600)
+    told: list[frozenset[str]] = []
+    one: Node = await make("one", on_unanswering=lambda: told.append(one.links.unanswering))
+    two = await make("two")
+    async with _relay(two.address) as (address, relay):
+        one.links.connect("two", address)
+        await until(lambda: one.links.node_ids and two.links.node_ids)
+        relay.clear()
+        one.links.in_doubt = True
+        for _ in range(LINK_UNANSWERED_LOOKS_MAX):
+            one.links.look()
+        assert ("down", "two") in one.events, "in doubt a link ends before its peer is unanswering"
+        assert not told
+        one.links.look()
+        assert told == [{"two"}]
 
 
 @contextlib.asynccontextmanager

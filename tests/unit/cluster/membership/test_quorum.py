@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.membership.quorum import is_cut_off, left_without, missing_quorum
+from sprawl.cluster.membership.quorum import is_cut_off, left_without, missing_quorum, unreached
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.control.cluster import member
 
@@ -21,21 +21,32 @@ def test_publishes_go_on_while_the_agreement_has_a_leader() -> None:
 
 
 def test_who_hears_the_leader_and_is_heard_by_nobody_is_cut_off() -> None:
-    assert is_cut_off(replace(LED, leader_id="b"), linked="bc", unanswering="bc")
-    assert is_cut_off(replace(LED, leader_id="b"), linked="b", unanswering="b")
-    assert is_cut_off(LED, linked="", unanswering="bc")
+    assert is_cut_off(replace(LED, leader_id="b"), unanswering="bc")
+    assert is_cut_off(LED, unanswering="bc")
 
 
-def test_whom_the_leader_or_a_majority_hears_is_not_cut_off() -> None:
+def test_whom_a_majority_hears_is_not_cut_off() -> None:
+    assert not is_cut_off(LED, unanswering="c")
     five = replace(LED, voters=frozenset("abcde"), leader_id="b")
-    assert not is_cut_off(five, linked="bcde", unanswering="cde")
-    assert not is_cut_off(five, linked="bcde", unanswering="bc")
-    assert is_cut_off(five, linked="bcde", unanswering="bcd")
+    assert not is_cut_off(five, unanswering="bc")
+    assert is_cut_off(five, unanswering="bcd")
 
 
-def test_a_link_that_has_ended_in_order_cuts_nobody_off() -> None:
-    two = replace(LED, voters=frozenset("ab"), leader_id="b")
-    assert not is_cut_off(two, linked="", unanswering="")
+def test_who_is_in_a_minority_with_the_leader_is_cut_off_and_so_is_that() -> None:
+    five = replace(LED, voters=frozenset("abcde"))
+    assert is_cut_off(replace(five, leader_id="b"), unanswering="cde")
+    assert is_cut_off(replace(five, leader_id="a"), unanswering="cde")
+
+
+def test_who_knows_no_voters_yet_is_not_cut_off() -> None:
+    assert not is_cut_off(ClusterState("a"), unanswering="bc")
+
+
+def test_nothing_is_passed_on_to_who_does_not_hear_this_node_nor_through_it() -> None:
+    assert unreached(lost="", unheard_by="bc", relays={}) == {"b", "c"}
+    assert unreached(lost="b", unheard_by="c", relays={"b": "c"}) == {"b", "c"}
+    assert unreached(lost="b", unheard_by="b", relays={"b": "c"}) == set()
+    assert unreached(lost="bd", unheard_by="", relays={"b": "c"}) == {"d"}
 
 
 def test_who_votes_alone_misses_nobody() -> None:
