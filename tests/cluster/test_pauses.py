@@ -1,7 +1,8 @@
-"""Clients of nodes that stay, while whoever leads what they read is killed, or stops."""
+"""Clients of nodes that stay, while whoever leads what they read is killed, stops, or falls silent."""
 
 import itertools
 import json
+import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -73,7 +74,12 @@ def pull(node: NodeProcess, path: str) -> list[dict[str, Any]]:
     return found
 
 
-@pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop])
+def stand_still(node: NodeProcess) -> None:
+    """Ends it as a power failure does: its connections stay, and say nothing."""
+    node.signal(signal.SIGSTOP)
+
+
+@pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop, stand_still])
 def test_who_reads_through_another_node_sees_no_more_than_a_pause(
     nodes: Nodes, end: Callable[[NodeProcess], object]
 ) -> None:
