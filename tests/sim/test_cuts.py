@@ -133,6 +133,35 @@ def test_of_three_who_had_better_not_lead_does_between_two_that_have_no_link() -
     _live_all("pair", True, "abc")
 
 
+def _life_without_a_vote(seed: int) -> None:
+    from tests.sim import cloud, world
+
+    def life(four: world.World) -> None:
+        four.awaited.clear()
+        four.form()
+        assert four.play_until(four._is_formed, 30)
+        four.play(_NOTICED_S)
+        (leader,) = (host for host in four.hosts.values() if host.state.is_leader)
+        (other,) = (host for host in four.hosts.values() if host.name not in leader.state.voters)
+        four.block(permutations((leader.name, other.name)))
+        four.play(_NOTICED_S)
+        assert other.state.leader_id not in (None, leader.name)
+        term = other.state.term
+        four.play(_SERVED_S)
+        assert other.state.term == term, "the agreement is handed over again and again"
+        four.heal_all()
+        four.check_end()
+
+    world.clusters, cloud.share = ["abcd"], 0.0
+    live(seed, life)
+
+
+def test_the_agreement_goes_to_who_has_a_link_to_a_node_without_a_vote() -> None:
+    context = multiprocessing.get_context("spawn")
+    with ProcessPoolExecutor(1, context, initializer=begin) as pool:
+        list(pool.map(_life_without_a_vote, range(SEEDS_COUNT)))
+
+
 def _live_all(*given: object) -> None:
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, context, initializer=begin) as pool:

@@ -105,5 +105,16 @@ class Apart:
         count, name = min(counts, default=(len(self.known), ""))
         return name if count < len(self.known.intersection(needed)) else None
 
+    def linked_to_all(
+        self, words: Mapping[str, frozenset[str] | None], able: Collection[str]
+    ) -> str | None:
+        """Who of those that are ``able`` says that it misses nobody, where this node has lost one that lives.
+
+        Only that is certain of nodes that do not vote: a word may have had no room for them.
+        """
+        if self.lost.isdisjoint(words):
+            return None
+        return min((name for name in able if words.get(name) == frozenset()), default=None)
+
     def _missed(self, looks_min: int) -> frozenset[str]:
         return frozenset(name for name, looks in self._looks.items() if looks >= looks_min)

@@ -660,6 +660,7 @@ class Replicator:
             # Who does not hear of the agreement can do nothing.
             able = self._voters.intersection(self._linked) - self._draining
             better = self._apart.better(self._words, able, living & self._voters)
+            better = better or self._apart.linked_to_all(self._words, able)
             if better is not None:
                 self._host.hand_over(better)
         leaders = living & {group.leader for group in self._places.groups}

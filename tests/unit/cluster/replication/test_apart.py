@@ -32,6 +32,18 @@ def test_who_reaches_more_of_those_that_matter_shall_lead() -> None:
     assert apart.better(words, (), ALL) is None
 
 
+def test_who_misses_nobody_shall_lead_once_a_living_node_is_lost() -> None:
+    apart, words = Apart(), {"a": frozenset[str](), "b": frozenset("d"), "c": None, "d": None}
+    for _ in range(REPLICA_LOST_TICKS):
+        assert apart.linked_to_all(words, "abc") is None, "it may not have said yet that it does"
+        apart.look(ALL, {"a", "b", "c"}, ALL)
+    assert apart.linked_to_all(words, "abc") == "a"
+    assert apart.linked_to_all(words, "bc") is None
+    assert apart.linked_to_all({"a": frozenset()}, "abc") is None, (
+        "it is suspected, and may be gone"
+    )
+
+
 def test_requests_go_through_whoever_says_that_it_has_a_link_to_both() -> None:
     words = {"a": frozenset("x"), "b": frozenset("z"), "c": frozenset[str](), "d": None}
     assert relays({"x", "y"}, words, ["a", "b", "c", "d"]) == {"x": "c", "y": "c"}
