@@ -378,7 +378,9 @@ class Engine:
             )
             self._supporters.clear()
             _, last_index, last_term = self._journal[-1]
-            for name in sorted(others):
+            # Those without a vote, too: whoever followed this node learns by it that nobody leads.
+            learners = {str(node.id) for node in self._raft._SyncObj__readonlyNodes}  # noqa: SLF001
+            for name in sorted(others | learners):
                 self.send(name, Canvass(self.term, last_index, last_term))
         return False
 
@@ -444,6 +446,9 @@ class Engine:
         raft._SyncObj__raftLeader = None  # noqa: SLF001
 
     def _answer_canvass(self, node_id: str, frame: Canvass) -> None:
+        if frame.term >= self.term and self._raft._SyncObj__raftLeader == self._node(node_id):  # noqa: SLF001
+            # It has stepped down. In a minority with it, this node would take publishes for a timeout more.
+            self._raft._SyncObj__raftLeader = None  # noqa: SLF001
         _, last_index, last_term = self._journal[-1]
         is_behind = (frame.last_term, frame.last_index) < (last_term, last_index)
         is_granted = not self._is_led() and not is_behind and frame.term >= self.term

@@ -1193,7 +1193,9 @@ class Cluster:
         able = self._state.holders.intersection(self._links.node_ids) if self._apart else ()
         found = relays(self._apart, self._words(), able) if able else {}
         self._forwarding.relays = found
-        for node_id in before.keys() ^ found.keys():
+        # Through whom matters, too, where some do not hear this node.
+        changed = before.items() ^ found.items()
+        for node_id in {node_id for node_id, _ in changed}:
             self._route_anew(node_id)
 
     def _heard(self, member: Heard) -> None:

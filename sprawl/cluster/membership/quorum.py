@@ -1,4 +1,4 @@
-"""Whether a node that holds slots may take publishes, and what it says when it may not.
+"""Whether a node may take publishes, and what it says when it may not.
 
 In: what was agreed on, who can be reached. Out: a sentence, or None; whether reads go on depends on the request
 and is added to it (``native/core/src/edge/publish.rs``). Invariant: it names who is missing and what can be done. Source: docs/design/cluster.md.
@@ -17,8 +17,11 @@ def missing_quorum(state: ClusterState, reached: Collection[str]) -> str | None:
     """
     if state.leader_id is not None:
         return _missing_copy(state, reached)
-    if len(state.voters) < 2 or state.node_id not in state.holders:
+    if len(state.voters) < 2 or state.node_id not in state.members:
         return None
+    if state.node_id not in state.holders:
+        # It only passes requests on, and these may wait for an election, if there can be one.
+        return missing_majority(state, reached) or None
     there, count = len(state.voters & {state.node_id, *reached}), len(state.voters)
     return missing_majority(state, reached) or (
         f"{there} of {count} voters of the cluster are electing a leader; try again in a second"
@@ -26,11 +29,12 @@ def missing_quorum(state: ClusterState, reached: Collection[str]) -> str | None:
 
 
 def is_cut_off(state: ClusterState, unanswering: Collection[str]) -> bool:
-    """Whether no majority hears this node, though it may hear them and know who leads.
+    """Whether neither a majority nor another node that leads hears this one, though it may hear them and know who leads.
 
-    That the leader hears it says nothing: both may be in a minority, and it would learn of that two timeouts later. Nor does a
-    link that has just ended, until its node is ``unanswering``: it may be back at once, and an election has a moment.
+    A link that has just ended says nothing until its node is ``unanswering``: it may be back at once, and an election has a moment.
     """
+    if state.leader_id not in (None, state.node_id, *unanswering):
+        return False
     answering = state.voters.difference(unanswering)
     return answering != state.voters and not _is_majority(answering, state.voters)
 
@@ -53,7 +57,7 @@ def missing_majority(state: ClusterState, reached: Collection[str]) -> str:
     if state.leader_id is not None or count - len(missing) > count // 2:
         return ""
     ways = "Start what is missing again"
-    if count == 2:
+    if count == 2 and state.node_id in state.voters:
         ways = (
             f"Start it again or, when it is lost for good, say on this host: sprawlctl cluster remove "
             f"{missing[0]} --force -n http://localhost:{state.members[state.node_id].http_port}"

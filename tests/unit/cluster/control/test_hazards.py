@@ -191,6 +191,19 @@ def test_a_cut_off_leader_says_within_two_seconds_that_it_leads_no_more(cluster:
     assert key not in cluster.outcomes
 
 
+@pytest.mark.parametrize("votes", [True, False])
+def test_who_is_in_a_minority_with_the_leader_learns_at_once_that_it_has_stepped_down(
+    cluster: Cluster, votes: bool
+) -> None:
+    cluster.form(*"abcdef")
+    old = cluster.leader()
+    voters = cluster.states[old].voters
+    other = min(name for name in "abcdef" if name != old and (name in voters) == votes)
+    cluster.is_cut = lambda sender, receiver: len({old, other} & {sender, receiver}) == 1
+    cluster.until(lambda: not cluster.states[old].is_leader)
+    assert cluster.until(lambda: cluster.states[other].leader_id is None) < 0.2
+
+
 def test_a_late_append_cuts_nothing_that_came_after_it(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     leader = cluster.leader()

@@ -1,4 +1,4 @@
-"""When a node that holds slots refuses publishes, and what it says then."""
+"""When a node refuses publishes, and what it says then."""
 
 from dataclasses import replace
 
@@ -32,9 +32,10 @@ def test_whom_a_majority_hears_is_not_cut_off() -> None:
     assert is_cut_off(five, unanswering="bcd")
 
 
-def test_who_is_in_a_minority_with_the_leader_is_cut_off_and_so_is_that() -> None:
+def test_whom_the_leader_hears_is_not_cut_off_as_long_as_that_leads() -> None:
     five = replace(LED, voters=frozenset("abcde"))
-    assert is_cut_off(replace(five, leader_id="b"), unanswering="cde")
+    assert not is_cut_off(replace(five, leader_id="b"), unanswering="cde")
+    assert is_cut_off(five, unanswering="cde")
     assert is_cut_off(replace(five, leader_id="a"), unanswering="cde")
 
 
@@ -53,8 +54,17 @@ def test_who_votes_alone_misses_nobody() -> None:
     assert missing_quorum(replace(LED, voters=frozenset("a")), ()) is None
 
 
-def test_who_holds_no_slot_refuses_nothing() -> None:
-    assert missing_quorum(replace(LED, node_id="d"), ()) is None
+def test_who_holds_no_slot_refuses_only_where_nobody_can_be_elected() -> None:
+    other = replace(LED, node_id="d", members={name: member(name) for name in "abcd"})
+    assert missing_quorum(other, "ab") is None
+    assert "1 of 3 voters" in str(missing_quorum(other, "a"))
+    of_two = str(missing_quorum(replace(other, voters=frozenset("ab")), "a"))
+    assert of_two.endswith("Start what is missing again"), "only the one that is left can be forced"
+
+
+def test_who_was_removed_and_still_believes_that_it_votes_misses_nobody() -> None:
+    removed = replace(LED, members={"b": member("b")}, voters=frozenset("ab"))
+    assert missing_quorum(removed, ()) is None
 
 
 def test_one_of_two_names_both_ways_on() -> None:
