@@ -45,6 +45,8 @@ _REPLICAS_COUNT: Final = 3
 _ASK_S: Final = 0.1
 _ASKED_MAX: Final = 40
 _TAKEN_S: Final = 3
+# What is refused only after so long has waited for a link or a leader first.
+_HELD_S: Final = 0.9
 # What is promised: who has lost its majority refuses, and after a single fault publishes go on (G11, G12).
 REFUSES_S: Final = 2
 RESUMES_S: Final = 5
@@ -201,7 +203,7 @@ class Cluster:
         """Returns once the node refuses what is published to a topic that has no part in the history: seconds until it did.
 
         One that ``is_alone`` has no majority for any slot, and may acknowledge none of it. For ``watched_s`` it is asked in any case,
-        and a refusal does not count after which it took a publish again within these.
+        and a refusal does not count after which it took a publish again within these, or kept one waiting.
         """
         url = f"{node.url}/v1/topics/{ASIDE}/messages"
         began_s = time.monotonic()
@@ -230,15 +232,16 @@ class Cluster:
 
             self.wait_until(ask)
         answers = [(at_s, answer.result()) for at_s, answer in asked]
-        taken_s = max(
-            (at_s for at_s, after_s in answers if at_s < watched_s and not after_s), default=-1
-        )
+        taken = [at_s for at_s, after_s in answers if not after_s or after_s - at_s > _HELD_S]
+        taken_s = max((at_s for at_s in taken if at_s < watched_s), default=-1)
         return min(after_s for at_s, after_s in answers if after_s and at_s > taken_s)
 
-    def time_refusals(self, nodes: Sequence[NodeProcess], *, is_alone: bool = False) -> None:
+    def time_refusals(
+        self, nodes: Sequence[NodeProcess], *, is_alone: bool = False, watched_s: float = 0
+    ) -> None:
         """Returns once all these refuse, which have just lost their majority, and notes how long each took."""
         with ThreadPoolExecutor(len(nodes)) as threads:
-            wait = partial(self.wait_until_refused, is_alone=is_alone)
+            wait = partial(self.wait_until_refused, is_alone=is_alone, watched_s=watched_s)
             self.refusals_s.extend(threads.map(wait, nodes))
 
     def pauses_s(self) -> list[float]:

@@ -73,7 +73,8 @@ def minority(cluster: Cluster, *, has_home: bool) -> Cuts:
 def split(cluster: Cluster, cuts: Cuts) -> None:
     """Three go on, and two refuse."""
     with cut(cluster, cuts):
-        cluster.time_refusals([node for node, _ in cuts])
+        # For a while each may believe that the other one still reaches the three.
+        cluster.time_refusals([node for node, _ in cuts], watched_s=_NOTICED_S)
         cluster.wait_for(_ACKS, cuts[0][1])
         for node, _ in cuts:
             cluster.wait_until_refused(node)

@@ -1191,7 +1191,8 @@ class Cluster:
         before = self._forwarding.relays
         # Others know no topics.
         able = self._state.holders.intersection(self._links.node_ids) if self._apart else ()
-        found = relays(self._apart, self._words(), able) if able else {}
+        # Of two in a minority each believes that the other one still reaches the rest, and requests would wait there for a link.
+        found = relays(self._apart, self._words(), able) if able and not self._is_cut_off() else {}
         self._forwarding.relays = found
         # Through whom matters, too, where some do not hear this node.
         changed = before.items() ^ found.items()
