@@ -414,7 +414,9 @@ class Cluster:
             answer = self._http.get(f"{node.url}/v1/slots")
         except httpx.TransportError:
             return []
-        rows: list[dict[str, Any]] = answer.json()["slots"]
+        if answer.status_code == 503 and answer.json()["code"] == "draining":
+            return []
+        rows: list[dict[str, Any]] = answer.raise_for_status().json()["slots"]
         return rows
 
     def __enter__(self) -> Self:
