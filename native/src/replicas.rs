@@ -99,11 +99,14 @@ impl Replicas {
 
     #[pyo3(signature = (slots = None))]
     fn stands(&self, slots: Option<Vec<u16>>) -> Vec<PyStand> {
-        let mut stands = self.engine.get().lock().edge.log.stands();
-        if let Some(mut slots) = slots {
+        let log = &self.engine.get().lock().edge.log;
+        let stands = if let Some(mut slots) = slots {
             slots.sort_unstable();
-            stands.retain(|stand| slots.binary_search(&stand.slot).is_ok());
-        }
+            slots.dedup();
+            slots.into_iter().filter_map(|slot| log.stand(slot)).collect()
+        } else {
+            log.stands()
+        };
         stands.iter().map(|s| (s.slot, s.epoch, s.last, s.end, s.synced, s.committed)).collect()
     }
 

@@ -4,6 +4,7 @@ In: what was agreed on, and what gossip hears. Out: ``ClusterSight``. Invariant:
 start; until the node has a cluster it shows the node alone, without a leader unless it is one.
 """
 
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
@@ -80,6 +81,20 @@ class ClusterSight:
                 slot = SlotSight(None if leader is None else names[leader], epoch, replicas, living)
                 held |= dict.fromkeys(some, slot)
         return [held[number] for number in numbers]
+
+    def slot_counts(self) -> tuple[Counter[str | None], Counter[str]]:
+        """How many slots each node leads (None: nobody does), and of how many it is a replica."""
+        leads, held = Counter[str | None](), Counter[str]()
+        if self.table is None:
+            leads[self.leader_id] = SLOTS_COUNT
+            held.update(dict.fromkeys(self.node_ids if self.leader_id else (), SLOTS_COUNT))
+            return leads, held
+        names = self.table.members
+        for (leader, _, places, _), equal in self.table.groups():
+            leads[None if leader is None else names[leader]] += len(equal)
+            for at in places:
+                held[names[at]] += len(equal)
+        return leads, held
 
     def count(self, liveness: Liveness) -> int:
         """How many members gossip believes to be so."""

@@ -35,7 +35,7 @@ impl fmt::Display for SlotTableError {
 impl std::error::Error for SlotTableError {}
 
 /// What the table says about one slot; members are indexes into [`SlotTable::members`].
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotEntry {
     /// The member that orders the slot's writes, or [`NO_LEADER`].
     pub leader: u16,
@@ -47,7 +47,8 @@ pub struct SlotEntry {
     pub in_sync: u8,
 }
 
-#[derive(Clone, Copy, Default)]
+/// Members beyond `count` are 0, so that equal replicas compare equal.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Replicas {
     members: [u16; REPLICAS_COUNT_MAX],
     count: u8,
@@ -161,12 +162,16 @@ impl SlotTable {
     #[must_use]
     pub fn groups(&self) -> Vec<(SlotEntry, Vec<u16>)> {
         let mut groups: Vec<(SlotEntry, Vec<u16>)> = Vec::new();
-        let mut known: HashMap<SlotEntry, usize> = HashMap::new();
-        for slot in (0u16..).take(SLOTS_COUNT) {
-            let entry = self.entry(slot);
-            let at = *known.entry(entry.clone()).or_insert(groups.len());
+        let mut known = HashMap::new();
+        let (mut before, mut at) = (None, 0);
+        for (slot, replicas) in (0u16..).zip(&self.replicas) {
+            let key = Some((self.leader(slot), self.epoch(slot), replicas));
+            // The loop waits meanwhile, and most slots have the entry of the one before.
+            if key != before {
+                (before, at) = (key, *known.entry(key).or_insert(groups.len()));
+            }
             if at == groups.len() {
-                groups.push((entry, Vec::new()));
+                groups.push((self.entry(slot), Vec::new()));
             }
             groups[at].1.push(slot);
         }

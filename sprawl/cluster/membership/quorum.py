@@ -70,8 +70,11 @@ def missing_majority(state: ClusterState, reached: Collection[str]) -> str:
 
 def _missing_copy(state: ClusterState, reached: Collection[str]) -> str | None:
     """The same where this node leads the agreement alone, and a second one is gone that holds everything since a moment ago."""
-    gone = state.holders - state.voters - {*reached}
-    if state.voters != {state.node_id} or len(state.holders) != 2 or not gone:
+    if state.voters != {state.node_id}:
+        return None
+    holders = state.holders
+    gone = holders - state.voters - {*reached}
+    if len(holders) != 2 or not gone:
         return None
     (node_id,) = gone
     return (

@@ -1202,12 +1202,12 @@ class Replicator:
         for group in self._places.groups:
             if group.leader != self._me:
                 continue
-            seats = tuple(sorted(group.replicas))
-            is_whole = len(set(seats).intersection(there)) == REPLICAS_WANTED_COUNT
+            seats = frozenset(group.replicas)
+            is_whole = len(seats.intersection(there)) == REPLICAS_WANTED_COUNT
             found: dict[tuple[str, ...], list[int]] = {}
             # Of three nobody goes before three others keep up.
             for slot in group.slots if is_enough or len(seats) < REPLICAS_WANTED_COUNT else ():
-                if not set(seats).issuperset(wanted[slot]):
+                if not seats.issuperset(wanted[slot]):
                     found.setdefault(wanted[slot], []).append(slot)
             self._misplaced += [(is_whole, group, shall, slots) for shall, slots in found.items()]
         self._misplaced.sort(key=itemgetter(0))

@@ -6,7 +6,8 @@ it. Source: docs/design/replication.md, Ongaro 2014 (chapter 4).
 """
 
 from collections.abc import Collection, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
+from itertools import starmap
 from typing import Final
 
 from sprawl._native import HashRing
@@ -26,10 +27,12 @@ def wanted_seats(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]]
     """
     if len(holders) <= REPLICAS_WANTED_COUNT:
         return [tuple(sorted(holders))] * SLOTS_COUNT
-    return [
-        tuple(sorted(named if leader in named else (*named[:-1], leader)))
-        for named in ring_seats(holders)
-    ]
+    seats = ring_seats(holders)
+    wanted = {
+        named: tuple(sorted(named if leader in named else (*named[:-1], leader)))
+        for named in set(seats)
+    }
+    return [wanted[named] for named in seats]
 
 
 @lru_cache(maxsize=2)
@@ -39,7 +42,9 @@ def ring_seats(holders: tuple[str, ...]) -> list[tuple[str, ...]]:
         return [holders] * SLOTS_COUNT
     ring = HashRing([(name, RING_WEIGHT) for name in holders])
     placed = ring.placement(REPLICAS_WANTED_COUNT, epsilon_permille=_EPSILON_PERMILLE)
-    return [tuple([holders[at] for at in places]) for places in placed]
+    # Publishes wait meanwhile, and of thousands of slots many have the same replicas.
+    named = cache(lambda *places: tuple([holders[at] for at in places]))
+    return list(starmap(named, placed))
 
 
 def counted(replicas: Sequence[str], comes: str) -> frozenset[str]:

@@ -3,7 +3,7 @@
 In: calls. Out: the cluster as this node knows it, what became of a member, and who shall lead what.
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Mapping
 from itertools import chain, groupby
 
@@ -55,10 +55,7 @@ def _peers(call: Call) -> Peers:
 
 
 def _members(cluster: ClusterSight, loads: Mapping[str, Load] | None) -> list[dict[str, object]]:
-    leads, replicas = Counter[str | None](), Counter[str]()
-    for slot, count in Counter(cluster.slots()).items():
-        leads[slot.leader] += count
-        replicas.update(dict.fromkeys(slot.replicas, count))
+    leads, replicas = cluster.slot_counts()
     members: list[dict[str, object]] = [
         {
             "node_id": member.node_id,

@@ -21,3 +21,11 @@ def test_who_is_gone_is_not_in_sync(liveness: Liveness, in_sync: str) -> None:
     (slot,) = ClusterSight(members=members, leader_id="a", table=table).slots([7])
     assert slot.replicas == ("a", "b", "c")
     assert slot.in_sync == tuple(in_sync)
+
+
+def test_slots_are_counted_by_leader_and_by_replica() -> None:
+    entries = [(0, 1, [0, 1], 3), (None, 2, [1, 2], 3), (0, 3, [0, 1], 3), (2, 1, [2], 1)]
+    table = SlotTable(["a", "b", "c"], entries * (SLOTS_COUNT // 4), 1)
+    leads, held = ClusterSight(members=(), leader_id="a", table=table).slot_counts()
+    assert leads == {"a": 2048, None: 1024, "c": 1024}
+    assert held == {"a": 2048, "b": 3072, "c": 2048}

@@ -48,6 +48,16 @@ def test_a_table_and_its_bytes_say_what_the_twin_says(twin: model.SlotTable) -> 
 
 
 @settings(max_examples=25, deadline=None)
+@given(tables())
+def test_equal_slots_are_one_group_in_order_of_their_first(twin: model.SlotTable) -> None:
+    entries = {repr(entry): entry for entry in twin.slots}.values()
+    assert SlotTable.decode(twin.encode()).groups() == [
+        (entry, [slot for slot, other in enumerate(twin.slots) if other == entry])
+        for entry in entries
+    ]
+
+
+@settings(max_examples=25, deadline=None)
 @given(tables(), st.data())
 def test_damaged_bytes_are_refused(twin: model.SlotTable, data: st.DataObject) -> None:
     encoded = bytearray(twin.encode())

@@ -641,18 +641,21 @@ impl Log {
     /// How this node stands in its replicated slots, by slot.
     #[must_use]
     pub fn stands(&self) -> Vec<Stand> {
-        let Some(replicas) = &self.replicas else { return Vec::new() };
-        let streams =
-            (0_u16..).zip(&replicas.streams).filter_map(|(slot, stream)| Some((slot, stream.as_deref()?)));
-        let stand = |(slot, stream): (u16, &Stream)| Stand {
+        (0_u16..).take(SLOTS_COUNT).filter_map(|slot| self.stand(slot)).collect()
+    }
+
+    /// The same of one slot; `None` where this node does not hold it.
+    #[must_use]
+    pub fn stand(&self, slot: u16) -> Option<Stand> {
+        let stream = self.replicas.as_deref()?.streams.get(usize::from(slot))?.as_deref()?;
+        Some(Stand {
             slot,
             epoch: stream.epoch,
             last: self.ends.epoch(slot),
             end: self.ends.next(slot),
             synced: stream.synced,
             committed: stream.committed,
-        };
-        streams.map(stand).collect()
+        })
     }
 
     /// Slots of which this node may lack what it had said that it has, since a start found only what was synced: for these its word

@@ -1,0 +1,49 @@
+"""For how long a look at the slot table holds up the loop: best of seven rounds, in microseconds.
+
+``python -m bench.micro.slots`` prints a line per operation, with the table of three holders and with that of four.
+"""
+
+from collections.abc import Callable
+from timeit import repeat
+
+from bench.micro.boundary import ROUNDS
+from sprawl._native import SlotTable
+from sprawl.cluster.control import ClusterState
+from sprawl.cluster.membership.quorum import missing_quorum
+from sprawl.cluster.replication.places import Places
+from sprawl.cluster.replication.seats import ring_seats, wanted_seats
+from sprawl.cluster.sight import ClusterSight
+
+
+def operations(names: tuple[str, ...]) -> dict[str, Callable[[], object]]:
+    """What the first of these holders does with a table by which it leads all slots."""
+    me = names[0]
+    entries = [(0, 1, [*map(names.index, seats)], 0b111) for seats in wanted_seats(names, me)]
+    table = SlotTable(names, entries, 1)
+    state = ClusterState(me, table=table, leader_id=me, voters=frozenset(names[:3]))
+    sight = ClusterSight(members=(), leader_id=me, table=table)
+
+    def place() -> object:
+        ring_seats.cache_clear()
+        wanted_seats.cache_clear()
+        return wanted_seats(names, me)
+
+    return {
+        "group equal slots": table.groups,
+        "judge the quorum": lambda: missing_quorum(state, names),
+        "read a new table": lambda: Places.of(table, me),
+        "count for /v1/cluster": sight.slot_counts,
+        "place all replicas": place,
+    }
+
+
+def main() -> None:
+    """Runs every operation."""
+    for names in (tuple("abc"), tuple("abcd")):
+        for name, run in operations(names).items():
+            best_s = min(repeat(run, number=1, repeat=ROUNDS))
+            print(f"{len(names)} holders, {name:<24} {best_s * 1e6:8.1f} µs")
+
+
+if __name__ == "__main__":
+    main()
