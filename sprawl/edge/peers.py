@@ -14,6 +14,10 @@ class Peers(Protocol):
     """The cluster, as somebody who asks it."""
 
     @property
+    def missing_quorum(self) -> str | None:
+        """Why this node refuses publishes for want of others; None while it does not."""
+
+    @property
     def obstacle(self) -> str:
         """Why this node has no cluster yet, or whom its cluster misses, as far as that is known; else empty."""
 

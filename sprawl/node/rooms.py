@@ -549,6 +549,11 @@ class _Joining:
         return self._cluster.moves
 
     @property
+    def missing_quorum(self) -> str | None:
+        """Why this node refuses publishes for want of others; None while it does not."""
+        return None if self._cluster is None else self._cluster.missing_quorum
+
+    @property
     def obstacle(self) -> str:
         """Why this node has no cluster yet."""
         return "" if self._cluster is None else self._cluster.obstacle

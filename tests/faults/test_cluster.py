@@ -68,6 +68,7 @@ def cut_off(cluster: Cluster, nodes_count: int, rounds: int = 1) -> None:
             # Whatever it led, others lead under a later epoch by now.
             cluster.wait_until_refused(node, is_alone=True)
             cluster.wait_until(partial(misses_majority, node))
+            assert not node.is_ready()
             stale = httpx.get(f"{node.url}/v1/topics/faults-0/messages", timeout=60)
             assert stale.status_code == 503, f"{node.name} is alone: {stale.text[:200]}"
     cluster.wait_for(_ACKS)

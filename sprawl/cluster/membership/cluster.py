@@ -305,6 +305,7 @@ class Cluster:
         self._removed: set[str] = set()
         self._unheard: set[str] = set()
         self._refusing: asyncio.TimerHandle | None = None
+        self._missing_quorum: str | None = None
         self._has_told_start = False
         # Whether its directory knew no cluster, and whether the cluster knows this start.
         self._is_new = True
@@ -493,6 +494,11 @@ class Cluster:
     def traffic_bytes(self) -> int:
         """Bytes from and to the other nodes since the start."""
         return 0 if self._links is None else self._links.traffic_bytes
+
+    @property
+    def missing_quorum(self) -> str | None:
+        """Why this node refuses publishes for want of others; None while it does not."""
+        return self._missing_quorum
 
     @property
     def obstacle(self) -> str:
@@ -1296,7 +1302,8 @@ class Cluster:
         reached = self._links.node_ids if self._links else ()
         unanswering = self._links.unanswering if self._links else frozenset()
         state = replace(self._state, leader_id=None) if self._is_cut_off() else self._state
-        why = self._engine.no_quorum = missing_quorum(state, set(reached) - unanswering)
+        why = missing_quorum(state, set(reached) - unanswering)
+        self._engine.no_quorum = self._missing_quorum = why
         before, self._unheard_by = self._unheard_by, unanswering if why else frozenset()
         if before != self._unheard_by and self._table is not None:
             self._route(self._table)

@@ -17,9 +17,13 @@ def missing_quorum(state: ClusterState, reached: Collection[str]) -> str | None:
     """
     if state.leader_id is not None:
         return _missing_copy(state, reached)
-    if len(state.voters) < 2 or state.node_id not in state.members:
+    if state.voters <= {state.node_id} or state.node_id not in state.members:
         return None
-    if state.node_id not in state.holders:
+    is_holder = state.node_id in state.holders
+    if len(state.voters) == 1:
+        # The second of two holds slots a moment before it votes.
+        return (missing_majority(state, reached) or None) if is_holder else None
+    if not is_holder:
         # It only passes requests on, and these may wait for an election, if there can be one.
         return missing_majority(state, reached) or None
     there, count = len(state.voters & {state.node_id, *reached}), len(state.voters)

@@ -60,6 +60,8 @@ def ready(call: Call) -> Response:
         if call.context.peers is not None and (obstacle := call.context.peers.obstacle):
             detail += f"; {obstacle}"
         raise error_for("no_quorum", detail, retry_after_s=1)
+    if call.context.peers is not None and (why := call.context.peers.missing_quorum):
+        raise error_for("no_quorum", why, retry_after_s=1)
     return json_response({"status": "ready", "node_id": view.node_id})
 
 

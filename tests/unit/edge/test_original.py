@@ -4,6 +4,7 @@ import asyncio
 import logging
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -75,6 +76,17 @@ async def test_ready_is_503_unless_the_node_is_ready(
     assert answer.json()["code"] == "draining"
     assert answer.json()["retry_after"] == "1"
     assert (await client.get("/health")).status_code == 200
+
+
+async def test_who_knows_a_leader_and_refuses_publishes_is_not_ready(context: Context) -> None:
+    peers = SimpleNamespace(missing_quorum="node b cannot be reached")
+    transport = httpx.ASGITransport(build_app(replace(context, peers=peers)))
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost:8080") as client:
+        answer = await client.get("/ready")
+        assert (answer.status_code, answer.json()["code"]) == (503, "no_quorum")
+        assert answer.json()["error"] == "node b cannot be reached"
+        peers.missing_quorum = None
+        assert (await client.get("/ready")).status_code == 200
 
 
 async def test_status_is_exactly_so(client: httpx.AsyncClient) -> None:

@@ -109,6 +109,10 @@ class TwinCluster:
         self._events.append(f"cluster stop {leaves}")
 
     @property
+    def missing_quorum(self) -> str | None:
+        return None
+
+    @property
     def obstacle(self) -> str:
         return ""
 

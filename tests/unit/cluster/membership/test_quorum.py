@@ -54,6 +54,16 @@ def test_who_votes_alone_misses_nobody() -> None:
     assert missing_quorum(replace(LED, voters=frozenset("a")), ()) is None
 
 
+def test_two_holders_miss_each_other_before_the_second_one_votes() -> None:
+    two = SlotTable(["a", "b", "c"], [(0, 1, [0, 1], 3)] * SLOTS_COUNT, 1)
+    voter = replace(LED, table=two, voters=frozenset("a"), leader_id="a")
+    assert missing_quorum(voter, "b") is None
+    assert "node b at 127.0.0.1:7098 cannot be reached" in str(missing_quorum(voter, ()))
+    other = replace(voter, node_id="b", leader_id=None)
+    assert missing_quorum(other, "a") is None
+    assert "missing: node a at 127.0.0.1:7097" in str(missing_quorum(other, ()))
+
+
 def test_who_holds_no_slot_refuses_only_where_nobody_can_be_elected() -> None:
     other = replace(LED, node_id="d", members={name: member(name) for name in "abcd"})
     assert missing_quorum(other, "ab") is None
