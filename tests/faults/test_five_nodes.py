@@ -16,10 +16,10 @@ from typing import Any, Final
 import httpx
 import pytest
 
-from tests.faults.cluster import REFUSES_S, Cluster, assert_in_time
+from tests.faults.cluster import REFUSES_S, RESUMES_S, Cluster, assert_in_time
 from tests.faults.faults import Kill9, Partition, Removal, Shape
 from tests.faults.node import NodeProcess
-from tests.faults.scene import per_form
+from tests.faults.scene import FORM, per_form
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
@@ -104,13 +104,12 @@ def hold(cluster: Cluster, cuts: Cuts) -> None:
         time.sleep(cluster.draw.uniform(*_HOLD_S))
 
 
-def one_way(cluster: Cluster) -> None:
-    home = cluster.home()
-    others = cluster.others(home)
-    with cut(cluster, [(home, others)], cluster.draw.choice(["mute", "deaf"])):
-        cluster.time_refusals([home], is_alone=True)
+def one_way(cluster: Cluster, node: NodeProcess) -> None:
+    others = cluster.others(node)
+    with cut(cluster, [(node, others)], cluster.draw.choice(["mute", "deaf"])):
+        cluster.time_refusals([node], is_alone=True)
         cluster.wait_for(_ACKS, others)
-        cluster.wait_until_refused(home, is_alone=True)
+        cluster.wait_until_refused(node, is_alone=True)
 
 
 def flap(cluster: Cluster) -> None:
@@ -126,7 +125,7 @@ _WAYS: Final[dict[str, Callable[[Cluster], None]]] = {
     "two with the home": lambda cluster: split(cluster, minority(cluster, has_home=True)),
     "three with the home": lambda cluster: split(cluster, minority(cluster, has_home=False)),
     "ring": ring,
-    "one_way": one_way,
+    "one_way": lambda cluster: one_way(cluster, cluster.home()),
     "flap": flap,
 }
 
@@ -143,6 +142,20 @@ def test_five_nodes_are_split_in_every_way(five: Cluster) -> None:
     five.wait_for(_ACKS)
     five.judge("N1-five", "five nodes split in six ways", count * (len(_WAYS) + 1))
     assert_in_time(five.refusals_s, REFUSES_S)
+
+
+@pytest.mark.N1
+@pytest.mark.skipif(FORM != "long", reason="make faults")
+def test_four_of_five_go_on_in_time_without_a_leader(five: Cluster) -> None:
+    count = 20
+    for _ in range(count):
+        five.start_all()
+        five.wait_for(_ACKS)
+        one_way(five, five.leader())
+    five.wait_for(_ACKS)
+    five.judge("N1-five-one", "a leader among five nodes is cut off one way", count)
+    assert_in_time(five.refusals_s, REFUSES_S)
+    assert_in_time(five.pauses_s(), RESUMES_S)
 
 
 @pytest.mark.K2
