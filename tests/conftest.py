@@ -1,7 +1,8 @@
 """Marker ``needs`` and the closing block that names what this machine lacked; what holds for all draws.
 
 ``SPRAWL_REQUIRE=all`` (or a comma list of names) turns each missing thing into a failure of the tests that need it.
-``SPRAWL_TESTS=short``, which ``make test`` sets unless it is ``all``, leaves out what is marked ``long``, and says so there.
+``SPRAWL_TESTS=short``, which ``make test`` sets unless it is ``all``, leaves out what is marked ``long``, and says so there;
+of a test that is repeated for many seeds it runs the first ones, and properties draw a quarter of their examples.
 The seed that pytest names in its first lines repeats the order of a run and what it drew (``T=--randomly-seed=N make
 test``); hypothesis says itself how its example is repeated.
 """
@@ -21,9 +22,13 @@ from sprawl.log.readers import MEMORY, TABLE_NAME
 from tests.faults.nursery import Nursery
 from tests.needs import FINDERS
 
+_IS_SHORT = os.environ.get("SPRAWL_TESTS") == "short"
+_SHORT_SEEDS_COUNT = 3
+
 # How long a draw took says how busy the machine was, never that the code is wrong.
 settings.register_profile(
     "any-machine",
+    max_examples=25 if _IS_SHORT else 100,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
     print_blob=True,
@@ -38,7 +43,7 @@ os.environ["SSL_CERT_DIR"] = ssl.get_default_verify_paths().openssl_capath
 _missing: Counter[tuple[str, str]] = Counter()
 _LONG = (
     "long",
-    "they take seconds of a processor each; SPRAWL_TESTS=all make test runs them, as CI does",
+    "they take seconds of a processor each, or are further seeds of a test; SPRAWL_TESTS=all make test runs them, as CI does",
 )
 
 
@@ -93,11 +98,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
                 raise pytest.UsageError(
                     f"{item.nodeid} needs {sorted(unknown)}; known: {sorted(FINDERS)}"
                 )
-    long = [item for item in items if item.get_closest_marker("long")]
-    if long and os.environ.get("SPRAWL_TESTS") == "short":
+    long = [item for item in items if _is_long(item)]
+    if long and _IS_SHORT:
         config.hook.pytest_deselected(items=long)
-        items[:] = [item for item in items if not item.get_closest_marker("long")]
+        items[:] = [item for item in items if not _is_long(item)]
         _missing[_LONG] = len(long)
+
+
+def _is_long(item: pytest.Item) -> bool:
+    """Whether it is marked so, or repeats a test with a further one of the seeds 0, 1, 2 …"""
+    seed = item.callspec.params.get("seed", 0) if hasattr(item, "callspec") else 0
+    return item.get_closest_marker("long") is not None or seed >= _SHORT_SEEDS_COUNT
 
 
 def pytest_collection_finish() -> None:
