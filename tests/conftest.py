@@ -106,7 +106,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _is_long(item: pytest.Item) -> bool:
-    """Whether it is marked so, or repeats a test with a further one of the seeds 0, 1, 2 …"""
+    """Whether it is marked so, or repeats a test with a further seed; those count from 0."""
     seed = item.callspec.params.get("seed", 0) if hasattr(item, "callspec") else 0
     return item.get_closest_marker("long") is not None or seed >= _SHORT_SEEDS_COUNT
 
