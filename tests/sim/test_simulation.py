@@ -22,6 +22,11 @@ def test_clusters_keep_their_promises_whatever_befalls_them() -> None:
     assert report.virtual_s >= 30 * report.seeds
 
 
+def test_what_one_leader_lacked_may_come_back_where_its_receipt_says() -> None:
+    report = run(790446101, 1)
+    assert not report.failures, told(report)
+
+
 def test_a_planted_defect_is_found() -> None:
     bug = random.choice(COMMON)
     report = run(0, BUG_SEEDS_MAX, bug=bug, failures_max=1)

@@ -633,8 +633,11 @@ class World(Net):
         for message in self.messages:
             at = first[message.topic].get(message.value)
             if message.is_lost:
-                # An earlier try may have come to another node, and be what is left.
-                assert at is None or message.may_be_stored, f"{message} was lost, and is at {at}"
+                # Where the leader that lacked it committed nothing, the next may be one that had synced it: then its receipt holds.
+                # And an earlier try may have come to another node, and be what is left.
+                assert at in (None, message.offset) or message.may_be_stored, (
+                    f"{message} was lost at {message.offset}, and is at {at}"
+                )
             elif message.offset is not None:
                 assert at == message.offset, (
                     f"{message} was answered at {message.offset}, is at {at}"
