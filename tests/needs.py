@@ -42,6 +42,21 @@ def curl() -> str | None:
     return _working("curl")
 
 
+def nginx() -> str | None:
+    """Path of nginx, which Debian installs outside an ordinary user's PATH."""
+    return shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
+
+
+def java() -> str | None:
+    """Path of a Java launcher that comes with a compiler, so it can run a source file."""
+    return _working("java") if _working("javac") else None
+
+
+def nodejs() -> str | None:
+    """Path of Node.js."""
+    return _working("node")
+
+
 def chromedriver() -> str | None:
     """Path of the driver that goes with Debian's Chromium."""
     return _working("chromedriver")
@@ -321,6 +336,9 @@ def slow_disk() -> str | None:
 FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "chromium": (chromium, "no working chromium on PATH (Debian: apt install chromium)"),
     "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
+    "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
+    "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
+    "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
     "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),
     "selenium": (selenium, "no selenium (pip install -e '.[e2e]')"),
     "schemathesis": (schemathesis, "no schemathesis (pip install -e '.[fuzz]')"),
