@@ -5,3 +5,9 @@ is invented, what was not measured is a gap; the node's own process keeps sample
 needs numpy or onnxruntime runs in the worker process. Layer: below the log, above metrics and
 worker. Source: docs/design/predictor.md.
 """
+
+import os
+
+# Official onnxruntime builds upload telemetry and store a device id unless this variable is set
+# before the library is imported (see Privacy.md in its wheel). Only modules of this package import it.
+os.environ["ORT_DISABLE_TELEMETRY"] = "1"
