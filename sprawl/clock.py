@@ -40,7 +40,10 @@ class Clock(Protocol):
 
 
 # Goes on while the machine sleeps.
-_SLEEPLESS: Final = time.CLOCK_MONOTONIC_RAW if sys.platform == "darwin" else time.CLOCK_BOOTTIME
+if sys.platform == "darwin":
+    _SLEEPLESS: Final = time.CLOCK_MONOTONIC_RAW
+else:
+    _SLEEPLESS: Final = time.CLOCK_BOOTTIME
 
 
 class SystemClock:

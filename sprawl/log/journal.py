@@ -30,6 +30,7 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
+from sprawl import portable
 from sprawl._native import CommitSignal, JournalFile, Slice, journal_begun, journal_read
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
 from sprawl.limits import JOURNAL_BYTES, JOURNAL_RECORD_BYTES_MAX, MIB
@@ -185,7 +186,7 @@ def make_journal(path: Path, start: int) -> None:
             for at in range(0, JOURNAL_BYTES, MIB):
                 os.pwrite(handle, bytes(MIB), at)
             os.pwrite(handle, _head(start, _new_salt(), JOURNAL_BYTES), 0)
-            os.fsync(handle)
+            portable.fsync(handle)
         finally:
             os.close(handle)
         sync_folder(path.parent)

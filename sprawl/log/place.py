@@ -10,6 +10,8 @@ import re
 from pathlib import Path
 from typing import Final
 
+from sprawl import portable
+
 # Why the promises of the disk tier do not hold there, by file system type.
 _WEAK: Final = {
     "tmpfs": "keeps files in memory: what is acknowledged at disk is lost with the machine",
@@ -98,6 +100,6 @@ def sync_folder(path: Path) -> None:
     """Makes the names in a folder durable: a synced file whose name is not may be gone after a crash."""
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(handle)
+        portable.fsync(handle)
     finally:
         os.close(handle)

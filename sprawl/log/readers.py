@@ -11,6 +11,7 @@ interpreter lock meanwhile: on a disk that hangs, one such write would stop the 
 
 import logging
 import os
+import sys
 import tempfile
 from pathlib import Path
 from typing import Final
@@ -48,7 +49,9 @@ class ReaderTable:
             finally:
                 os.close(handle)
         except OSError as error:
-            _log.warning(
+            _log.log(
+                # macOS has no memory file system, so the operator cannot act on a warning.
+                logging.DEBUG if sys.platform == "darwin" else logging.WARNING,
                 "%s lies on the disk, and while that hangs the whole node may stand still: %s: %s",
                 self._link,
                 self._memory,

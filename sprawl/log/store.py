@@ -29,6 +29,7 @@ from typing import Final, Literal, Self
 import lmdb
 from msgspec import Struct
 
+from sprawl import portable
 from sprawl._native import Slice, check_index_value, join_views, thin_span, window_header
 from sprawl.clock import Clock
 from sprawl.errors import (
@@ -904,7 +905,7 @@ class LogStore:
                 return True
             handle = os.open(probe, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
-                os.posix_fallocate(handle, 0, written + MIB)
+                portable.preallocate(handle, written + MIB)
             finally:
                 os.close(handle)
                 probe.unlink()

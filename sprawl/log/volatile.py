@@ -10,6 +10,7 @@ import shutil
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from sprawl import portable
 from sprawl.clock import Clock
 from sprawl.errors import StartError
 from sprawl.log.starts import Starts
@@ -17,7 +18,6 @@ from sprawl.log.starts import Starts
 _FOLDER_NAME: Final = "memory"
 # Which run of the machine the log is of, and the last start that had it.
 _NOTE_NAME: Final = "machine"
-_RUN: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class VolatileLog(NamedTuple):
@@ -79,7 +79,7 @@ def was_replica(directory: Path, clock: Clock) -> bool:
 def note_volatile(path: Path, start: int) -> None:
     """This start has the log, and has noted that in it. Raises OSError."""
     fresh = path / f"{_NOTE_NAME}.new"
-    fresh.write_text(f"{_RUN.read_text().strip()} {start}\n")
+    fresh.write_text(f"{portable.boot_id()} {start}\n")
     # A process that ends here leaves the old note or the new one.
     fresh.replace(path / _NOTE_NAME)
 
@@ -95,4 +95,4 @@ def _last_start(path: Path) -> int | None:
         run, _, start = (path / _NOTE_NAME).read_text().partition(" ")
     except FileNotFoundError:
         return None
-    return int(start) if run == _RUN.read_text().strip() else None
+    return int(start) if run == portable.boot_id() else None

@@ -28,6 +28,7 @@ from typing import Final, Self
 import msgspec
 from msgspec import Struct
 
+from sprawl import portable
 from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
@@ -567,7 +568,7 @@ def _write_identity(path: Path, identity: Identity) -> None:
         json.dump(members | {"check": _check_of(members)}, stream, separators=(",", ":"))
         stream.write("\n")
         stream.flush()
-        os.fsync(stream.fileno())
+        portable.fsync(stream.fileno())
     fresh.replace(path / NODE_NAME)
     sync_folder(path)
 

@@ -4,11 +4,11 @@ In: a folder. Out: bytes and names. Invariants: a file is replaced by renaming, 
 what a crash left half written is overlooked. Blocks: for a thread.
 """
 
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from sprawl import portable
 from sprawl.predictor.resources import RESOURCES
 
 SAMPLES: Final = "samples"
@@ -28,7 +28,7 @@ def put(path: Path, data: bytes) -> None:
         with fresh.open("wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            portable.fsync(file.fileno())
         fresh.replace(path)
     except OSError:
         # A half of it would take room from a disk that has none.

@@ -19,6 +19,7 @@ import msgspec
 import xxhash
 from msgspec import Struct
 
+from sprawl import portable
 from sprawl.errors import DiskFailed, DiskFull, StartError
 from sprawl.log.place import sync_folder
 
@@ -66,11 +67,6 @@ _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(list[_Record])
 
 
-def _sync_file(handle: int) -> None:
-    """Makes what was written durable, its length included."""
-    (os.fdatasync if hasattr(os, "fdatasync") else os.fsync)(handle)
-
-
 class Journal:
     """The engine's view of the file; one that is absent is made, and begins with ``voters``."""
 
@@ -80,11 +76,11 @@ class Journal:
         voters: Sequence[str] = (),
         *,
         must_exist: bool = False,
-        sync_file: Callable[[int], None] = _sync_file,
+        sync_file: Callable[[int], None] = portable.fdatasync,
     ) -> None:
         self.voters: tuple[str, ...] = tuple(voters)
         self._folder = folder
-        self._sync_file = sync_file
+        self.portable.fdatasync = sync_file
         self._entries: list[Entry] = []
         self._term = 0
         self._voted_for: str | None = None
@@ -272,7 +268,7 @@ class Journal:
             while view:
                 written = os.pwrite(handle, view, position)
                 view, position = view[written:], position + written
-            self._sync_file(handle)
+            self.portable.fdatasync(handle)
         except OSError as error:
             raise _failed(error) from error
 
@@ -288,7 +284,7 @@ class Journal:
             self._synced_handle = os.open(name, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
             os.pwrite(self._synced_handle, data, 0)
             # That there is one has to last: without it, a longer journal is refused.
-            os.fsync(self._synced_handle)
+            portable.fsync(self._synced_handle)
             sync_folder(self._folder)
         except OSError as error:
             if error.errno not in _FULL:
@@ -312,7 +308,7 @@ class Journal:
             )
         if self._end < len(data):
             os.ftruncate(self._handle, self._end)
-            self._sync_file(self._handle)
+            self.portable.fdatasync(self._handle)
         self._note_synced()
 
     def _synced(self, data: bytes) -> int:

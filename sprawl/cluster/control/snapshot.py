@@ -16,6 +16,7 @@ import msgspec
 import xxhash
 from msgspec import Struct
 
+from sprawl import portable
 from sprawl.errors import DiskFailed, DiskFull, StartError
 from sprawl.limits import CONTROL_SNAPSHOT_BYTES_MAX
 from sprawl.log.place import sync_folder
@@ -91,7 +92,7 @@ def store_snapshot(folder: Path, data: bytes) -> None:
         with os.fdopen(os.open(fresh, flags, 0o600), "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            portable.fsync(file.fileno())
         fresh.replace(folder / SNAPSHOT_NAME)
         sync_folder(folder)
     except OSError as error:

@@ -21,6 +21,7 @@ from typing import Any, Final, Protocol
 import msgspec
 from msgspec import structs
 
+from sprawl import portable
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.alone import ANSWER_NAME, is_alone, note_alone, note_company
@@ -945,7 +946,7 @@ class Cluster:
         with fresh.open("wb") as file:
             file.write(encode(answer))
             file.flush()
-            os.fsync(file.fileno())
+            portable.fsync(file.fileno())
         fresh.replace(folder / ANSWER_NAME)
         sync_folder(folder)
         sync_folder(self._place.directory)

@@ -8,12 +8,12 @@ time. Source: docs/design/cluster.md, ADR 0047.
 
 import asyncio
 import logging
-import os
 import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from sprawl import portable
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.introduction import VERSION, Question, answer_of, encode
@@ -68,7 +68,7 @@ class Knocking:
             with self._notes.open("a") as file:
                 file.write(f"{seed}\n")
                 file.flush()
-                os.fsync(file.fileno())
+                portable.fsync(file.fileno())
             sync_folder(self._notes.parent)
         except OSError as error:
             # A full disk ends no node; the next start tries again.

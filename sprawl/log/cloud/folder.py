@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from sprawl import portable
 from sprawl.errors import (
     ObjectExists,
     ObjectNotFound,
@@ -217,7 +218,7 @@ def _write(path: Path, data: Bytes) -> None:
         rest = memoryview(data)
         while rest:
             rest = rest[file.write(rest) :]
-        os.fdatasync(file.fileno()) if hasattr(os, "fdatasync") else os.fsync(file.fileno())
+        portable.fdatasync(file.fileno())
 
 
 def _make_folders(path: Path, below: Path | None = None) -> None:
