@@ -80,7 +80,7 @@ class Journal:
     ) -> None:
         self.voters: tuple[str, ...] = tuple(voters)
         self._folder = folder
-        self.portable.fdatasync = sync_file
+        self._sync_file = sync_file
         self._entries: list[Entry] = []
         self._term = 0
         self._voted_for: str | None = None
@@ -268,7 +268,7 @@ class Journal:
             while view:
                 written = os.pwrite(handle, view, position)
                 view, position = view[written:], position + written
-            self.portable.fdatasync(handle)
+            self._sync_file(handle)
         except OSError as error:
             raise _failed(error) from error
 
@@ -308,7 +308,7 @@ class Journal:
             )
         if self._end < len(data):
             os.ftruncate(self._handle, self._end)
-            self.portable.fdatasync(self._handle)
+            self._sync_file(self._handle)
         self._note_synced()
 
     def _synced(self, data: bytes) -> int:
