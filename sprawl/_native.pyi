@@ -877,6 +877,15 @@ class Engine:
     def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
         """Key and value of the present records in ``$sys.topics`` of those topics that are known."""
 
+    def export_topics(
+        self, after: tuple[int, int] | None, limit: int
+    ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
+        """List topics in creation order, including deleted ones that are not yet purged.
+
+        Each entry has the creation time and id (pass the last as ``after``), the topic's record,
+        and the start and end offset of each partition.
+        """
+
     def set_cold(self, is_on: bool) -> None:
         """Whether ``tiers`` name the cloud though it holds nothing yet."""
 

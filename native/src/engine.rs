@@ -74,6 +74,8 @@ type PyStored = (u64, u32, u32, i64);
 type PyWork = (u16, u64, u64);
 /// Id, name, lifetimes: what a segment is built with.
 type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
+/// A topic's creation time and id, its record, and the start and end offset of each partition.
+type ExportedTopic = (Creation, Vec<u8>, Vec<(u64, u64)>);
 /// Key and value.
 type PyState<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 /// First position, bytes, end position, where batches with idempotency keys begin.
@@ -407,6 +409,16 @@ impl Engine {
         let inner = self.lock();
         let states = ids.into_iter().filter_map(|id| inner.edge.log.topic_state(id));
         states.map(|(key, value)| (PyBytes::new(py, &key), PyBytes::new(py, &value))).collect()
+    }
+
+    fn export_topics(&self, after: Option<Creation>, limit: usize) -> Vec<ExportedTopic> {
+        let log = &self.lock().edge.log;
+        let exported = log.topics().behind(after).take(limit).filter_map(|topic| {
+            let (_, record) = log.topic_state(topic.id)?;
+            let parts = topic.parts.as_slice().iter().map(|handle| log.part(*handle));
+            Some(((topic.created_ns, topic.id), record, parts.map(|part| (part.low, part.end)).collect()))
+        });
+        exported.collect()
     }
 
     fn restore_topics(&self, value: View) -> PyResult<()> {

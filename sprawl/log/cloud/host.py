@@ -64,6 +64,8 @@ from sprawl.log.cloud.layout import (
     build_name,
     cluster_prefix,
 )
+from sprawl.log.cloud.metadata import METADATA_KEY
+from sprawl.log.cloud.metadata_writer import MetadataWriter
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow, Mover
 from sprawl.log.cloud.parts import Disk, Engine, Others, Stands
 from sprawl.log.cloud.place import StorePlace
@@ -220,6 +222,15 @@ class CloudTier:
         """Held while a move is recorded."""
         self._mover = Mover(
             age_s=int(age_s), local_bytes_max=local_bytes_max, leads=self.recorder.epoch is not None
+        )
+        self._metadata = MetadataWriter(
+            engine=engine,
+            disk=disk,
+            store=store,
+            catalogue=catalogue,
+            now_ns=now_ns,
+            epoch=self._metadata_epoch,
+            upload=self._upload_metadata,
         )
         self._covered = CoveredWindows(store, windows, catalogue, engine, now_ns)
         # Up to where the cloud has windows since when, and up to where they need not be kept for others.
@@ -644,6 +655,7 @@ class CloudTier:
 
     def ask(self) -> None:
         """Everything that is sealed now is to move, whatever its age."""
+        self._metadata.request()
         if windows := self._windows.all:
             self._want(windows[-1].end_lsn)
 
@@ -673,7 +685,18 @@ class CloudTier:
 
     async def _work(self) -> None:
         await self._wait_for_all()
-        await asyncio.gather(self._move(), self._tend(), self._urge())
+        await asyncio.gather(self._move(), self._tend(), self._urge(), self._metadata.run())
+
+    def _metadata_epoch(self) -> int | None:
+        """Return the coordinator epoch if this node has caught up and its cluster owns the bucket."""
+        owns_bucket = self._is_open and self._was_open and not self._heir_of
+        return self.recorder.epoch if owns_bucket and self._mover.has_cleared else None
+
+    async def _upload_metadata(self, data: bytes, epoch: int) -> None:
+        if why := await self.check_store():
+            raise Unavailable(why, retry_after_s=1)
+        self.recorder.require_leading(epoch)
+        await self._remote.put(self._prefix + METADATA_KEY, data)
 
     async def _move(self) -> None:
         while True:
@@ -791,6 +814,7 @@ class CloudTier:
 
     async def stop(self) -> None:
         """Ends the reads that are under way and the worker process."""
+        await self._metadata.stop()
         await self.reads.stop()
         await self._worker.stop()
 

@@ -51,6 +51,11 @@ class Engine(Expiring, Protocol):
     def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
         """Records of topics as they are now."""
 
+    def export_topics(
+        self, after: tuple[int, int] | None, limit: int
+    ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
+        """List one page of topic records with their partitions' offsets."""
+
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
         """Whether records that end there can still be read, as far as offsets tell."""
 

@@ -24,7 +24,7 @@ use crate::limits::{PULL_PARTITIONS_MAX, READ_LOOK_BYTES_MAX};
 use crate::log::lifetimes::{expiry_ns, given_ttl_s};
 use crate::log::replica::Written;
 use crate::log::topics::name_hash;
-use crate::log::{seconds, Batch, Log, Start};
+use crate::log::{seconds, Batch, Log, Start, LOST_TAIL_OFFSETS};
 use crate::problem::{Code, Problem};
 use crate::trie::pattern_matches;
 use std::cmp::Reverse;
@@ -1536,8 +1536,10 @@ impl Visit<'_> {
         if let Some((end, why)) = hole {
             let lost = self.source.progress.pass_lost(end);
             if lost > 0 {
-                // Behind a lost tail offsets go on far higher: how many records it had nobody knows.
-                self.lost += if why == "lost_tail" { 0 } else { lost };
+                // After a crash or a restore, offsets jump ahead. The width of that gap says nothing about the
+                // number of records lost. The subscription may already be some way into it.
+                let is_jump = why == "lost_tail" || (!is_damaged && end - next > LOST_TAIL_OFFSETS / 2);
+                self.lost += if is_jump { 0 } else { lost };
                 self.tell(why, next, end);
             }
         }

@@ -1,0 +1,53 @@
+"""The metadata snapshot: the part of a cluster's state that its segments do not describe.
+
+A segment names only the topics it has messages of, as they were at upload time. The snapshot adds
+empty topics and later changes. Only a restore reads it. It is stored as zlib-compressed
+MessagePack; zlib's checksum detects corruption.
+"""
+
+import zlib
+from typing import Final
+
+import msgspec
+
+from sprawl.errors import ObjectDamaged
+from sprawl.limits import OBJECT_BYTES_MAX
+
+METADATA_KEY: Final = "_sprawl/metadata"
+_VERSION: Final = 1
+_DECODED_BYTES_MAX: Final = 4 * OBJECT_BYTES_MAX
+
+
+class MetadataSnapshot(msgspec.Struct, frozen=True):
+    """Topics, offsets and subscriptions as the coordinator saw them."""
+
+    covers: dict[int, int]
+    """Last uploaded sequence of each slot. An upload that goes further is newer than the snapshot."""
+    topics: dict[bytes, bytes]
+    """Records of ``$sys.topics``, including deleted topics that can still be undeleted."""
+    offsets: list[tuple[int, int, int, int]]
+    """Topic id, partition, log start offset and a lower bound of the end offset, unless both are 0."""
+    subscriptions: dict[bytes, bytes]
+    """Records of ``$sys.subscriptions``."""
+    taken_ns: int
+    version: int = _VERSION
+
+
+def encode_snapshot(snapshot: MetadataSnapshot) -> bytes:
+    """Return the contents of the snapshot's object."""
+    return zlib.compress(msgspec.msgpack.encode(snapshot), level=1)
+
+
+def decode_snapshot(data: bytes) -> MetadataSnapshot:
+    """Parse a snapshot. Raise ObjectDamaged if it is corrupt or has an unsupported version."""
+    inflater = zlib.decompressobj()
+    try:
+        packed = inflater.decompress(data, _DECODED_BYTES_MAX)
+        snapshot = msgspec.msgpack.decode(packed, type=MetadataSnapshot)
+    except (zlib.error, msgspec.MsgspecError) as error:
+        raise ObjectDamaged(f"corrupt metadata snapshot: {error}") from error
+    if not inflater.eof:
+        raise ObjectDamaged("corrupt metadata snapshot: the object is truncated")
+    if snapshot.version != _VERSION:
+        raise ObjectDamaged(f"unsupported metadata snapshot version {snapshot.version}")
+    return snapshot
