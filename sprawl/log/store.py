@@ -19,6 +19,7 @@ import os
 import resource
 import shutil
 import struct
+import sys
 import threading
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -357,7 +358,7 @@ class LogStore:
         end_lsn = self._tiled_end(log)
         written = sum(len(value) for _, value in log)
         try:
-            with self._environment.begin(write=True) as txn:
+            with self._full_sync(), self._environment.begin(write=True) as txn:
                 if log:
                     _append(txn, self._log, log)
                 for key in deletes:
@@ -395,7 +396,7 @@ class LogStore:
         self._require_open()
         written = sum(len(value) for _, value in entries)
         try:
-            with self._environment.begin(write=True) as txn:
+            with self._full_sync(), self._environment.begin(write=True) as txn:
                 for key, value in entries:
                     txn.put(key, value, db=self._database(database))
         except (lmdb.Error, OSError) as error:
@@ -449,7 +450,7 @@ class LogStore:
         written = sum(len(value) for _, value in rewrite.items)
         self._require_open()
         try:
-            with self._environment.begin(write=True, buffers=True) as txn:
+            with self._full_sync(), self._environment.begin(write=True, buffers=True) as txn:
                 with txn.cursor(self._log) as cursor:
                     has = cursor.set_range(start)
                     while has and bytes(cursor.key()) < end:
@@ -698,6 +699,16 @@ class LogStore:
         """To be asked inside a transaction: a reopening makes other handles."""
         return {"log": self._log, "index": self._index, "state": self._state}[name]
 
+    @contextlib.contextmanager
+    def _full_sync(self) -> Iterator[None]:
+        """Flush the drive's cache after the enclosed write transaction, on macOS.
+
+        LMDB 0.9 writes the meta page of a commit with O_DSYNC, which does not flush that cache there.
+        """
+        yield
+        if sys.platform == "darwin" and not self.is_volatile:
+            self._environment.sync(True)
+
     def _open(self) -> None:
         data = self.path / DATA_NAME
         if data.exists() and data.stat().st_size:
@@ -853,7 +864,11 @@ class LogStore:
         count = 0
         self._require_open()
         try:
-            with self._environment.begin(write=True, buffers=True) as txn, txn.cursor(db) as cursor:
+            with (
+                self._full_sync(),
+                self._environment.begin(write=True, buffers=True) as txn,
+                txn.cursor(db) as cursor,
+            ):
                 has = cursor.set_range(start) if start else cursor.first()
                 while has and count < LOG_DELETES_MAX and is_meant(cursor.key(), cursor.value()):
                     cursor.delete()

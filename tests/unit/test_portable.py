@@ -12,6 +12,8 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl import portable
+from sprawl.clock import SystemClock
+from sprawl.log import store
 
 F_FULLFSYNC = 51
 
@@ -72,3 +74,13 @@ def test_no_other_module_makes_these_calls_directly():
     module = Path(portable.__file__)
     users = [path for path in module.parent.rglob("*.py") if direct.search(path.read_text())]
     assert users == [module]
+
+
+@pytest.mark.parametrize(("platform", "syncs_count"), [("darwin", 1), ("linux", 0)])
+def test_only_macos_syncs_again_after_an_lmdb_commit(monkeypatch, tmp_path, platform, syncs_count):
+    monkeypatch.setattr(store, "sys", SimpleNamespace(platform=platform))
+    with store.LogStore(tmp_path, is_new=True, disk_bytes_max=0, clock=SystemClock()) as log:
+        environment = log._environment = Mock(wraps=log._environment)
+        log.put_commit([], state={b"key": b"value"})
+        assert environment.sync.call_count == syncs_count
+        assert log.state_get(b"key") == b"value"
