@@ -15,6 +15,7 @@ from typing import Final
 import psutil
 
 from sprawl.clock import SECOND_NS, Clock
+from sprawl.metrics.capacity import Capacity
 from sprawl.metrics.registry import SystemSample
 
 # A change between two means of this many samples, in points of a percent, is a trend.
@@ -58,7 +59,7 @@ class SystemLoad:
         self._process = psutil.Process()
         self._gc = GcClock(clock)
         gc.callbacks.append(self._gc)
-        psutil.cpu_percent(None)
+        self._capacity = Capacity()
         self._at_ns = clock.monotonic_ns()
         self._messages, self._traffic_bytes = self._counted()
         self._network_bytes = _network_bytes()
@@ -88,8 +89,8 @@ class SystemLoad:
         self._messages, self._network_bytes = messages, network_bytes
         self._traffic_bytes = traffic_bytes
         self._gc_ns = self._gc.total_ns
-        cpu_percent = psutil.cpu_percent(None)
-        memory_ratio = psutil.virtual_memory().percent / 100
+        cpu_percent = self._capacity.cpu_percent(elapsed_s)
+        memory_ratio = self._capacity.memory_ratio()
         with self._process.oneshot():
             memory, times = self._process.memory_info(), self._process.cpu_times()
         return SystemSample(

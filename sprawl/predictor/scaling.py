@@ -6,7 +6,7 @@ changes nothing and is told of; it is read again when it has changed.
 
 import asyncio
 import logging
-import os
+import math
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -16,6 +16,7 @@ import psutil
 
 from sprawl.errors import InvalidRequest, NotFound, SprawlError, Unavailable
 from sprawl.limits import SETTINGS_FILE_BYTES_MAX
+from sprawl.metrics.capacity import Capacity
 from sprawl.predictor.advice import Advisor
 from sprawl.predictor.thresholds import Thresholds, Value
 
@@ -93,9 +94,10 @@ class Scaling:
 
 def detected() -> dict[str, Value]:
     """What the machine says about itself; nothing about a network that does not tell its speed."""
+    capacity = Capacity()
     found: dict[str, Value] = {
-        "max_cpu_cores": os.cpu_count() or 1,
-        "max_memory_gb": round(psutil.virtual_memory().total / 2**30, 3),
+        "max_cpu_cores": math.ceil(capacity.cpu_cores()),
+        "max_memory_gb": round(capacity.memory_bytes() / 2**30, 3),
     }
     speeds = [nic.speed for name, nic in psutil.net_if_stats().items() if nic.isup and name != "lo"]
     if megabits := max(speeds, default=0):

@@ -1,0 +1,126 @@
+"""Read the CPU and memory limits of this process's control group, for cgroup v1 and v2.
+
+A limit may be set on any ancestor, such as a pod or a systemd slice. The tightest one applies, and
+usage is read from the group that sets it. Limits are read on every call because they can change
+at run time. Missing or unreadable files mean that there is no limit.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Final, NamedTuple
+
+_SELF: Final = Path("/proc/self")
+# ValueError also covers "max", which is how cgroup v2 spells "no limit".
+_NO_LIMIT: Final = (OSError, ValueError, KeyError)
+
+
+class CpuLimit(NamedTuple):
+    """A CPU quota, and the total CPU time used by the group that has it."""
+
+    cores: float
+    used_s: float
+
+
+class MemoryLimit(NamedTuple):
+    """A memory limit and the usage that counts against it, without reclaimable page cache."""
+
+    limit_bytes: int
+    used_bytes: int
+
+
+class _Hierarchy(NamedTuple):
+    is_v2: bool
+    directories: dict[PurePosixPath, Path]
+    """The directory of this process's group and of each visible ancestor, by cgroup path."""
+
+
+class Cgroups:
+    """The control groups of the process that the ``/proc`` directory ``process`` describes."""
+
+    def __init__(self, process: Path = _SELF) -> None:
+        self._cpu: Final = _find_hierarchy(process, "cpu")
+        self._cpuacct: Final = _find_hierarchy(process, "cpuacct")
+        self._memory: Final = _find_hierarchy(process, "memory")
+
+    def cpu(self, host_cores: int) -> CpuLimit | None:
+        """Return the tightest CPU quota below ``host_cores``, if there is one."""
+        tightest = None
+        for group, directory in self._cpu.directories.items():
+            with suppress(*_NO_LIMIT):
+                cores = self._quota_cores(directory)
+                if 0 < cores < (tightest.cores if tightest else host_cores):
+                    tightest = CpuLimit(cores, self._cpu_used_s(group))
+        return tightest
+
+    def memory(self, host_bytes: int) -> MemoryLimit | None:
+        """Return the tightest memory limit below ``host_bytes``, if there is one."""
+        limit_file, usage_file, prefix = (
+            ("memory.max", "memory.current", "")
+            if self._memory.is_v2
+            else ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_")
+        )
+        tightest = None
+        for directory in self._memory.directories.values():
+            with suppress(*_NO_LIMIT):
+                limit = _read_int(directory / limit_file)
+                if 0 < limit < (tightest.limit_bytes if tightest else host_bytes):
+                    # Reading the log fills the page cache up to any limit, active pages included.
+                    stats = _read_stats(directory / "memory.stat")
+                    cache = stats[f"{prefix}active_file"] + stats[f"{prefix}inactive_file"]
+                    tightest = MemoryLimit(limit, max(_read_int(directory / usage_file) - cache, 0))
+        return tightest
+
+    def _quota_cores(self, directory: Path) -> float:
+        if self._cpu.is_v2:
+            quota, period = map(int, (directory / "cpu.max").read_bytes().split())
+        else:
+            quota = _read_int(directory / "cpu.cfs_quota_us")
+            period = _read_int(directory / "cpu.cfs_period_us")
+        return quota / period
+
+    def _cpu_used_s(self, group: PurePosixPath) -> float:
+        if self._cpu.is_v2:
+            return _read_stats(self._cpu.directories[group] / "cpu.stat")["usage_usec"] / 1e6
+        return _read_int(self._cpuacct.directories[group] / "cpuacct.usage") / 1e9
+
+
+def _find_hierarchy(process: Path, controller: str) -> _Hierarchy:
+    with suppress(*_NO_LIMIT):
+        groups = {}
+        for line in (process / "cgroup").read_text(errors="surrogateescape").splitlines():
+            _, controllers, path = line.split(":", 2)
+            for name in controllers.split(","):
+                groups[name] = PurePosixPath(path)
+        # The v2 hierarchy has an empty name, and owns each controller that v1 does not.
+        name = controller if controller in groups else ""
+        own = groups[name]
+        for root, mount_point in _mounts(process, name):
+            # A container usually mounts only its own subtree.
+            visible = [group for group in (own, *own.parents) if group.is_relative_to(root)]
+            if visible:
+                directories = {group: mount_point / group.relative_to(root) for group in visible}
+                return _Hierarchy(not name, directories)
+    return _Hierarchy(False, {})
+
+
+def _mounts(process: Path, controller: str) -> Iterator[tuple[str, Path]]:
+    """Yield the root and mount point of each mount of a v1 controller, or of v2 if it is empty."""
+    for line in (process / "mountinfo").read_text(errors="surrogateescape").splitlines():
+        mount, _, file_system = line.partition(" - ")
+        kind, *_, options = file_system.split(" ")
+        is_v1_match = kind == "cgroup" and controller in options.split(",")
+        if is_v1_match or (kind == "cgroup2" and not controller):
+            # mountinfo escapes spaces and backslashes, which systemd uses in group names.
+            root, mount_point = (
+                field.replace(r"\040", " ").replace(r"\134", "\\") for field in mount.split()[3:5]
+            )
+            yield root, Path(mount_point)
+
+
+def _read_int(path: Path) -> int:
+    return int(path.read_bytes())
+
+
+def _read_stats(path: Path) -> dict[str, int]:
+    return {name: int(value) for name, value in map(str.split, path.read_text().splitlines())}
