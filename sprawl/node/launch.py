@@ -24,6 +24,7 @@ from sprawl.node.object_store import object_store
 from sprawl.node.peers import secret_warnings
 from sprawl.node.ports import take_ports
 from sprawl.node.process import keep_imports
+from sprawl.node.siblings import sibling_warnings
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import effective_lines
 
@@ -72,7 +73,12 @@ async def _live(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]
             await contact.require_agreement()
         directory = held.enter_context(_open_directory(settings))
         place = file_system_warning(directory.path) if settings.has_disk else ""
-        warnings = (*ports.warnings, *directory.warnings, *secret_warnings(settings))
+        warnings = (
+            *ports.warnings,
+            *directory.warnings,
+            *sibling_warnings(directory),
+            *secret_warnings(settings),
+        )
         _tell(loaded, (*warnings, *([place] if place else [])))
 
         from sprawl.node.node import Node
