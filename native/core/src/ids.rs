@@ -17,6 +17,8 @@ pub const MESSAGE_ID_LEN_MAX: usize = TOPIC_ID_LEN + 5 + 21 + 2;
 const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 /// What topic names of the node itself begin with.
 const INTERNAL_PREFIX: &[u8] = b"$sys.";
+/// Separates the original name from the topic id in the name of a topic that an undelete renamed.
+const RESTORED_MARK: &[u8] = b"~restored-";
 const SLOT_BITS: u32 = 12;
 
 /// A topic id as text: RFC 4648 base32, lowercase, no padding, of its 8 big-endian bytes.
@@ -138,10 +140,23 @@ fn decimal(text: &[u8]) -> Option<u64> {
     i64::try_from(value).is_ok().then_some(value)
 }
 
-/// The slot of a partition: the top 12 bits of XXH3-64(name ‖ 0x00 ‖ u32le partition).
+/// Builds the name under which a deleted topic is restored when its own name is in use.
+pub fn restored_name(name: &[u8], topic_id: u64) -> Vec<u8> {
+    [original_name(name), RESTORED_MARK, &topic_id_text(topic_id)].concat()
+}
+
+/// Strips the suffix that [`restored_name`] adds. Other names are returned unchanged.
+#[inline]
+pub fn original_name(name: &[u8]) -> &[u8] {
+    let Some((head, id)) = name.split_last_chunk::<TOPIC_ID_LEN>() else { return name };
+    head.strip_suffix(RESTORED_MARK).filter(|_| parse_topic_id(id).is_some()).unwrap_or(name)
+}
+
+/// The slot of a partition: the top 12 bits of XXH3-64(original name ‖ 0x00 ‖ u32le partition).
 #[inline]
 pub fn slot_of(name: &[u8], partition: u32) -> u16 {
     const TAIL_LEN: usize = 5;
+    let name = original_name(name);
     let mut tail = [0; TAIL_LEN];
     tail[1..].copy_from_slice(&partition.to_le_bytes());
     let hash = if name.len() <= TOPIC_BYTES_MAX {

@@ -26,6 +26,7 @@ mod restore;
 mod retain;
 pub mod shown;
 mod stored;
+mod undelete;
 
 pub(crate) use append::seconds;
 pub use append::{BatchReceipt, Expect, NewRecord, Options, Receipt};
@@ -643,36 +644,6 @@ impl Log {
         true
     }
 
-    /// Brings the newest deleted topic of this name back. `false` when there is none, its grace time is over or the name is taken.
-    pub fn undelete_topic(&mut self, name: &[u8]) -> bool {
-        let named = |at: &usize| *self.topics.get(self.hidden[*at]).name == *name;
-        // A start finds them in the order of their ids.
-        let deleted = |at: &usize| {
-            let topic = self.topics.get(self.hidden[*at]);
-            (topic.deleted_ns, topic.created_ns)
-        };
-        let Some(at) = (0..self.hidden.len()).filter(named).max_by_key(deleted) else { return false };
-        if self.may_be_forgotten(self.hidden[at]) {
-            return false;
-        }
-        self.note_change(self.hidden[at]);
-        if !self.topics.unhide(self.hidden[at]) {
-            return false;
-        }
-        let index = self.hidden.remove(at);
-        self.record_topic(index, self.last_ns);
-        self.count_shown(index);
-        if self.is_pinned(index) {
-            self.trim(index, self.pinned_bytes_max().saturating_sub(self.pinned_bytes));
-            self.pinned_bytes += self.held_bytes(index);
-        }
-        if self.topics.get(index).config().has_retention() && !self.retained.contains(&index) {
-            self.retained.push(index);
-        }
-        self.wake_all(index);
-        true
-    }
-
     /// A topic's records are those of a deleted one from now on.
     fn count_hidden(&mut self, index: u32) {
         self.hidden_records += self.readable_of(index);
@@ -723,7 +694,7 @@ impl Log {
         }
     }
 
-    /// Topics created or widened since the last call: readers of patterns look at them.
+    /// Topics created, widened or undeleted since the last call: readers look at them.
     pub fn take_born(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.born)
     }

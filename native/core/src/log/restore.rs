@@ -375,6 +375,7 @@ impl Log {
     pub fn restore_topic(&mut self, record: &TopicRecord) {
         self.dedup_window_s_max = self.dedup_window_s_max.max(record.config.dedup_window_s);
         if let Some(index) = self.topics.find_id(record.id) {
+            self.topics.rename(index, &record.name);
             self.widen(index, record.config.partitions);
             let boxed = (record.config != Config::default()).then(|| Box::new(record.config.clone()));
             self.topics.get_mut(index).config = boxed;

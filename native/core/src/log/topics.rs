@@ -1,6 +1,7 @@
 //! The topic table: name and id to topic, topic to partitions.
 
 use super::durable::Level;
+use crate::ids::original_name;
 use crate::limits::PARTITIONS_MAX;
 use crate::problem::{Code, Problem};
 use hashbrown::HashTable;
@@ -106,6 +107,12 @@ impl Topic {
         self.config.as_deref().cloned().unwrap_or_default()
     }
 
+    /// Returns whether the name has the suffix that a renaming undelete adds.
+    #[must_use]
+    pub fn has_restored_name(&self) -> bool {
+        original_name(&self.name).len() < self.name.len()
+    }
+
     /// Its name as text.
     #[must_use]
     pub fn name_str(&self) -> &str {
@@ -125,6 +132,7 @@ pub struct Topics {
     by_name: HashTable<u32>,
     by_id: HashTable<u32>,
     by_creation: BTreeSet<Creation>,
+    restored: BTreeSet<u32>,
     live: usize,
 }
 
@@ -208,6 +216,9 @@ impl Topics {
         let at = self.next_index();
         let (hash, id) = (name_hash(&topic.name), topic.id);
         self.by_creation.insert((topic.created_ns, id));
+        if topic.has_restored_name() {
+            self.restored.insert(at);
+        }
         if self.free.pop().is_some() {
             self.entries[at as usize] = topic;
         } else {
@@ -230,17 +241,37 @@ impl Topics {
         }
     }
 
-    /// Gives a hidden topic its name back. `false` when the name is taken.
-    pub fn unhide(&mut self, index: u32) -> bool {
-        let hash = name_hash(&self.entries[index as usize].name);
-        if self.find(&self.entries[index as usize].name, hash).is_some() {
-            return false;
+    /// Renames a live or hidden topic. The new name must hash to the same slots.
+    pub fn rename(&mut self, index: u32, name: &[u8]) {
+        if *self.get(index).name == *name {
+            return;
         }
+        let is_live = self.get(index).deleted_ns == 0;
+        self.hide(index, 1);
+        self.get_mut(index).name = name.into();
+        if self.get(index).has_restored_name() {
+            self.restored.insert(index);
+        } else {
+            self.restored.remove(&index);
+        }
+        if is_live {
+            self.unhide(index);
+        }
+    }
+
+    /// Returns the indexes of the topics for which [`Topic::has_restored_name`] holds.
+    pub fn restored(&self) -> impl Iterator<Item = &u32> {
+        self.restored.iter()
+    }
+
+    /// Makes a hidden topic live. Recovery applies records in id order, so until it ends another topic may still
+    /// have the same name.
+    pub fn unhide(&mut self, index: u32) {
+        let hash = name_hash(&self.entries[index as usize].name);
         self.entries[index as usize].deleted_ns = 0;
         let entries = &self.entries;
         self.by_name.insert_unique(hash, index, |&i| name_hash(&entries[i as usize].name));
         self.live += 1;
-        true
     }
 
     /// Forgets a hidden topic for good and gives its partitions, which nobody has any more. Its entry is free.
@@ -249,6 +280,7 @@ impl Topics {
         if let Ok(slot) = self.by_id.find_entry(id, |&at| at == index) {
             slot.remove();
             self.by_creation.remove(&(created_ns, id));
+            self.restored.remove(&index);
             self.free.push(index);
         }
         let topic = &mut self.entries[index as usize];
@@ -309,9 +341,8 @@ mod tests {
         topics.hide(first, 5);
         assert_eq!((topics.find(b"a", hash), topics.find_id(7), topics.live()), (None, Some(first), 0));
         let second = topics.insert(topic("a", 8));
-        assert!(!topics.unhide(first));
+        topics.unhide(first);
         topics.hide(second, 6);
-        assert!(topics.unhide(first));
         assert_eq!(topics.find(b"a", hash), Some(first));
         topics.forget(second);
         assert_eq!((topics.find_id(8), topics.known(), topics.len()), (None, 1, 2));
