@@ -54,7 +54,9 @@ PARTITIONS_MAX: Final = 1_024
 # The largest offset: what fits a signed number of 64 bits, as batches have it.
 OFFSET_MAX: Final = (1 << 63) - 1
 # Partitions that one read, and so one cursor, covers; more is 400 `too_many_partitions`.
-READ_PARTITIONS_MAX: Final = 64
+READ_PARTITIONS_MAX: Final = 2_048
+# Topics that one read of a pattern covers; more is 400 `too_many_partitions`.
+READ_TOPICS_MAX: Final = 256
 # Nesting of a JSON document.
 JSON_DEPTH_MAX: Final = 64
 # Slots of the cluster: the unit of placement.
@@ -201,6 +203,7 @@ SHARED: Final = (
     "CONTENT_TYPE_BYTES_MAX",
     "PARTITIONS_MAX",
     "READ_PARTITIONS_MAX",
+    "READ_TOPICS_MAX",
     "JSON_DEPTH_MAX",
     "SLOTS_COUNT",
     "TTL_S_MAX",
@@ -344,8 +347,8 @@ KNOWN_PULL_BYTES_MAX: Final = 256
 SUBSCRIPTIONS_MAX: Final = 100_000
 # Subscriptions with an idle expiry that are looked at in one second.
 IDLE_LOOKS_MAX: Final = 1_000
-# Characters of `from` of a subscription: a cursor of `READ_PARTITIONS_MAX` partitions has 1,884.
-SUBSCRIPTION_FROM_LENGTH_MAX: Final = 1_900
+# Characters of `from` of a subscription: enough for any cursor that fits a request head.
+SUBSCRIPTION_FROM_LENGTH_MAX: Final = 32 * KIB
 # Subscriptions in one page of a list.
 SUBSCRIPTIONS_PAGE_MAX: Final = 1_000
 # Partitions of a subscription of which one turn of the loop says how it stands.

@@ -189,7 +189,8 @@ impl Reader {
 
     #[getter]
     fn awaited(&self) -> Vec<String> {
-        self.lock().waiting.reader.awaited().map(String::from).into_iter().collect()
+        let inner = self.engine.get().lock();
+        self.lock().waiting.reader.followed(&inner.edge.log).map(String::from).into_iter().collect()
     }
 
     #[getter]

@@ -174,6 +174,9 @@ class Subscriptions:
                 for member in sorted(feed.members):
                     self._on_delivery(delivery(member))
                 feed.lines_left -= 1
+            if feed.reader.ended and not is_pattern(topic):
+                # The topic was deleted. A new reader waits for the name to be used again.
+                break
             if not feed.reader.more:
                 return
             if document is None:

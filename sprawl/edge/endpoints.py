@@ -72,8 +72,13 @@ _READ: Final = (
         {"type": "string", "enum": ["leader", "follower"]},
         "`follower`: any replica in sync may answer, which may be a moment behind.",
     ),
+    Parameter(
+        "cursors",
+        {"type": "boolean"},
+        "NDJSON and WebSocket: send a cursor after each group of messages.",
+    ),
     Parameter("last_event_id", _TEXT, "Cursor to go on from, as the header of this name."),
-    Parameter("Last-Event-ID", _TEXT, "Cursor to go on from (event streams).", "header"),
+    Parameter("Last-Event-ID", _TEXT, "Cursor to resume from, in any format.", "header"),
 )
 
 _PUBLISH: Final = (

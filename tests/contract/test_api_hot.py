@@ -816,12 +816,15 @@ def test_a_pattern_reads_its_topics_together(http: httpx.Client, topic: str) -> 
     assert payloads(http, f"{topic}.*", f"?from=cursor:{cursor}") == ["later"]
 
 
-def test_a_read_over_too_many_partitions_points_to_one(http: httpx.Client, topic: str) -> None:
-    http.put(f"/v1/topics/{topic}", json={"partitions": 65})
-    problem = assert_problem(http.get(stream_of(topic)), 400, "too_many_partitions")
-    assert "partition=" in problem["detail"]
-    publish(http, topic, b"x", Sprawl_Partition="64")
-    assert payloads(http, topic, "?partition=64") == ["x"]
+def test_a_pattern_over_too_many_partitions_names_the_limit(http: httpx.Client, topic: str) -> None:
+    for name in "abc":
+        http.put(f"/v1/topics/{topic}.{name}", json={"partitions": 700})
+    problem = assert_problem(http.get(stream_of(f"{topic}.*")), 400, "too_many_partitions")
+    assert "read_partitions_max" in problem["detail"]
+    publish(http, f"{topic}.a", b"x", Sprawl_Partition="64")
+    assert payloads(http, f"{topic}.*", "?partition=64") == ["x"]
+    for name in "abc":
+        http.delete(f"/v1/topics/{topic}.{name}")
 
 
 # --- read (forms) ---

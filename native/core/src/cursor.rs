@@ -3,16 +3,25 @@
 //! Bytes, little-endian: version (1), then for each partition, ascending and each once, topic id (8), partition (2),
 //! epoch (4), next offset (8); last the low half of XXH3-64 of everything before. As text: base64url (RFC 4648
 //! section 5) without padding. In: text of clients, checked against its longest length before anything is allocated.
+//!
+//! A cursor of more than 64 partitions has version 2, and the body that `packed` describes.
+mod packed;
+
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::limits::READ_PARTITIONS_MAX;
+use crate::limits::{READ_PARTITIONS_MAX, READ_TOPICS_MAX};
 use crate::problem::{Code, Problem};
 
 const VERSION: u8 = 1;
+const VERSION_PACKED: u8 = 2;
+/// Entries of the longest version 1 cursor.
+const PLAIN_ENTRIES_MAX: usize = 64;
 const ENTRY_LEN: usize = 22;
 const CHECK_LEN: usize = 4;
-const BYTES_LEN_MAX: usize = 1 + READ_PARTITIONS_MAX * ENTRY_LEN + CHECK_LEN;
-/// Characters of the longest cursor.
+/// An upper bound for a packed entry, including its run and its share of the block headers.
+const PACKED_ENTRY_LEN_MAX: usize = 25;
+const BYTES_LEN_MAX: usize = 1 + READ_PARTITIONS_MAX * PACKED_ENTRY_LEN_MAX + CHECK_LEN;
+/// An upper bound for the characters of a cursor.
 pub const CURSOR_LEN_MAX: usize = (BYTES_LEN_MAX * 4).div_ceil(3);
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -53,6 +62,26 @@ impl Entry {
     }
 }
 
+/// Checks that one read can cover these partitions, each given by its topic id.
+///
+/// # Errors
+/// `too_many_partitions`.
+pub fn check_size(topic_ids: impl ExactSizeIterator<Item = u64>) -> Result<(), Problem> {
+    let partitions = topic_ids.len();
+    if partitions <= READ_TOPICS_MAX {
+        return Ok(());
+    }
+    let excess = if partitions > READ_PARTITIONS_MAX {
+        format!("{READ_PARTITIONS_MAX} partitions (read_partitions_max)")
+    } else if topic_ids.collect::<hashbrown::HashSet<_>>().len() > READ_TOPICS_MAX {
+        format!("{READ_TOPICS_MAX} topics (read_topics_max)")
+    } else {
+        return Ok(());
+    };
+    let detail = format!("the pattern matches more than {excess}; narrow it or use a subscription");
+    Err(Problem::new(Code::TooManyPartitions, detail))
+}
+
 /// The cursor over `entries` in any order: at most `READ_PARTITIONS_MAX`, no partition twice. A read is refused before
 /// it covers more, so anything else is a defect of the caller: see [`try_encode`] for entries from outside.
 pub fn encode(entries: &[Entry]) -> String {
@@ -78,24 +107,24 @@ pub fn try_encode(entries: &[Entry]) -> Result<String, Problem> {
         let detail = format!("{} partitions exceed read_partitions_max {READ_PARTITIONS_MAX}", entries.len());
         return Err(Problem::new(Code::TooManyPartitions, detail));
     }
-    let mut sorted: [Entry; READ_PARTITIONS_MAX] =
-        [Entry { topic_id: 0, partition: 0, epoch: 0, next: 0 }; READ_PARTITIONS_MAX];
-    let sorted = &mut sorted[..entries.len()];
-    sorted.copy_from_slice(entries);
+    let mut sorted = entries.to_vec();
     sorted.sort_unstable();
     if sorted.windows(2).any(|pair| pair[0].place() == pair[1].place()) {
         return Err(invalid("cursor has a partition twice"));
     }
-    let mut bytes = [0; BYTES_LEN_MAX];
-    bytes[0] = VERSION;
-    let mut length = 1;
-    for entry in sorted {
-        entry.write(&mut bytes[length..length + ENTRY_LEN]);
-        length += ENTRY_LEN;
+    let mut bytes = Vec::with_capacity(1 + sorted.len().min(PLAIN_ENTRIES_MAX) * ENTRY_LEN + CHECK_LEN);
+    if sorted.len() > PLAIN_ENTRIES_MAX {
+        bytes.push(VERSION_PACKED);
+        packed::write(&sorted, &mut bytes);
+    } else {
+        bytes.push(VERSION);
+        bytes.resize(1 + sorted.len() * ENTRY_LEN, 0);
+        for (entry, at) in sorted.iter().zip(bytes[1..].chunks_exact_mut(ENTRY_LEN)) {
+            entry.write(at);
+        }
     }
-    let check = check_of(&bytes[..length]);
-    bytes[length..length + CHECK_LEN].copy_from_slice(&check);
-    Ok(to_base64(&bytes[..length + CHECK_LEN]))
+    bytes.extend(check_of(&bytes));
+    Ok(to_base64(&bytes))
 }
 
 /// The entries of a cursor, ascending by topic id and partition; `InvalidCursor` for text that [`encode`] never wrote.
@@ -103,25 +132,26 @@ pub fn decode(text: &str) -> Result<Vec<Entry>, Problem> {
     if text.len() > CURSOR_LEN_MAX {
         return Err(invalid(&format!("cursor of {} characters exceeds {CURSOR_LEN_MAX}", text.len())));
     }
-    let mut buffer = [0; BYTES_LEN_MAX];
+    let mut buffer = vec![0; text.len()];
     let bytes = from_base64(text.as_bytes(), &mut buffer)
         .ok_or_else(|| invalid("cursor is not base64url without padding"))?;
     let (head, check) =
         bytes.split_last_chunk::<CHECK_LEN>().ok_or_else(|| invalid("cursor is too short"))?;
-    let (version, entries) = head.split_first().ok_or_else(|| invalid("cursor is too short"))?;
+    let (version, body) = head.split_first().ok_or_else(|| invalid("cursor is too short"))?;
     if check_of(head) != *check {
         return Err(invalid("cursor is damaged (its check does not hold)"));
     }
-    if *version != VERSION {
-        return Err(invalid(&format!("cursor has version {version}, this node reads {VERSION}")));
-    }
-    if entries.len() % ENTRY_LEN != 0 {
-        return Err(invalid(&format!(
-            "cursor has {} bytes of partitions, each takes {ENTRY_LEN}",
-            entries.len()
-        )));
-    }
-    let entries: Vec<Entry> = entries.chunks_exact(ENTRY_LEN).map(entry_of).collect();
+    let entries: Option<Vec<Entry>> = match *version {
+        VERSION => (body.len() % ENTRY_LEN == 0 && body.len() <= PLAIN_ENTRIES_MAX * ENTRY_LEN)
+            .then(|| body.chunks_exact(ENTRY_LEN).map(entry_of).collect()),
+        VERSION_PACKED => packed::read(body).filter(|entries| entries.len() > PLAIN_ENTRIES_MAX),
+        _ => {
+            return Err(invalid(&format!(
+                "cursor has version {version}, this node reads up to {VERSION_PACKED}"
+            )))
+        }
+    };
+    let entries = entries.ok_or_else(|| invalid("cursor has a malformed partition list"))?;
     if entries.windows(2).any(|pair| pair[0].place() >= pair[1].place()) {
         return Err(invalid("cursor has partitions out of order"));
     }
@@ -194,7 +224,7 @@ mod tests {
         prop::collection::btree_map(
             (any::<u64>(), any::<u16>()),
             (any::<u32>(), any::<u64>()),
-            0..=READ_PARTITIONS_MAX,
+            0..=2 * PLAIN_ENTRIES_MAX,
         )
         .prop_map(|map| {
             let entry = |((topic_id, partition), (epoch, next))| Entry { topic_id, partition, epoch, next };
@@ -236,20 +266,37 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_cursor_fits_and_one_character_more_is_refused_by_its_length() {
-        let entries: Vec<Entry> = (0..READ_PARTITIONS_MAX as u16)
-            .map(|partition| Entry { topic_id: 1, partition, epoch: 0, next: 0 })
-            .collect();
-        let text = encode(&entries);
-        assert_eq!(text.len(), CURSOR_LEN_MAX);
-        assert!(decode(&(text + "A")).unwrap_err().detail.contains("exceeds"));
+    fn the_longest_cursor_is_accepted_and_longer_text_is_rejected() {
+        let entry = |topic_id: u64| {
+            let next = if topic_id & 1 == 0 { u64::MAX } else { 1 << 62 };
+            Entry { topic_id, partition: u16::MAX, epoch: (next >> 32) as u32, next }
+        };
+        let entries: Vec<Entry> = (0..READ_PARTITIONS_MAX as u64).map(entry).collect();
+        assert_eq!(decode(&encode(&entries)), Ok(entries));
+        assert!(decode(&"A".repeat(CURSOR_LEN_MAX + 1)).unwrap_err().detail.contains("exceeds"));
+    }
+
+    #[test]
+    fn the_cursor_of_the_widest_topic_fits_a_request() {
+        let length = |epoch: u32, next: u64| {
+            let entry = |partition: u16| {
+                let (epoch, next) = if partition & 1 == 0 { (epoch, next) } else { (0, 0) };
+                Entry { topic_id: 1, partition, epoch, next }
+            };
+            encode(&(0..crate::limits::PARTITIONS_MAX as u16).map(entry).collect::<Vec<_>>()).len()
+        };
+        assert!(length(100, 10_000_000_000) < crate::limits::REQUEST_LINE_BYTES_MAX - 512);
+        assert!(
+            length(u32::MAX, u64::MAX)
+                < crate::limits::HEAD_BYTES_MAX - crate::limits::REQUEST_LINE_BYTES_MAX
+        );
     }
 
     #[test]
     fn a_version_of_the_future_is_named() {
-        let mut bytes = vec![2];
+        let mut bytes = vec![9];
         bytes.extend(check_of(&bytes));
-        assert!(decode(&to_base64(&bytes)).unwrap_err().detail.contains("version 2"));
+        assert!(decode(&to_base64(&bytes)).unwrap_err().detail.contains("version 9"));
     }
 
     #[test]
@@ -265,7 +312,10 @@ mod tests {
         let entry = Entry { topic_id: 1, partition: 2, epoch: 3, next: 4 };
         let later = Entry { epoch: 4, ..entry };
         assert_eq!(try_encode(&[entry, later]).unwrap_err().code, Code::InvalidCursor);
-        assert_eq!(try_encode(&[entry; READ_PARTITIONS_MAX + 1]).unwrap_err().code, Code::TooManyPartitions);
+        assert_eq!(
+            try_encode(&vec![entry; READ_PARTITIONS_MAX + 1]).unwrap_err().code,
+            Code::TooManyPartitions
+        );
     }
 
     #[test]

@@ -38,7 +38,9 @@ pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 /// Partitions of one topic.
 pub const PARTITIONS_MAX: u32 = 1_024;
 /// Partitions that one read (and so one cursor) covers.
-pub const READ_PARTITIONS_MAX: usize = 64;
+pub const READ_PARTITIONS_MAX: usize = 2_048;
+/// Topics that one read of a pattern covers.
+pub const READ_TOPICS_MAX: usize = 256;
 /// Nesting of a JSON document.
 pub const JSON_DEPTH_MAX: usize = 64;
 /// Slots of the cluster.

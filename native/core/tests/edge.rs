@@ -5,7 +5,7 @@ use serde_json::Value;
 use sprawl_core::batch::{self, Builder, Codec, Record};
 use sprawl_core::edge::{Connection, Edge, Inside, Progress, Step, Waiting};
 use sprawl_core::http::chunked::Decoder;
-use sprawl_core::limits::{READ_LOOK_BYTES_MAX, READ_PARTITIONS_MAX, UNSENT_BYTES_MAX};
+use sprawl_core::limits::{READ_LOOK_BYTES_MAX, READ_TOPICS_MAX, UNSENT_BYTES_MAX};
 use sprawl_core::log::topics::Config;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::slots::SlotTable;
@@ -1079,7 +1079,7 @@ fn a_pattern_that_matches_more_than_a_cursor_holds_ends_its_stream() {
     let mut client = Client::new();
     let mut others = 1..;
     let mut publish = |client: &mut Client| _ = client.publish(&format!("a.{}", others.next().unwrap()), "0");
-    (0..READ_PARTITIONS_MAX).for_each(|_| publish(&mut client));
+    (0..READ_TOPICS_MAX).for_each(|_| publish(&mut client));
     let (_, mut pattern) = client.stream("a.*/messages", "application/x-ndjson");
     client.edge.log.take_born();
     let mut adopt = |client: &mut Client| {
@@ -1091,9 +1091,9 @@ fn a_pattern_that_matches_more_than_a_cursor_holds_ends_its_stream() {
     // One that is deleted makes room for the next.
     assert!(client.edge.log.delete_topic(b"a.1", NOW));
     assert!(adopt(&mut client) && adopt(&mut client));
-    assert_eq!(pattern.reader.places().len(), READ_PARTITIONS_MAX);
+    assert_eq!(pattern.reader.places().len(), READ_TOPICS_MAX);
     let (text, _, ended) = client.pull(&mut pattern, 1 << 20);
-    assert!(ended && text.matches('\n').count() == READ_PARTITIONS_MAX);
+    assert!(ended && text.matches('\n').count() == READ_TOPICS_MAX);
     let cursor = pattern.reader.cursor();
     let answer = client.get(&format!("a.*/messages?from=cursor:{cursor}"));
     assert_eq!((answer.status, answer.code().as_str()), (400, "too_many_partitions"));

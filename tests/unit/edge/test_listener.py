@@ -13,7 +13,7 @@ from sprawl._hot.protocol import Listener, NodeTime
 from sprawl._native import AckSeal, Engine, Reader, Subscription
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.seam import Host
-from sprawl.limits import READ_PARTITIONS_MAX
+from sprawl.limits import READ_TOPICS_MAX
 
 NOW_NS: Final = 1_700_000_000 * 1_000_000_000
 
@@ -26,7 +26,7 @@ class Port:
             memory_bytes_max=1 << 22,
             chunk_bytes=1 << 16,
             dedup_keys_max=100,
-            topics_max=200,
+            topics_max=2 * READ_TOPICS_MAX,
             seed=1,
             node_id="n",
         )
@@ -93,7 +93,7 @@ def test_a_new_topic_is_told_to_those_whose_patterns_match_it(port: Port) -> Non
 
 
 def test_a_pattern_that_cannot_take_a_topic_keeps_nobody_else_asleep(port: Port) -> None:
-    port.publish("plain", *(f"t.{number}" for number in range(READ_PARTITIONS_MAX)))
+    port.publish("plain", *(f"t.{number}" for number in range(READ_TOPICS_MAX)))
     wide = port.reader("t.*")
     port.watch("wide", wide)
     port.watch("plain", port.reader("plain"))

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from sprawl import _native
 from sprawl.errors import SprawlError
+from sprawl.limits import READ_PARTITIONS_MAX
 from tests.models import ids as model
 
 u64 = st.integers(0, 2**64 - 1)
@@ -87,7 +88,9 @@ def test_a_changed_cursor_is_refused(
 
 def test_a_cursor_over_too_much_is_refused() -> None:
     with pytest.raises(SprawlError) as refused:
-        _native.cursor_encode([(1, partition, 0, 0) for partition in range(65)])
+        _native.cursor_encode(
+            [(1, partition, 0, 0) for partition in range(READ_PARTITIONS_MAX + 1)]
+        )
     assert refused.value.code == "too_many_partitions"
     with pytest.raises(SprawlError, match="twice"):
         _native.cursor_encode([(1, 2, 0, 0), (1, 2, 0, 1)])

@@ -7,7 +7,7 @@
 pub mod ack_id;
 pub mod acks;
 mod leases;
-mod leb;
+pub(crate) mod leb;
 mod line;
 pub mod progress;
 mod scope;

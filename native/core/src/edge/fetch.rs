@@ -1,11 +1,13 @@
 //! The parameters of a read, and the reader they make. Contract: the table "Read" of the API reference.
 
 use super::encode::Form;
-use super::reader::{check_count, is_pattern, place, Filter, Place, Reader};
+use super::reader::{check_size, is_pattern, place, Checkpoints, Filter, Place, Reader};
 use super::time::{parse_duration, parse_rfc3339};
 use crate::cursor;
 use crate::http::query;
-use crate::limits::{FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, RECORD_HEADERS_COUNT_MAX};
+use crate::limits::{
+    FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, READ_PARTITIONS_MAX, RECORD_HEADERS_COUNT_MAX,
+};
 use crate::log::topics::name_hash;
 use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};
@@ -34,6 +36,7 @@ pub struct Fetch {
     pub(super) partition: Option<u32>,
     filter: Filter,
     json_values: bool,
+    reports_cursors: bool,
     /// Messages at most, if asked for.
     pub limit: Option<u64>,
     /// Bytes at most.
@@ -99,6 +102,7 @@ impl Fetch {
             partition: None,
             filter: Filter::default(),
             json_values: false,
+            reports_cursors: false,
             limit: None,
             bytes_max: BYTES_DEFAULT,
             wait_ns: None,
@@ -123,6 +127,7 @@ impl Fetch {
                 "key" => fetch.filter.key = Some(value.as_bytes().to_vec()),
                 "value" if value == "json" => fetch.json_values = true,
                 "value" => return Err(bad(name, value, "json")),
+                "cursors" => fetch.reports_cursors = boolean(name, value)?,
                 "follow" => fetch.follow = boolean(name, value)?,
                 "read" if matches!(value, "leader" | "follower") => {}
                 "read" => return Err(bad(name, value, "leader or follower")),
@@ -213,6 +218,10 @@ impl Fetch {
                 "follow=true has no meaning for a JSON read; use Accept: application/x-ndjson for a stream";
             return Err(Problem::new(Code::InvalidParameter, detail));
         }
+        if self.reports_cursors && form == Form::Binary && self.follow {
+            let detail = "a binary stream cannot carry cursors; omit follow=true and use each page's Sprawl-Cursor header";
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
         let is_pattern = is_pattern(topic);
         let streams = matches!(form, Form::Sse | Form::Ndjson | Form::WsJson | Form::WsBinary)
             || (form == Form::Binary && self.follow);
@@ -232,14 +241,18 @@ impl Fetch {
                     places.push(place(log, index, part, 0));
                 }
             }
-            check_count(places.len())?;
+            if places.len() > READ_PARTITIONS_MAX {
+                break;
+            }
         }
+        check_size(&places)?;
         if places.is_empty() && !is_pattern && !is_early {
             let (number, name) = (self.partition.unwrap_or(0), topic);
             let detail = format!("topic {name} has no partition {number}");
             return Err(Problem::new(Code::InvalidParameter, detail));
         }
         let mut retained = Vec::new();
+        let is_next_page = !streams && matches!(self.from, Some(From::Cursor(_)));
         let names_no_offset = matches!(self.from, None | Some(From::Place(Start::Earliest | Start::Time(_))));
         match self.from.unwrap_or(From::Place(Start::Earliest)) {
             From::Place(start) => {
@@ -267,6 +280,12 @@ impl Fetch {
         reader.left = self.limit.filter(|_| streams);
         reader.partition = self.partition;
         reader.names_no_offset = names_no_offset;
+        if self.reports_cursors && matches!(form, Form::Ndjson | Form::WsJson | Form::WsBinary) {
+            reader.checkpoints = Checkpoints::Initial;
+        }
+        if is_next_page {
+            reader.start_with_backlog(log);
+        }
         Ok(reader)
     }
 }
@@ -324,7 +343,9 @@ fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
         let topic = log.topics().get(index);
         if topic.deleted_ns == 0 && pattern_matches(pattern.as_bytes(), &topic.name) {
             found.push(index);
-            check_count(found.len())?;
+            if found.len() > READ_PARTITIONS_MAX {
+                cursor::check_size(found.iter().map(|index| log.topics().get(*index).id))?;
+            }
         }
     }
     Ok(found)
@@ -339,13 +360,23 @@ fn resume(
     for place in places.iter_mut() {
         log.settle(place.part);
     }
+    let mut after = 0;
     for entry in entries {
-        let is_gone = |at: u32| log.topics().get(at).deleted_ns != 0;
-        if topic.contains(['*', '>']) && log.topics().find_id(entry.topic_id).is_none_or(is_gone) {
-            continue; // a pattern outlives its topics
-        }
-        let found = places.iter_mut().find(|p| p.topic_id == entry.topic_id && p.number == entry.partition);
-        let Some(place) = found else {
+        // Both lists have a topic's partitions in order, so the search usually ends at its first step.
+        let is_match =
+            |at: &usize| (places[*at].topic_id, places[*at].number) == (entry.topic_id, entry.partition);
+        let Some(at) = (after..places.len()).chain(0..after).find(is_match) else {
+            let known = log.topics().find_id(entry.topic_id).map(|index| log.topics().get(index));
+            if is_pattern(topic)
+                && known.is_none_or(|known| known.deleted_ns != 0 || known.has_restored_name())
+            {
+                continue; // a pattern outlives its topics
+            }
+            let is_beyond =
+                known.is_some_and(|known| usize::from(entry.partition) >= known.parts.as_slice().len());
+            if is_beyond && entry.next == 0 && after > 0 {
+                continue; // a failover rolled back uncommitted partition growth
+            }
             let id = crate::ids::topic_id_text(entry.topic_id);
             let id = String::from_utf8_lossy(&id);
             let detail = format!(
@@ -354,7 +385,9 @@ fn resume(
             );
             return Err(Problem::new(Code::InvalidCursor, detail));
         };
+        let place = &mut places[at];
         place.next = entry.next;
+        after = at + 1;
     }
     Ok(())
 }

@@ -68,6 +68,8 @@ pub(super) struct Place {
     /// Whether all its messages are of the one partition that it began with.
     is_single: bool,
     entries: Vec<Entry>,
+    /// Whether entries were added since they last fitted a cursor.
+    has_grown: bool,
     /// The id of the last event, which says it for all partitions.
     id: String,
     /// Messages that the client still wants, if it said how many.
@@ -180,14 +182,19 @@ impl Lasting {
 
     /// Forgets topics of a pattern that are gone, oldest first, while it has more partitions than a cursor holds: so does its leader.
     pub fn forget_gone(&mut self, log: &Log) {
-        let entries = &mut self.place.entries;
+        let Place { entries, has_grown, .. } = &mut self.place;
         let find = |entry: &Entry| log.topics().find_id(entry.topic_id);
-        while (READ_PARTITIONS_MAX + 1..ENTRIES_MAX).contains(&entries.len()) {
+        while *has_grown && entries.len() < ENTRIES_MAX {
+            if cursor::check_size(entries.iter().map(|entry| entry.topic_id)).is_ok() {
+                *has_grown = false;
+                return;
+            }
             // Of those behind the newest one that is known here, this node may not have heard yet.
             let known = entries.iter().rposition(|entry| find(entry).is_some()).map_or(0, |at| at + 1);
             let is_gone = |entry| find(entry).is_none_or(|at| log.topics().get(at).deleted_ns != 0);
             let Some(at) = entries[..known].iter().position(is_gone) else { return };
-            entries.remove(at);
+            let gone = entries[at].topic_id;
+            entries.retain(|entry| entry.topic_id != gone);
         }
     }
 
@@ -285,6 +292,7 @@ impl Place {
         if let Some(entry) = self.entries.iter_mut().find(is_its) {
             entry.next = next;
         } else if self.entries.len() < ENTRIES_MAX {
+            self.has_grown = true;
             self.entries.push(Entry { topic_id, partition, epoch: 0, next });
         }
     }

@@ -33,6 +33,9 @@ const LOOK_NS: i64 = READ_LOOK_S_MAX as i64 * 1_000_000_000;
 /// A scratch buffer above this is given back after use: one large answer must not stay for ever.
 const SCRATCH_BYTES_KEPT: usize = 1024 * 1024;
 
+/// A JSON page has a longer cursor only in its body: by default nginx rejects response headers above 4 KiB.
+const CURSOR_HEADER_LEN_MAX: usize = 3 * 1024;
+
 /// How far a plain read has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -337,7 +340,9 @@ impl Edge {
             body.extend_from_slice(up_to_date.as_bytes());
             body.push(b'}');
         }
-        response::header(out, "Sprawl-Cursor", cursor.as_bytes());
+        if !is_json || cursor.len() <= CURSOR_HEADER_LEN_MAX {
+            response::header(out, "Sprawl-Cursor", cursor.as_bytes());
+        }
         response::header(out, "Sprawl-Up-To-Date", up_to_date.as_bytes());
         if !is_json && !gaps.is_empty() {
             let gaps: Vec<_> = gaps.iter().map(ToString::to_string).collect();

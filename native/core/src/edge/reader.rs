@@ -1,4 +1,4 @@
-//! A reader: a cursor over up to 64 partitions that writes what follows it in one of the forms.
+//! A reader: a cursor over the partitions of a topic or pattern that writes what follows it in one of the forms.
 //!
 //! A reader holds no messages and no queue: [`Reader::pull`] writes from the log into the caller's buffer and moves the
 //! cursor. Readers at the same place with the same shape write the same bytes, which [`Reader::share_key`] tells, so a
@@ -12,11 +12,12 @@ use crate::batch::{self, BatchError, Builder, Record, RecordRef};
 use crate::cursor;
 use crate::envelope::ENVELOPE_LEN;
 use crate::http::response::write_number;
-use crate::limits::{READ_GAPS_MAX, READ_LOOK_BYTES_MAX, READ_PARTITIONS_MAX};
+use crate::limits::{READ_GAPS_MAX, READ_LOOK_BYTES_MAX};
 use crate::log::lifetimes::{expiry_ns, given_ttl_s};
 use crate::log::{Batch, Log};
-use crate::problem::{Code, Problem};
+use crate::problem::Problem;
 use crate::trie::pattern_matches;
+use hashbrown::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -38,6 +39,13 @@ pub struct Place {
     pub next: u64,
     /// Only records appended at or after this time, ns since the Unix epoch, once the disk has said which; else 0.
     pub since_ns: i64,
+}
+
+impl Place {
+    fn want(&self, log: &Log, records: u64) -> Want {
+        let Self { topic_id, number: partition, next: offset, since_ns, .. } = *self;
+        Want { topic_id, partition, offset, since_ns, end: log.part(self.part).memory_low(), records }
+    }
 }
 
 /// Which messages a read wants.
@@ -119,6 +127,15 @@ pub struct Pulled {
     pub looked: usize,
 }
 
+/// Whether a stream reports its cursor between messages (`cursors=true`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Checkpoints {
+    Off,
+    /// The next pull reports the cursor even if it finds no message.
+    Initial,
+    On,
+}
+
 /// A cursor with a form.
 #[derive(Clone, Debug)]
 pub struct Reader {
@@ -137,6 +154,7 @@ pub struct Reader {
     page: Option<Arc<Page>>,
     /// Gaps of a plain read, for the end of its answer.
     gaps: Vec<Gap>,
+    pub(super) checkpoints: Checkpoints,
     /// The only partition that it reads of topics that join.
     pub partition: Option<u32>,
     /// Messages still wanted; `None` = no limit.
@@ -170,6 +188,7 @@ impl Reader {
             ended: false,
             page: None,
             gaps: Vec::new(),
+            checkpoints: Checkpoints::Off,
             partition: None,
             left: None,
             tells_gaps: false,
@@ -199,6 +218,15 @@ impl Reader {
     #[must_use]
     pub fn awaited(&self) -> Option<&str> {
         self.awaited.as_deref()
+    }
+
+    /// Returns the name or pattern of the topics whose new partitions [`Reader::adopt`] must be offered.
+    #[must_use]
+    pub fn followed<'a>(&'a self, log: &'a Log) -> Option<&'a str> {
+        self.awaited().or_else(|| {
+            let place = self.places.first().filter(|p| !log.is_deleted(p.topic, p.topic_id))?;
+            self.partition.is_none().then(|| log.topics().get(place.topic).name_str())
+        })
     }
 
     /// Its place as an opaque text.
@@ -240,6 +268,9 @@ impl Reader {
         let is_deleted = log.is_deleted(place.topic, place.topic_id);
         (part.low, part.visible, is_deleted, self.is_labelled, now_ns.div_euclid(1_000_000_000))
             .hash(&mut hash);
+        if self.checkpoints != Checkpoints::Off {
+            self.checkpoints.hash(&mut hash);
+        }
         if !self.filter.is_empty() {
             self.filter.hash(&mut hash);
         }
@@ -252,6 +283,7 @@ impl Reader {
             *mine = *theirs;
         }
         self.ended = other.ended;
+        self.checkpoints = other.checkpoints;
     }
 
     /// Whether what comes next at a place has left memory.
@@ -263,9 +295,27 @@ impl Reader {
         place.since_ns != 0 || (part.low <= place.next && place.next < part.memory_low())
     }
 
+    /// Starts with the first partition that needs a disk read. A page ends at such a partition, so steady traffic on an
+    /// earlier one would otherwise keep a paging client from ever reaching it.
+    pub(super) fn start_with_backlog(&mut self, log: &Log) {
+        self.turn = self.places.iter().position(|place| Self::is_cold(log, place)).unwrap_or(0);
+    }
+
+    /// Finds a partition whose start time has not been resolved to an offset. A page of several partitions resolves
+    /// all of them first, because its cursor holds only offsets.
+    fn unresolved(&self, log: &Log) -> Option<&Place> {
+        if !self.tells_gaps || self.places.len() == 1 {
+            return None;
+        }
+        self.places.iter().find(|place| place.since_ns != 0 && !log.is_deleted(place.topic, place.topic_id))
+    }
+
     /// What it needs from disk before the next pull has something to give; `None` when nothing.
     #[must_use]
     pub fn want(&self, log: &Log) -> Option<Want> {
+        if let Some(place) = self.unresolved(log) {
+            return Some(place.want(log, 1));
+        }
         let count = self.places.len();
         for step in 0..count {
             let place = &self.places[(self.turn + step) % count];
@@ -282,14 +332,7 @@ impl Reader {
             if place.since_ns == 0 && self.page.as_ref().is_some_and(has_page) {
                 return None;
             }
-            return Some(Want {
-                topic_id: place.topic_id,
-                partition: place.number,
-                offset: place.next,
-                since_ns: place.since_ns,
-                end: log.part(place.part).memory_low(),
-                records: 0,
-            });
+            return Some(place.want(log, 0));
         }
         None
     }
@@ -341,21 +384,25 @@ impl Reader {
         !self.gaps.is_empty()
     }
 
-    /// Takes a topic in that was created after this read of a pattern began. `true` when it has new partitions now, or has
-    /// ended because no cursor could hold them: whoever goes on from its cursor is told so.
+    /// Adds the partitions of a topic that was created, widened or undeleted after the read began, from offset 0.
+    /// Returns `true` if the reader gained partitions, or ended because a pattern outgrew the limits of a cursor.
     pub fn adopt(&mut self, log: &Log, topic: u32) -> bool {
         let entry = log.topics().get(topic);
-        let Some(awaited) = &self.awaited else { return false };
-        if entry.deleted_ns != 0 || !pattern_matches(awaited.as_bytes(), &entry.name) {
+        let is_followed = match &self.awaited {
+            Some(awaited) => pattern_matches(awaited.as_bytes(), &entry.name),
+            None => self.places.first().is_some_and(|place| place.topic_id == entry.id),
+        };
+        if entry.deleted_ns != 0 || !is_followed {
             return false;
         }
         let known = self.places.len();
+        let by_part: HashMap<u32, usize> = self.places.iter().map(|place| place.part).zip(0..).collect();
         let mut grew = false;
         for (number, &part) in (0..).zip(entry.parts.as_slice()) {
             if self.partition.is_some_and(|wanted| wanted != number) {
                 continue;
             }
-            match self.places.iter_mut().find(|p| p.part == part) {
+            match by_part.get(&part).map(|at| &mut self.places[*at]) {
                 Some(known) if known.topic_id == entry.id => continue,
                 // The partition of a topic that was forgotten is this topic's now.
                 Some(left_over) => *left_over = place(log, topic, part, 0),
@@ -363,17 +410,18 @@ impl Reader {
             }
             grew = true;
         }
-        if check_count(self.places.len()).is_err() {
+        if check_size(&self.places).is_err() {
             let added = self.places.split_off(known);
             self.places.retain(|p| !log.is_deleted(p.topic, p.topic_id));
-            if check_count(self.places.len() + added.len()).is_err() {
+            let kept = self.places.len();
+            self.places.extend(added);
+            if check_size(&self.places).is_err() {
+                self.places.truncate(kept);
                 self.ended = true;
-            } else {
-                self.places.extend(added);
             }
             return true;
         }
-        if !is_pattern(awaited) {
+        if !self.awaited().is_some_and(is_pattern) {
             self.awaited = None;
         }
         grew
@@ -390,6 +438,9 @@ impl Reader {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Pulled {
+        if self.unresolved(log).is_some() {
+            return Pulled { more: true, ..Pulled::default() };
+        }
         let start = out.len();
         let messages_max = messages_max.min(self.left.unwrap_or(u64::MAX));
         let mut pulled = Pulled::default();
@@ -422,6 +473,11 @@ impl Reader {
         if let Some(left) = &mut self.left {
             *left -= pulled.messages;
         }
+        if self.checkpoints == Checkpoints::Initial
+            || (self.checkpoints == Checkpoints::On && out.len() > start)
+        {
+            self.write_checkpoint(out);
+        }
         pulled.looked = looked;
         pulled.ended = (self.ended && !pulled.more) || self.left == Some(0);
         pulled
@@ -451,6 +507,17 @@ impl Reader {
         let messages = u64::from(batch.envelope.records_count);
         self.places[0].next = end;
         Some((slice, messages))
+    }
+
+    fn write_checkpoint(&mut self, out: &mut Vec<u8>) {
+        self.checkpoints = Checkpoints::On;
+        let object = format!("{{\"cursor\":\"{}\"}}", self.cursor());
+        if self.form == Form::Ndjson {
+            out.extend_from_slice(object.as_bytes());
+            out.push(b'\n');
+        } else {
+            encode::write_frame(out, 1, |out| out.extend_from_slice(object.as_bytes()));
+        }
     }
 
     fn write_gap(&mut self, at: usize, to: u64, reason: &'static str, out: &mut Vec<u8>) {
@@ -739,19 +806,9 @@ pub fn place(log: &Log, topic: u32, part: u32, next: u64) -> Place {
     Place { part, topic, topic_id, number: log.part(part).number, epoch: log.epoch(part), next, since_ns: 0 }
 }
 
-/// Refuses a read over more partitions than a cursor holds.
-///
-/// # Errors
-/// `too_many_partitions`.
-pub fn check_count(count: usize) -> Result<(), Problem> {
-    if count <= READ_PARTITIONS_MAX {
-        return Ok(());
-    }
-    let detail = format!(
-        "the read covers {count} partitions, read_partitions_max is {READ_PARTITIONS_MAX}; name one with partition= \
-         or use a subscription"
-    );
-    Err(Problem::new(Code::TooManyPartitions, detail))
+/// Rejects a read of more topics or partitions than a cursor holds.
+pub(super) fn check_size(places: &[Place]) -> Result<(), Problem> {
+    cursor::check_size(places.iter().map(|place| place.topic_id))
 }
 
 /// Whether a name is a pattern: it has a wildcard.

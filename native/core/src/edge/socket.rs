@@ -163,7 +163,9 @@ impl Socket {
             let is_message = match frame.opcode {
                 // Messages are shared by those who read them, and so never packed.
                 TEXT if !frame.is_packed && place.follow_object(frame.payload) => true,
-                TEXT if !frame.payload.starts_with(b"{\"gap\"") => {
+                TEXT if !frame.payload.starts_with(b"{\"gap\"")
+                    && !frame.payload.starts_with(b"{\"cursor\"") =>
+                {
                     self.unanswered = self.unanswered.saturating_sub(1);
                     false
                 }
