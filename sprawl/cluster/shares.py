@@ -22,6 +22,7 @@ from sprawl.limits import (
     BORROW_AGAIN_S,
     BORROW_BATCHES_MAX,
     BORROW_TIMEOUT_S,
+    COPY_ANSWER_S,
     REPLICAS_WANTED_COUNT,
     SLOTS_COUNT,
 )
@@ -180,6 +181,30 @@ class Shares:
         return {
             slot: min(ends) for slot, ends in said.items() if len(ends) >= REPLICAS_WANTED_COUNT
         }
+
+    async def catch_up(self) -> None:
+        """Wait until this node has synced everything that the slot leaders have committed so far.
+
+        Raise Unavailable if it is not a storage node, a leader is missing, or it stays behind.
+        """
+        state, log = self._state(), self._log
+        if not state.others:
+            return
+        if log is None or self.share is None:
+            raise Unavailable("this node is not a storage node of its cluster", retry_after_s=1)
+        peers = {name for name in state.leaders if name is not None and name != self._me}
+        reports = await self._words(peers)
+        if state.leader_id is None or None in state.leaders or peers - reports.keys():
+            raise Unavailable("some slots have no reachable leader", retry_after_s=1)
+        targets = [target for report in reports.values() for target in report.ends.items()]
+        deadline_s = asyncio.get_running_loop().time() + COPY_ANSWER_S
+        while targets:
+            ends = log.kept_ends()
+            if all(ends.get(slot, 0) >= end for slot, end in targets):
+                return
+            if asyncio.get_running_loop().time() >= deadline_s:
+                raise Unavailable("this node is still behind the slot leaders", retry_after_s=1)
+            await asyncio.sleep(BORROW_AGAIN_S)
 
     async def left_without(self, node_id: str) -> int:
         """Of how many slots no other holder that answers has everything; of this node only those count that it has."""

@@ -111,6 +111,12 @@ class Lending:
             loan.end_lsn, loan.windows = end_lsn, self._windows.all
             return end_lsn
 
+    def windows_of(self, who: str) -> Sequence[Window]:
+        """Return the windows of a copy that are still in the log, and extend its hold."""
+        with self._loan(who) as loan:
+            self._require_rest(loan)
+            return [window for window in self._windows.all if window.end_lsn <= loan.end_lsn]
+
     async def entries(self, who: str, database: Database, after: bytes) -> Sequence[Entry]:
         """The next ones behind a key; none at the end. Raises Unavailable once something has changed.
 

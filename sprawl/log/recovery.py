@@ -238,7 +238,7 @@ def restore(
     lost: dict[bytes, bytes] = {}
     if catalogue is not None:
         engine.set_cold(True)
-        lost = _lost_states(store, found, catalogue)
+        lost = unapplied_manifest_states(store, found, catalogue)
         catalogue.count(lost)
         _restore_cold(engine, store, found, catalogue)
     for window in found.windows:
@@ -329,7 +329,9 @@ def _restore_cold(engine: Engine, store: LogStore, found: Found, catalogue: Cata
                 engine.restore_cold(piece, local_lsn)
 
 
-def _lost_states(store: LogStore, found: Found, catalogue: Catalogue) -> dict[bytes, bytes]:
+def unapplied_manifest_states(
+    store: LogStore, found: Found, catalogue: Catalogue
+) -> dict[bytes, bytes]:
     """States of manifest records that were durable when a crash kept the states from being put."""
     records: list[Record] = []
     for window in found.windows:

@@ -17,7 +17,7 @@ from sprawl._native import entries_of_slots, reshape_log
 from sprawl.errors import LogDamaged
 from sprawl.limits import SHED_STEP_BYTES, SLOTS_COUNT
 from sprawl.log.lasting import INTERNAL_ID_MAX
-from sprawl.log.store import LogStore, Rewrite
+from sprawl.log.store import LogStore, Rewrite, Shed
 from sprawl.log.windows import Window
 from sprawl.model import Slots, slot_bits
 
@@ -121,6 +121,12 @@ def batches_of(store: LogStore, window: Window, slots: Slots) -> list[Batch]:
         for lsn, length, slot, topic_id, *rest in entries_of_slots(value, bits)
         if topic_id > INTERNAL_ID_MAX
     )
+
+
+def shed_among(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:
+    """Return the batches whose bytes have been pruned from this log."""
+    parts = store.read_ranges([(batch.lsn, 1) for batch in batches])
+    return [one for one, part in zip(batches, parts, strict=True) if isinstance(part, Shed)]
 
 
 def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:

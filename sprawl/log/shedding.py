@@ -20,16 +20,16 @@ from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
 from sprawl.log.borrowing import Borrowing, Look
 from sprawl.log.committer import Committer
 from sprawl.log.shed import (
-    Batch,
     Lack,
     Lacks,
     batches_of,
     lack_name,
     lack_state,
     plan_step,
+    shed_among,
     steps_of,
 )
-from sprawl.log.store import FORMAT, LogStore, Shed
+from sprawl.log.store import FORMAT, LogStore
 from sprawl.log.windows import Window, Windows, newest_sequences
 from sprawl.model import Share, Slots, slots_of
 
@@ -237,7 +237,9 @@ class Shedding:
         pending, why = 0, ""
         for step in await self._look(partial(steps_of, self._store, window)):
             inside = batches[bisect_left(batches, step[:1]) : bisect_left(batches, step[1:])]
-            got = await self._borrowing.fetch(await self._look(partial(self._missing, inside)))
+            got = await self._borrowing.fetch(
+                await self._look(partial(shed_among, self._store, inside))
+            )
             if got.found:
                 await self._rewrite(window, step, 0, sorted(got.found.items()))
             if got.pending:
@@ -249,11 +251,6 @@ class Shedding:
         await self._note(window, Lack(left, self._lacks.of(window).shed_bytes, is_settled))
         if pending:
             raise Unavailable(f"{pending.bit_count()} slots lack batches: {why}", retry_after_s=1)
-
-    def _missing(self, batches: Sequence[Batch]) -> list[Batch]:
-        """Those of them that are shed."""
-        parts = self._store.read_ranges([(batch.lsn, 1) for batch in batches])
-        return [one for one, part in zip(batches, parts, strict=True) if isinstance(part, Shed)]
 
     async def _rewrite(
         self, window: Window, step: tuple[int, int], shed: Slots, fills: Sequence[tuple[int, bytes]]

@@ -32,6 +32,7 @@ from sprawl.limits import (
     WINDOW_BYTES,
 )
 from sprawl.log.ahead import WriteAhead, open_journal
+from sprawl.log.backup_source import BackupSource
 from sprawl.log.borrowing import Borrowing, Envelopes
 from sprawl.log.borrowing import Engine as Borrowing_
 from sprawl.log.catalogue import (
@@ -294,7 +295,8 @@ class DiskTier:
             on_failed=failed,
         )
         self._sealed_lsn = windows.all[-1].end_lsn if windows.all else store.cut_lsn()
-        self.lending: Final = Lending(
+        new_lending = partial(
+            Lending,
             store,
             windows,
             run=self._run,
@@ -302,6 +304,7 @@ class DiskTier:
             time_state=self._time_state,
             clock=clock,
         )
+        self.lending: Final = new_lending()
         self.keeping: Final = Keeping(
             store,
             windows,
@@ -311,7 +314,7 @@ class DiskTier:
             seal=self.seal_now,
             mend=self._mend,
             now_ns=now_ns,
-            is_lent=lambda: self.lending.is_lent,
+            is_lent=self._is_being_copied,
             keeps_damaged=lambda: self.is_replica,
             refilled=lambda: self.shedding,
             bytes_max=disk_bytes_max,
@@ -351,9 +354,18 @@ class DiskTier:
             self.keeping,
             look=self._look_mended,
             tail_lsn=engine.tail_lsn,
-            is_lent=lambda: self.lending.is_lent,
+            is_lent=self._is_being_copied,
             now_ns=now_ns,
             age_s=memory_age_s,
+        )
+        self.backups: Final = BackupSource(
+            store,
+            engine,
+            snapshots=new_lending(),
+            pruned=self.lacks,
+            peers=self.borrowing,
+            run=self._run,
+            now_ns=now_ns,
         )
         # Why the last read failed that needed other nodes.
         self._unread = ""
@@ -525,6 +537,9 @@ class DiskTier:
         self._pool.shutdown(wait=True, cancel_futures=True)
         self.store.close()
         return is_drained
+
+    def _is_being_copied(self) -> bool:
+        return self.lending.is_lent or self.backups.is_active
 
     def _time_noted(self) -> None:
         self._is_noting = False

@@ -13,6 +13,7 @@ from sprawl._native import Engine, Replicas
 from sprawl.edge.seam import Listener
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
+from sprawl.log.backup_source import BackupSource
 from sprawl.log.borrowing import Borrowing, Envelopes
 from sprawl.log.copied import LogCopy
 from sprawl.log.damages import Damages
@@ -63,6 +64,10 @@ class Disk(Protocol):
     @property
     def lending(self) -> Lending:
         """What nodes ask that copy it."""
+
+    @property
+    def backups(self) -> BackupSource:
+        """Return the service that backs up this log."""
 
     async def note_recalled(self) -> None:
         """Notes that it has again what others counted on."""
@@ -233,6 +238,7 @@ class HeldLog:
     async def shed(self, shares: "Shares") -> None:
         """Has it keep its share, and read the rest of others, until it is cancelled."""
         self._disk.borrowing.lenders = self._disk.shedding.holders = shares
+        self._disk.backups.catch_up = shares.catch_up
         await self._disk.shedding.run()
 
     @property

@@ -19,7 +19,7 @@ from sprawl.log.store import FOLDER_NAME, LogStore
 from sprawl.model import node_id_of
 from sprawl.node.directory import LOCK_NAME, NODE_NAME, Directory, new_directory
 
-_ASIDE_NAME: Final = "restoring"
+STAGING_NAME: Final = "restoring"
 
 
 def restore_directory(
@@ -51,14 +51,14 @@ def restore_directory(
             directory.sign_start(with_log=True)
             found = _fill(bucket, directory, clock, fault)
         except BaseException:
-            _clear(directory.path, is_made=is_made)
+            remove_partial_restore(directory.path, is_made=is_made)
             raise
         directory.sign_clean()
     return found
 
 
 def _fill(bucket: Bucket, directory: Directory, clock: Clock, fault: Fault) -> Restored:
-    aside = directory.path / _ASIDE_NAME
+    aside = directory.path / STAGING_NAME
     aside.mkdir()
     with LogStore(aside, disk_bytes_max=0, is_new=True, clock=clock) as store:
         found = restore_states(bucket, store, directory.identity.boot_counter, fault)
@@ -68,8 +68,9 @@ def _fill(bucket: Bucket, directory: Directory, clock: Clock, fault: Fault) -> R
     return found
 
 
-def _clear(path: Path, *, is_made: bool) -> None:
-    shutil.rmtree(path / _ASIDE_NAME, ignore_errors=True)
+def remove_partial_restore(path: Path, *, is_made: bool) -> None:
+    """Remove the files of a failed restore, and the directory if the restore created it."""
+    shutil.rmtree(path / STAGING_NAME, ignore_errors=True)
     for name in (NODE_NAME, LOCK_NAME):
         (path / name).unlink(missing_ok=True)
     if is_made:

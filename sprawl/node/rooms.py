@@ -708,14 +708,15 @@ def _cloud_tier(
     from sprawl.log.cloud.remote import RemoteStore
 
     assert disk.catalogue is not None, "the disk tier knows of the cloud"
+    remote = disk.backups.bucket = RemoteStore(
+        worker,
+        object_store(settings),
+        timeout_s=limits.COLD_TIMEOUT_S,
+        upload_bytes_per_s=settings.cloud_upload_rate,
+    )
     cloud = CloudTier(
         worker=worker,
-        remote=RemoteStore(
-            worker,
-            object_store(settings),
-            timeout_s=limits.COLD_TIMEOUT_S,
-            upload_bytes_per_s=settings.cloud_upload_rate,
-        ),
+        remote=remote,
         cluster_id=disk.catalogue.cluster_id() or cluster_id,
         engine=engine,
         disk=disk,

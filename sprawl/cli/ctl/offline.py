@@ -47,7 +47,7 @@ class Source:
     def opened(self) -> Iterator[tuple[Store, Bucket]]:
         """The store and the cluster's part of it. Raises a usage error for a place that is none."""
         try:
-            place, named = self._place()
+            place, named = self.place()
         except SettingsError as error:
             raise click.UsageError(error.detail) from error
         store, clock = open_store(place), SystemClock()
@@ -58,7 +58,8 @@ class Source:
         finally:
             store.close()
 
-    def _place(self) -> tuple[StorePlace, str]:
+    def place(self) -> tuple[StorePlace, str]:
+        """Return the bucket and the cluster id that ``--from`` names. Raise SettingsError."""
         endpoint, bucket, cluster_id = self.s3_endpoint, self.s3_bucket, ""
         scheme, _, rest = (self.from_ or "").partition("://")
         if scheme == "s3":

@@ -18,7 +18,7 @@ SETTINGS: Final = {
     "s3_access_key": (("MINIO_ACCESS_KEY", "SPRAWL_S3_ACCESS_KEY"), "", _VISIBLE),
     "s3_secret_key": (("MINIO_SECRET_KEY", "SPRAWL_S3_SECRET_KEY"), "", _VISIBLE),
     "s3_bucket": (
-        ("SPRAWL_STORAGE_CLOUD_BUCKET", "SPRAWL_S3_BUCKET"), "sprawl-messages", "Unless --from names it."
+        ("SPRAWL_STORAGE_CLOUD_BUCKET", "SPRAWL_S3_BUCKET"), "sprawl-messages", "Bucket name."
     ),
     "s3_region": (("MINIO_REGION", "SPRAWL_S3_REGION"), "us-east-1", "Region."),
 }  # fmt: skip
@@ -41,8 +41,8 @@ class _From(click.ParamType[str]):
         return str(value)
 
 
-def source_options(command: _Command) -> _Command:
-    """``--from``, ``--cluster``, ``--s3-…``: passes what ``offline.Source`` is made of."""
+def bucket_options(command: _Command) -> _Command:
+    """Add the ``--s3-…`` options."""
     for name, (variables, default, text) in reversed(SETTINGS.items()):
         command = click.option(
             f"--{name.replace('_', '-')}",
@@ -52,6 +52,12 @@ def source_options(command: _Command) -> _Command:
             default=default,
             help=text,
         )(command)
+    return command
+
+
+def source_options(command: _Command) -> _Command:
+    """``--from``, ``--cluster``, ``--s3-…``: passes what ``offline.Source`` is made of."""
+    command = bucket_options(command)
     command = click.option(
         "--cluster", "cluster_id", default="", help="Id of the cluster, where there are several."
     )(command)

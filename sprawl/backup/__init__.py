@@ -1,0 +1,1 @@
+"""Create, verify and restore backups. This code runs in ``sprawlctl``; see docs/backup.md."""

@@ -1,0 +1,169 @@
+"""Read, write and verify the files of a backup.
+
+A backup is a directory with ``log/data.mdb``, cloud objects below ``objects/``, and ``backup.json``,
+which lists the size and SHA-256 of each. The manifest is written last, so a backup that has one is
+complete.
+"""
+
+import hashlib
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct, structs
+
+from sprawl.backup.progress import Progress
+from sprawl.errors import InvalidRequest, ObjectDamaged
+from sprawl.limits import MIB
+from sprawl.log.backup_protocol import Origin
+from sprawl.log.cloud.layout import object_name
+from sprawl.log.place import sync_folder
+from sprawl.log.store import DATA_NAME, FOLDER_NAME
+from sprawl.portable import fsync
+
+FORMAT: Final = 1
+MANIFEST_NAME: Final = "backup.json"
+LOG_FILE: Final = f"{FOLDER_NAME}/{DATA_NAME}"
+OBJECTS_PREFIX: Final = "objects/"
+
+_MANIFEST_BYTES_MAX: Final = 256 * MIB
+_STAGING_NAME: Final = "incomplete"
+_VOLUME_FOLDER: Final = "lost+found"
+
+
+class Digest(Struct, frozen=True):
+    """The size and checksum of one file."""
+
+    size_bytes: int
+    sha256: str
+
+
+class _Versioned(Struct, frozen=True):
+    format: int
+
+
+class Manifest(_Versioned, frozen=True):
+    """The contents of ``backup.json``. ``skipped`` describes data that was corrupt at the source."""
+
+    origin: Origin
+    recovery_point: str
+    is_replica: bool
+    end_lsn: int
+    files: dict[str, Digest]
+    skipped: list[str]
+    checksum: str = ""
+
+    @property
+    def size_bytes(self) -> int:
+        """Return the total size of the files."""
+        return sum(digest.size_bytes for digest in self.files.values())
+
+    @property
+    def object_keys(self) -> list[str]:
+        """Return the keys of the cloud objects, relative to a cluster's prefix."""
+        return [name.removeprefix(OBJECTS_PREFIX) for name in self.files if name != LOG_FILE]
+
+
+@contextmanager
+def staging_directory(path: Path) -> Iterator[Path]:
+    """Reserve an empty or absent directory and yield a temporary folder inside it.
+
+    On failure, leave ``path`` as it was found.
+    """
+    is_new = not path.exists()
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if any(entry.name != _VOLUME_FOLDER for entry in path.iterdir()):
+        raise InvalidRequest(f"{path} is not empty; choose a new or empty directory")
+    staging = path / _STAGING_NAME
+    staging.mkdir(mode=0o700)
+    try:
+        yield staging
+    finally:
+        shutil.rmtree(staging, ignore_errors=True)
+        if is_new and not any(path.iterdir()):
+            path.rmdir()
+
+
+def commit(staging: Path, manifest: Manifest) -> None:
+    """Move a finished backup out of its staging folder and make it durable."""
+    folders = {parent for name in manifest.files for parent in Path(name).parents}
+    for folder in folders:
+        sync_folder(staging / folder)
+    encoded = msgspec.json.encode(structs.replace(manifest, checksum=_checksum(manifest)))
+    write_file(staging / MANIFEST_NAME, [msgspec.json.format(encoded), b"\n"])
+    for name in (*{Path(name).parts[0] for name in manifest.files}, MANIFEST_NAME):
+        (staging / name).rename(staging.parent / name)
+        sync_folder(staging.parent)
+    sync_folder(staging.parent.parent)
+
+
+def read_manifest(path: Path) -> Manifest:
+    """Load the manifest of the backup at ``path``. Raise ObjectDamaged if it is not usable."""
+    file = path / MANIFEST_NAME
+    if not file.is_file():
+        raise ObjectDamaged(f"{path} is not a complete backup: {MANIFEST_NAME} is missing")
+    if file.stat().st_size > _MANIFEST_BYTES_MAX:
+        raise ObjectDamaged(f"{file} is larger than {_MANIFEST_BYTES_MAX} bytes")
+    data = file.read_bytes()
+    try:
+        if (found := msgspec.json.decode(data, type=_Versioned).format) != FORMAT:
+            raise ObjectDamaged(f"{path} has backup format {found}; this version reads {FORMAT}")
+        manifest = msgspec.json.decode(data, type=Manifest)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise ObjectDamaged(f"{file} is corrupt: {error}") from error
+    expected = {OBJECTS_PREFIX + key for key in manifest.object_keys if object_name(key)}
+    if wrong := manifest.files.keys() ^ {LOG_FILE, *expected}:
+        raise ObjectDamaged(f"{file} is corrupt: unexpected or missing entry {min(wrong)!r}")
+    if manifest.checksum != _checksum(manifest):
+        raise ObjectDamaged(f"{file} is corrupt: checksum mismatch")
+    return manifest
+
+
+def find_faults(path: Path, manifest: Manifest, progress: Progress) -> Iterator[str]:
+    """Read every file of a backup and describe each one that differs from the manifest."""
+    progress.start("Verifying the backup", manifest.size_bytes)
+    for name, expected in manifest.files.items():
+        try:
+            found = digest_of(path / name, progress)
+        except OSError as error:
+            yield f"{name}: {error.strerror}"
+            continue
+        if found.size_bytes != expected.size_bytes:
+            yield f"{name}: size is {found.size_bytes} bytes, expected {expected.size_bytes}"
+        elif found != expected:
+            yield f"{name}: checksum mismatch"
+
+
+def read_file(file: Path, progress: Progress) -> Iterator[bytes]:
+    """Yield a file in chunks."""
+    with file.open("rb") as stream:
+        while chunk := stream.read(MIB):
+            progress.advance(len(chunk))
+            yield chunk
+
+
+def write_file(file: Path, chunks: Iterable[bytes]) -> None:
+    """Create a file that only its owner can read, and fsync it."""
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.touch(mode=0o600, exist_ok=False)
+    with file.open("wb") as stream:
+        stream.writelines(chunks)
+        stream.flush()
+        fsync(stream.fileno())
+
+
+def digest_of(file: Path, progress: Progress) -> Digest:
+    """Compute the size and SHA-256 of a file."""
+    sha256, size = hashlib.sha256(), 0
+    for chunk in read_file(file, progress):
+        sha256.update(chunk)
+        size += len(chunk)
+    return Digest(size, sha256.hexdigest())
+
+
+def _checksum(manifest: Manifest) -> str:
+    encoded = msgspec.json.encode(structs.replace(manifest, checksum=""), order="sorted")
+    return hashlib.sha256(encoded).hexdigest()
