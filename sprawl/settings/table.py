@@ -169,6 +169,26 @@ class Settings:
         "SPRAWL_S3_SECRET_KEY",
         secret=True,
     )
+    s3_session_token: str = _option(
+        "",
+        "text",
+        "session token of temporary keys (a flag is visible in ps)",
+        "SPRAWL_S3_SESSION_TOKEN",
+        secret=True,
+    )
+    s3_credentials: str = _option(
+        "static",
+        "choice",
+        "source of S3 credentials: static (keys), web-identity or instance-role",
+        "SPRAWL_S3_CREDENTIALS",
+        choices=("static", "web-identity", "instance-role"),
+    )
+    s3_credentials_endpoint: str = _option(
+        "",
+        "text",
+        "URL of STS (web-identity) or of the metadata service (instance-role)",
+        "SPRAWL_S3_CREDENTIALS_ENDPOINT",
+    )
     s3_bucket: str = _option(
         "sprawl-messages",
         "text",
@@ -176,7 +196,13 @@ class Settings:
         "SPRAWL_STORAGE_CLOUD_BUCKET",
         "SPRAWL_S3_BUCKET",
     )
-    s3_region: str = _option("us-east-1", "text", "region", "MINIO_REGION", "SPRAWL_S3_REGION")
+    s3_region: str = _option(
+        "us-east-1",
+        "text",
+        "region; if unset, an AWS endpoint determines it",
+        "MINIO_REGION",
+        "SPRAWL_S3_REGION",
+    )
 
     cloud_upload_rate: int = _option(
         limits.CLOUD_UPLOAD_BYTES_PER_S,

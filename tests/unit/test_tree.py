@@ -18,6 +18,7 @@ EVALUABLE = {"pickle", "cPickle", "_pickle", "marshal", "shelve", "dill", "cloud
 # What the worker process alone imports, when it is asked for what they do.
 WORKER_ONLY = {
     "sprawl.log.cloud.s3",
+    "sprawl.log.cloud.s3_credentials",
     *(
         f"sprawl.predictor.{name}"
         for name in ("choosing", "cycles", "graph", "models", "serving", "training")
