@@ -1,8 +1,7 @@
-"""Ports for processes that tests start.
+"""Allocate ports for the processes that tests start.
 
-Out: ports below the range from which the kernel serves whoever asks for none in particular (from 32768
-on Linux, from 49152 on macOS). So a node that was killed finds its port free again, however many
-clients connected meanwhile, and none of them is connected to itself.
+The ports are below the ephemeral range (32768 and up on Linux, 49152 on macOS), so a killed node
+finds its port free when it restarts. Each pytest-xdist worker has a range of its own.
 """
 
 import itertools
@@ -10,9 +9,11 @@ import os
 import socket
 from typing import Final
 
-_FIRST: Final = 12_000
-_COUNT: Final = 20_000
-# No port is given twice in a run before all were; runs beside each other begin at places of their own.
+_WORKER: Final = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+_WORKERS_COUNT: Final = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+_COUNT: Final = 20_000 // _WORKERS_COUNT
+_FIRST: Final = 12_000 + _WORKER % _WORKERS_COUNT * _COUNT
+# A port is reused only after the whole range was used. Concurrent runs start at different ports.
 _numbers = itertools.count(os.getpid() * 997)
 
 
