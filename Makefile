@@ -1,15 +1,16 @@
-# The front door. Every verb is one line to scripts/; `make help` lists them.
-.PHONY: help run test lint build bench perf sim faults fuzz wheel image docs
-help:   ; @sed -n 's/^\([a-z]*\): .* \{2,\}# /  make \1\t/p' Makefile
-run:    ; @exec scripts/run.sh    # set everything up and start a node on the defaults
-test:   ; @scripts/test.sh    # set everything up and run the tests; SPRAWL_TESTS=all with the long ones, T='-k name' passes options to pytest
-lint:   ; @scripts/lint.sh    # formats, types, clippy, stubs against binaries, import directions
-build:  ; @scripts/setup.sh dev    # environment with the development tools, both extensions, nothing else
-bench:  ; @scripts/bench.sh   # how fast is it now, beside its peers
-perf:   ; @scripts/perf.sh    # how fast must it be: compare with perf/budgets.toml
-sim:    ; @scripts/sim.sh     # whole clusters in one process, from SEEDS seeds, and what befalls them
-faults: ; @scripts/faults.sh  # break a node in every way for hours, and count what it lost
-fuzz:   ; @scripts/fuzz.sh    # each fuzz target for FUZZ_S seconds (60)
-wheel:  ; @scripts/wheel.sh   # sdist, wheel from it, and proof of the wheel in an empty directory
-image:  ; @scripts/image.sh   # container image, or proof of the Dockerfile without an engine
-docs:   ; @scripts/docs.sh    # docs/reference from the tables in the source
+# Each target calls one script in scripts/. `make help` lists the targets.
+.PHONY: help run test test-long lint build bench perf sim faults fuzz wheel image docs
+help:      ; @sed -n 's/^\([a-z-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
+run:       ; @exec scripts/run.sh    # set up, then start a node with default settings
+test:      ; @scripts/test.sh        # set up, then run the tests; T='-k name' passes options to pytest
+test-long: ; @scripts/test-long.sh   # run the long scenarios, the simulation and the short fault matrix
+lint:      ; @scripts/lint.sh        # check formatting, ruff, imports, types, stubs and clippy
+build:     ; @scripts/setup.sh dev   # install the development tools and build both extensions
+bench:     ; @scripts/bench.sh       # benchmark Sprawl against its peers
+perf:      ; @scripts/perf.sh        # check benchmark results against perf/budgets.toml
+sim:       ; @scripts/sim.sh         # simulate SEEDS clusters under faults on a virtual clock
+faults:    ; @scripts/faults.sh      # run the fault matrix against real nodes (takes hours)
+fuzz:      ; @scripts/fuzz.sh        # run each fuzz target for FUZZ_S seconds (60)
+wheel:     ; @scripts/wheel.sh       # build the sdist and the wheel, then test the wheel
+image:     ; @scripts/image.sh       # build the container image, or check the Dockerfile without an engine
+docs:      ; @scripts/docs.sh        # generate docs/reference from the tables in the source

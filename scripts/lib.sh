@@ -16,36 +16,12 @@ die() {
   exit 1
 }
 
-# Says once what the tests of several logs were not run for.
-say_lacking() { # LOG...
-  local lacking
-  lacking=$(sed -n '/^=* not run, because … =*$/,/^=/{/^=/!p}' "$@" |
-    awk 'match($0, / \([0-9]+ tests?\)$/) { count[substr($0, 1, RSTART - 1)] += substr($0, RSTART + 2) }
-      END { for (what in count) printf "%s (%d test%s)\n", what, count[what], count[what] == 1 ? "" : "s" }' | sort)
-  if [ -n "$lacking" ]; then
-    say "not run, because …"
-    echo "$lacking"
-  fi
-}
-
-# Tests of whole nodes wait for processes much of the time, so several runs of pytest go beside each other: `beside` begins one in the
-# background, `and_the_rest` runs all that these leave out, shows their logs after its own, and fails if any did. Both call `run_tests NAME OPTIONS...`.
-runs=() logs=() left_out=()
-beside() { # LOG PATH...
-  local log=$1
-  shift
-  run_tests "$(basename "$log" .log)" "$@" >"$log" 2>&1 &
-  runs+=($!) logs+=("$log") left_out+=("${@/#/--ignore=}")
-}
-and_the_rest() { # LOG PATH
-  local run status=0
-  run_tests "$(basename "$1" .log)" "$2" "${left_out[@]}" 2>&1 | tee "$1" || status=$?
-  for run in "${runs[@]}"; do
-    wait "$run" || status=$?
-  done
-  cat "${logs[@]}"
-  say_lacking "$1" "${logs[@]}"
-  return "$status"
+# Runs pytest on WORKERS processes. Tests often wait for nodes, so the default is two per CPU, at most 16.
+parallel_pytest() { # OPTION...
+  local workers=$((2 * $(getconf _NPROCESSORS_ONLN)))
+  # Without cached bytecode, every worker would compile every test module.
+  env -u PYTHONDONTWRITEBYTECODE "$VENV/bin/python" -m pytest \
+    --numprocesses "${WORKERS:-$((workers < 16 ? workers : 16))}" --dist worksteal "$@"
 }
 
 # Prints the command of the newest usable Python, else ends with what to install. A name on PATH is not enough

@@ -1,10 +1,13 @@
-"""Marker ``needs`` and the closing block that names what this machine lacked; what holds for all draws.
+"""Test selection, the ``needs`` marker and fixtures shared by all suites.
 
-``SPRAWL_REQUIRE=all`` (or a comma list of names) turns each missing thing into a failure of the tests that need it.
-``SPRAWL_TESTS=short``, which ``make test`` sets unless it is ``all``, leaves out what is marked ``long``, and says so there;
-of a test that is repeated for many seeds it runs the first ones, and properties draw a quarter of their examples.
-The seed that pytest names in its first lines repeats the order of a run and what it drew (``T=--randomly-seed=N make
-test``); hypothesis says itself how its example is repeated.
+``SPRAWL_TESTS`` selects the tests:
+
+- ``short`` (``make test``): no ``long`` tests, three seeds of a seeded test, 25 examples of a property.
+- ``long`` (``make test-long``): the tests that ``short`` omits, and 100 examples of a property.
+- ``all`` (the default when pytest is run directly): both.
+
+A test whose ``needs`` are missing is skipped and listed in the summary. ``SPRAWL_REQUIRE=all``, or a
+comma-separated list of names, makes it fail instead.
 """
 
 import functools
@@ -18,54 +21,43 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from sprawl.log.readers import MEMORY, TABLE_NAME
+from tests import shared_memory
 from tests.faults.nursery import Nursery
 from tests.needs import FINDERS
 
-_IS_SHORT = os.environ.get("SPRAWL_TESTS") == "short"
+_SELECTION = os.environ.get("SPRAWL_TESTS", "all")
 _SHORT_SEEDS_COUNT = 3
 
-# How long a draw took says how busy the machine was, never that the code is wrong.
+# No deadlines: a slow example means a busy machine, not a bug.
 settings.register_profile(
     "any-machine",
-    max_examples=25 if _IS_SHORT else 100,
+    max_examples=25 if _SELECTION == "short" else 100,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
     print_blob=True,
 )
+settings.register_profile(
+    "ci", settings.get_profile("any-machine"), derandomize=True, database=None
+)
 settings.load_profile("any-machine")
 
-# httpx reads a file of all authorities again for each client, which takes a twentieth of a second; a folder of them is read
-# where one is needed, which is nowhere here.
+# httpx parses the CA bundle for every client, which takes 50 ms. A CA directory is read lazily.
 os.environ.pop("SSL_CERT_FILE", None)
 os.environ["SSL_CERT_DIR"] = ssl.get_default_verify_paths().openssl_capath
-
-_missing: Counter[tuple[str, str]] = Counter()
-_LONG = (
-    "long",
-    "they take seconds of a processor each, or are further seeds of a test; SPRAWL_TESTS=all make test runs them, as CI does",
-)
+# Some tests import onnxruntime directly, or run a release that does not set this.
+os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _own_garbage() -> Iterator[None]:
-    """What a module left open is found in it, not in whichever test the collector runs."""
+def _collect_garbage() -> Iterator[None]:
+    """Report an unclosed resource in the module that leaked it."""
     yield
     gc.collect()
 
 
-@pytest.fixture(scope="session", autouse=True)
-def _no_reader_tables(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """A node that is killed leaves its reader table in the machine's memory, for a next start that never comes."""
-    yield
-    for link in tmp_path_factory.getbasetemp().rglob(TABLE_NAME):
-        if link.is_symlink() and link.readlink().parent == MEMORY:
-            link.readlink().unlink(missing_ok=True)
-
-
 @pytest.fixture(scope="session")
 def nursery() -> Iterator[Nursery]:
-    """For tests that start many nodes, and are not about the start."""
+    """Provide the fork server, which starts nodes without repeating their imports."""
     made = Nursery()
     yield made
     made.close()
@@ -73,52 +65,55 @@ def nursery() -> Iterator[Nursery]:
 
 @functools.cache
 def _reason_missing(name: str) -> str | None:
-    """``None`` when the machine has the thing ``name``, else the sentence that says what to install."""
+    """Return installation advice if the requirement ``name`` is missing, otherwise None."""
     finder, reason = FINDERS[name]
     return None if finder() else reason
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declares the marker, and lets the programs that tests start be interrupted."""
-    # A run in the background of a script inherits an ignored SIGINT and would hand it on.
+    """Declare the markers and schedule the shared memory cleanup."""
+    if _SELECTION not in {"short", "long", "all"}:
+        raise pytest.UsageError(f"SPRAWL_TESTS must be short, long or all, not {_SELECTION!r}")
+    # A background job inherits an ignored SIGINT and would pass that on to the programs under test.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    names = ", ".join(FINDERS)
-    config.addinivalue_line(
-        "markers", f"needs(*names): runs only where the machine has these; names: {names}"
-    )
-    config.addinivalue_line("markers", "long: left out where SPRAWL_TESTS is short")
+    config.addinivalue_line("markers", f"needs(*names): requires these of: {', '.join(FINDERS)}")
+    config.addinivalue_line("markers", "long: runs in make test-long, not in make test")
+    if "PYTEST_XDIST_WORKER" not in os.environ:
+        existing = shared_memory.list_tables()
+        config.add_cleanup(
+            lambda: shared_memory.remove_unused(shared_memory.list_tables() - existing)
+        )
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leaves long tests out of a short run; refuses a name that nobody can find: such a test would be skipped for ever."""
+    """Apply ``SPRAWL_TESTS`` and reject unknown ``needs`` names."""
     for item in items:
         for marker in item.iter_markers("needs"):
             if unknown := set(marker.args) - FINDERS.keys():
                 raise pytest.UsageError(
                     f"{item.nodeid} needs {sorted(unknown)}; known: {sorted(FINDERS)}"
                 )
-    long = [item for item in items if _is_long(item)]
-    if long and _IS_SHORT:
-        config.hook.pytest_deselected(items=long)
-        items[:] = [item for item in items if not _is_long(item)]
-        _missing[_LONG] = len(long)
+    config.hook.pytest_deselected(items=[item for item in items if not _is_selected(item)])
+    items[:] = filter(_is_selected, items)
 
 
-def _is_long(item: pytest.Item) -> bool:
-    """Whether it is marked so, or repeats a test with a further seed; those count from 0."""
+def _is_selected(item: pytest.Item) -> bool:
     seed = item.callspec.params.get("seed", 0) if hasattr(item, "callspec") else 0
-    return item.get_closest_marker("long") is not None or seed >= _SHORT_SEEDS_COUNT
+    is_long = item.get_closest_marker("long") is not None or seed >= _SHORT_SEEDS_COUNT
+    if _SELECTION == "long":
+        return is_long or hasattr(item.obj, "is_hypothesis_test")
+    return _SELECTION == "all" or not is_long
 
 
 def pytest_collection_finish() -> None:
-    """Puts the tests and what they imported out of the collector's sight: they stay, and each look at them takes a quarter of a second."""
+    """Exclude the collected tests from garbage collection, where they cost 250 ms per pass."""
     gc.collect()
     gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Skips a test whose need is missing, or fails it where the need is required."""
+    """Skip a test with a missing requirement, or fail it if ``SPRAWL_REQUIRE`` names that one."""
     required = os.environ.get("SPRAWL_REQUIRE", "").split(",")
     for marker in item.iter_markers("needs"):
         for name in marker.args:
@@ -127,15 +122,20 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
                 continue
             if name in required or "all" in required:
                 pytest.fail(f"SPRAWL_REQUIRE asks for {name}: {reason}", pytrace=False)
-            _missing[name, reason] += 1
+            # User properties travel with the report from an xdist worker to the controller.
+            item.user_properties.append(("missing", f"{name}: {reason}"))
             pytest.skip(reason)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Prints one line per missing thing, and nothing when nothing was missing."""
-    if not _missing:
-        return
-    terminalreporter.section("not run, because …")
-    for (name, reason), count in sorted(_missing.items()):
-        noun = "test" if count == 1 else "tests"
-        terminalreporter.write_line(f"{name}: {reason} ({count} {noun})")
+    """List each missing requirement with the number of tests skipped for it."""
+    missing = Counter(
+        value
+        for report in terminalreporter.stats.get("skipped", [])
+        for key, value in getattr(report, "user_properties", [])
+        if key == "missing"
+    )
+    if missing:
+        terminalreporter.section("not run, because …")
+    for reason, count in sorted(missing.items()):
+        terminalreporter.write_line(f"{reason} ({count} {'test' if count == 1 else 'tests'})")

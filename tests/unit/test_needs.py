@@ -16,24 +16,30 @@ from tests.conftest import *
 """
 
 
-def _run(folder: Path, name: str, require: str = "") -> subprocess.CompletedProcess[str]:
+def _run(
+    folder: Path, name: str, require: str = "", *options: str
+) -> subprocess.CompletedProcess[str]:
     (folder / "conftest.py").write_text(CONFTEST)
     (folder / "test_it.py").write_text(
         f"import pytest\n@pytest.mark.needs({name!r})\ndef test_it(): pass\n"
     )
     (folder / "pytest.ini").write_text("[pytest]\naddopts = --strict-markers\n")
     command = [sys.executable, "-m", "pytest", "-c", str(folder / "pytest.ini"), str(folder)]
-    command += ["-p", "no:cacheprovider"]
+    command += ["-p", "no:cacheprovider", *options]
     env = {name: value for name, value in os.environ.items() if name != "PYTEST_ADDOPTS"} | {
         "PYTHONPATH": str(ROOT),
         "SPRAWL_REQUIRE": require,
+        "SPRAWL_TESTS": "all",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
     return subprocess.run(command, check=False, capture_output=True, text=True, env=env, cwd=folder)
 
 
-def test_missing_thing_is_skipped_and_named_in_the_closing_block(tmp_path: Path) -> None:
-    answer = _run(tmp_path, "unicorn")
+@pytest.mark.parametrize(
+    "options", [(), ("-p", "xdist.plugin", "-n", "1")], ids=["serial", "xdist"]
+)
+def test_missing_requirement_is_skipped_and_listed_in_the_summary(tmp_path, options) -> None:
+    answer = _run(tmp_path, "unicorn", "", *options)
     assert answer.returncode == 0, answer.stdout
     assert "not run, because …" in answer.stdout
     assert "unicorn: no unicorn on PATH (1 test)" in answer.stdout

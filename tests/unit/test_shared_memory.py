@@ -1,0 +1,18 @@
+"""The cleanup of reader tables after a test run."""
+
+from sprawl.log.readers import MEMORY, TABLE_NAME
+from tests import shared_memory
+from tests.faults.node import NodeProcess
+
+
+def test_table_is_removed_only_after_its_node_is_killed(tmp_path, nursery):
+    with NodeProcess(tmp_path / "data", tmp_path / "log") as node:
+        node.nursery = nursery
+        node.start()
+        table = (node.directory / "log" / TABLE_NAME).resolve()
+        assert (table in shared_memory.list_tables()) == MEMORY.is_dir()
+        shared_memory.remove_unused([table])
+        assert table.exists()
+        node.kill()
+        shared_memory.remove_unused([table])
+        assert not table.exists()
