@@ -53,6 +53,7 @@ _RECORDS: Final = (
     Record("sequence_too_old", 409, False, "Sequence too old"),
     Record("producer_fenced", 409, False, "Producer fenced"),
     Record("offset_expired", 410, False, "Offset expired"),
+    Record("cursor_diverged", 410, False, "Cursor diverged"),
     Record("expectation_failed", 412, False, "Precondition failed"),
     Record("too_large", 413, False, "Too large"),
     Record("unsupported_media_type", 415, False, "Unsupported media type"),

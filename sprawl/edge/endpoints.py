@@ -23,7 +23,7 @@ from sprawl.edge.original import (
 from sprawl.edge.original import messages as original_messages
 from sprawl.edge.original import topics as original_topics
 from sprawl.edge.problems import Shape
-from sprawl.edge.v1 import cluster, messages, topics
+from sprawl.edge.v1 import backup, cluster, messages, topics
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import subscriptions as v1_subscriptions
 from sprawl.edge.v1 import tiers as v1_tiers
@@ -235,6 +235,7 @@ def _v1() -> Iterator[Endpoint]:
         errors=(
             "invalid_parameter",
             "invalid_cursor",
+            "cursor_diverged",
             "invalid_topic",
             "too_many_partitions",
             "topic_not_found",
@@ -384,6 +385,19 @@ def _v1() -> Iterator[Endpoint]:
         guard="local",
     )
     yield Endpoint(
+        method="POST",
+        path="/v1/node/backup",
+        name="run_backup_step",
+        summary="Run one step of `sprawlctl backup create`. Answered to this host only.",
+        answered="cold",
+        handler=backup.run_step,
+        request="BackupStep",
+        answers={200: "Text"},
+        answer_types=("application/vnd.msgpack",),
+        errors=("invalid_member", "operation_in_progress", "not_available", "unavailable"),
+        guard="local",
+    )
+    yield Endpoint(
         method="GET",
         path="/v1/tiers",
         name="get_tiers",
@@ -513,6 +527,7 @@ def _subscriptions() -> Iterator[Endpoint]:
             "missing_member",
             "invalid_parameter",
             "invalid_cursor",
+            "cursor_diverged",
             "offset_out_of_range",
             "subscription_not_found",
         ),

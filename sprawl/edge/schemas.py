@@ -399,6 +399,10 @@ SCHEMAS: Final[dict[str, Schema]] = {
         }
     ),
     "Upgrade": answer({"status": TEXT, "changed": FLAG}),
+    "BackupStep": request(
+        {"step": TEXT},
+        {"session": TEXT, "database": TEXT, "after": TEXT, "key": TEXT, "position": COUNT},
+    ),
     "MemberMarked": answer({"node_id": TEXT, "status": TEXT}),
     "Clock": answer(
         {"node_time": TIME, "wall_time": TIME, "difference_s": NUMBER, "suspect": FLAG}

@@ -13,6 +13,7 @@ import click
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl.ai import ai
 from sprawl.cli.ctl.arguments import arranged
+from sprawl.cli.ctl.backup import backup
 from sprawl.cli.ctl.bench import bench
 from sprawl.cli.ctl.cluster import cluster, slots
 from sprawl.cli.ctl.completion import completion
@@ -78,7 +79,7 @@ def help_(ctx: click.Context, path: tuple[str, ...]) -> None:
 
 for _command in (
     publish, subscribe, selftest, diagnose, completion,
-    pub, sub, pull, topic, subscription, message, dlq, tier, cluster, slots, top, node, health, doctor, bench, ai,
+    pub, sub, pull, topic, subscription, message, dlq, tier, backup, cluster, slots, top, node, health, doctor, bench, ai,
 ):  # fmt: skip
     root.add_command(_command)
 
