@@ -878,7 +878,7 @@ class Engine:
         """Key and value of the present records in ``$sys.topics`` of those topics that are known."""
 
     def export_topics(
-        self, after: tuple[int, int] | None, limit: int
+        self, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
     ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
         """List topics in creation order, including deleted ones that are not yet purged.
 
@@ -1151,8 +1151,10 @@ class Engine:
     def topic_delete(self, name: str, now_ns: int) -> bool:
         """Hides a topic; False when there is none."""
 
-    def topic_undelete(self, name: str) -> bool:
-        """Brings the newest deleted topic of this name back; False when it cannot."""
+    def topic_undelete(
+        self, name: str, topic_id: str | None = None, *, rename: bool = False
+    ) -> str:
+        """Restore a deleted topic and return its name. Raises NotFound or Conflict."""
 
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None

@@ -924,12 +924,14 @@ impl Engine {
         Ok(Some(answer))
     }
 
+    #[pyo3(signature = (prefix, after, limit, *, deleted = false))]
     fn topics_page<'py>(
         &self,
         py: Python<'py>,
         prefix: &str,
         after: Option<Creation>,
         limit: usize,
+        deleted: bool,
     ) -> PyResult<(Bound<'py, PyList>, Option<Creation>)> {
         // A page looks at so many entries at most: a rare prefix among a million topics must not hold the loop.
         const LOOKED_AT_MAX: usize = 20_000;
@@ -943,7 +945,7 @@ impl Engine {
                 return Ok((listed, last));
             }
             last = Some((topic.created_ns, topic.id));
-            if topic.deleted_ns != 0 || !topic.name.starts_with(prefix.as_bytes()) {
+            if (topic.deleted_ns != 0) != deleted || !topic.name.starts_with(prefix.as_bytes()) {
                 continue;
             }
             let parts = topic.parts.as_slice();
@@ -959,6 +961,9 @@ impl Engine {
             entry.set_item("oldest_ns", times.iter().map(|t| t.0).min())?;
             entry.set_item("newest_ns", times.iter().map(|t| t.1).max())?;
             entry.set_item("created_ns", topic.created_ns)?;
+            if deleted {
+                entry.set_item("deleted_ns", topic.deleted_ns)?;
+            }
             entry.set_item("tiers", tiers)?;
             listed.append(entry)?;
         }
@@ -971,10 +976,18 @@ impl Engine {
         Ok(log.delete_topic(name.as_bytes(), now_ns))
     }
 
-    fn topic_undelete(&self, name: &str) -> PyResult<bool> {
+    #[pyo3(signature = (name, topic_id = None, *, rename = false))]
+    fn topic_undelete(&self, name: &str, topic_id: Option<&str>, rename: bool) -> PyResult<String> {
+        let parse = |text: &str| {
+            let detail = "topic_id is not a topic id; GET /v1/topics?deleted=true lists them";
+            ids::parse_topic_id(text.as_bytes())
+                .ok_or_else(|| to_py(Problem::new(Code::InvalidParameter, detail)))
+        };
+        let topic_id = topic_id.map(parse).transpose()?;
         let log = &mut self.lock().edge.log;
         log.check_makes(name.as_bytes()).map_err(to_py)?;
-        Ok(log.undelete_topic(name.as_bytes()))
+        let index = log.undelete(name.as_bytes(), topic_id, rename).map_err(to_py)?;
+        Ok(log.topics().get(index).name_str().to_owned())
     }
 
     #[pyo3(signature = (topic_id, partition, offset, page=None))]

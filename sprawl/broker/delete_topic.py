@@ -15,7 +15,9 @@ def delete_topic(engine: Engine, name: str, now_ns: int) -> None:
         raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
 
 
-def undelete_topic(engine: Engine, name: str) -> None:
-    """Brings the topic back; NotFound when it was not deleted or its grace is over."""
-    if not engine.topic_undelete(check_topic_name(name)):
-        raise NotFound(f"topic {name!r} was not deleted within its grace", code="topic_not_found")
+def undelete_topic(engine: Engine, name: str, topic_id: str | None, *, rename: bool) -> str:
+    """Restore the topic ``topic_id``, or the last one deleted under ``name``, and return its name.
+
+    Raises NotFound after the grace period, and Conflict if the name is in use and ``rename`` is off.
+    """
+    return engine.topic_undelete(check_topic_name(name), topic_id, rename=rename)

@@ -73,6 +73,7 @@ class TopicSummary(TypedDict):
     oldest_ns: int | None
     newest_ns: int | None
     created_ns: int
+    deleted_ns: NotRequired[int]
     tiers: TiersHeld
 
 
@@ -176,7 +177,7 @@ class Engine(Protocol):
         """The topic, ``None`` when there is none of this name."""
 
     def topics_page(
-        self, prefix: str, after: tuple[int, int] | None, limit: int
+        self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
         """Topics in the order of their creation, and behind which one to go on; None: there are no more.
 
@@ -189,8 +190,10 @@ class Engine(Protocol):
     def topic_delete(self, name: str, now_ns: int) -> bool:
         """Deletes the topic (it can be brought back within its grace); False when unknown."""
 
-    def topic_undelete(self, name: str) -> bool:
-        """Brings a deleted topic back; False when there is nothing to bring back."""
+    def topic_undelete(
+        self, name: str, topic_id: str | None = None, *, rename: bool = False
+    ) -> str:
+        """Restore a deleted topic and return its name. Raises NotFound or Conflict."""
 
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None

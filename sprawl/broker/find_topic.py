@@ -30,10 +30,10 @@ def find_topic(engine: Engine, name: str) -> TopicInfo:
 
 
 def topics_page(
-    engine: Engine, prefix: str, limit: int, page_token: str
+    engine: Engine, prefix: str, limit: int, page_token: str, *, deleted: bool = False
 ) -> tuple[list[TopicSummary], str | None]:
     """Up to ``limit`` topics behind ``page_token`` (empty: the first), and the next token."""
-    page, after = engine.topics_page(prefix, _place(page_token), limit)
+    page, after = engine.topics_page(prefix, _place(page_token), limit, deleted=deleted)
     return page, None if after is None else _token(after)
 
 

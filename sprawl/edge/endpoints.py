@@ -148,7 +148,11 @@ def _v1() -> Iterator[Endpoint]:
         summary="List topics in the order of their creation.",
         answered="cold",
         handler=topics.page,
-        parameters=(Parameter("prefix", _TEXT, "Names that begin so."), *_PAGE),
+        parameters=(
+            Parameter("prefix", _TEXT, "Names that begin so."),
+            Parameter("deleted", {"type": "boolean"}, "List deleted topics instead."),
+            *_PAGE,
+        ),
         answers={200: "TopicPage"},
         errors=("invalid_parameter",),
     )
@@ -159,8 +163,22 @@ def _v1() -> Iterator[Endpoint]:
         summary="Bring a deleted topic back within its grace. Answered to this host only.",
         answered="cold",
         handler=topics.undelete,
+        parameters=(
+            Parameter("topic_id", _TEXT, "The topic to restore; by default the last one deleted."),
+            Parameter(
+                "rename",
+                {"type": "boolean"},
+                "If the name is in use, restore as `NAME~restored-ID`.",
+            ),
+        ),
         answers={200: "Topic"},
-        errors=("invalid_topic", "topic_not_found", "forbidden"),
+        errors=(
+            "invalid_topic",
+            "invalid_parameter",
+            "topic_not_found",
+            "topic_conflict",
+            "forbidden",
+        ),
         guard="local",
     )
     yield Endpoint(

@@ -295,7 +295,12 @@ SCHEMAS: Final[dict[str, Schema]] = {
             "topics": listed(
                 answer(
                     {"name": TEXT, "topic_id": TEXT, "partitions": COUNT, "messages": COUNT},
-                    {"bytes": COUNT, "oldest": TIME_OR_NULL, "newest": TIME_OR_NULL},
+                    {
+                        "bytes": COUNT,
+                        "oldest": TIME_OR_NULL,
+                        "newest": TIME_OR_NULL,
+                        "deleted": TIME,
+                    },
                 )
             ),
             "next_page_token": TEXT_OR_NULL,

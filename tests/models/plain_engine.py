@@ -197,12 +197,11 @@ class PlainEngine:
         }
 
     def topics_page(
-        self, prefix: str, after: tuple[int, int] | None, limit: int
+        self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
         # Its clock may stand still: the order in which they came is that of their creation.
-        numbered = [
-            (n, t) for n, t in enumerate(self.topics.values(), 1) if not after or n > after[0]
-        ]
+        topics = self.deleted if deleted else self.topics
+        numbered = [(n, t) for n, t in enumerate(topics.values(), 1) if not after or n > after[0]]
         fitting = [(n, t) for n, t in numbered if t.name.startswith(prefix)]
         page = fitting[:limit]
         next_after = (page[-1][0], 0) if len(fitting) > limit else None
@@ -232,12 +231,13 @@ class PlainEngine:
         self.deleted[name] = held
         return True
 
-    def topic_undelete(self, name: str) -> bool:
-        held = self.deleted.pop(name, None)
-        if held is None:
-            return False
-        self.topics[name] = held
-        return True
+    def topic_undelete(
+        self, name: str, topic_id: str | None = None, *, rename: bool = False
+    ) -> str:
+        if name not in self.deleted:
+            raise NotFound(f"no topic {name} was deleted", code="topic_not_found")
+        self.topics[name] = self.deleted.pop(name)
+        return name
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         return until_ns

@@ -15,7 +15,7 @@ from sprawl.broker.put_topic import DURABILITIES, put_topic
 from sprawl.cluster.sight import ClusterSight, SlotSight
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
-from sprawl.edge.query import integer
+from sprawl.edge.query import flag, integer
 from sprawl.edge.strict import Boolean, Choice, Integer, Object, read_object
 from sprawl.limits import (
     DEDUP_WINDOW_S_MAX,
@@ -71,7 +71,8 @@ def page(call: Call) -> Response:
     """``GET /v1/topics``."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    topics, next_token = topics_page(call.engine, prefix, limit, token)
+    deleted = flag(call.query, "deleted")
+    topics, next_token = topics_page(call.engine, prefix, limit, token, deleted=deleted)
     members = {"topics": [_summary(topic) for topic in topics], "next_page_token": next_token}
     return json_response(members)
 
@@ -85,8 +86,8 @@ async def delete(call: Call) -> Response:
 
 async def undelete(call: Call) -> Response:
     """``POST /v1/topics/{topic}:undelete``: the topic as it is again, once that is synced."""
-    name = call.path["topic"]
-    undelete_topic(call.engine, name)
+    topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
+    name = undelete_topic(call.engine, call.path["topic"], topic_id, rename=rename)
     details = _details(find_topic(call.engine, name), call.view.cluster)
     await call.settled()
     return json_response(details)
@@ -146,4 +147,5 @@ def _summary(topic: TopicSummary) -> dict[str, object]:
         "oldest": rfc3339_or_none(topic["oldest_ns"]),
         "newest": rfc3339_or_none(topic["newest_ns"]),
         "created": rfc3339(topic["created_ns"]),
+        **({"deleted": rfc3339(topic["deleted_ns"])} if "deleted_ns" in topic else {}),
     }

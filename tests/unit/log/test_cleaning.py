@@ -26,7 +26,7 @@ from sprawl._native import (
     topic_id_parse,
 )
 from sprawl.clock import SystemClock
-from sprawl.errors import DiskFull, SprawlError
+from sprawl.errors import DiskFull, NotFound, SprawlError
 from sprawl.log import cleaning as cleaning_module
 from sprawl.log import keeping as keeping_module
 from sprawl.log.cleaning import Sparse, plan_cleaning
@@ -385,7 +385,8 @@ async def test_a_forgotten_topic_stays_so_after_a_crash(directory: Path, tmp_pat
     assert await house.tier.stop()
     again = House(tmp_path / "crash", 2, now_ns=house.now_ns)
     again.open()
-    assert not again.engine.topic_undelete("gone")
+    with pytest.raises(NotFound):
+        again.engine.topic_undelete("gone")
     assert await again.tier.stop()
 
 
