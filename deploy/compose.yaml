@@ -74,7 +74,8 @@ services:
     volumes: ["secret:/secret"]
 
   minio:
-    image: minio/minio:RELEASE.2025-09-07T16-13-09Z
+    # Built from source, which takes a few minutes the first time.
+    build: ./minio
     command: server /data --console-address :9001
     environment:
       MINIO_ROOT_USER: ${MINIO_ROOT_USER:-minioadmin}
