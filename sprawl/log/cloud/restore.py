@@ -8,9 +8,11 @@ nothing in the bucket changes: it becomes the restored log's when a node starts 
 Source: docs/design/cloud.md.
 """
 
+import math
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 from sprawl._native import SegmentManifest, snapshot_entries
@@ -34,6 +36,8 @@ from sprawl.log.cloud.layout import (
     manifest_key,
     unpack_values,
 )
+from sprawl.log.cloud.metadata import METADATA_KEY, MetadataSnapshot, decode_snapshot
+from sprawl.log.cloud.restore_topics import merge_topics
 from sprawl.log.lasting import low_states, sequence_states, subscription_states, topic_states
 from sprawl.log.recovery import damaged_state
 from sprawl.log.starts import start_state
@@ -44,6 +48,10 @@ _SLOT: Final = struct.Struct(">H")
 _PUT_BYTES_MAX: Final = 8 * MIB
 # Behind every batch that is not there any more, and before the first that will be.
 _LOST_LSN: Final = 1
+# Each position marked as lost moves offsets ahead by this much (``LOST_TAIL_OFFSETS`` in the engine).
+_JUMP_OFFSETS: Final = 1 << 24
+# The marked positions must lie within the header of the first entry that will be appended.
+_JUMPS_MAX: Final = 64
 # The end of the window that a segment was made of: below everything that is appended from now on.
 _GONE_LSN: Final = 0
 
@@ -65,9 +73,12 @@ class Restored:
     bytes: int = 0
     partitions: int = 0
     topics: int = 0
+    deleted_topics: int = 0
     unfinished_builds: int = 0
     oldest_ns: int = 0
     newest_ns: int = 0
+    metadata_ns: int = 0
+    """Time of the metadata snapshot, or 0 if the bucket has none."""
 
 
 def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> Restored:
@@ -77,7 +88,7 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
     """
     history = bucket.history()
     found = Restored(bucket.cluster_id, history.history)
-    states, sums = _States(store), _Sums()
+    states, sums = _States(store), _Sums(_read_snapshot(bucket, fault))
     topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
     unfinished: set[str] = set()
     for cover, manifest in _manifests(bucket, fault):
@@ -89,22 +100,17 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
         else:
             fault(manifest.key, "the manifests of its build contradict each other")
     found.unfinished_builds, found.partitions = len(unfinished), len(sums.lows)
-    known = _records(bucket, (topics[cover] for cover in sums.covers() if cover in topics), fault)
-    found.topics = len(known)
-    states.put(topic_states(known))
-    if bucket.has(SUBSCRIPTIONS_KEY):
-        states.put(subscription_states(_records(bucket, [SUBSCRIPTIONS_KEY], fault)))
-    states.put(low_states((*place, low) for place, low in sums.lows.items()))
+    _restore_metadata(bucket, states, sums, topics, found, fault)
     states.put({COVER_STATE + _SLOT.pack(s): counter(last) for s, last in sums.covered.items()})
-    states.put(
-        sequence_states((s, sums.covered.get(s, 0) + LOST_SEQUENCES, 0) for s in range(SLOTS_COUNT))
-    )
+    # The snapshot also knows the sequences of segments that have been removed since.
+    lasts = [
+        max(sums.covered.get(slot, 0), sums.snapshot.covers.get(slot, 0))
+        for slot in range(SLOTS_COUNT)
+    ]
+    states.put(sequence_states((slot, last + LOST_SEQUENCES, 0) for slot, last in enumerate(lasts)))
     # Nodes that had the bucket before may come back, and would remove what they do not know.
     states.put({HISTORY_STATE: new_history(), **heir_state(history.history, {})})
-    states.put(damaged_state([_LOST_LSN]))
     states.put(start_state(start, 0))
-    # What has passed since is no running time: retention goes on where the bucket ends.
-    states.put(time_state(found.newest_ns))
     states.flush()
     return found
 
@@ -134,7 +140,12 @@ class _States:
 class _Sums:
     """What is asked of all segments together."""
 
-    def __init__(self) -> None:
+    def __init__(self, snapshot: MetadataSnapshot) -> None:
+        self.snapshot: Final = snapshot
+        self.newer: Final[set[str]] = set()
+        """The builds that were recorded after the snapshot was taken."""
+        self.ends: Final[dict[tuple[int, int], int]] = {}
+        """End offset of each partition."""
         self.lows: Final[dict[tuple[int, int], int]] = {}
         """First offset of each partition."""
         self.covered: Final[dict[int, int]] = {}
@@ -147,19 +158,67 @@ class _Sums:
         for slot, _, _, last in manifest.covers:
             # Also of what is left out, which is known then.
             self.covered[slot] = max(self.covered.get(slot, 0), last)
+            if last > self.snapshot.covers.get(slot, -1):
+                self.newer.add(cover)
         parts = manifest.part[1]
         known, newest_ns = self._builds.get(cover, (parts, manifest.newest_ns))
         if known != parts:
             return False
         self._builds[cover] = parts, max(newest_ns, manifest.newest_ns)
-        for topic_id, partition, _, first, *_ in manifest.partitions:
+        for topic_id, partition, _, first, last, *_ in manifest.partitions:
             place = topic_id, partition
             self.lows[place] = min(self.lows.get(place, first), first)
+            self.ends[place] = max(self.ends.get(place, 0), last + 1)
         return True
 
     def covers(self) -> list[str]:
         """The builds in the order in which they were made."""
         return sorted(self._builds, key=lambda cover: self._builds[cover][1])
+
+
+def _read_snapshot(bucket: Bucket, fault: Fault) -> MetadataSnapshot:
+    """Return the metadata snapshot, or an empty one, which is older than every build."""
+    if bucket.has(METADATA_KEY):
+        try:
+            return decode_snapshot(bucket.read(METADATA_KEY))
+        except ObjectDamaged as error:
+            fault(METADATA_KEY, error.detail)
+    return MetadataSnapshot(covers={}, topics={}, offsets=[], subscriptions={}, taken_ns=0)
+
+
+def _restore_metadata(
+    bucket: Bucket,
+    states: _States,
+    sums: _Sums,
+    topic_keys: Mapping[str, str],
+    found: Restored,
+    fault: Fault,
+) -> None:
+    """Restore topics, subscriptions and offsets from the snapshot and the builds that followed it."""
+    snapshot = sums.snapshot
+    now_ns = found.newest_ns or snapshot.taken_ns
+    newer = (_records(bucket, [topic_keys[c]], fault) for c in sums.covers() if c in sums.newer)
+    topics = merge_topics(chain([snapshot.topics], newer), now_ns)
+    states.put(topic_states({key: topic.record for key, topic in topics.items()}))
+    found.deleted_topics = sum(topic.is_deleted for topic in topics.values())
+    found.topics, found.metadata_ns = len(topics) - found.deleted_topics, snapshot.taken_ns
+
+    subscriptions = snapshot.subscriptions
+    if (sums.newer or not snapshot.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
+        subscriptions = _records(bucket, [SUBSCRIPTIONS_KEY], fault)
+    states.put(subscription_states(subscriptions))
+
+    lows, missing = dict(sums.lows), 0
+    for topic_id, partition, low, end in snapshot.offsets:
+        place = topic_id, partition
+        lows[place] = max(low, lows.get(place, 0))
+        missing = max(missing, end - max(low, sums.ends.get(place, 0)))
+    states.put(low_states((*place, low) for place, low in lows.items()))
+    # Jump past offsets that are known to have been assigned, for example after an earlier restore.
+    jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
+    states.put(damaged_state(range(_LOST_LSN, _LOST_LSN + jumps)))
+    # The time since then counts as downtime, which retention ignores.
+    states.put(time_state(now_ns))
 
 
 def _manifests(bucket: Bucket, fault: Fault) -> Iterator[tuple[str, SegmentManifest]]:

@@ -212,15 +212,15 @@ def test_no_node_starts_on_a_restore_that_goes_on_or_was_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made, path, copy = filled(tmp_path), tmp_path / "data", tmp_path / "copy"
-    records = module._records
+    merge = module.merge_topics
 
     def and_a_node_starts(*arguments: object) -> object:
         with pytest.raises(StartError, match=f"is in use by process {os.getpid()}"):
             open_directory(str(path), 7946, "", "1", lambda: "n")
         shutil.copytree(path, copy)  # what a kill would leave here
-        return records(*arguments)  # type: ignore[arg-type]
+        return merge(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(module, "_records", and_a_node_starts)
+    monkeypatch.setattr(module, "merge_topics", and_a_node_starts)
     restored(made, path)
     assert sorted(entry.name for entry in path.iterdir()) == ["LOCK", "log", "node.json"]
     with open_directory(str(copy), 7946, "", "1", lambda: "n") as directory:

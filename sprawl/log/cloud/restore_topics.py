@@ -1,0 +1,59 @@
+"""Decide which topics a restore from the bucket brings back, and in which state. No I/O."""
+
+import struct
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from sprawl.errors import ObjectDamaged
+
+# The fixed part of a topic record (docs/design/disk.md): version, partitions, deletion time.
+_HEADER: Final = struct.Struct("<B3xI60xq")
+_DELETED: Final = struct.Struct("<q")
+_TTL_COUNT_BYTES: Final = 2
+_TTL_ENTRY_BYTES: Final = 16
+
+
+class Topic(NamedTuple):
+    """A record of ``$sys.topics`` with the fields that a restore looks at."""
+
+    record: bytes
+    name: bytes
+    partitions: int
+    is_deleted: bool
+
+
+def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[bytes, Topic]:
+    """Return the latest state of each topic id, given sets of records from oldest to newest.
+
+    If several live topics have one name, the name was reused and the deletion never reached the
+    bucket. All but the last one seen are marked deleted at ``now_ns``, and can be undeleted.
+    """
+    topics: dict[bytes, Topic] = {}
+    for source in sources:
+        for key, record in source.items():
+            topic = _parse(record)
+            previous = topics.pop(key, topic)
+            # Topics only grow, so a record with fewer partitions came from a node that lagged.
+            topics[key] = topic if topic.partitions >= previous.partitions else previous
+    owners = {topic.name: key for key, topic in topics.items() if not topic.is_deleted}
+    return {
+        key: topic if topic.is_deleted or owners[topic.name] == key else _delete(topic, now_ns)
+        for key, topic in topics.items()
+    }
+
+
+def _parse(record: bytes) -> Topic:
+    if len(record) <= _HEADER.size or record[0] not in (1, 2):
+        raise ObjectDamaged("a topic record in the bucket is truncated or from a newer version")
+    version, partitions, deleted_ns = _HEADER.unpack_from(record)
+    name = record[_HEADER.size :]
+    if version > 1:
+        count = int.from_bytes(name[:_TTL_COUNT_BYTES], "little")
+        name = name[_TTL_COUNT_BYTES + count * _TTL_ENTRY_BYTES :]
+    return Topic(record, name, partitions, is_deleted=deleted_ns != 0)
+
+
+def _delete(topic: Topic, now_ns: int) -> Topic:
+    record = bytearray(topic.record)
+    _DELETED.pack_into(record, _HEADER.size - _DELETED.size, now_ns)
+    return _parse(bytes(record))
