@@ -4,7 +4,10 @@ In: settings. Out: a ``StorePlace``. Invariant: nothing is contacted. Raises Set
 the process ends with 2.
 """
 
+import os
+
 from sprawl.errors import SettingsError
+from sprawl.log.cloud.auth import AuthOptions
 from sprawl.log.cloud.place import StorePlace, parse_place
 from sprawl.settings import Settings
 
@@ -20,7 +23,13 @@ def object_store(settings: Settings) -> StorePlace:
     return parse_place(
         settings.s3_endpoint,
         bucket=settings.s3_bucket,
-        region=settings.s3_region,
+        region=settings.s3_region if settings.is_given("s3_region") else "",
         access_key=settings.s3_access_key,
         secret_key=settings.s3_secret_key,
+        auth=AuthOptions(
+            mode=settings.s3_credentials,
+            endpoint=settings.s3_credentials_endpoint,
+            session_token=settings.s3_session_token,
+            environment=os.environ,
+        ),
     )

@@ -5,6 +5,7 @@ Apart from ``tier`` because it imports the log, which no other command needs.
 """
 
 import base64
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
@@ -24,6 +25,7 @@ from sprawl.clock import SystemClock, rfc3339
 from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_SHOWN_MAX
 from sprawl.log.cloud import sql, verify
+from sprawl.log.cloud.auth import AuthOptions
 from sprawl.log.cloud.bucket import Bucket, choose_cluster
 from sprawl.log.cloud.objects import Store
 from sprawl.log.cloud.place import StorePlace, parse_place
@@ -42,6 +44,9 @@ class Source:
     s3_region: str
     s3_access_key: str
     s3_secret_key: str
+    s3_session_token: str
+    s3_credentials: str
+    s3_credentials_endpoint: str
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Store, Bucket]]:
@@ -73,6 +78,12 @@ class Source:
             region=self.s3_region,
             access_key=self.s3_access_key,
             secret_key=self.s3_secret_key,
+            auth=AuthOptions(
+                mode=self.s3_credentials,
+                endpoint=self.s3_credentials_endpoint,
+                session_token=self.s3_session_token,
+                environment=os.environ,
+            ),
         )
         return place, cluster_id
 

@@ -17,10 +17,13 @@ SETTINGS: Final = {
     "s3_endpoint": (("MINIO_ENDPOINT", "SPRAWL_S3_ENDPOINT"), "", "URL or host:port."),
     "s3_access_key": (("MINIO_ACCESS_KEY", "SPRAWL_S3_ACCESS_KEY"), "", _VISIBLE),
     "s3_secret_key": (("MINIO_SECRET_KEY", "SPRAWL_S3_SECRET_KEY"), "", _VISIBLE),
+    "s3_session_token": (("SPRAWL_S3_SESSION_TOKEN",), "", _VISIBLE),
+    "s3_credentials": (("SPRAWL_S3_CREDENTIALS",), "static", "static, web-identity or instance-role."),
+    "s3_credentials_endpoint": (("SPRAWL_S3_CREDENTIALS_ENDPOINT",), "", "URL of STS or the metadata service."),
     "s3_bucket": (
         ("SPRAWL_STORAGE_CLOUD_BUCKET", "SPRAWL_S3_BUCKET"), "sprawl-messages", "Bucket name."
     ),
-    "s3_region": (("MINIO_REGION", "SPRAWL_S3_REGION"), "us-east-1", "Region."),
+    "s3_region": (("MINIO_REGION", "SPRAWL_S3_REGION"), "us-east-1", "If unset, an AWS endpoint determines it."),
 }  # fmt: skip
 """By the name of the setting: its variables, its default, what to say of it."""
 
@@ -49,7 +52,8 @@ def bucket_options(command: _Command) -> _Command:
             name,
             envvar=list(variables),
             show_envvar=True,
-            default=default,
+            # An empty region lets parse_place tell "unset" from an explicit us-east-1.
+            default="" if name == "s3_region" else default,
             help=text,
         )(command)
     return command

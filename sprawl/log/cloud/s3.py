@@ -1,4 +1,4 @@
-"""An object store behind the S3 API: the only file that imports minio, in the worker process only.
+"""An object store behind the S3 API: imports minio, so it runs in the worker process only.
 
 In and out: as ``objects.py``. Invariants: one call is tried again, after a pause with jitter, until
 its deadline, and only for what may pass (connections, 429, 5xx, short bodies); every wait for the
@@ -29,6 +29,7 @@ from typing import Any, Final, TypeVar
 import certifi
 import urllib3
 from minio import Minio
+from minio.datatypes import Object
 from minio.error import InvalidResponseError, MinioException, S3Error, ServerError
 from urllib3.exceptions import HTTPError, MaxRetryError, NewConnectionError, SSLError
 from urllib3.response import BaseHTTPResponse, HTTPResponse
@@ -54,6 +55,7 @@ from sprawl.limits import (
     STORE_RETRY_S_MAX,
     STORE_RETRY_S_MIN,
 )
+from sprawl.log.cloud.layout import ROOT_PREFIX
 from sprawl.log.cloud.objects import (
     Bytes,
     Deadline,
@@ -63,14 +65,21 @@ from sprawl.log.cloud.objects import (
     require_size,
 )
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.s3_credentials import RoleProvider
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _T = TypeVar("_T")
 _SOUND: Final = frozenset({200, 204, 206})
 _PASSING: Final = frozenset({408, 429, 500, 502, 503, 504})
 _PASSING_CODES: Final = frozenset({"SlowDown", "InternalError", "RequestTimeout", "IncompleteBody"})
-_KEY_CODES: Final = frozenset({"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken"})
-_ABSENT_CODES: Final = frozenset({"NoSuchKey", "NoSuchObject", "NoSuchUpload", "NotFound"})
+_KEY_CODES: Final = frozenset(
+    {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId"}
+)
+_EXPIRED_CODES: Final = frozenset({"ExpiredToken", "TokenRefreshRequired"})
+_REGION_CODES: Final = frozenset(
+    {"PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraintException"}
+)
+_ABSENT_CODES: Final = frozenset({"NoSuchKey", "NoSuchObject", "NotFound"})
 _EXISTS_CODES: Final = frozenset({"PreconditionFailed", "ConditionalRequestConflict"})
 _FULL_CODES: Final = frozenset({"XMinioStorageFull", "InsufficientStorage", "QuotaExceeded"})
 # What OpenSSL says of an answer that is not TLS, before 3.2 and since, and of a certificate that is refused.
@@ -114,6 +123,8 @@ class _Attempt(threading.local):
 
     deadline: Deadline
     is_new_only = False
+    status = 0
+    """HTTP status of the last response."""
 
 
 class _Pool(urllib3.PoolManager):
@@ -126,7 +137,7 @@ class _Pool(urllib3.PoolManager):
             block=True,
             retries=False,
             cert_reqs="CERT_REQUIRED",
-            ca_certs=os.environ.get("SSL_CERT_FILE") or certifi.where(),
+            ca_certs=_ca_file(),
         )
         self._attempt = attempt
         self._bandwidth = bandwidth
@@ -160,6 +171,7 @@ class _Pool(urllib3.PoolManager):
             timeout=urllib3.Timeout(connect=wait_s, read=wait_s),
             pool_timeout=wait_s,
         )
+        self._attempt.status = response.status
         if response.status in _SOUND and not preload_content:
             return response
         with _released(response):
@@ -189,7 +201,7 @@ class _Client(Minio):
     def _url_open(  # type: ignore[override] # the client names all but two of them
         self, method: str, region: str, **parts: Any
     ) -> BaseHTTPResponse:
-        # The function that signs and sends; a test with a server that minds keeps its name.
+        # minio has no public hook before signing. pyproject.toml caps its version for this override.
         query = parts.get("query_params")
         if query and query.get("delimiter") == "":
             parts["query_params"] = {k: v for k, v in query.items() if k != "delimiter"}
@@ -216,24 +228,32 @@ class S3Store:
         self._sleep = sleep
         self._attempt = _Attempt()
         self._pool = _Pool(self._attempt, Bandwidth(upload_bytes_per_s, clock, sleep))
-        self._client = _Client(
-            endpoint=place.host,
-            access_key=place.access_key,
-            secret_key=place.secret_key,
-            region=place.region,
-            secure=place.is_secure,
-            http_client=self._pool,
-        )
+        self._role: RoleProvider | None = None
+        if place.role:
+            self._role = RoleProvider(place.role, clock, lambda: self._attempt.deadline, _ca_file())
+        try:
+            self._client = _Client(
+                endpoint=place.host,
+                access_key=place.access_key,
+                secret_key=place.secret_key,
+                session_token=place.session_token,
+                credentials=self._role,
+                region=place.region,
+                secure=place.is_secure,
+                http_client=self._pool,
+            )
+        except ValueError as error:
+            raise StoreRefused(f"unsupported S3 endpoint {place.shown}: {error}") from error
 
     def prepare(self, deadline: Deadline, *, may_make: bool = True) -> None:
-        """Lists the bucket (a head would not say why it is refused); makes it when it is missing.
+        """Check access by listing our prefix, and create the bucket if it is missing.
 
         Where nobody listens it is not tried again here: a start waits for this, and may go on.
         """
 
         def look() -> None:
             try:
-                next(self._client.list_objects(bucket_name=self._bucket), None)
+                next(self._client.list_objects(bucket_name=self._bucket, prefix=ROOT_PREFIX), None)
             except S3Error as error:
                 if error.code != "NoSuchBucket":
                     raise
@@ -243,6 +263,11 @@ class S3Store:
                 try:
                     self._client.make_bucket(bucket_name=self._bucket, location=self._place.region)
                 except S3Error as refusal:
+                    if refusal.code == "AccessDenied":
+                        raise StoreRefused(
+                            f"the object store {self._shown} does not allow these keys to create "
+                            "the bucket, which does not exist: create it or check SPRAWL_S3_BUCKET"
+                        ) from refusal
                     # Another node made it in between.
                     if refusal.code != "BucketAlreadyOwnedByYou":
                         raise
@@ -311,6 +336,7 @@ class S3Store:
             except S3Error as error:
                 if error.code == "InvalidRange":
                     return b""
+                self._check_hidden_absence(key, error)
                 raise
             with _released(response):
                 _require_range(response, start, length)
@@ -324,7 +350,7 @@ class S3Store:
         require_key(key)
 
         def head() -> ObjectInfo:
-            found = self._client.stat_object(bucket_name=self._bucket, object_name=key)
+            found = self._stat(key)
             modified_ns = (
                 int(found.last_modified.timestamp() * SECOND_NS) if found.last_modified else 0
             )
@@ -368,50 +394,41 @@ class S3Store:
             self._call(f"delete {key}", deadline, delete)
 
     def uploads(self, prefix: str, deadline: Deadline) -> list[Upload]:
-        """Unfinished uploads in parts, whoever began them."""
-
-        def ask() -> list[Upload]:
-            # The client has these calls for its own use only; its plain names are kept by a test.
-            try:
-                found = self._client._list_multipart_uploads(  # noqa: SLF001
-                    self._bucket, prefix=prefix
-                )
-            except S3Error as error:
-                if error.code == "NotImplemented":
-                    return []
-                raise
-            return [
-                Upload(
-                    entry.object_name,
-                    entry.upload_id or "",
-                    int(entry.initiated_time.timestamp() * SECOND_NS)
-                    if entry.initiated_time
-                    else 0,
-                )
-                for entry in found.uploads
-            ]
-
-        return self._call("list unfinished uploads", deadline, ask)
+        """Return no uploads: each object is a single PUT, which leaves nothing behind if it fails."""
+        del prefix, deadline
+        return []
 
     def abort(self, upload: Upload, deadline: Deadline) -> None:
-        """Aborts one."""
-
-        def abort() -> None:
-            self._client._abort_multipart_upload(  # noqa: SLF001
-                self._bucket, upload.key, upload.upload_id
-            )
-
-        with contextlib.suppress(ObjectNotFound):
-            self._call("abort an upload", deadline, abort)
+        """Do nothing: a multipart upload in the bucket belongs to another program."""
 
     def close(self) -> None:
         """Closes the connections."""
         self._pool.clear()
 
+    def _stat(self, key: str) -> Object:
+        try:
+            return self._client.stat_object(bucket_name=self._bucket, object_name=key)
+        except S3Error as error:
+            self._check_hidden_absence(key, error)
+            raise
+
+    def _check_hidden_absence(self, key: str, error: S3Error) -> None:
+        """Raise ObjectNotFound if a 403 stands for a missing key.
+
+        S3 can respond with 403 instead of 404 to a caller that may not list the whole bucket.
+        """
+        if error.code == "AccessDenied":
+            listed = self._client.list_objects(bucket_name=self._bucket, prefix=key, recursive=True)
+            first = next(listed, None)
+            if first is None or first.object_name != key:
+                raise ObjectNotFound(f"object {key} does not exist at {self._shown}") from error
+
     def _require_absent(self, key: str) -> None:
         """Asks before a body is sent: a server that refuses early resets its answer away."""
         try:
-            self._client.stat_object(bucket_name=self._bucket, object_name=key)
+            self._stat(key)
+        except ObjectNotFound:
+            return
         except S3Error as error:
             if error.code in _ABSENT_CODES:
                 return
@@ -446,6 +463,8 @@ class S3Store:
                 if not may_pass or (needs_listener and _has_no_listener(error)):
                     raise why from error
                 why.__cause__ = error
+            except StoreUnreachable as error:
+                why = error  # from the credentials endpoint
             except _Short as error:
                 why = ObjectDamaged(f"the object store {self._shown} cannot {what}: {error}")
             except _OutOfTime:
@@ -460,11 +479,9 @@ class S3Store:
         """The error of ours, and whether trying again may help."""
         here = f"the object store {self._shown}"
         if isinstance(error, S3Error):
-            return self._refusal(what, here, error)
-        if isinstance(error, InvalidResponseError):
-            status = error._code  # noqa: SLF001 # it has no other name
-        elif isinstance(error, ServerError):
-            status = error.status_code
+            return self._signing_error(here, error) or self._refusal(what, here, error)
+        if isinstance(error, InvalidResponseError | ServerError):
+            status = self._attempt.status
         else:
             how = " by https" if isinstance(error, SSLError) else ""
             return StoreUnreachable(f"{here} cannot be reached{how}: {self._plain(error)}"), True
@@ -479,6 +496,27 @@ class S3Store:
             return StoreUnreachable(detail), True
         return StoreRefused(detail), False
 
+    def _signing_error(self, here: str, error: S3Error) -> tuple[SprawlError, bool] | None:
+        """Translate an error about the credentials or the region; return None for any other."""
+        code = error.code
+        if code in _REGION_CODES:
+            actual = error.response.headers.get("x-amz-bucket-region")
+            reason = f"the bucket is in {actual}" if actual else error.message or code
+            detail = f"rejected region {self._place.region} ({self._scrubbed(reason)}): set SPRAWL_S3_REGION"
+        elif code not in _KEY_CODES | _EXPIRED_CODES:
+            return None
+        elif self._role:
+            self._role.invalidate()
+            detail = f"rejected the role's credentials ({code})"
+        elif code in _EXPIRED_CODES:
+            detail = "rejected the expired session token: restart with a new one, or use a role"
+        else:
+            detail = (
+                f"does not accept the keys ({code}): look at MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
+            )
+            detail += ", and the session token" if self._place.session_token else ""
+        return StoreRefused(f"{here} {detail}"), bool(self._role) and code in _EXPIRED_CODES
+
     def _refusal(self, what: str, here: str, error: S3Error) -> tuple[SprawlError, bool]:
         code = error.code or ""
         status = error.response.status
@@ -488,12 +526,6 @@ class S3Store:
             return ObjectExists(f"{here} cannot {what}: it exists"), False
         if code == "NoSuchBucket":
             return StoreRefused(f"{here} is gone: it has no bucket {self._bucket}"), False
-        if code in _KEY_CODES:
-            detail = (
-                f"{here} does not accept the keys ({code}): "
-                f"look at MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
-            )
-            return StoreRefused(detail), False
         if code in ("AccessDenied", "AllAccessDisabled"):
             return StoreRefused(f"{here} does not allow these keys to {what}"), False
         if code == "RequestTimeTooSkewed":
@@ -527,9 +559,14 @@ class S3Store:
         return self._scrubbed(text or type(reason).__name__)
 
     def _scrubbed(self, text: str) -> str:
-        for secret in (self._place.secret_key, self._place.access_key):
+        static = self._place.session_token, self._place.secret_key, self._place.access_key
+        for secret in self._role.secrets if self._role else static:
             text = text.replace(secret, "***") if secret else text
         return " ".join(text.split())[:_MESSAGE_CHARS_MAX]
+
+
+def _ca_file() -> str:
+    return os.environ.get("SSL_CERT_FILE") or certifi.where()
 
 
 def _has_no_listener(error: Exception) -> bool:

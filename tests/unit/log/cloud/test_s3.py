@@ -330,14 +330,27 @@ def test_connections_go_back_after_faults(store: S3Store, proxy: S3Proxy) -> Non
                 continue
 
 
-def test_unfinished_uploads_are_found_and_aborted(minio_place: StorePlace, store: S3Store) -> None:
-    upload_id = store._client._create_multipart_upload(store._bucket, "half", {})
-    found = store.uploads("half", soon())
-    assert [(upload.key, upload.upload_id) for upload in found] == [("half", upload_id)]
-    assert found[0].begun_ns > 0
-    store.abort(found[0], soon())
-    store.abort(found[0], soon())
-    assert store.uploads("half", soon()) == []
+def test_no_request_uses_the_multipart_api(store: S3Store, proxy: S3Proxy) -> None:
+    store.put("large", bytes(6 << 20), soon())
+    assert store.uploads("", soon()) == []
+    assert not [path for _, path in proxy.requests if "upload" in path]
+
+
+def test_403_for_a_missing_key_is_not_found(store: S3Store, proxy: S3Proxy) -> None:
+    for method in ("GET", "HEAD"):
+        proxy.add(Rule(status(403, "AccessDenied"), method=method, path=r"[^?]*/a/.*", count=None))
+    for call in (store.get, store.head):
+        with pytest.raises(ObjectNotFound):
+            call(KEY[:-1], soon())
+        with pytest.raises(StoreRefused):
+            call(KEY, soon())
+    assert store.put("a/new", b"x", soon(), create_only=True).size_bytes == 1
+
+
+def test_a_wrong_region_names_the_right_one(store: S3Store, proxy: S3Proxy) -> None:
+    proxy.add(Rule(status(301, "PermanentRedirect", "x-amz-bucket-region: eu-west-1\r\n")))
+    with pytest.raises(StoreRefused, match=r"is in eu-west-1\): set SPRAWL_S3_REGION"):
+        store.prepare(soon())
 
 
 def test_puts_of_all_threads_share_the_bandwidth() -> None:

@@ -1,0 +1,151 @@
+"""A restore from the bucket returns topics and subscriptions as they last were."""
+
+import json
+
+import httpx
+import pytest
+
+from sprawl.log.cloud.metadata import METADATA_KEY, decode_snapshot
+from tests.cluster.conftest import ask, payloads, publish, unrefused, until, until_all_vote
+from tests.cluster.test_cloud_replicas import move, restore
+from tests.contract.test_cloud_tier import minio_place, to_cloud
+from tests.contract.test_cloud_tier import settings_of as s3_settings
+from tests.contract.test_tier_restore import restored, tier
+from tests.contract.tier_calls import partition
+from tests.faults.bucket import settings_of
+from tests.unit.log.cloud.credentials_server import credentials_server, restricted_credentials
+
+__all__ = ["minio_place"]  # fixture
+
+
+def call(node, method, path, **body):
+    url = f"{node.url}/v1/{path}"
+    response = unrefused(lambda: httpx.request(method, url, json=body or None, timeout=60))
+    assert response.is_success, response.text
+    return response
+
+
+def topics(node):
+    names = [topic["name"] for topic in ask(node, "/v1/topics")["topics"]]
+    details = {name: ask(node, f"/v1/topics/{name}") for name in names}
+    for topic in details.values():
+        del topic["config"]["replicas"]  # derived from the size of the cluster
+    return {name: (topic["topic_id"], topic["config"]) for name, topic in details.items()}
+
+
+def wait_for_snapshot(objects, topic):
+    def has_topic():
+        snapshots = [decode_snapshot(path.read_bytes()) for path in objects.rglob(METADATA_KEY)]
+        return any(r.endswith(topic.encode()) for s in snapshots for r in s.topics.values())
+
+    until(has_topic)
+
+
+def start_restored(nodes, name, objects):
+    node = nodes.make(name, **settings_of(objects))
+    restore(node)
+    node.start()
+    return node
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_topic_changes_after_the_last_upload_are_restored(nodes, tmp_path, size):
+    objects = tmp_path / "objects"
+    node = nodes.start("first", **settings_of(objects))
+    peers = [nodes.start(f"peer{n}", node, **settings_of(objects)) for n in range(1, size)]
+    if peers:
+        until_all_vote([node, *peers])
+    for name in ("a", "deleted", "reused"):
+        assert publish(node, name, "old").is_success
+    move(node, objects, 3)
+    if peers:
+        # The next coordinator has to take over the snapshot.
+        assert node.stop() == 0
+        node = peers[-1]
+    call(node, "PUT", "topics/a", partitions=4, ttl_s=86_400)
+    call(node, "DELETE", "topics/deleted")
+    call(node, "DELETE", "topics/reused")
+    call(node, "PUT", "topics/reused", partitions=2)
+    call(node, "PUT", "topics/empty", partitions=3)
+    wait_for_snapshot(objects, "empty")
+    expected = topics(node)
+    assert set(expected) == {"a", "reused", "empty"}
+    for running in peers or [node]:
+        running.kill()
+
+    node = start_restored(nodes, "restored", objects)
+    assert topics(node) == expected
+    assert (payloads(node, "a"), payloads(node, "reused")) == (["old"], [])
+    call(node, "POST", "topics/deleted:undelete")
+    assert payloads(node, "deleted") == ["old"]
+
+
+def test_subscriptions_are_restored_and_do_not_count_the_offset_jump(nodes, tmp_path):
+    objects = tmp_path / "objects"
+    node = nodes.start("first", **settings_of(objects))
+    call(node, "PUT", "topics/a", partitions=4, ttl_s=3600, retention={"count": 100})
+    call(node, "PUT", "subscriptions/removed", topics=["a"])
+    assert publish(node, "a", "uploaded").is_success
+    move(node, objects, 1)
+    call(node, "DELETE", "subscriptions/removed")
+    call(node, "PUT", "subscriptions/work", topics=["a"], **{"from": "earliest"})
+    assert publish(node, "a", "never uploaded").is_success
+    call(node, "PUT", "subscriptions/ahead", topics=["a"], **{"from": "latest"})
+    assert node.stop() == 0
+
+    node = start_restored(nodes, "restored", objects)
+    assert httpx.get(f"{node.url}/v1/subscriptions/removed").status_code == 404
+    assert publish(node, "a", "new").is_success
+    for name, expected in (("work", {"uploaded", "new"}), ("ahead", {"new"})):
+        assert ask(node, f"/v1/subscriptions/{name}")["backlog"] <= 2  # an upper estimate
+        pulled = set()
+        while pulled != expected:
+            page = call(node, "POST", f"subscriptions/{name}:pull", max=9, wait_s=10).json()
+            assert page["messages"] or page.get("gaps")
+            pulled |= {message["payload"] for message in page["messages"]}
+        assert ask(node, f"/v1/subscriptions/{name}")["lost"] == 0
+
+
+def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):
+    objects = tmp_path / "objects"
+    node = nodes.start("first", **settings_of(objects))
+    for payload in "xyz":
+        assert publish(node, "a", payload).is_success
+    move(node, objects, 3)
+    call(node, "PUT", "topics/a", retention={"count": 1})
+    until(lambda: payloads(node, "a") == ["z"])
+    call(node, "PUT", "topics/a", retention={"count": 100})
+    assert node.stop() == 0
+    assert payloads(start_restored(nodes, "restored", objects), "a") == ["z"]
+
+
+@pytest.mark.long
+def test_repeated_restores_without_segments_do_not_reuse_offsets(nodes, tmp_path):
+    objects = tmp_path / "objects"
+    node = nodes.start("first", **settings_of(objects))
+    for name in ("second", "third"):
+        assert publish(node, "a", "never uploaded").is_success
+        call(node, "PUT", f"topics/{name}", partitions=1)
+        wait_for_snapshot(objects, name)
+        end = partition(node, "a")["high_offset"]
+        node.kill()
+        node = start_restored(nodes, name, objects)
+        assert partition(node, "a")["high_offset"] > end
+
+
+@pytest.mark.long
+@pytest.mark.needs("minio")
+def test_node_and_cli_work_with_a_role_and_the_minimal_policy(nodes, tmp_path, minio_place):
+    keys = restricted_credentials(minio_place, minio_place.bucket)
+    with credentials_server(keys, tmp_path) as server:
+        settings = s3_settings(minio_place.shown, minio_place.bucket) | server.variables("oidc")
+        node = nodes.start("first", **settings)
+        assert publish(node, "a", "kept").is_success
+        to_cloud(node, "a")
+        assert node.stop() == 0
+        assert "degraded" not in node.log.read_text()
+        assert json.loads(tier(settings, "verify").stdout)["faults"] == 0
+        node = nodes.make("restored", **settings)
+        assert restored(settings, node.directory, node.bind_port)["metadata"]
+        node.start()
+        assert payloads(node, "a") == ["kept"]
