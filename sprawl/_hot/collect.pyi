@@ -60,12 +60,12 @@ class Collector(Generic[_B]):
     def publish_nowait(
         self,
         topic: str,
-        data: bytes,
+        data: bytes | str,
         *,
-        key: bytes | None = None,
+        key: bytes | str | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
         idempotency_key: str | None = None,
     ) -> Delivery:
-        """Takes one message and returns at once; nothing is sent yet."""
+        """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""

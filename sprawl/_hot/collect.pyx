@@ -1,14 +1,13 @@
 # cython: language_level=3, freethreading_compatible=True
-"""The client's collecting of messages into batches: what runs once per published message.
+"""The per-message fast path of the client's producer.
 
-In: messages, one call each. Out: records in the open batch of their topic, and a ``Delivery``. Everything that
-happens once per batch is the business of the subclass (``sprawl.client.producer``).
+Work that happens once per batch is left to the subclass in ``sprawl.client.producer``.
 """
 
 import asyncio
 
 cdef class Collected:
-    """What a batch collects: its records, their bytes, and how many of its parts are unanswered."""
+    """A batch's records, their size in bytes, and the number of its parts that are pending."""
 
     cdef readonly str topic
     cdef readonly long long timestamp_ms
@@ -25,10 +24,9 @@ cdef class Collected:
 
 
 cdef class Delivery:
-    """The future of one published message: await it for the receipt.
+    """The pending result of one published message. Await it for the receipt.
 
-    It costs two references; waiting is shared by all messages of a batch. Cancelling a waiter does not take the
-    message back.
+    Cancelling the wait does not cancel the publish.
     """
 
     cdef Collected batch
@@ -44,16 +42,16 @@ cdef class Delivery:
         return self.result()
 
     def done(self):
-        """Whether the node has answered, or the message has failed."""
+        """Return whether the message has been acknowledged or has failed."""
         return not self.batch.open_count
 
     def exception(self):
-        """The error of a message that is done and failed. Raises InvalidStateError before."""
+        """Return the error, or None on success. Raise ``InvalidStateError`` while pending."""
         outcome = self.outcome()
         return outcome if isinstance(outcome, Exception) else None
 
     def result(self):
-        """The receipt of a message that is done. Raises its SprawlError, or InvalidStateError."""
+        """Return the receipt or raise the message's error. Raise ``InvalidStateError`` while pending."""
         outcome = self.outcome()
         if isinstance(outcome, Exception):
             # Messages that failed together share the error, and each raise adds to its traceback.
@@ -61,19 +59,19 @@ cdef class Delivery:
         return outcome
 
     def add_done_callback(self, callback):
-        """Calls ``callback(delivery)`` from the loop once the message is done."""
+        """Call ``callback(delivery)`` from the loop once the message is done."""
         self.batch.call(callback, self)
 
     cdef object outcome(self):
         if self.batch.open_count:
-            raise asyncio.InvalidStateError("the message has no answer yet")
+            raise asyncio.InvalidStateError("the message is still pending")
         return self.batch.result_of(self.index)
 
 
 cdef class Collector:
     """Collects messages; the subclass begins, ends and sends batches.
 
-    ``open`` maps topics to the batches being collected, ``room`` is how many more messages may be unanswered.
+    ``open`` maps topics to the batches being collected, ``room`` is how many more messages may be pending.
     """
 
     cdef public dict open
@@ -104,11 +102,10 @@ cdef class Collector:
         ttl_s=None,
         idempotency_key=None,
     ):
-        """Takes one message and returns at once; nothing is sent yet.
+        """Buffer one message without waiting and return its ``Delivery``.
 
-        Raises QueueFull when ``max_in_flight`` is reached (with ``on_full="drop"`` the delivery fails with it
-        instead; with ``"block"`` use ``publish``, which waits), TooLarge, InvalidRequest, Closed. The message's
-        timestamp is the time at which its batch was begun.
+        Arguments and exceptions are those of ``Producer.publish``, except that this method also raises
+        ``QueueFull`` at ``max_in_flight`` when ``on_full`` is ``"block"``.
         """
         cdef Collected batch
         cdef Py_ssize_t size
@@ -117,6 +114,8 @@ cdef class Collector:
         cdef object extra = None
         if type(data) is not bytes:
             data = self.as_bytes(data)
+        if key is not None and type(key) is not bytes:
+            key = self.as_bytes(key, "key")
         if headers or content_type or ttl_s or idempotency_key is not None:
             extra = self.extra_of(headers, content_type, ttl_s, idempotency_key)
         if self.room <= 0:

@@ -1,48 +1,77 @@
-"""The loop on which the client without a loop works.
-
-In: coroutines from any thread. Out: their results. Invariant: what runs here is touched from other
-threads only through ``call`` and ``soon``.
-"""
+"""The event loop thread behind the synchronous client."""
 
 import asyncio
+import concurrent.futures
 import threading
+import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
 import uvloop
 
+from sprawl.client import forking
 from sprawl.errors import Closed
 
 _T = TypeVar("_T")
 
 
+def _run(loop: asyncio.AbstractEventLoop) -> None:
+    # Leaving the runner cancels the remaining tasks, which wakes the threads that wait for them.
+    with asyncio.Runner(loop_factory=lambda: loop):
+        loop.run_forever()
+
+
 class BackgroundLoop:
-    """A private loop in its own thread, made with it."""
+    """A private event loop in a daemon thread. A forked child starts its own on first use."""
 
     def __init__(self) -> None:
-        self._loop = uvloop.new_event_loop()
-        self._thread = threading.Thread(target=self._run, name="sprawl client", daemon=True)
-        self._thread.start()
+        self.is_stopped = False
+        # Reentrant, because a signal handler may call the client.
+        self._lock = threading.RLock()
+        self._loop: asyncio.AbstractEventLoop | None = self._start()
+        forking.register(self)
 
-    def _run(self) -> None:
-        asyncio.set_event_loop(self._loop)
-        self._loop.run_forever()
-        self._loop.close()
+    def _start(self) -> asyncio.AbstractEventLoop:
+        loop = uvloop.new_event_loop()
+        self._thread = threading.Thread(
+            target=_run, args=(loop,), name="sprawl client", daemon=True
+        )
+        self._thread.start()
+        self._finalizer = weakref.finalize(self, loop.call_soon_threadsafe, loop.stop)
+        self._finalizer.atexit = False  # The flush at exit needs the loop.
+        return loop
+
+    def _ensure_started(self) -> asyncio.AbstractEventLoop:
+        if self.is_stopped:
+            raise Closed("the client is closed")
+        if self._loop is None:
+            self._loop = self._start()
+        return self._loop
+
+    def reset_after_fork(self) -> None:
+        """Forget the parent's loop, whose thread does not exist in the child."""
+        self._finalizer.detach()
+        self._lock = threading.RLock()
+        self._loop = None
 
     def call(self, work: Coroutine[Any, Any, _T]) -> _T:
-        """The result of ``work``; an interrupt here cancels it there."""
-        if self._loop.is_closed() or not self._thread.is_alive():
-            work.close()
-            raise Closed("the client is closed")
-        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        """Run ``work`` on the loop and return its result. An interrupt cancels it."""
+        with self._lock:
+            if self.is_stopped:
+                work.close()
+            future = asyncio.run_coroutine_threadsafe(work, self._ensure_started())
         try:
             return future.result()
+        except concurrent.futures.CancelledError:
+            error = Closed("the client was closed during the call")
+            error.may_be_done = True
+            raise error from None
         except BaseException:
             future.cancel()
             raise
 
     def next(self, source: AsyncIterator[_T]) -> _T | None:
-        """What comes next of ``source``; None at its end."""
+        """Return the next item of ``source``, or None when it is exhausted."""
 
         async def step() -> _T | None:
             return await anext(source, None)
@@ -50,16 +79,21 @@ class BackgroundLoop:
         return self.call(step())
 
     def each(self, source: AsyncIterator[_T]) -> Iterator[_T]:
-        """All that comes of ``source``, as it is asked for."""
+        """Iterate lazily over ``source``."""
         while (item := self.next(source)) is not None:
             yield item
 
     def soon(self, callback: Callable[[], None]) -> None:
-        """Calls ``callback`` in the loop's thread."""
-        self._loop.call_soon_threadsafe(callback)
+        """Schedule ``callback`` on the loop's thread."""
+        with self._lock:
+            self._ensure_started().call_soon_threadsafe(callback)
 
     def stop(self) -> None:
-        """Ends loop and thread."""
-        if self._thread.is_alive():
-            self._loop.call_soon_threadsafe(self._loop.stop)
+        """Stop the loop and join its thread. Calls in progress raise ``Closed``."""
+        with self._lock:
+            self.is_stopped = True
+            loop, self._loop = self._loop, None
+        if loop is not None:
+            self._finalizer.detach()
+            loop.call_soon_threadsafe(loop.stop)
             self._thread.join()

@@ -49,15 +49,44 @@ class Placed(NamedTuple):
 class Part:
     """The records of one batch that go to one partition (None: the node chooses)."""
 
-    __slots__ = ("batch", "partition", "records", "result", "trace")
+    __slots__ = ("batch", "moved", "partition", "records", "result", "trace")
 
     def __init__(self, batch: "Batch", records: list[Record], partition: int) -> None:
         self.batch: Final = batch
         self.partition: Final = partition
         self.records: Final = records
+        # After a split: the new part and position of each record.
+        self.moved: list[tuple[Part, int]] | None = None
         self.result: Placed | SprawlError | None = None
         self.trace: TracebackType | None = None
         """Where the error comes from, without those who raised it again."""
+
+    def split_by_key(self, partition_of: Callable[[bytes | None], int]) -> list["Part"]:
+        """Replace this part with one part per partition."""
+        parts: dict[int, Part] = {}
+        self.moved = []
+        for record in self.records:
+            partition = partition_of(record[0])
+            part = parts.get(partition)
+            if part is None:
+                part = parts[partition] = Part(self.batch, [], partition)
+            self.moved.append((part, len(part.records)))
+            part.records.append(record)
+        return self._replace_with(list(parts.values()))
+
+    def split_by_count(self, count: int) -> list["Part"]:
+        """Replace this part with consecutive parts of at most ``count`` records."""
+        parts = [
+            Part(self.batch, self.records[start : start + count], self.partition)
+            for start in range(0, len(self.records), count)
+        ]
+        self.moved = [(part, n) for part in parts for n in range(len(part.records))]
+        return self._replace_with(parts)
+
+    def _replace_with(self, parts: list["Part"]) -> list["Part"]:
+        self.batch.parts += parts
+        self.batch.open_count += len(parts) - 1
+        return parts
 
     def settle(self, result: Placed | SprawlError) -> None:
         """Ends the part; the last part of a batch ends the batch."""
@@ -71,12 +100,11 @@ class Part:
 class Batch(Collected):
     """Messages of one topic, collected and sent together."""
 
-    __slots__ = ("_callbacks", "_on_done", "_waiters", "parts", "places")
+    __slots__ = ("_callbacks", "_on_done", "_waiters", "parts")
 
     def __init__(self, topic: str, timestamp_ms: int, on_done: Callable[["Batch"], None]) -> None:
         super().__init__(topic, timestamp_ms)
         self.parts: list[Part] = []
-        self.places: list[tuple[int, int]] | None = None
         self._on_done = on_done
         self._waiters: list[asyncio.Future[None]] = []
         self._callbacks: list[tuple[Callable[[Delivery], object], Delivery]] = []
@@ -94,24 +122,9 @@ class Batch(Collected):
 
     def divide(self, partition_of: Callable[[bytes | None], int] | None) -> list[Part]:
         """Makes the parts: one per partition that ``partition_of`` names, or one of everything for the only one."""
-        if partition_of is None:
-            # By its number: more may come, and what is on its way has to stay before what follows.
-            self.parts = [Part(self, self.records, 0)]
-        else:
-            found: dict[int, Part] = {}
-            numbers: dict[int, int] = {}
-            self.places = []
-            for record in self.records:
-                partition = partition_of(record[0])
-                part = found.get(partition)
-                if part is None:
-                    part = found[partition] = Part(self, [], partition)
-                    numbers[partition] = len(numbers)
-                self.places.append((numbers[partition], len(part.records)))
-                part.records.append(record)
-            self.parts = list(found.values())
-        self.open_count = len(self.parts)
-        return self.parts
+        root = Part(self, self.records, 0)
+        self.parts = [root]
+        return [root] if partition_of is None else root.split_by_key(partition_of)
 
     def part_settled(self) -> None:
         """Counts one result down; wakes everybody after the last."""
@@ -135,8 +148,8 @@ class Batch(Collected):
 
     def result_of(self, index: int) -> Receipt | SprawlError:
         """What became of the message at ``index`` of a batch that is done."""
-        number, position = (0, index) if self.places is None else self.places[index]
-        result = self.parts[number].result
+        part, position = self._locate(index)
+        result = part.result
         if not isinstance(result, Placed):
             assert result is not None
             return result
@@ -144,7 +157,13 @@ class Batch(Collected):
 
     def trace_of(self, index: int) -> TracebackType | None:
         """The traceback that the error of the message at ``index`` came with."""
-        return self.parts[0 if self.places is None else self.places[index][0]].trace
+        return self._locate(index)[0].trace
+
+    def _locate(self, index: int) -> tuple[Part, int]:
+        part = self.parts[0]
+        while part.moved is not None:
+            part, index = part.moved[index]
+        return part, index
 
     def wait(self) -> "asyncio.Future[None]":
         """A future of the caller's own (it may be cancelled) that ends with the batch."""

@@ -38,7 +38,12 @@ PRODUCER_LINGER_MS: Final = 5.0
 # Seconds a producer tries one batch before its deliveries fail.
 PRODUCER_TIMEOUT_S: Final = 120.0
 # Seconds the count of a topic's partitions is trusted.
+PARTITIONS_AGE_S_MIN: Final = 1.0
 PARTITIONS_AGE_S_MAX: Final = 30.0
+# Time to flush producers when the client closes, its loop shuts down or the process exits.
+SHUTDOWN_FLUSH_S: Final = 10.0
+# Interval at which a reader checks whether a deleted topic exists again.
+DELETED_POLL_S: Final = 0.5
 # Publishes of a client before it asks who leads what; until then any node passes them on.
 LEADERS_CALLS_MIN: Final = 16
 # Seconds between two looks at who leads what, and after one of them was lost.

@@ -10,12 +10,14 @@ that nothing was done.
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
-from sprawl.client import bounds
+from sprawl.client import bounds, forking
 from sprawl.client.address import Address, parse_all
 from sprawl.client.http import Request, Response
 from sprawl.client.leaders import Leaders
+from sprawl.client.loop_state import LoopState
 from sprawl.client.pool import Pool, is_hop_error
 from sprawl.client.problem import error_of
 from sprawl.client.retry import Retry
@@ -36,40 +38,60 @@ class Caller:
         self.retry = retry
         self.rng: Final = rng
         self.answer_timeout_s: Final = answer_timeout_s
-        self._pools = [Pool(address) for address in parse_all(urls)]
-        self._leaders: Final = Leaders(self.call, lambda: self.pool.address)
+        self.addresses: Final[tuple[Address, ...]] = parse_all(urls)
+        self.is_closing = False
+        self.is_closed = False
+        self._states: dict[asyncio.AbstractEventLoop, LoopState] = {}
         self._at = 0
-        self._is_closed = False
+        forking.register(self)
+
+    def reset_after_fork(self) -> None:
+        """Forget the parent's connections and idempotency keys."""
+        self._states = {}
 
     @property
-    def addresses(self) -> tuple[Address, ...]:
-        """Every node, in the order given."""
-        return tuple(pool.address for pool in self._pools)
+    def state(self) -> LoopState:
+        """The state for the running loop, created on first use."""
+        if self.is_closed:
+            raise Closed("the client is closed")
+        loop = asyncio.get_running_loop()
+        state = self._states.get(loop)
+        if state is None:
+            for other in list(self._states):
+                if other.is_closed():
+                    self._states.pop(other, None)
+            state = self._states[loop] = LoopState(
+                [Pool(address) for address in self.addresses],
+                Leaders(self.call, lambda: self.pool.address),
+                on_closed=lambda: self._states.pop(loop, None),
+            )
+        return state
 
     @property
     def pool(self) -> Pool:
-        """The node that is asked first."""
-        if self._is_closed:
-            raise Closed("the client is closed")
-        return self._pools[self._at]
+        """The pool of the preferred node."""
+        return self.state.pools[self._at]
 
     def pool_for(self, topic: str, partition: int) -> Pool:
         """The node that leads the partition, where that is known; else the one that is asked first."""
-        first = self.pool
-        return self._leaders.pool(topic, partition) or first
+        state = self.state
+        return state.leaders.pool(topic, partition) or state.pools[self._at]
 
     def wait_s(self, pool: Pool, answer_timeout_s: float) -> float:
         """How long an answer of a node is waited for: of a leader that fell silent the others know soon."""
-        is_given = pool in self._pools
-        return answer_timeout_s if is_given else min(answer_timeout_s, bounds.LEADER_TIMEOUT_S)
+        if pool.is_discovered:
+            return min(answer_timeout_s, bounds.LEADER_TIMEOUT_S)
+        return answer_timeout_s
 
     def leave(self, pool: Pool) -> None:
         """Asks another node from now on."""
-        if pool is self._pools[self._at]:
-            self._at = (self._at + 1) % len(self._pools)
-        elif pool not in self._pools:
+        if self.is_closed:
+            return
+        if pool is self.pool:
+            self._at = (self._at + 1) % len(self.addresses)
+        elif pool.is_discovered:
             pool.drop_idle()
-            self._leaders.leave()
+            self.state.leaders.leave()
 
     async def call(
         self,
@@ -130,10 +152,10 @@ class Caller:
                 else:
                     hops = 0
                 wait_s = 0.0
-                if hops % len(self._pools) == 0:
+                if hops % len(self.addresses) == 0:
                     tries += 1
                     wait_s = retry.wait_s(tries, error, self.rng)
-                if self._is_closed or not error.retryable or tries >= retry.tries_max:
+                if self.is_closed or not error.retryable or tries >= retry.tries_max:
                     raise
                 if loop.time() + wait_s >= deadline_s:
                     raise
@@ -144,7 +166,20 @@ class Caller:
 
     def close(self) -> None:
         """Closes every connection; calls in progress fail."""
-        self._is_closed = True
-        self._leaders.close()
-        for pool in self._pools:
-            pool.close()
+        self.is_closed = True
+        for loop, state in self._states.copy().items():
+            with suppress(RuntimeError):  # The loop is already closed.
+                loop.call_soon_threadsafe(state.close)
+
+    async def aclose(self) -> None:
+        """Finish pending work on the running loop, then close every connection."""
+        if self.is_closed:
+            return
+        self.is_closing = True
+        state = self.state
+        try:
+            await state.release_resources()
+        finally:
+            state.close()
+            self.close()
+        await asyncio.sleep(0)  # Transports close on the next loop iteration.

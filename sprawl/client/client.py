@@ -5,14 +5,14 @@ In: urls. Out: receipts, readers, producers. Invariant: everything opened here e
 
 import asyncio
 import random
-import secrets
-import weakref
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Self, Unpack
 
 import msgspec
 
+from sprawl._hot.collect import Delivery
 from sprawl.client import bounds
 from sprawl.client.address import Address
 from sprawl.client.caller import Caller
@@ -20,14 +20,21 @@ from sprawl.client.http import Request
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.partitions import Partitions
 from sprawl.client.producer import OnFull, Producer
-from sprawl.client.publish import batch_receipts, fits_headers, publish_request, receipt_of
+from sprawl.client.publish import (
+    batch_receipts,
+    fits_headers,
+    prepare_batch,
+    publish_request,
+    receipt_of,
+)
 from sprawl.client.reader import OnGap, Reader
 from sprawl.client.retry import Retry
 from sprawl.client.routing import partition_of
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
 from sprawl.client.topics import Topics
-from sprawl.errors import BadAnswer, InvalidRequest
+from sprawl.client.validation import to_bytes
+from sprawl.errors import BadAnswer, InvalidRequest, SprawlError
 
 
 class Client:
@@ -50,15 +57,20 @@ class Client:
             urls,
             retry=Retry(tries_max=tries_max, timeout_s=timeout_s),
             answer_timeout_s=answer_timeout_s,
-            rng=rng or random.Random(secrets.randbits(128)),  # noqa: S311 - jitter and ids
+            rng=rng or random.SystemRandom(),
         )
         self._partitions = Partitions(self._caller)
-        self._producers: weakref.WeakSet[Producer] = weakref.WeakSet()
-        self._batchers: dict[str | None, Producer] = {}
-        self._readers: weakref.WeakSet[Reader] = weakref.WeakSet()
-        self._subscriptions: weakref.WeakSet[Subscription] = weakref.WeakSet()
-        self._key_prefix = secrets.token_urlsafe(12)
-        self._keys_count = 0
+        self._batchers: dict[tuple[asyncio.AbstractEventLoop, str | None], Producer] = {}
+
+    def __reduce__(self) -> tuple[partial[Self], tuple[list[str]]]:
+        """Pickle the settings only, so that a client can be passed to another process."""
+        create = partial(
+            type(self),
+            timeout_s=self._caller.retry.timeout_s,
+            tries_max=self._caller.retry.tries_max,
+            answer_timeout_s=self._caller.answer_timeout_s,
+        )
+        return create, ([address.url for address in self.addresses],)
 
     @property
     def addresses(self) -> tuple[Address, ...]:
@@ -97,21 +109,40 @@ class Client:
         added in between. Raises SprawlError; ``outcome`` says whether the message may be stored all the same.
         """
         outgoing = Outgoing(
-            data=_bytes_of(data),
-            key=None if key is None else _bytes_of(key),
+            data=to_bytes(data),
+            key=None if key is None else to_bytes(key, "key"),
             headers=headers,
             content_type=content_type,
             ttl_s=ttl_s,
-            idempotency_key=idempotency_key or self._next_key(),
+            idempotency_key=idempotency_key or self._caller.state.next_idempotency_key(),
         )
-        if partition is None and not fits_headers(outgoing):
-            count = await self._partitions.count(topic)
-            partition = _partition_of(outgoing, count)
+        if partition is not None or fits_headers(outgoing):
+            return await self._publish(topic, outgoing, durability, partition, if_match)
+        # The message is sent as a record batch, so the client has to choose the partition.
+        partition = _partition_of(outgoing, await self._partitions.count(topic))
+        try:
+            return await self._publish(topic, outgoing, durability, partition, if_match)
+        except InvalidRequest:
+            # The topic may have been recreated with fewer partitions.
+            self._partitions.invalidate(topic)
+            if not partition or partition < (count := await self._partitions.count(topic)):
+                raise
+        partition = _partition_of(outgoing, count)
+        return await self._publish(topic, outgoing, durability, partition, if_match)
+
+    async def _publish(
+        self,
+        topic: str,
+        message: Outgoing,
+        durability: str | None,
+        partition: int | None,
+        if_match: int | None,
+    ) -> Receipt:
         request = publish_request(
-            topic, outgoing, durability=durability, partition=partition, if_match=if_match
+            topic, message, durability=durability, partition=partition, if_match=if_match
         )
         if partition is None:
-            partition = _partition_of(outgoing, self._partitions.known(topic) or 1)
+            partition = _partition_of(message, self._partitions.last_known(topic))
         leader = self._caller.pool_for(topic, partition)
         return receipt_of(await self._caller.call(request, to=leader), topic)
 
@@ -127,24 +158,37 @@ class Client:
         Messages of one partition keep their order. Raises the first error when any message failed;
         its ``members["results"]`` holds for each message its receipt or its error.
         """
-        outgoing = [m if isinstance(m, Outgoing) else Outgoing(data=_bytes_of(m)) for m in messages]
-        producer = self._batchers.get(durability)
-        if producer is None:
-            producer = self._batchers[durability] = self.producer(durability=durability)
-        deliveries = [
-            await producer.publish(
-                topic,
-                message.data,
-                key=message.key,
-                headers=message.headers,
-                content_type=message.content_type,
-                ttl_s=message.ttl_s,
-                idempotency_key=message.idempotency_key,
-            )
-            for message in outgoing
-        ]
+        producer = self._batcher(durability)
+        deliveries: list[Delivery | SprawlError] = []
+        for message in prepare_batch(messages):
+            try:
+                delivery = await producer.publish(
+                    topic,
+                    message.data,
+                    key=message.key,
+                    headers=message.headers,
+                    content_type=message.content_type,
+                    ttl_s=message.ttl_s,
+                    idempotency_key=message.idempotency_key,
+                )
+            except SprawlError as error:
+                deliveries.append(error)
+            else:
+                deliveries.append(delivery)
         producer.send()
         return await batch_receipts(deliveries)
+
+    def _batcher(self, durability: str | None) -> Producer:
+        """Return the producer that ``publish_batch`` uses on the running loop."""
+        key = (asyncio.get_running_loop(), durability)
+        if key not in self._batchers:
+            for other in list(self._batchers):
+                if other[0].is_closed():
+                    self._batchers.pop(other, None)
+            self._batchers[key] = Producer(
+                self._caller, self._partitions, durability=durability, logs_failures=False
+            )
+        return self._batchers[key]
 
     def producer(
         self,
@@ -157,7 +201,7 @@ class Client:
         compression: str = "none",
     ) -> Producer:
         """A batching producer: ``async with c.producer() as p: p.publish_nowait(topic, data)``."""
-        producer = Producer(
+        return Producer(
             self._caller,
             self._partitions,
             linger_ms=linger_ms,
@@ -167,8 +211,6 @@ class Client:
             durability=durability,
             compression=compression,
         )
-        self._producers.add(producer)
-        return producer
 
     def read(
         self,
@@ -190,7 +232,7 @@ class Client:
         retention removed, LogDamaged for those that a node has lost, after all that came before
         them; ``members["cursor"]`` is the place behind. ``on_gap="skip"`` goes on there by itself.
         """
-        reader = Reader(
+        return Reader(
             self._caller,
             self._partitions,
             topic,
@@ -202,8 +244,6 @@ class Client:
             headers=headers,
             on_gap=on_gap,
         )
-        self._readers.add(reader)
-        return reader
 
     def subscription(
         self,
@@ -219,11 +259,7 @@ class Client:
         without, it must exist. ``prefetch``: messages taken at once, and as many again while those
         are handled; 0: one at a time, when it is asked for.
         """
-        subscription = Subscription(
-            self._caller, name, topics=topics, prefetch=prefetch, options=options
-        )
-        self._subscriptions.add(subscription)
-        return subscription
+        return Subscription(self._caller, name, topics=topics, prefetch=prefetch, options=options)
 
     def subscriptions(self) -> Subscriptions:
         """Administration of subscriptions."""
@@ -231,7 +267,7 @@ class Client:
 
     def topics(self) -> Topics:
         """Administration of topics."""
-        return Topics(self._caller)
+        return Topics(self._caller, self._partitions)
 
     async def get(self, path: str) -> object:
         """The decoded JSON of any ``GET`` route of a node, for example ``/v1/node``."""
@@ -257,25 +293,14 @@ class Client:
 
     async def close(self) -> None:
         """Ends producers (unflushed messages fail with ``closed``), readers, subscriptions, connections."""
-        for subscription in list(self._subscriptions):
-            await subscription.close()
-        for producer in list(self._producers):
-            await producer.close()
-        for reader in list(self._readers):
-            await reader.aclose()
-        self._caller.close()
-        await asyncio.sleep(0)  # lets the transports end in this loop
-
-    def _next_key(self) -> str:
-        self._keys_count += 1
-        return f"{self._key_prefix}{self._keys_count:x}"
+        # Any publish_batch call still pending here was cancelled or will raise the failure itself.
+        for (loop, _), batcher in self._batchers.copy().items():
+            if loop is asyncio.get_running_loop():
+                await batcher.close()
+        await self._caller.aclose()
 
 
 def _partition_of(message: Outgoing, count: int) -> int:
     """Where a node puts it; a message without a key goes by its idempotency key."""
     name = str(message.idempotency_key).encode() if message.key is None else message.key
-    return partition_of(_bytes_of(name), count)
-
-
-def _bytes_of(data: bytes | str) -> bytes:
-    return data.encode() if isinstance(data, str) else bytes(data)
+    return partition_of(to_bytes(name), count)

@@ -15,6 +15,7 @@ from sprawl._native import (
     encode_batch,
     topic_id_text,
 )
+from sprawl.client.validation import to_bytes
 from sprawl.errors import InvalidRequest, TooLarge
 
 __all__ = [
@@ -61,6 +62,7 @@ def headers_of(
     """
     found: list[tuple[bytes, bytes]] = []
     if ttl_s:
+        _check_type("ttl_s", ttl_s, int)
         if not 0 < ttl_s <= limits.TTL_S_MAX:
             raise InvalidRequest(
                 f"ttl of {ttl_s} s is outside 0 to {limits.TTL_S_MAX}", code="invalid_parameter"
@@ -75,7 +77,13 @@ def headers_of(
     return found or None
 
 
+def _check_type(name: str, value: object, expected: type) -> None:
+    if not isinstance(value, expected):
+        raise TypeError(f"{name} must be {expected.__name__}, not {type(value).__name__}")
+
+
 def _checked_key(text: str) -> bytes:
+    _check_type("idempotency_key", text, str)
     key = text.encode()
     if not 1 <= len(key) <= limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise InvalidRequest(
@@ -87,6 +95,7 @@ def _checked_key(text: str) -> bytes:
 
 
 def _checked_type(text: str) -> bytes:
+    _check_type("content_type", text, str)
     if not (text.isascii() and text.isprintable()) or not (
         1 <= len(text) <= limits.CONTENT_TYPE_BYTES_MAX
     ):
@@ -101,10 +110,11 @@ def _checked_type(text: str) -> bytes:
 def _checked(headers: Mapping[str, str | bytes]) -> list[tuple[bytes, bytes]]:
     found = []
     for name, value in headers.items():
+        _check_type("header name", name, str)
         raw = name.encode()
         if not raw or (len(raw) == 1 and raw[0] <= _RESERVED_MAX):
             raise InvalidRequest(f"header name {name!r} is reserved", code="invalid_header")
-        found.append((raw, value.encode() if isinstance(value, str) else bytes(value)))
+        found.append((raw, to_bytes(value, "header value")))
     size = sum(len(name) + len(value) for name, value in found)
     if len(found) > limits.RECORD_HEADERS_COUNT_MAX or size > limits.RECORD_HEADERS_BYTES_MAX:
         raise TooLarge(

@@ -8,13 +8,15 @@ Source: RFC 9112, parsed by llhttp (httptools).
 """
 
 import asyncio
+import os
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, cast
 
 import httptools
 
-from sprawl.client import bounds
+from sprawl.client import bounds, forking
 from sprawl.client.address import Address
 from sprawl.errors import BadAnswer, ConnectionFailed, InvalidRequest
 
@@ -84,6 +86,17 @@ class Connection(asyncio.Protocol):
         self._is_flush_due = False
         self._is_reusable = True
 
+    def reset_after_fork(self) -> None:
+        """Release the child's copy of the socket, so the node notices when the parent closes it."""
+        transport, self._transport = self._transport, None
+        was_open, self.is_open = self.is_open, False
+        if transport is None or not was_open or transport.is_closing():
+            return
+        if (socket := transport.get_extra_info("socket")) is not None:
+            # The inherited transport still refers to the descriptor, so keep its number in use.
+            with suppress(OSError), open(os.devnull, "rb") as null:  # noqa: PTH123
+                os.dup2(null.fileno(), socket.fileno(), inheritable=False)
+
     @property
     def pending_count(self) -> int:
         """Requests without an answer."""
@@ -115,6 +128,8 @@ class Connection(asyncio.Protocol):
 
     def close(self) -> None:
         """Ends the connection now; unanswered requests fail with ``connection_lost``."""
+        if self._loop.is_closed():
+            return
         if self._transport is not None:
             self._transport.abort()
         self._end(self._lost("closed"))
@@ -224,4 +239,5 @@ async def connect(address: Address) -> Connection:
         ) from error
     except OSError as error:
         raise ConnectionFailed(f"no connection to {address.url}: {error}") from error
+    forking.register(connection)
     return connection

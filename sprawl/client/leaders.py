@@ -50,6 +50,8 @@ _WHO: Final = Request("GET", "/v1/cluster")
 class _LeaderPool(Pool):
     """Connections to a node of one cluster: at its address may be another one by the time that one is opened."""
 
+    is_discovered = True
+
     def __init__(self, address: Address, cluster_id: str) -> None:
         super().__init__(address)
         self._cluster_id: Final = cluster_id

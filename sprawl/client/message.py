@@ -34,8 +34,8 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """One message to publish, when it is more than bytes. ``ttl_s`` 0: the topic's default."""
 
-    data: bytes
-    key: bytes | None = None
+    data: bytes | str
+    key: bytes | str | None = None
     headers: Mapping[str, str | bytes] | None = None
     content_type: str | None = None
     ttl_s: int | None = None

@@ -18,6 +18,9 @@ from sprawl.errors import BadAnswer, Closed, SprawlError, Timeout
 class Pool:
     """Connections to ``address``, opened when needed."""
 
+    # True for a leader found in cluster metadata, False for a configured URL.
+    is_discovered = False
+
     def __init__(self, address: Address) -> None:
         self.address: Final = address
         self._shared: list[Connection] = []
@@ -76,7 +79,11 @@ class Pool:
 
     async def open(self) -> Connection:
         """One more connection. Raises ConnectionFailed."""
-        return await connect(self.address)
+        connection = await connect(self.address)
+        if self._is_closed:
+            connection.close()
+        self._check_open()
+        return connection
 
     def drop_idle(self) -> None:
         """Closes the connections that nobody uses: the node may not be there any more."""

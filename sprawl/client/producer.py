@@ -1,66 +1,47 @@
-"""The batching producer: many messages, few requests.
+"""The batching producer.
 
-In: messages, one call each. Out: a ``Delivery`` per message. Invariants: messages of one partition
-are stored in the order of their calls, each once; at most ``max_in_flight`` are unanswered; nothing
-is dropped without an error on its delivery. A batch leaves after ``linger_ms`` or when it is full.
+Messages of a partition are stored once each, in call order. At most ``max_in_flight`` messages are
+pending. A failure is set on the message's ``Delivery``, and is raised by ``flush`` or logged.
 """
 
 import asyncio
+import logging
 import time
-from collections import deque
-from collections.abc import Coroutine, Mapping
-from dataclasses import replace
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Final, Literal, Self
 
 from sprawl import limits
 from sprawl._hot.collect import Collector, Delivery
-from sprawl.client import bounds
+from sprawl.client import bounds, forking
 from sprawl.client.batch import Batch
 from sprawl.client.caller import Caller
 from sprawl.client.codec import CODECS, headers_of
-from sprawl.client.lane import Lane
+from sprawl.client.dispatcher import Dispatcher
+from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.partitions import Partitions
-from sprawl.client.routing import partition_of
-from sprawl.errors import Closed, InvalidRequest, QueueFull, SprawlError, TooLarge
+from sprawl.client.validation import check_payload, metadata_size, to_bytes
+from sprawl.errors import Closed, InvalidRequest, QueueFull, SprawlError
 
 OnFull = Literal["block", "raise", "drop"]
 
-# Lanes that hold a connection at once; more wait for their turn.
-_BUSY_LANES_MAX: Final = 64
+_log: Final = logging.getLogger(__name__)
+_invalid: Final = partial(InvalidRequest, code="invalid_parameter")
 
-
-def _ignore(batch: Batch) -> None:
-    """A refused message was never in flight."""
-
-
-def _bytes_of(data: object) -> bytes:
-    if isinstance(data, str):
-        return data.encode()
-    if isinstance(data, bytes | bytearray | memoryview):
-        return bytes(data)
-    raise TypeError(f"data is {type(data).__name__}, it takes bytes")
-
-
-def _checked_bytes(key: bytes | None, extra: list[tuple[bytes, bytes]] | None) -> int:
-    """Bytes of key and headers. Raises TooLarge, TypeError."""
-    size = 0
-    if key is not None:
-        if not isinstance(key, bytes):
-            raise TypeError(f"key is {type(key).__name__}, it takes bytes")
-        size = len(key)
-        if size > limits.KEY_BYTES_MAX:
-            raise TooLarge(f"key of {size} bytes exceeds {limits.KEY_BYTES_MAX}")
-    for name, value in extra or ():
-        size += len(name) + len(value) + 8
-    return size
+# Minimum time between two warnings about failed messages.
+_WARNING_INTERVAL_S: Final = 10.0
 
 
 class Producer(Collector[Batch]):
-    """Collects messages into batches; made by ``Client.producer`` and used by ``async with``.
+    """Collects messages into batches. Create one with ``Client.producer``.
 
-    Leaving the block flushes; leaving it by an exception gives up what is unanswered (its
-    deliveries fail with ``closed``).
+    Leaving an ``async with`` block flushes and closes the producer. If an exception leaves the
+    block, the producer is closed without a flush. A producer serves one event loop at a time.
+
+    Attributes:
+        dropped_count: Number of messages dropped because of ``on_full="drop"``.
     """
 
     def __init__(
@@ -68,25 +49,22 @@ class Producer(Collector[Batch]):
         caller: Caller,
         partitions: Partitions,
         *,
-        linger_ms: float,
-        max_batch_bytes: int,
-        max_in_flight: int,
-        on_full: OnFull,
-        durability: str | None,
-        compression: str,
+        linger_ms: float = bounds.PRODUCER_LINGER_MS,
+        max_batch_bytes: int = bounds.PRODUCER_BATCH_BYTES,
+        max_in_flight: int = bounds.PRODUCER_IN_FLIGHT_MAX,
+        on_full: OnFull = "block",
+        durability: str | None = None,
+        compression: str = "none",
+        logs_failures: bool = True,
     ) -> None:
-        if not 1 <= max_batch_bytes <= limits.BATCH_BYTES_MAX // 2 or max_in_flight < 1:
-            raise InvalidRequest(
-                f"max_batch_bytes {max_batch_bytes} is outside 1 to {limits.BATCH_BYTES_MAX // 2}, "
-                f"or max_in_flight {max_in_flight} below 1",
-                code="invalid_parameter",
-            )
-        if compression not in CODECS or on_full not in {"block", "raise", "drop"}:
-            raise InvalidRequest(
-                f'compression "{compression}" is not one of {", ".join(CODECS)}, '
-                f'or on_full "{on_full}" not one of block, raise, drop',
-                code="invalid_parameter",
-            )
+        if not 1 <= max_batch_bytes <= (limit := limits.BATCH_BYTES_MAX // 2):
+            raise _invalid(f"max_batch_bytes must be between 1 and {limit}, not {max_batch_bytes}")
+        if max_in_flight < 1:
+            raise _invalid(f"max_in_flight must be at least 1, not {max_in_flight}")
+        if compression not in CODECS:
+            raise _invalid(f'compression must be one of {", ".join(CODECS)}, not "{compression}"')
+        if on_full not in {"block", "raise", "drop"}:
+            raise _invalid(f'on_full must be one of block, raise, drop, not "{on_full}"')
         super().__init__(
             room=max_in_flight,
             batch_bytes_max=max_batch_bytes,
@@ -95,22 +73,34 @@ class Producer(Collector[Batch]):
         )
         self.dropped_count = 0
         self._caller = caller
-        self._partitions = partitions
         self._linger_s = linger_ms / 1000
         self._in_flight_max = max_in_flight
         self._on_full = on_full
-        self._durability = durability
-        self._codec = CODECS[compression]
-        self._closed: dict[str, deque[Batch]] = {}
-        self._lanes: dict[tuple[str, int], Lane] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._turns = asyncio.Semaphore(_BUSY_LANES_MAX)
-        self._timer: asyncio.TimerHandle | None = None
-        self._waiters: deque[asyncio.Future[None]] = deque()
-        self._first_error: SprawlError | None = None
-        self._sticky = 0
+        self._logs_failures = logs_failures
+        self._new_dispatcher = partial(
+            Dispatcher, caller, partitions, durability=durability, codec=CODECS[compression]
+        )
         self._is_closed = False
-        self._loop = asyncio.get_running_loop()
+        self._reset()
+        forking.register(self)
+        if _running_loop() is not None:
+            self._attach()
+
+    def _reset(self) -> None:
+        self.open = {}
+        self.room = self._in_flight_max
+        self._dispatcher: Dispatcher | None = None
+        self._sealed: dict[Batch, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._waiters: list[asyncio.Future[None]] = []
+        self._first_error: SprawlError | None = None
+        self._flushes_count = 0
+        self._next_warning_s = 0.0
+
+    @property
+    def pending_count(self) -> int:
+        """Number of accepted messages that have neither been acknowledged nor failed."""
+        return self._in_flight_max - self.room
 
     async def __aenter__(self) -> Self:
         return self
@@ -121,28 +111,43 @@ class Producer(Collector[Batch]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if error is None:
-            try:
+        try:
+            if error is None:
                 await self.flush()
-            finally:
-                await self.close()
-        else:
+        finally:
             await self.close()
 
     async def publish(
         self,
         topic: str,
-        data: bytes,
+        data: bytes | str,
         *,
-        key: bytes | None = None,
+        key: bytes | str | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
         idempotency_key: str | None = None,
     ) -> Delivery:
-        """As ``publish_nowait``, but with ``on_full="block"`` it waits for room first.
+        """Buffer one message, first waiting for capacity if ``on_full`` is ``"block"``.
 
-        Returns when the message is queued; await the delivery for its receipt.
+        Args:
+            topic: Topic name.
+            data: Payload. Text is encoded as UTF-8.
+            key: Partitioning key. Messages with the same key keep their order.
+            headers: Application headers.
+            content_type: Media type of the payload.
+            ttl_s: Time to live. None or 0 uses the topic's default.
+            idempotency_key: Deduplicates the message within the topic's deduplication window.
+
+        Returns:
+            A delivery that can be awaited for the receipt.
+
+        Raises:
+            TypeError: The payload, the key or a header is neither bytes nor text.
+            TooLarge: The payload, the key or the headers exceed the limit for all topics.
+            InvalidRequest: An argument is invalid.
+            QueueFull: ``max_in_flight`` is reached and ``on_full`` is ``"raise"``.
+            Closed: The producer or its client is closed.
         """
         if self._on_full == "block":
             await self.ready()
@@ -157,55 +162,148 @@ class Producer(Collector[Batch]):
         )
 
     async def ready(self) -> int:
-        """Waits until there is room; how many messages ``publish_nowait`` takes now."""
+        """Wait until the producer has capacity.
+
+        Returns:
+            The number of messages that ``publish_nowait`` accepts now.
+        """
         while self.room <= 0 and not self._is_closed:
             self.send()
-            await self._wait()
+            self._waiters.append(self._attach().loop.create_future())
+            await self._waiters[-1]
         return self.room
 
-    async def flush(self) -> None:
-        """Sends everything now and waits until every message has its answer.
-
-        After return all of them reached their durability. Raises the first error met since the
-        last flush; each delivery has its own.
-        """
-        self.send()
-        while self.room < self._in_flight_max:
-            await self._wait()
-        error, self._first_error = self._first_error, None
-        if error is not None:
-            raise error
-
-    async def close(self) -> None:
-        """Gives up what is unanswered. Call ``flush`` first to keep it."""
-        if self._is_closed:
-            return
-        self._is_closed = True
+    def send(self) -> None:
+        """Start sending buffered messages without waiting for ``linger_ms`` or for responses."""
+        if self.open:
+            self._attach()
         if self._timer is not None:
             self._timer.cancel()
-        tasks = self._tasks - {asyncio.current_task()}
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        closed = Closed("the producer was closed before the answer")
-        for lane in self._lanes.values():
-            lane.fail(closed)
-        left = [*self.open.values(), *(b for queue in self._closed.values() for b in queue)]
-        self.open.clear()
-        self._closed.clear()
-        for batch in left:
-            batch.fail(closed)
+            self._timer = None
+        for topic in list(self.open):
+            self._seal(topic)
 
-    # --- collecting ---
+    async def flush(self) -> None:
+        """Wait until every message published before this call is acknowledged or has failed.
+
+        Raises:
+            SprawlError: The first failure since the last flush. Each delivery has its own result.
+        """
+        self._flushes_count += 1
+        try:
+            batches = await self._complete_pending()
+        finally:
+            self._flushes_count -= 1
+        first, self._first_error = self._first_error, None
+        # A concurrent flush may already have consumed the first error.
+        for error in (first, *(batch.error for batch in batches)):
+            if error is not None:
+                raise error
+
+    async def close(self) -> None:
+        """Close the producer without flushing it.
+
+        Pending messages fail with ``Closed`` and a warning is logged. Call ``flush`` first to
+        deliver them.
+        """
+        self._is_closed = True
+        await self._abort("the producer was closed")
+
+    # Lifecycle hooks, called by the library.
+
+    def reset_after_fork(self) -> None:
+        """Start empty in a forked child. The parent sends the messages that it buffered."""
+        self._reset()
+
+    async def release_loop(self, timeout_s: float | None = None) -> None:
+        """Flush for a limited time, then fail the messages that are still pending."""
+        if self._dispatcher is None or self._dispatcher.loop is not asyncio.get_running_loop():
+            return
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s or bounds.SHUTDOWN_FLUSH_S):
+                    await self._complete_pending()
+        finally:
+            await self._abort("the client shut down")
+
+    def flush_at_exit(self, timeout_s: float) -> None:
+        """Run ``release_loop`` on the producer's loop if that loop can still run."""
+        if self._dispatcher is None:
+            return
+        loop = self._dispatcher.loop
+        if loop.is_running():
+            flushing = asyncio.run_coroutine_threadsafe(self.release_loop(timeout_s), loop)
+            with suppress(TimeoutError):
+                flushing.result(timeout_s + 1)
+        elif not loop.is_closed():
+            loop.run_until_complete(self.release_loop(timeout_s))
+        self._warn_pending("the process exited")
+
+    def _attach(self) -> Dispatcher:
+        """Return the dispatcher, moving an idle producer to the running loop if necessary."""
+        loop, current = _running_loop(), self._dispatcher
+        if current is not None and not current.loop.is_closed():
+            if loop is current.loop or (loop is None and not current.loop.is_running()):
+                return current
+            if self.pending_count:
+                raise _invalid(
+                    "the producer is in use on another event loop; create one producer per loop"
+                )
+        if loop is None:
+            raise _invalid("no event loop is running; use sprawl.client.sync outside asyncio")
+        error = self._first_error
+        if self.pending_count:
+            self._warn_pending("the event loop was closed")
+            error = Closed("the producer's previous event loop was closed with pending messages")
+            error.may_be_done = True
+        self._reset()
+        self._first_error = error
+        self._caller.state.resources.add(self)
+        self._dispatcher = self._new_dispatcher()
+        return self._dispatcher
+
+    async def _complete_pending(self) -> list[Batch]:
+        self.send()
+        if not self._sealed:
+            return []
+        dispatcher = self._attach()
+        batches = list(self._sealed)
+        await dispatcher.resume()
+        for batch in batches:
+            await batch.wait()
+        return batches
+
+    async def _abort(self, cause: str) -> None:
+        self.send()
+        if self._sealed:
+            dispatcher = self._attach()
+            self._warn_pending(cause)
+            await dispatcher.abort(Closed(f"{cause} before the message was acknowledged"))
+
+    def _warn_pending(self, cause: str) -> None:
+        if self.pending_count and self._logs_failures:
+            _log.warning(
+                "Sprawl producer: %s with %d unacknowledged message(s), which may be lost; "
+                "call flush() to wait for delivery",
+                cause,
+                self.pending_count,
+            )
+
+    # Batching hooks, called by the compiled ``publish_nowait``.
+
+    as_bytes = staticmethod(to_bytes)
+    extra_of = staticmethod(headers_of)
+    checked_bytes = staticmethod(metadata_size)
 
     def begin(self, topic: str) -> Batch:
-        """Opens a batch of ``topic``. Raises Closed."""
-        if self._is_closed:
+        """Open a batch for ``topic`` and start the linger timer."""
+        if self._is_closed or self._caller.is_closing:
             raise Closed("the producer is closed")
-        batch = Batch(topic, time.time_ns() // 1_000_000, self._batch_done)
-        self.open[topic] = batch
+        loop = self._attach().loop
+        batch = self.open[topic] = Batch(topic, time.time_ns() // 1_000_000, self._on_batch_done)
+        UNFLUSHED.add(self)
         if self._timer is None:
-            self._timer = self._loop.call_later(self._linger_s, self.send)
+            self._timer = loop.call_later(self._linger_s, self.send)
         return batch
 
     def add_last(
@@ -215,11 +313,10 @@ class Producer(Collector[Batch]):
         record: tuple[bytes | None, bytes, list[tuple[bytes, bytes]] | None, int],
         size: int,
     ) -> Delivery:
-        """Adds the record that fills its batch, or begins the next one with it."""
-        if len(record[1]) > limits.PAYLOAD_BYTES_MAX:
-            raise TooLarge(f"payload of {len(record[1])} bytes exceeds {limits.PAYLOAD_BYTES_MAX}")
+        """Add a record that fills ``batch``, or start the next batch if it does not fit."""
+        check_payload(record[1])
         if batch.records and batch.bytes_count + size > self.batch_bytes_max:
-            self._close(topic)
+            self._seal(topic)
             batch = self.begin(topic)
         batch.records.append(record)
         batch.bytes_count += size
@@ -227,121 +324,54 @@ class Producer(Collector[Batch]):
         delivery = Delivery(batch, len(batch.records) - 1)
         is_full = len(batch.records) >= limits.BATCH_RECORDS_MAX
         if is_full or batch.bytes_count >= self.batch_bytes_max:
-            self._close(topic)
+            self._seal(topic)
         return delivery
 
-    as_bytes = staticmethod(_bytes_of)
-    extra_of = staticmethod(headers_of)
-    checked_bytes = staticmethod(_checked_bytes)
-
     def refuse(self, topic: str) -> Delivery:
-        """What ``on_full`` says about a message for which there is no room."""
+        """Apply ``on_full`` to a message that exceeds ``max_in_flight``."""
         error = QueueFull(
-            f"{self._in_flight_max} messages are unanswered (max_in_flight); "
-            "await publish() or ready() to wait for room"
+            f"producer queue is full (max_in_flight={self._in_flight_max}); "
+            "await publish() or ready() to wait for capacity"
         )
         if self._on_full != "drop":
             raise error
         self.dropped_count += 1
-        batch = Batch(topic, 0, _ignore)
+        batch = Batch(topic, 0, lambda _: None)
         batch.fail(error)
         return Delivery(batch, 0)
 
-    def send(self) -> None:
-        """Sends what is collected without waiting for more; ``flush`` also awaits the answers."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        for topic in list(self.open):
-            self._close(topic)
-
-    def _close(self, topic: str) -> None:
-        """Hands the open batch of ``topic`` on, behind those that wait for its partition count."""
+    def _seal(self, topic: str) -> None:
+        assert self._dispatcher is not None
         batch = self.open.pop(topic)
-        if not batch.records:
-            return  # its only message was refused
-        waiting = self._closed.get(topic)
-        if waiting is not None:
-            waiting.append(batch)
-            return
-        known = self._partitions.known(topic)
-        if known is not None:
-            self._dispatch(batch, known)
-            return
-        self._closed[topic] = deque([batch])
-        self._start(self._resolve(topic), f"partitions of {topic}")
+        if batch.records:  # Empty if its only message failed validation.
+            self._sealed[batch] = None
+            self._dispatcher.submit(batch)
+        elif not self.open and not self._sealed:
+            UNFLUSHED.discard(self)
 
-    # --- sending ---
-
-    async def _resolve(self, topic: str) -> None:
-        """Asks for the partition count, for as long as a batch is tried, then hands on what waited for it."""
-        retry = replace(
-            self._caller.retry, tries_max=1_000_000, timeout_s=bounds.PRODUCER_TIMEOUT_S
-        )
-        try:
-            count = await self._partitions.count(topic, retry)
-        except SprawlError as error:
-            for batch in self._closed.pop(topic):
-                batch.fail(error)
-            return
-        for batch in self._closed.pop(topic):
-            self._dispatch(batch, count)
-
-    def _dispatch(self, batch: Batch, partitions_count: int) -> None:
-        if partitions_count == 1:
-            parts = batch.divide(None)
-        else:
-            self._sticky = sticky = (self._sticky + 1) % partitions_count
-            parts = batch.divide(
-                lambda key: sticky if key is None else partition_of(key, partitions_count)
-            )
-        for part in parts:
-            lane = self._lane(batch.topic, part.partition)
-            is_idle = lane.is_idle
-            lane.push(part)
-            if is_idle:
-                self._start(lane.run(), f"lane of {batch.topic}")
-
-    def _lane(self, topic: str, partition: int) -> Lane:
-        lane = self._lanes.get((topic, partition))
-        if lane is None:
-            if len(self._lanes) >= limits.PARTITIONS_MAX * 8:
-                self._lanes = {k: lane for k, lane in self._lanes.items() if not lane.is_idle}
-            lane = self._lanes[topic, partition] = Lane(
-                self._caller,
-                topic,
-                partition,
-                durability=self._durability,
-                codec=self._codec,
-                turns=self._turns,
-            )
-        return lane
-
-    def _start(self, work: Coroutine[object, object, None], name: str) -> None:
-        task = self._loop.create_task(work, name=name)
-        self._tasks.add(task)
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: "asyncio.Task[None]") -> None:
-        """A task that died of a defect closes the producer's queue with it, loudly."""
-        self._tasks.discard(task)
-        if not task.cancelled() and (defect := task.exception()) is not None:
-            self._loop.call_exception_handler(
-                {"message": f"{task.get_name()} of a producer failed", "exception": defect}
-            )
-            self._start(self.close(), "close after a defect")
-
-    def _batch_done(self, batch: Batch) -> None:
+    def _on_batch_done(self, batch: Batch) -> None:
+        del self._sealed[batch]
         self.room += len(batch.records)
-        error = batch.error
-        if error is not None and self._first_error is None:
-            self._first_error = error
-        waiters, self._waiters = self._waiters, deque()
+        if not self.open and not self._sealed:
+            UNFLUSHED.discard(self)
+        if (error := batch.error) is not None:
+            self._record_failure(batch.topic, error)
+        waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
 
-    async def _wait(self) -> None:
-        waiter = self._loop.create_future()
-        self._waiters.append(waiter)
-        await waiter
+    def _record_failure(self, topic: str, error: SprawlError) -> None:
+        """Keep the error for ``flush``, and log it in case the application never flushes."""
+        self._first_error = self._first_error or error
+        is_reported = self._flushes_count or (self._is_closed and isinstance(error, Closed))
+        if self._logs_failures and not is_reported and time.monotonic() >= self._next_warning_s:
+            self._next_warning_s = time.monotonic() + _WARNING_INTERVAL_S
+            _log.warning("Sprawl producer: publishing to %r failed: %r", topic, error)
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None

@@ -7,18 +7,19 @@ case) travels as a batch of one record.
 
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
 
 import msgspec
-from xxhash import xxh3_64_intdigest
 
 from sprawl._hot.collect import Delivery
 from sprawl.client.codec import encode_batch, headers_of
 from sprawl.client.http import Request, Response
-from sprawl.client.lane import placed_of
 from sprawl.client.message import Outgoing, Receipt, milliseconds
+from sprawl.client.partition_sender import placed_of
+from sprawl.client.validation import check_payload, to_bytes
 from sprawl.errors import SprawlError, error_for
 
 _NAME: Final = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
@@ -39,6 +40,9 @@ def publish_request(
     does not look into batches. Raises InvalidRequest, TooLarge.
     """
     assert message.idempotency_key is not None
+    data = to_bytes(message.data)
+    key = None if message.key is None else to_bytes(message.key, "key")
+    check_payload(data)
     checked = headers_of(
         message.headers, message.content_type, message.ttl_s, message.idempotency_key
     )
@@ -53,33 +57,30 @@ def publish_request(
     if not fits_headers(message):
         headers.append(("Content-Type", "application/x-sprawl-batch"))
         now_ms = time.time_ns() // 1_000_000
-        # A node tells repeated batches by their producer: one made of the key stands for it.
-        source = f"{topic}\0{message.idempotency_key}".encode()
-        identity = (xxh3_64_intdigest(source) >> 1, 0, 0)
-        body = encode_batch([(message.key, message.data, checked, now_ms)], 0, identity)
+        body = encode_batch([(key, data, checked, now_ms)])
         return Request("POST", target, tuple(headers), body)
     if message.content_type is not None:
         headers.append(("Content-Type", message.content_type))
     if message.key is not None:
-        headers.append(("Sprawl-Key", message.key.decode("ascii")))
+        headers.append(("Sprawl-Key", _text(message.key)))
     if message.ttl_s:
         headers.append(("Sprawl-TTL", str(message.ttl_s)))
     headers.append(("Idempotency-Key", message.idempotency_key))
     for name, value in (message.headers or {}).items():
         headers.append((f"Sprawl-Header-{name}", _text(value)))
-    return Request("POST", target, tuple(headers), message.data)
+    return Request("POST", target, tuple(headers), data)
 
 
 def _text(value: str | bytes) -> str:
-    return value if isinstance(value, str) else value.decode("ascii")
+    return value if isinstance(value, str) else to_bytes(value).decode("ascii")
 
 
 def fits_headers(message: Outgoing) -> bool:
     """Whether key, headers and types survive HTTP's own rules for headers."""
-    values = [message.key] if message.key is not None else []
-    values += [
-        value.encode() if isinstance(value, str) else value
+    values = [
+        to_bytes(value, "header value")
         for value in (
+            message.key,
             message.idempotency_key,
             message.content_type,
             *(message.headers or {}).values(),
@@ -87,9 +88,9 @@ def fits_headers(message: Outgoing) -> bool:
         if value is not None
     ]
     return (
-        message.content_type not in _SPECIAL
+        not (message.content_type or "").lower().startswith(_SPECIAL)
         and all(map(_VALUE.fullmatch, values))
-        and all(map(_NAME.fullmatch, message.headers or ()))
+        and all(_NAME.fullmatch(str(name)) for name in message.headers or ())
     )
 
 
@@ -139,21 +140,42 @@ def receipt_of(response: Response, topic: str) -> Receipt:
     )
 
 
-async def batch_receipts(deliveries: Sequence[Delivery]) -> list[Receipt]:
+def prepare_batch(messages: Iterable[bytes | str | Outgoing]) -> list[Outgoing]:
+    """Check every message's types, so that a ``TypeError`` never leaves a batch half published."""
+    if isinstance(messages, str | bytes | bytearray | memoryview | Mapping | Outgoing):
+        raise TypeError(
+            f"messages must be a list of messages, not {type(messages).__name__}; "
+            "use publish() for a single message"
+        )
+    return [
+        _prepare(m) if isinstance(m, Outgoing) else Outgoing(data=to_bytes(m)) for m in messages
+    ]
+
+
+def _prepare(message: Outgoing) -> Outgoing:
+    with suppress(SprawlError):  # Reported later, as the result of this message alone.
+        headers_of(message.headers, message.content_type, message.ttl_s, message.idempotency_key)
+    key = None if message.key is None else to_bytes(message.key, "key")
+    return msgspec.structs.replace(message, data=to_bytes(message.data), key=key)
+
+
+async def batch_receipts(deliveries: Sequence[Delivery | SprawlError]) -> list[Receipt]:
     """The receipts in order. Raises the first error, with every result in its members."""
     results: list[Receipt | SprawlError] = []
     for delivery in deliveries:
         try:
-            results.append(await delivery)
+            results.append(delivery if isinstance(delivery, SprawlError) else await delivery)
         except SprawlError as error:
             results.append(error)
     first = next((result for result in results if isinstance(result, SprawlError)), None)
     if first is not None:
-        raise error_for(
+        failure = error_for(
             first.code,
             first.detail,
             first.location,
             retry_after_s=first.retry_after_s,
             members={**first.members, "results": results},
-        ) from first
+        )
+        failure.may_be_done = first.may_be_done
+        raise failure from first
     return [result for result in results if isinstance(result, Receipt)]

@@ -8,25 +8,33 @@ One partition is read as stored batches, several (or a pattern) as JSON.
 """
 
 import asyncio
+import logging
 import re
+from collections import deque
 from collections.abc import AsyncIterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final, Literal, NamedTuple, Self
 from urllib.parse import quote, urlencode
 
 import msgspec
 
-from sprawl.client import bounds
+from sprawl.client import bounds, forking
 from sprawl.client.caller import Caller
 from sprawl.client.codec import cursor_decode, decode_batches, topic_id_text
-from sprawl.client.gap import first_offsets, gaps_of, moved, parted
+from sprawl.client.gap import first_offsets, gaps_of, moved, parted, places_of
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Gap, Message, page_of
 from sprawl.client.partitions import Partitions
-from sprawl.errors import BadAnswer, Expired, LogDamaged, SprawlError
+from sprawl.client.topics import Topics
+from sprawl.errors import BadAnswer, Expired, InvalidRequest, LogDamaged, NotFound, SprawlError
 
 OnGap = Literal["raise", "skip"]
 
+_log: Final = logging.getLogger(__name__)
+
+# Longer cursors are sent in a header, because the request line is limited to 8 KiB.
+_QUERY_CURSOR_LENGTH_MAX: Final = 4_000
 _BATCH: Final = "application/x-sprawl-batch"
 _IN_DETAIL: Final = re.compile(r"cursor:([A-Za-z0-9_-]+)")
 
@@ -36,7 +44,7 @@ class _Page(NamedTuple):
     cursor: str
     is_up_to_date: bool
     gaps: list[Gap]
-    error: LogDamaged | None = None
+    error: SprawlError | None = None
     """Raised behind the messages."""
 
 
@@ -65,6 +73,7 @@ class Reader:
         self._caller = caller
         self._partitions = partitions
         self._topic = topic
+        self._is_pattern = "*" in topic or ">" in topic
         self._target = f"/v1/topics/{quote(topic, safe='')}/messages?"
         self._partition = partition
         self._from = from_
@@ -84,16 +93,18 @@ class Reader:
         self._is_binary: bool | None = None
         self._is_placed = False
         self._is_ended = limit == 0
-        self._page: list[Message] = []
-        self._at = 0
-        self._error: LogDamaged | None = None
+        self._is_deleted = False
+        # The synchronous reader pops from other threads, which is safe on a deque.
+        self._page: deque[Message] = deque()
+        self._error: SprawlError | None = None
         self._cursor = from_[7:] if from_.startswith("cursor:") else ""
         self._fetching: asyncio.Task[_Page] | None = None
+        forking.register(self)
 
     @property
     def cursor(self) -> str:
         """Where to go on after the last message handed out; empty before the first page."""
-        left = self._page[self._at :]
+        left = self._page.copy()
         if not left:
             return self._cursor
         return moved(self._cursor, first_offsets(left))
@@ -102,68 +113,85 @@ class Reader:
         return self
 
     async def __anext__(self) -> Message:
-        while self._at >= len(self._page):
+        if not self._page and not await self.fill():
+            raise StopAsyncIteration
+        return self._page.popleft()
+
+    async def fill(self) -> bool:
+        """Wait until a message is buffered, without consuming it.
+
+        Returns:
+            False if the read has ended.
+        """
+        while not self._page:
+            if self._is_ended:
+                return False
             await self._turn_page()
-        message = self._page[self._at]
-        self._at += 1
-        return message
+        return True
 
     def taken(self) -> Message | None:
-        """The next message when it has been read already, None when that takes a request."""
-        if self._at >= len(self._page):
+        """Consume the next buffered message, or return None if there is none."""
+        try:
+            return self._page.popleft()
+        except IndexError:
             return None
-        self._at += 1
-        return self._page[self._at - 1]
 
     async def start(self) -> None:
         """Finds the place to begin: after return, nothing published later is missed.
 
         Without it the first message asked for does this. Raises SprawlError.
         """
-        if not self._is_placed and not self._is_ended:
+        while not self._is_placed and not self._is_ended:
             await self._turn_page()
 
     async def pages(self) -> AsyncIterator[list[Message]]:
         """The same messages a list at a time, as they came: for those who count microseconds."""
-        while True:
-            if self._at >= len(self._page):
-                try:
-                    await self._turn_page()
-                except StopAsyncIteration:
-                    return
-            page, self._at = self._page[self._at :], len(self._page)
-            if page:
-                yield page
+        while await self.fill():
+            page = list(self._page)
+            self._page.clear()
+            yield page
 
     async def aclose(self) -> None:
-        """Ends the reading; the request in progress is given up."""
+        """Stop reading. Tasks that are waiting for a message end their iteration."""
         self._is_ended = True
-        task, self._fetching = self._fetching, None
-        if task is not None:
+        await self.release_loop()
+
+    def reset_after_fork(self) -> None:
+        """Forget the parent's request. The child continues from the same cursor."""
+        self._fetching = None
+
+    async def release_loop(self) -> None:
+        """Cancel the request in progress. The read can continue on another loop."""
+        task = self._fetching
+        if task is not None and task.get_loop() is asyncio.get_running_loop():
+            self._fetching = None
+            self._is_ended = self._is_ended or self._caller.is_closing
             task.cancel()
             await asyncio.wait([task])
 
-    # --- pages ---
-
     async def _turn_page(self) -> None:
-        """Makes the next page the current one. Raises SprawlError, StopAsyncIteration."""
-        if self._is_ended:
-            raise StopAsyncIteration
+        """Wait for the next page and buffer it, unless another task does so first."""
         if self._error is not None:
-            # Whoever asks again reads from the gap on: another node may have what this one lost.
+            # The next call retries from the gap, because another replica may have the data.
             error, self._error = self._error, None
             raise error
-        if self._fetching is None:
+        if self._fetching is None or self._fetching.get_loop() is not asyncio.get_running_loop():
             self._fetch_next()
-        assert self._fetching is not None
-        task, self._fetching = self._fetching, None
-        page = await task
-        self._page, self._at, self._cursor = page.messages, 0, page.cursor
+        task = self._fetching
+        assert task is not None
+        await asyncio.wait([task])
+        if self._fetching is not task:
+            return
+        self._fetching = None
+        if task.cancelled():
+            return
+        page = task.result()
+        messages = page.messages[: self._left]
+        self._page, self._cursor = deque(messages), page.cursor
         if self._left is not None:
-            self._page = page.messages[: self._left]
-            self._left -= len(self._page)
+            self._left -= len(messages)
         is_at_end = page.is_up_to_date and not self._is_following
-        self._is_ended = is_at_end or self._left == 0
+        self._is_ended = self._is_ended or is_at_end or self._left == 0
         self._is_placed = True
         self._error = page.error
         if not self._is_ended and page.error is None:
@@ -171,9 +199,12 @@ class Reader:
 
     def _fetch_next(self) -> None:
         """Asks for the page after the current one while that one is worked on."""
+        self._caller.state.resources.add(self)
         self._fetching = asyncio.get_running_loop().create_task(
             self._fetch(), name=f"read of {self._topic}"
         )
+        # The application may stop before it reaches this page, so mark any error as retrieved.
+        self._fetching.add_done_callback(lambda task: task.cancelled() or task.exception())
 
     async def _fetch(self) -> _Page:
         if self._is_binary is None:
@@ -186,10 +217,52 @@ class Reader:
                 raise
             self.gaps_count += 1
             return _Page([], cursor, is_up_to_date=False, gaps=[])
+        except NotFound as error:
+            if not self._is_placed or error.code != "topic_not_found":
+                raise
+            return await self._on_deleted()
+        except InvalidRequest as error:
+            if not self._is_placed or error.code != "invalid_cursor" or await self._is_same_topic():
+                raise
+            return self._on_recreated()
+        self._is_deleted = False
         if page.gaps and self._on_gap == "raise":
             return self._up_to_gap(page)
         self.gaps_count += len(page.gaps)
         return page
+
+    async def _is_same_topic(self) -> bool:
+        """Return whether the name still refers to the topic that the cursor belongs to."""
+        if self._is_pattern:
+            return True
+        with suppress(NotFound):
+            details = await Topics(self._caller).get(self._topic)
+            return any(topic_id == details.topic_id for topic_id, _ in places_of(self._cursor))
+        return False
+
+    async def _on_deleted(self) -> _Page:
+        """Wait for the topic to return. The cursor is kept, since it is valid after an undelete."""
+        if self._on_gap == "raise" or not self._is_following:
+            raise NotFound(f"topic {self._topic} was deleted", code="topic_not_found")
+        if not self._is_deleted:
+            self._is_deleted = True
+            _log.warning("Topic %s was deleted; waiting for it to be recreated", self._topic)
+        await asyncio.sleep(bounds.DELETED_POLL_S)
+        return _Page([], self._cursor, is_up_to_date=False, gaps=[])
+
+    def _on_recreated(self) -> _Page:
+        """Move to the start of the new topic. Unread messages of the old one count as a gap."""
+        self._from, self._is_binary = "earliest", None
+        error = None
+        if self._on_gap == "raise":
+            error = NotFound(
+                f"topic {self._topic} was deleted and recreated; read the new topic from earliest",
+                code="topic_not_found",
+            )
+        else:
+            self.gaps_count += 1
+            _log.warning("Topic %s was recreated; reading it from the beginning", self._topic)
+        return _Page([], "", is_up_to_date=False, gaps=[], error=error)
 
     def _up_to_gap(self, page: _Page) -> _Page:
         """The messages before the gaps of a page, with the error that names these."""
@@ -202,7 +275,7 @@ class Reader:
         return _Page(messages, cursor, is_up_to_date=False, gaps=[], error=error)
 
     async def _has_one_partition(self) -> bool:
-        if any(sign in self._topic for sign in "*>"):
+        if self._is_pattern:
             return False
         if self._partition is not None:
             return True
@@ -223,18 +296,29 @@ class Reader:
         if self._partition is not None:
             query["partition"] = self._partition
         accept = _BATCH if self._is_binary else "application/json"
+        headers = [("Accept", accept)]
+        if from_.startswith("cursor:") and len(from_) > _QUERY_CURSOR_LENGTH_MAX:
+            del query["from"]
+            headers.append(("Last-Event-ID", from_.removeprefix("cursor:")))
         request = Request(
             "GET",
             self._target + urlencode(query | self._filters, safe=":"),
-            (("Accept", accept),),
+            tuple(headers),
         )
         response = await self._caller.call_alone(
             request, retry=self._retry, answer_timeout_s=wait_s + self._caller.answer_timeout_s
         )
         try:
-            return self._binary(response, from_) if self._is_binary else self._json(response)
+            if not self._is_binary:
+                return self._json(response)
+            if len(places_of(response.headers.get("sprawl-cursor", ""))) == 1:
+                return self._binary(response, from_)
         except (msgspec.DecodeError, ValueError, KeyError, IndexError) as error:
             raise BadAnswer(f"page of {self._topic} not understood: {error}") from error
+        # The topic has grown. Record batches do not name their partition, so read again as JSON.
+        self._is_binary = False
+        self._partitions.invalidate(self._topic)
+        return await self._ask(from_)
 
     def _json(self, response: Response) -> _Page:
         return _Page(*page_of(response.body, self._topic))

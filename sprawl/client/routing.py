@@ -5,7 +5,13 @@ fixed for ever and equal to ``native/core/src/ids.rs`` (held together by ``tests
 Source: XXH3 64.
 """
 
+import re
+from typing import Final
+
 from xxhash import xxh3_64_intdigest
+
+# A topic that is undeleted under a new name stays in the slots of its original name.
+_RESTORED_SUFFIX: Final = re.compile(r"~restored-[a-z2-7]{12}[acegikmoqsuwy246]\Z")
 
 
 def partition_of(key: bytes, partitions_count: int) -> int:
@@ -15,4 +21,6 @@ def partition_of(key: bytes, partitions_count: int) -> int:
 
 def slot_of(topic: str, partition: int) -> int:
     """The slot, 0 to 4095, of a topic's partition: the unit of placement in a cluster."""
+    if "~" in topic:
+        topic = _RESTORED_SUFFIX.sub("", topic)
     return xxh3_64_intdigest(topic.encode() + b"\0" + partition.to_bytes(4, "little")) >> 52

@@ -17,12 +17,12 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from sprawl.client import bounds
+from sprawl.client.ack_batcher import AckBatcher, Effect
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request
 from sprawl.client.lease import Lease, LeasedMessage, reason_of
 from sprawl.client.message import Wire, members_of
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions, path_of
-from sprawl.client.verdicts import Effect, Verdicts
 from sprawl.errors import BadAnswer, Closed, InvalidRequest
 
 
@@ -74,7 +74,7 @@ class Subscription:
         self._prefetch = prefetch
         self._path = path_of(name)
         self._retry = replace(caller.retry, tries_max=1_000_000, timeout_s=bounds.RECONNECT_S_MAX)
-        self._verdicts = Verdicts(caller, self._path, self._retry)
+        self._verdicts = AckBatcher(caller, self._path, self._retry)
         self._leases: WeakValueDictionary[str, Lease] = WeakValueDictionary()
         self._lease_s = 0.0
         self._topic = ""
@@ -86,6 +86,8 @@ class Subscription:
 
     async def __aenter__(self) -> Self:
         """Makes the subscription when it has topics, else finds it. Raises NotFound, Conflict."""
+        if self._is_open:
+            self._verdicts.check_owner()
         known = Subscriptions(self._caller)
         if self._topics is None:
             config = (await known.get(self.name)).config
@@ -98,6 +100,8 @@ class Subscription:
         if not self._is_explicit:
             self._prefetch = 0  # what is taken is settled: no more than somebody waits for
         self._is_open = True
+        self._verdicts.loop = asyncio.get_running_loop()
+        self._caller.state.resources.add(self)
         if self._is_explicit:
             self._keeping = asyncio.get_running_loop().create_task(
                 self._keep(), name=f"leases of {self.name}"
@@ -110,6 +114,8 @@ class Subscription:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if self._verdicts.is_foreign:
+            return  # A forked child must not release its parent's messages.
         try:
             await self.drain()
             # What is left was begun: failed with an exception, else only left.
@@ -127,12 +133,17 @@ class Subscription:
         """Ends it as leaving the block does."""
         await self.__aexit__(None, None, None)
 
+    async def release_loop(self) -> None:
+        """Close the subscription, because leases cannot be extended without the loop."""
+        await self.close()
+
     async def drain(self) -> None:
         """Takes no more: iteration ends, what nobody has begun is given back at once.
 
         Returns when everything said so far is answered, or after ``DRAIN_S_MAX``. Messages that are
         being handled stay with their handlers.
         """
+        self._verdicts.check_owner()
         self._is_open = False
         pulling, self._pulling = self._pulling, None
         if pulling is not None:
@@ -152,6 +163,9 @@ class Subscription:
         Raises NotFound when the subscription is deleted, ConnectionFailed after ``RECONNECT_S_MAX``
         without a node.
         """
+        if self._verdicts.loop is None:
+            raise Closed(f"subscription {self.name} is not open: use async with")
+        self._verdicts.check_owner()
         while self._is_open:
             if not self._page:
                 await self._turn_page()
@@ -163,6 +177,7 @@ class Subscription:
         """Up to ``count`` messages that are there, or come first within ``wait_s``; may be none."""
         if not self._is_open:
             raise Closed(f"subscription {self.name} is not open: use async with")
+        self._verdicts.check_owner()
         now = asyncio.get_running_loop().time
         until_s = now() + wait_s
         while True:

@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import Self, Unpack
 
 from sprawl.client import bounds
+from sprawl.client.ack_batcher import Effect
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.lease import LeasedMessage as AsyncLeasedMessage
 from sprawl.client.message import Message
@@ -21,7 +22,6 @@ from sprawl.client.subscriptions import (
     SubscriptionSummary,
 )
 from sprawl.client.subscriptions import Subscriptions as AsyncSubscriptions
-from sprawl.client.verdicts import Effect
 
 
 class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):

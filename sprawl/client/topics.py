@@ -12,6 +12,7 @@ import msgspec
 
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request, Response
+from sprawl.client.partitions import Partitions
 from sprawl.errors import BadAnswer, NotFound
 
 
@@ -50,6 +51,7 @@ class TopicSummary(msgspec.Struct, frozen=True):
     oldest: str | None = None
     newest: str | None = None
     created: str | None = None
+    deleted: str | None = None
 
 
 class _Page(msgspec.Struct, frozen=True):
@@ -64,7 +66,8 @@ _PAGE = msgspec.json.Decoder(_Page)
 class Topics:
     """The topics of a cluster; made by ``Client.topics``."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, partitions: Partitions | None = None) -> None:
+        self._partitions = partitions or Partitions(caller)
         self._caller = caller
 
     async def put(
@@ -100,17 +103,19 @@ class Topics:
         }
         body = msgspec.json.encode({k: v for k, v in config.items() if v is not None})
         headers = (("Content-Type", "application/json"),)
-        return _details(await self._call(Request("PUT", _path(name), headers, body)))
+        return _details(await self._change(name, Request("PUT", _path(name), headers, body)))
 
     async def get(self, name: str) -> TopicDetails:
         """The topic. Raises NotFound."""
         return _details(await self._call(Request("GET", _path(name))))
 
-    async def list(self, prefix: str = "") -> AsyncIterator[TopicSummary]:
+    async def list(self, prefix: str = "", *, deleted: bool = False) -> AsyncIterator[TopicSummary]:
         """Every topic whose name begins with ``prefix``, in a stable order, page by page."""
         token = ""
         while True:
             query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
+            if deleted:
+                query["deleted"] = "true"
             target = f"/v1/topics?{urlencode(query)}" if query else "/v1/topics"
             response = await self._call(Request("GET", target))
             try:
@@ -126,15 +131,27 @@ class Topics:
     async def delete(self, name: str) -> None:
         """Deletes the topic; ``undelete`` brings it back for a while. Raises NotFound."""
         try:
-            await self._call(Request("DELETE", _path(name)))
+            await self._change(name, Request("DELETE", _path(name)))
         except NotFound as error:
             # Else an earlier try did it, and its answer was lost.
             if error.outcome == "none":
                 raise
 
-    async def undelete(self, name: str) -> TopicDetails:
+    async def undelete(
+        self, name: str, *, topic_id: str | None = None, rename: bool = False
+    ) -> TopicDetails:
         """Brings a deleted topic back. Raises NotFound once its time is over."""
-        return _details(await self._call(Request("POST", f"{_path(name)}:undelete")))
+        query = {} if topic_id is None else {"topic_id": topic_id}
+        if rename:
+            query["rename"] = "true"
+        target = f"{_path(name)}:undelete?{urlencode(query)}".removesuffix("?")
+        return _details(await self._change(name, Request("POST", target)))
+
+    async def _change(self, name: str, request: Request) -> Response:
+        try:
+            return await self._call(request)
+        finally:
+            self._partitions.invalidate(name)
 
     async def _call(self, request: Request) -> Response:
         return await self._caller.call_alone(request)

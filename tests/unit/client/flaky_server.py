@@ -200,16 +200,21 @@ class FlakyServer:
         self, asked: Asked, log: list[tuple[bytes | None, bytes]], partition: int
     ) -> Answer:
         records = decode_batches(asked.body)
-        producer = int.from_bytes(asked.body[43:51], "big", signed=True)
+        producer = int.from_bytes(asked.body[43:53], "big", signed=True)  # id and epoch
         sequence = int.from_bytes(asked.body[53:57], "big", signed=True)
         expected = self._next.get(producer, sequence)
         base, duplicate = len(log), False
-        if producer >= 0 and sequence != expected:
+        key = records[0][6]
+        if key in self._keys:
+            base, duplicate = self._keys[key][1], True
+        elif producer >= 0 and sequence != expected:
             if (producer, sequence) not in self._placed:
                 code = "sequence_gap" if sequence > expected else "sequence_too_old"
                 return problem(409, code, retryable=False)
             base, duplicate = self._placed[producer, sequence][0], True
         else:
+            if key is not None:
+                self._keys[key] = (partition, base)
             self._next[producer] = sequence + len(records)
             self._placed[producer, sequence] = (base, len(records))
             log.extend((record[2], record[3] or b"") for record in records)

@@ -51,10 +51,10 @@ async def test_what_may_be_stored_behind_a_refused_batch_is_not_sent_as_new(
 
 
 async def test_a_refused_batch_fails_alone(node: FlakyServer, client: Client) -> None:
-    node.script.extend([None, problem(413, "too_large")])
+    node.script.extend([None, problem(403, "forbidden")])
     async with client.producer(max_batch_bytes=2_000) as producer:
         deliveries = [producer.publish_nowait("t", value) for value in MANY]
-        with pytest.raises(errors.TooLarge):
+        with pytest.raises(errors.NotAllowed):
             await producer.flush()
     failed = {n for n, delivery in enumerate(deliveries) if delivery.exception()}
     assert 0 < len(failed) < 200
@@ -66,12 +66,12 @@ async def test_messages_that_failed_together_have_short_tracebacks(
     node: FlakyServer, client: Client, partitions: int
 ) -> None:
     node.partitions["t"] = partitions
-    node.script.extend([problem(413, "too_large")] * partitions)
+    node.script.extend([problem(403, "forbidden")] * partitions)
     producer = client.producer()
     deliveries = [producer.publish_nowait("t", b"x", key=b"%d" % n) for n in range(30)]
     frames = []
     for delivery in deliveries:
-        with pytest.raises(errors.TooLarge) as caught:
+        with pytest.raises(errors.NotAllowed) as caught:
             await delivery
         frames.append([entry.name for entry in caught.traceback])
     assert len({tuple(names) for names in frames}) == 1

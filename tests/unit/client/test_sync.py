@@ -72,22 +72,20 @@ def test_threads_may_share_a_client(node: FlakyServer) -> None:
     assert sorted(node.values("t")) == sorted(MANY[:200] * 4)
 
 
-def test_a_refused_message_fails_its_delivery(node: FlakyServer) -> None:
-    with Client(node.url) as client:
-        with client.producer() as producer:
-            delivery = producer.publish_nowait("t", bytes(11 * 1024 * 1024))
-        assert isinstance(delivery.exception(60), errors.TooLarge)
+def test_an_oversize_message_raises_at_the_call(node: FlakyServer) -> None:
+    with Client(node.url) as client, client.producer() as producer, pytest.raises(errors.TooLarge):
+        producer.publish_nowait("t", bytes(11 * 1024 * 1024))
 
 
 def test_messages_that_failed_together_have_short_tracebacks(node: FlakyServer) -> None:
     node.partitions["t"] = 1
-    node.script.append(problem(413, "too_large"))
+    node.script.append(problem(403, "forbidden"))
     with Client(node.url) as client:
         producer = client.producer()
         deliveries = [producer.publish_nowait("t", b"x") for _ in range(30)]
         frames = set()
         for delivery in deliveries:
-            with pytest.raises(errors.TooLarge) as caught:
+            with pytest.raises(errors.NotAllowed) as caught:
                 delivery.result(60)
             frames.add(tuple(entry.name for entry in caught.traceback))
     assert len(frames) == 1
@@ -104,6 +102,7 @@ def test_at_the_bound_it_may_raise_or_drop(node: FlakyServer) -> None:
         raising.publish_nowait("t", b"a")
         with pytest.raises(errors.QueueFull):
             raising.publish_nowait("t", b"b")
+        raising.close()
         dropping.close()
         assert isinstance(first.exception(60), errors.Closed)
 

@@ -1,0 +1,71 @@
+"""The part of a client that belongs to one event loop in one process."""
+
+import asyncio
+import secrets
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+from typing import Final, Protocol
+from weakref import WeakSet
+
+from sprawl.client.leaders import Leaders
+from sprawl.client.pool import Pool
+
+
+class LoopResource(Protocol):
+    """A producer, reader or subscription that runs tasks on a loop."""
+
+    async def release_loop(self) -> None:
+        """Finish pending work on the running loop, while its connections are still open."""
+
+
+class LoopState:
+    """Connections and idempotency keys for the running loop, released when that loop shuts down."""
+
+    def __init__(
+        self, pools: list[Pool], leaders: Leaders, on_closed: Callable[[], object]
+    ) -> None:
+        self.pools: Final = pools
+        self.leaders: Final = leaders
+        self.resources: Final[WeakSet[LoopResource]] = WeakSet()
+        self._on_closed = on_closed
+        self._key_prefix = secrets.token_urlsafe(12)
+        self._keys_count = 0
+        self._is_shutting_down = False
+        # asyncio has no shutdown callback, but asyncio.run() finalizes every suspended async
+        # generator after it has cancelled the tasks and before it closes the loop.
+        self._shutdown_hook = self._close_on_shutdown()
+        with suppress(StopIteration):
+            self._shutdown_hook.asend(None).send(None)
+
+    def next_idempotency_key(self) -> str:
+        """Return a key that no other client, loop or process generates."""
+        self._keys_count += 1
+        return f"{self._key_prefix}{self._keys_count:x}"
+
+    async def release_resources(self) -> None:
+        """Flush producers, stop readers and return leased messages."""
+        await asyncio.gather(*(resource.release_loop() for resource in list(self.resources)))
+
+    def close(self) -> None:
+        """Close every connection. Must be called on the owning loop."""
+        self._close_connections()
+        if not self._is_shutting_down:
+            with suppress(StopAsyncIteration):  # Finish the hook, so the loop does not run it.
+                self._shutdown_hook.asend(None).send(None)
+
+    def _close_connections(self) -> None:
+        self.leaders.close()
+        for pool in self.pools:
+            pool.close()
+        self._on_closed()
+
+    async def _close_on_shutdown(self) -> AsyncGenerator[None, None]:
+        try:
+            yield
+        except GeneratorExit:
+            self._is_shutting_down = True
+            try:
+                await self.release_resources()
+            finally:
+                self._close_connections()
+            await asyncio.sleep(0)  # Transports close on the next loop iteration.

@@ -1,0 +1,376 @@
+"""One producer's way to one partition: batches in order, each stored once.
+
+In: parts of batches, in the order of publishing. Out: their results, in the same order.
+Invariants: a lane has an identity of its own (producer id, sequence from 0) that no other sender
+uses; a batch keeps its sequence through every try, so a repeated one is answered with its first
+place; several batches are in flight only behind one that this connection has seen answered, so a
+lost first batch can never be overtaken; a new identity is taken only when the rest is certainly not
+stored. Source: the idempotent producer of Apache Kafka.
+
+| answer to the oldest batch | what follows |
+|---|---|
+| 2xx | its receipt; the window opens to ``LANE_BATCHES_MAX`` |
+| lost connection, timeout, 5xx, 429 | all unanswered are sent again as they were, after a pause |
+| ``sequence_gap`` | certainly not stored: the rest goes out under a new identity |
+| ``sequence_too_old``, ``producer_fenced`` | the same, unless an earlier try had no answer: then it fails, outcome unknown |
+| anything else | it fails, and so does what an earlier try may have stored; the rest goes out under a new identity |
+"""
+
+import asyncio
+import math
+import secrets
+from collections import deque
+from collections.abc import Awaitable, Callable
+from copy import copy
+from itertools import islice
+from typing import Final
+from urllib.parse import quote
+
+import msgspec
+
+from sprawl.client import bounds
+from sprawl.client.batch import Part, Placed
+from sprawl.client.caller import Caller
+from sprawl.client.codec import IDEMPOTENCY_KEY, encode_batch
+from sprawl.client.http import Connection, Request, Response
+from sprawl.client.message import milliseconds
+from sprawl.client.pool import Pool, is_hop_error
+from sprawl.client.problem import error_of, error_of_members
+from sprawl.errors import BadAnswer, Closed, SprawlError, Timeout
+
+_SEQUENCES: Final = 2**31
+_EPOCH_MAX: Final = 2**15 - 1
+# Errors with which a node rejects a whole batch because of a single record.
+_RECORD_ERRORS: Final = frozenset({"too_large", "idempotency_conflict"})
+
+
+class _Sent:
+    """A part with the bytes it has been given for its identity."""
+
+    __slots__ = ("body", "future", "is_unknown", "part", "since_s")
+
+    def __init__(self, part: Part, since_s: float) -> None:
+        self.part: Final = part
+        self.since_s: Final = since_s
+        self.body: bytes | None = None
+        self.future: asyncio.Future[Response] | None = None
+        self.is_unknown = False
+
+    @property
+    def needs_individual_receipts(self) -> bool:
+        """Whether a duplicate must have been detected by its records' idempotency keys.
+
+        The node then reports only the first offset, and the others need not be consecutive.
+        """
+        records = self.part.records
+        return (
+            len(records) > 1
+            and not self.is_unknown
+            and all(IDEMPOTENCY_KEY in dict(record[2] or ()) for record in records)
+        )
+
+    def settle(self, error: SprawlError) -> None:
+        """Ends it with an error of its own: of other parts other things are known."""
+        own, sent = copy(error), self.future
+        has_answer = sent is None or (sent.done() and not sent.cancelled() and not sent.exception())
+        own.may_be_done = self.is_unknown or not has_answer
+        self.part.settle(own)
+
+
+class PartitionSender:
+    """The batches of one topic's partition."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        topic: str,
+        partition: int,
+        *,
+        durability: str | None,
+        codec: int,
+        turns: asyncio.Semaphore,
+        find_route: Callable[[], Awaitable[Callable[[Part], None] | None]] | None = None,
+    ) -> None:
+        self._find_route = find_route
+        self._caller = caller
+        self._topic = topic
+        self._partition = partition
+        self._codec = codec
+        self._turns = turns
+        self._target = f"/v1/topics/{quote(topic, safe='')}/messages?partition={partition}"
+        headers = [("Content-Type", "application/x-sprawl-batch")]
+        if durability is not None:
+            headers.append(("Sprawl-Durability", durability))
+        self._headers = tuple(headers)
+        self._queue: deque[_Sent] = deque()
+        self._sequence = 0
+        self._producer_id = 0
+        self._epoch = 0
+        self._failures = 0
+        self._take_identity()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing is queued or unanswered."""
+        return not self._queue
+
+    def push(self, part: Part) -> None:
+        """Queues a part behind all others; ``run`` must be running or be started."""
+        self._queue.append(_Sent(part, asyncio.get_running_loop().time()))
+
+    def fail(self, error: SprawlError) -> None:
+        """Ends everything queued."""
+        while self._queue:
+            self._queue.popleft().settle(error)
+
+    async def run(self) -> None:
+        """Sends until nothing is queued."""
+        while self._queue:
+            async with self._turns:
+                error = await self._turn()
+            if error is not None and self._queue:
+                await self._pause(error)
+
+    async def _turn(self) -> SprawlError | None:
+        """One connection's work; the error after which a pause is due."""
+        pool = None
+        try:
+            pool = self._pool()
+            connection = await pool.lend()
+        except SprawlError as error:
+            return self._refused(error, pool)
+        try:
+            await self._send_all(pool, connection)
+        except SprawlError as error:
+            connection.close()
+            return self._refused(error, pool)
+        except asyncio.CancelledError:
+            self._mark_in_flight_unknown()
+            raise
+        finally:
+            for sent in self._queue:
+                sent.future = None
+            pool.give_back(connection)
+        return None
+
+    def _pool(self) -> Pool:
+        return self._caller.pool_for(self._topic, self._partition)
+
+    def _refused(self, error: SprawlError, pool: Pool | None) -> SprawlError:
+        if isinstance(error, Closed):
+            self.fail(error)
+        elif pool is not None and is_hop_error(error):
+            self._caller.leave(pool)
+        return error
+
+    async def _send_all(self, pool: Pool, connection: Connection) -> None:
+        """Keeps a window of batches in flight; returns when nothing is left, or another node is to be asked."""
+        window = 1
+        while self._queue:
+            if self._pool() is pool:
+                self._fill(connection, window)
+            if not self._queue or self._queue[0].future is None:
+                return
+            head = self._queue[0]
+            try:
+                placed = placed_of(await self._answer(head, pool))
+            except SprawlError as error:
+                await self._judge(error, head)
+                window = 1
+                continue
+            self._failures = 0
+            if placed.is_duplicate and head.needs_individual_receipts:
+                await self._drain()
+                self._split_head(1, Timeout("no response to a pipelined batch"))
+            else:
+                self._queue.popleft()
+                head.part.settle(placed)
+            # A duplicate does not prove that the node knows this producer's sequence.
+            window = 1 if placed.is_duplicate else bounds.LANE_BATCHES_MAX
+
+    def _fill(self, connection: Connection, window: int) -> None:
+        """Sends what of the window is not sent yet; a batch that cannot be encoded fails alone."""
+        for sent in list(islice(self._queue, window)):
+            if sent.future is not None:
+                continue
+            try:
+                request = self._request(sent)
+            except SprawlError as error:
+                self._queue.remove(sent)
+                sent.part.settle(error)
+                continue
+            sent.future = connection.send(request)
+            # Of a lost connection only the first error is met; what was behind it is sent again.
+            sent.future.add_done_callback(_seen)
+
+    async def _answer(self, sent: _Sent, pool: Pool) -> Response:
+        assert sent.future is not None
+        timeout_s = self._caller.wait_s(pool, self._caller.answer_timeout_s)
+        try:
+            async with asyncio.timeout(timeout_s):
+                response = await sent.future
+        except TimeoutError as error:
+            raise Timeout(f"no answer to a batch within {timeout_s:g} s") from error
+        return response
+
+    async def _judge(self, error: SprawlError, head: _Sent) -> None:
+        """Applies the table above; raises ``error`` when the connection's work ends with it."""
+        is_numbered = error.code in {"sequence_gap", "sequence_too_old", "producer_fenced"}
+        is_safe = error.code == "sequence_gap" or not head.is_unknown
+        if error.outcome == "unknown":
+            self._mark_in_flight_unknown()
+        if error.retryable or error.outcome == "unknown":
+            raise error
+        await self._drain()
+        if is_numbered and is_safe:
+            self._take_identity()
+        elif error.code in _RECORD_ERRORS and is_safe and len(head.part.records) > 1:
+            self._split_head(math.ceil(len(head.part.records) / 2), error)
+        elif error.code != "invalid_parameter" or not await self._reroute():
+            self._give_up(error)
+
+    def _mark_in_flight_unknown(self) -> None:
+        for sent in self._queue:
+            sent.is_unknown = sent.is_unknown or sent.future is not None
+
+    def _split_head(self, count: int, error: SprawlError) -> None:
+        """Requeue the oldest batch in parts of ``count`` records."""
+        head = self._queue.popleft()
+        parts = head.part.split_by_count(count)
+        self._queue.extendleft(_Sent(part, head.since_s) for part in reversed(parts))
+        self._renumber(error)
+
+    async def _reroute(self) -> bool:
+        """Move the queue to other partitions and return True if this one no longer exists."""
+        route = await self._find_route() if self._find_route and self._partition else None
+        if route is None:
+            return False
+        while self._queue:
+            route(self._queue.popleft().part)
+        self._take_identity()
+        return True
+
+    async def _drain(self) -> None:
+        """Collect the responses to the batches pipelined behind the oldest one.
+
+        A node normally rejects them as out of sequence. If it has no state for this producer, it
+        stores them, and they must not be sent again.
+        """
+        behind = {sent.future: sent for sent in islice(self._queue, 1, None) if sent.future}
+        if behind:
+            await asyncio.wait(behind, timeout=self._caller.answer_timeout_s)
+        for future, sent in behind.items():
+            try:
+                if not future.done():
+                    raise Timeout("no response to a pipelined batch")
+                placed = placed_of(future.result())
+            except SprawlError as error:
+                sent.is_unknown = sent.is_unknown or error.outcome == "unknown"
+            else:
+                if not (placed.is_duplicate and sent.needs_individual_receipts):
+                    self._queue.remove(sent)
+                    sent.part.settle(placed)
+
+    def _take_identity(self, *, keep_id: bool = False) -> None:
+        """Restart at sequence 0 under a new producer id, or under the next epoch of this one."""
+        if keep_id and self._epoch < _EPOCH_MAX:
+            self._epoch += 1
+        else:
+            # A seeded or inherited generator would repeat ids, and nodes would drop the batches.
+            self._producer_id, self._epoch = secrets.randbits(63), 0
+        self._sequence = 0
+        for sent in self._queue:
+            sent.body = None
+            sent.future = None
+            sent.is_unknown = False
+
+    def _request(self, sent: _Sent) -> Request:
+        if sent.body is None:
+            identity = (self._producer_id, self._epoch, self._sequence)
+            sent.body = encode_batch(sent.part.records, self._codec, identity)
+            self._sequence = (self._sequence + len(sent.part.records)) % _SEQUENCES
+        return Request("POST", self._target, self._headers, sent.body)
+
+    async def _pause(self, error: SprawlError) -> None:
+        """Gives up what must be, then waits before the next turn, unless another node is left."""
+        self._failures += 1
+        now_s = asyncio.get_running_loop().time()
+        is_given_up = not error.retryable
+        if now_s - self._queue[0].since_s > bounds.PRODUCER_TIMEOUT_S:
+            is_given_up = True
+        if is_given_up:
+            self._give_up(error, now_s - bounds.PRODUCER_TIMEOUT_S)
+        retry = self._caller.retry
+        if not is_hop_error(error) or self._failures % len(self._caller.addresses) == 0:
+            await asyncio.sleep(retry.wait_s(self._failures, error, self._caller.rng))
+
+    def _give_up(self, error: SprawlError, before_s: float = -math.inf) -> None:
+        """Fails the head, what is too old, and what may have been stored; renumbers the rest."""
+        self._queue.popleft().settle(error)
+        self._renumber(error, before_s)
+
+    def _renumber(self, error: SprawlError, before_s: float = -math.inf) -> None:
+        """Start a new epoch. Fail batches queued before ``before_s`` or possibly already stored."""
+        kept: deque[_Sent] = deque()
+        for sent in self._queue:
+            if sent.is_unknown or sent.since_s < before_s:
+                sent.settle(error)
+            else:
+                kept.append(sent)
+        self._queue = kept
+        self._take_identity(keep_id=True)
+
+
+def _seen(answered: "asyncio.Future[Response]") -> None:
+    """Nobody need ask for its error."""
+    if not answered.cancelled():
+        answered.exception()
+
+
+class _Durability(msgspec.Struct, frozen=True):
+    reached: str
+    replicas: int = 1
+    fsynced: int = 0
+
+
+class _Result(msgspec.Struct, frozen=True):
+    partition: int
+    base_offset: int
+    timestamp: str
+    durability: _Durability
+    id: str = ""
+    duplicate: bool = False
+
+
+class _Results(msgspec.Struct, frozen=True):
+    results: list[msgspec.Raw]
+
+
+_RESULTS = msgspec.json.Decoder(_Results)
+_RESULT = msgspec.json.Decoder(_Result)
+
+
+def placed_of(response: Response) -> Placed:
+    """The one result of a batch's answer. Raises the error it holds, or BadAnswer."""
+    if response.status >= 400:
+        raise error_of(response)
+    try:
+        (raw,) = _RESULTS.decode(response.body).results
+        members = msgspec.json.decode(raw)
+        if "base_offset" not in members:
+            status = members.get("status")
+            raise error_of_members(members, status if isinstance(status, int) else 500)
+        result = _RESULT.decode(raw)
+        timestamp_ms = milliseconds(result.timestamp)
+    except (msgspec.DecodeError, ValueError, TypeError, AttributeError) as error:
+        raise BadAnswer(f"answer to a batch not understood: {error}") from error
+    return Placed(
+        topic_id=result.id.partition("-")[0],
+        partition=result.partition,
+        base_offset=result.base_offset,
+        timestamp_ms=timestamp_ms,
+        reached=result.durability.reached,
+        replicas_count=result.durability.replicas,
+        fsynced_count=result.durability.fsynced,
+        is_duplicate=result.duplicate,
+    )
