@@ -3,14 +3,18 @@
 In: a topic; the payload as argument, as stdin, or as stdin's lines. Out: a receipt per message.
 """
 
+import os
 import sys
 
 import click
 
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option
+from sprawl.cli.ctl.pub_lines import LinePublisher, members_of
 from sprawl.cli.ctl.run import run
-from sprawl.client import Client, Delivery, Receipt
+from sprawl.client import Client, Outgoing
+from sprawl.errors import TooLarge
+from sprawl.limits import PAYLOAD_BYTES_MAX
 
 
 @click.command()
@@ -25,7 +29,7 @@ from sprawl.client import Client, Delivery, Receipt
 @click.option("--id", "name", default=None, help="Idempotency key: stored once.")
 @click.option("--if-match", type=click.IntRange(0), default=None, help="Only after this offset.")
 @click.option("--partition", type=click.IntRange(0), default=None)
-@click.option("--lines", is_flag=True, help="Each line of stdin is a message.")
+@click.option("--lines", is_flag=True, help="Publish each line of stdin as it arrives.")
 @output_option
 def pub(
     topic: str,
@@ -43,17 +47,21 @@ def pub(
     output: str,
 ) -> None:
     """Publish PAYLOAD (or stdin, when it is - or missing) to TOPIC."""
-    fields = dict(header(text) for text in headers)
-    if lines and (payload is not None or name or if_match is not None or partition is not None):
+    fields = {field: os.fsencode(value) for field, value in map(header, headers)}
+    if len(fields) < len(headers):
+        raise click.UsageError("each header name may be given only once")
+    raw_key = None if key is None else os.fsencode(key)
+    if lines and (
+        payload not in {None, "-"} or name or if_match is not None or partition is not None
+    ):
         raise click.UsageError("--lines takes no payload, --id, --if-match or --partition")
 
-    async def one() -> int:
-        data = sys.stdin.buffer.read() if payload in {None, "-"} else str(payload).encode()
+    async def publish_one(data: bytes) -> int:
         async with Client(nodes) as client:
             receipt = await client.publish(
                 topic,
                 data,
-                key=key,
+                key=raw_key,
                 headers=fields,
                 content_type=content_type,
                 ttl_s=ttl,
@@ -65,34 +73,28 @@ def pub(
         out.record(members_of(receipt), output)
         return 0
 
-    async def many() -> int:
-        extra = {"headers": fields, "content_type": content_type, "ttl_s": ttl}
-        encoded_key = None if key is None else key.encode()
-        rows: list[dict[str, object]] = []
-        async with Client(nodes) as client, client.producer(durability=durability) as producer:
-            waiting: list[Delivery] = []
-            for line in sys.stdin.buffer:
-                data = line.rstrip(b"\r\n")
-                waiting.append(await producer.publish(topic, data, key=encoded_key, **extra))  # type: ignore[arg-type]
-                if len(waiting) >= 10_000:
-                    await producer.flush()
-                    rows += _settled(waiting, output)
-            await producer.flush()
-            rows += _settled(waiting, output)
-        if output in {"json", "table"}:
-            out.rows(rows, output)
-        return 0
+    async def publish_lines() -> int:
+        template = Outgoing(
+            data=b"", key=raw_key, headers=fields, content_type=content_type, ttl_s=ttl
+        )
+        async with Client(nodes) as client:
+            producer = client.producer(durability=durability)
+            return await LinePublisher(producer, topic, template, output).run(sys.stdin.fileno())
 
-    run(many() if lines else one())
+    run(publish_lines() if lines else publish_one(_read_payload(payload)))
 
 
-def _settled(waiting: list[Delivery], output: str) -> list[dict[str, object]]:
-    rows = [members_of(delivery.result()) for delivery in waiting]
-    waiting.clear()
-    if output in {"ndjson", "raw"}:
-        out.rows(rows, output)
-        return []
-    return rows
+def _read_payload(argument: str | None) -> bytes:
+    """Return the argument or standard input byte for byte, including any byte order mark."""
+    if argument is not None and argument != "-":
+        return os.fsencode(argument)
+    data = sys.stdin.buffer.read(PAYLOAD_BYTES_MAX + 1)
+    if len(data) > PAYLOAD_BYTES_MAX:
+        raise TooLarge(
+            f"input exceeds the message limit of {PAYLOAD_BYTES_MAX} bytes; "
+            "use --lines to publish each line as a message"
+        )
+    return data
 
 
 def header(text: str) -> tuple[str, str]:
@@ -101,15 +103,3 @@ def header(text: str) -> tuple[str, str]:
     if not sign or not name:
         raise click.UsageError(f'header "{text}" is not NAME=VALUE')
     return name, value
-
-
-def members_of(receipt: Receipt) -> dict[str, object]:
-    """A receipt as a row."""
-    return {
-        "id": receipt.id,
-        "topic": receipt.topic,
-        "partition": receipt.partition,
-        "offset": receipt.offset,
-        "durability": receipt.reached,
-        "duplicate": receipt.is_duplicate,
-    }

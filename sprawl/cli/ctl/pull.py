@@ -45,12 +45,12 @@ def pull(
             given = []
             try:
                 while left and (messages := await jobs.fetch(left, wait)):
+                    given += messages
                     for message in messages:
                         printer.show(message)
                     if ack:
                         await asyncio.gather(*(message.ack() for message in messages))
-                    else:
-                        given += messages
+                        given.clear()
                     left, wait = left - len(messages), 0
             finally:
                 printer.end()

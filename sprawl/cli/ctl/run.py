@@ -5,6 +5,7 @@ the work, which puts away what it made, and ends with 130.
 """
 
 import asyncio
+import logging
 import os
 import signal
 import sys
@@ -26,6 +27,8 @@ class Ended(Exception):
 
 def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
     """Runs ``work`` to its end; ``fast`` on uvloop, where throughput is measured."""
+    # Commands report failed publishes themselves.
+    logging.getLogger("sprawl.client.producer").addHandler(logging.NullHandler())
     factory = None
     if fast:
         import uvloop
@@ -38,13 +41,13 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
     except (KeyboardInterrupt, asyncio.CancelledError):
         raise Ended(exits.INTERRUPTED) from None
     except BrokenPipeError:
-        raise Ended(_leave_pipe()) from None
+        raise Ended(discard_stdout()) from None
     except BaseExceptionGroup as group:
         known = _known(group)
         if known is None:
             raise
         if isinstance(known, BrokenPipeError):
-            raise Ended(_leave_pipe()) from None
+            raise Ended(discard_stdout()) from None
         raise known from None
     if status:
         raise Ended(status)
@@ -71,8 +74,8 @@ def _known(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
     return None
 
 
-def _leave_pipe() -> int:
-    """Whoever read our output has gone; so is stdout, silently."""
+def discard_stdout() -> int:
+    """Discard further output after a broken pipe, and return the exit status for that case."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return exits.OK
 

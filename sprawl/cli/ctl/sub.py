@@ -34,8 +34,8 @@ from sprawl.errors import Expired, LogDamaged
 @click.option(
     "--skip-gaps",
     is_flag=True,
-    help="Go on behind messages that are missing: removed by retention, or lost by a node (as after "
-    "a restore). Without it the read prints what came before them, names them and ends with 1.",
+    help="Continue past expired or lost messages, and follow a topic that is deleted and "
+    "recreated. By default the command reports these and exits with an error.",
 )
 @click.option("--show-cursor", is_flag=True, help="Write the cursor to stderr at the end.")
 @output_option
@@ -112,12 +112,21 @@ def members_of(message: Message) -> dict[str, object]:
     if message.key is not None:
         members |= _text_or_base64("key", "key_base64", message.key)
     if message.raw_headers:
-        members["headers"] = message.headers
+        members["headers"] = {
+            name.decode(errors="backslashreplace"): _header_value(value)
+            for name, value in reversed(message.raw_headers)
+        }
     if message.content_type is not None:
         members["content_type"] = message.content_type
     if isinstance(message, LeasedMessage):
         members["attempt"] = message.attempt
     return members | _text_or_base64("payload", "base64", message.data)
+
+
+def _header_value(value: bytes) -> object:
+    """Return the value as text, or as ``{"base64": ...}`` if it is not UTF-8."""
+    encoded = _text_or_base64("text", "base64", value)
+    return encoded.get("text", encoded)
 
 
 def _text_or_base64(name: str, binary_name: str, data: bytes) -> dict[str, object]:
