@@ -7,6 +7,7 @@ docs/design/node.md.
 """
 
 import asyncio
+import contextlib
 import dataclasses
 import logging
 import os
@@ -162,6 +163,8 @@ class Node:
             if self._rooms.predictor is not None:
                 await self._rooms.predictor.stop()
             if self._rooms.cloud is not None:
+                if drain:
+                    await _seal_for_snapshot(self._rooms)
                 await self._rooms.cloud.stop()
             await self.tasks.stop()
             is_kept = self._rooms.disk is None or await self._rooms.disk.stop()
@@ -336,3 +339,12 @@ def _ids(view: LiveView) -> dict[str, object]:
 
 def _is_loopback(address: str) -> bool:
     return address in _LOOPBACK or address.startswith("127.")
+
+
+async def _seal_for_snapshot(rooms: Rooms, timeout_s: float = 2.0) -> None:
+    """Seal a standalone log, so that the last metadata snapshot has current subscriptions."""
+    if rooms.disk is not None and not rooms.disk.is_replica:
+        # If the disk is full or slow, the snapshot keeps the previously sealed state.
+        with contextlib.suppress(SprawlError, TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await rooms.disk.seal_until_now()

@@ -92,9 +92,6 @@ class MetadataWriter:
         try:
             if not self._is_stopped and self._epoch() is not None:
                 async with asyncio.timeout(_FLUSH_TIMEOUT_S):
-                    if not self._disk.is_replica:
-                        # Subscription records become readable when their window is sealed.
-                        await self._disk.seal_until_now()
                     await self._sync(is_urgent=True)
         except SprawlError as error:
             self._report(error.detail)
@@ -106,6 +103,8 @@ class MetadataWriter:
         async with self._lock:
             epoch = self._epoch()
             if epoch is None or self._is_stopped:
+                # By the time this node may write again, the object or the prefix may have changed.
+                self._uploaded = None
                 return
             snapshot = await asyncio.to_thread(self._capture)
             self._entries_count = len(snapshot.topics) + len(snapshot.subscriptions)
