@@ -3,7 +3,8 @@
 #   kubectl apply -f deploy/kubernetes
 #   kubectl -n sprawl create secret generic sprawl-cluster --from-literal=secret="$(openssl rand -hex 32)"
 #
-# `image` is that of the Dockerfile, wherever your cluster finds it. Begin with another number of nodes: `replicas`.
+# `image` is that of the Dockerfile, wherever your cluster finds it. Raise `replicas` for more nodes.
+# For fewer than three, also remove the missing pods from SPRAWL_CLUSTER_SEEDS.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -106,9 +107,12 @@ spec:
             - { name: SPRAWL_BIND_PORT, value: "7946" }
             - { name: SPRAWL_HTTP_PORT, value: "8080" }
             - { name: SPRAWL_HEALTH_PORT, value: "8081" }
-            # After sprawl-0 lost its volume, start it while another pod is ready, or name all three: docs/operations.md.
+            # Three seeds, so that rescheduled pods find each other while any one of them is down.
             - name: SPRAWL_CLUSTER_SEEDS
-              value: sprawl-0.sprawl.sprawl.svc.cluster.local:7946
+              value: >-
+                sprawl-0.sprawl.sprawl.svc.cluster.local:7946,
+                sprawl-1.sprawl.sprawl.svc.cluster.local:7946,
+                sprawl-2.sprawl.sprawl.svc.cluster.local:7946
             - { name: SPRAWL_DATA_DIR, value: /data }
             - { name: SPRAWL_CLUSTER_SECRET_FILE, value: /secret/cluster }
           lifecycle:
@@ -121,8 +125,6 @@ spec:
             failureThreshold: 720
           readinessProbe:
             httpGet: { path: /ready, port: health }
-            # Name servers may give the old address of sprawl-0 for 30 s. An empty one gets no clients before the others have found it.
-            initialDelaySeconds: 40
             periodSeconds: 2
             timeoutSeconds: 3
           livenessProbe:

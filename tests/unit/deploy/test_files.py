@@ -134,8 +134,9 @@ def test_the_pods_find_each_other() -> None:
             environment[variable["name"]] = variable["value"]
     settings = settings_of(environment)
     name, space = stateful["spec"]["serviceName"], stateful["metadata"]["namespace"]
-    assert settings.seeds == (
-        f"{stateful['metadata']['name']}-0.{name}.{space}.svc.cluster.local:7946",
+    assert settings.seeds == tuple(
+        f"{stateful['metadata']['name']}-{ordinal}.{name}.{space}.svc.cluster.local:7946"
+        for ordinal in range(stateful["spec"]["replicas"])
     )
     assert (settings.bind_addr, settings.advertise_addr) == ("10.1.2.3", "10.1.2.3")
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
