@@ -52,6 +52,8 @@ class ClusterSight:
     cluster_id: str = ""
     term: int = 0
     table: "SlotTable | None" = None
+    pending_replicas: tuple[str, ...] = ()
+    """Nodes that must become replicas before this node first reports ready."""
 
     @property
     def node_ids(self) -> list[str]:

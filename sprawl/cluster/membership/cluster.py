@@ -69,6 +69,7 @@ from sprawl.cluster.membership.quorum import (
     missing_voters,
     unreached,
 )
+from sprawl.cluster.membership.readiness import wait_for_replicas
 from sprawl.cluster.membership.renewal import renew
 from sprawl.cluster.membership.resync import Witnesses, obstacle, refusal
 from sprawl.cluster.moves import Cloud, Moves
@@ -316,6 +317,8 @@ class Cluster:
         # While it looks for a cluster: what it does about a member of one that looks for it.
         self._called: Callable[[str, bool], None] | None = None
         self._forming: Forming | None = None
+        # Nodes that must become replicas before this node first reports ready.
+        self._pending_replicas: set[str] = set()
         # Where another process with this node's id lives, in words.
         self._rival = ""
         # Until it is known that its journal is no old one; and, in words, that it is.
@@ -827,11 +830,13 @@ class Cluster:
                 if isinstance(decision, Serve):
                     if self._control is None:
                         await self._open()
+                    self._pending_replicas = forming.waiting_node_ids
                     return False
                 if isinstance(decision, Refuse):
                     raise StartError(_refusal(records, decision.seed), code="cannot_join")
                 if decision is not None:
                     if await self._join(links, decision):
+                        self._pending_replicas = {self._me.node_id}
                         return True
                     forming.refused(decision.seed)
                     continue
@@ -1013,6 +1018,16 @@ class Cluster:
             self._spawn("cluster.shed", self._log.shed(self._shares))
         if self._balancing is not None:
             self._spawn("cluster.balance", self._balancing.run())
+        if self._pending_replicas:
+            self._spawn("cluster.readiness", self._wait_for_replicas())
+
+    async def _wait_for_replicas(self) -> None:
+        if (replication := self._replication) is not None:
+            await wait_for_replicas(
+                self._pending_replicas, lambda: self._state, lambda: replication.deferred_node_ids
+            )
+        self._pending_replicas = set()
+        self._changed(self._state)
 
     async def _watch(self, links: Links, control: Control) -> None:
         """Tells the others that this node is there; ends it when it is no member any more."""
@@ -1336,6 +1351,7 @@ class Cluster:
             cluster_id=state.cluster_id,
             term=state.term,
             table=state.table,
+            pending_replicas=tuple(sorted(self._pending_replicas)),
         )
 
     # --- Links. ---
@@ -1563,6 +1579,8 @@ class Cluster:
         if not seeds and not self._has_served.is_set():
             return self._introduce_soon(node_id, body)
         if not self._is_serving:
+            if self._forming is not None:
+                self._forming.probed_by(node_id)
             named = self._forming.named if self._forming else frozenset()
             has_records, found = bool(self._records()), tuple(sorted(named))
             return encode(Answer(VERSION, "", seeds, has_records, (self._me,), found))

@@ -72,6 +72,7 @@ class Forming:
     now_ns: int
     was_member: bool = False
     _known: dict[str, _Seed] = field(init=False)
+    _probers: set[str] = field(init=False, default_factory=set)
     _majority_ns: int | None = field(init=False, default=None)
     _patience_ends_ns: int = field(init=False)
     _calls_end_ns: int = field(init=False)
@@ -117,6 +118,20 @@ class Forming:
                 return frozenset()
             ids.add(seed.answer.members[0].node_id)
         return frozenset(ids)
+
+    @property
+    def waiting_node_ids(self) -> set[str]:
+        """The nodes that are expected to join if this node bootstraps the cluster."""
+        answers = [seed.answer for seed in self._others() if seed.answer is not None]
+        seeds = {member.node_id for answer in answers for member in answer.members}
+        # A node that has data of its own never joins.
+        standalone = {m.node_id for answer in answers if answer.has_records for m in answer.members}
+        return (seeds | self._probers) - standalone
+
+    def probed_by(self, node_id: str) -> None:
+        """Record that another node asked this one for a cluster to join."""
+        if len(self._probers) < MEMBERS_COUNT_MAX:
+            self._probers.add(node_id)
 
     def answered(self, seed: str, answer: Answer) -> None:
         """What a seed said."""

@@ -273,6 +273,8 @@ class Replication:
         self._state = ClusterState(node_id)
         # Nodes that have a log with which they can go on as a holder, as far as is known.
         self._ready: set[str] = set()
+        # Nodes that readiness does not wait for: they cannot store this log, or need a snapshot first.
+        self.deferred_node_ids: Final[set[str]] = set()
         # Who got a copy last, and until when it is waited for.
         self._copied_by, self._back_s = "", 0.0
         self._noting: asyncio.Task[None] | None = None
@@ -584,6 +586,7 @@ class Replication:
             if answer == "":
                 able.append(node_id)
             elif answer:
+                self.deferred_node_ids.add(node_id)
                 self._tell(node_id, f"Node {short_id(node_id)} cannot hold slots", answer)
         is_fourth = len(holders) + room[0] > REPLICAS_WANTED_COUNT
         if able and is_fourth and self._state.feature_level < (level := self._level_for(able)):
@@ -692,6 +695,8 @@ class Replication:
         why = await self._held.objection(claim)
         if not why and not self._held.is_replica and not self._held.is_empty:
             why = "its log holds something from before it joined"
+        if why or question == _PREPARE:
+            self.deferred_node_ids.add(self._state.node_id)
         if why:
             return why.encode()
         if question == _RENEW:

@@ -62,6 +62,9 @@ def ready(call: Call) -> Response:
         raise error_for("no_quorum", detail, retry_after_s=1)
     if call.context.peers is not None and (why := call.context.peers.missing_quorum):
         raise error_for("no_quorum", why, retry_after_s=1)
+    if pending := view.cluster.pending_replicas:
+        detail = f"node {view.node_id} is waiting for replication to {', '.join(pending)} to start"
+        raise error_for("starting", detail, retry_after_s=1)
     return json_response({"status": "ready", "node_id": view.node_id})
 
 
