@@ -57,9 +57,9 @@ def settings() -> str:
     )
     heads = ("Flag", "Variables, first wins", "Default", "Unit", "Bounds", "Meaning")
     return (
-        "# Settings\n\nA flag goes before a variable, a variable before the settings file, the file before the default."
-        f" A flag's name without the dash is its member in the file (TOML).\n\n{table(heads, rows)}\n\n"
-        f"Taken for the sake of the original, without effect:\n\n{ignored}\n"
+        "# Settings\n\nSee [configuration.md](../configuration.md) for precedence and value formats."
+        f" A setting's key in the TOML file is its flag without the dash.\n\n{table(heads, rows)}\n\n"
+        f"These legacy variables are accepted but ignored:\n\n{ignored}\n"
     )
 
 

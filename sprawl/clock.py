@@ -5,7 +5,6 @@ commands reads the operating system's clock itself; it is given a ``Clock``. Sou
 Go's ``time.Duration`` text form, which the original's answers and settings use.
 """
 
-import re
 import sys
 import time
 from datetime import UTC, datetime
@@ -15,15 +14,10 @@ SECOND_NS: Final = 1_000_000_000
 
 _UNITS_NS: Final = {
     "ns": 1,
-    "us": 1_000,
     "µs": 1_000,
-    "μs": 1_000,
     "ms": 1_000_000,
-    "s": SECOND_NS,
     "m": 60 * SECOND_NS,
-    "h": 3_600 * SECOND_NS,
 }
-_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 
 
 class Clock(Protocol):
@@ -110,25 +104,6 @@ def go_duration(elapsed_ns: int) -> str:
     if hours or minutes:
         text = f"{minutes}m{text}"
     return f"{hours}h{text}" if hours else text
-
-
-def parse_duration(text: str) -> int:
-    """Nanoseconds of a Go duration (``1m30s``, ``100ms``, ``0``); ValueError when it is not one."""
-    sign, body = (-1, text[1:]) if text.startswith("-") else (1, text.removeprefix("+"))
-    if body == "0":
-        return 0
-    total, end = 0, 0
-    for part in _PART.finditer(body):
-        if part.start() != end:
-            break
-        whole, _, fraction = part[1].partition(".")
-        unit_ns = _UNITS_NS[part[2]]
-        total += int(whole or "0") * unit_ns
-        total += int(fraction or "0") * unit_ns // 10 ** len(fraction)
-        end = part.end()
-    if end == 0 or end != len(body):
-        raise ValueError(f"{text!r} is not a duration such as 300ms, 45s or 1h30m")
-    return sign * total
 
 
 def _decimal(value: int, unit: int) -> str:

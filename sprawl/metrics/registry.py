@@ -171,8 +171,13 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
 
 _SYSTEM: Final[tuple[tuple[str, str, str, str], ...]] = (
     # field of SystemSample, metric name, unit, help
-    ("cpu_percent", "system_cpu_percent", "percent", "processor time used on this machine"),
-    ("memory_ratio", "system_memory_ratio", "ratio", "memory used on this machine"),
+    ("cpu_percent", "system_cpu_percent", "percent", "CPU used, of the cgroup quota or the host"),
+    (
+        "memory_ratio",
+        "system_memory_ratio",
+        "ratio",
+        "memory used, of the cgroup limit or the host",
+    ),
     ("disk_percent", "system_disk_percent", "percent", "disk space used where the data lies"),
     ("network_bytes_per_s", "system_network_bytes_per_second", "", "network bytes per second"),
     (

@@ -19,6 +19,7 @@ import psutil
 from sprawl.errors import SettingsError, StartError
 from sprawl.limits import CLUSTER_SECRET_BYTES_MIN
 from sprawl.settings import Settings
+from sprawl.text import decode_file
 
 if TYPE_CHECKING:
     from sprawl.security import Certificates
@@ -50,7 +51,7 @@ def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
     lines = settings.cluster_secret.splitlines()
     if settings.cluster_secret_file:
         try:
-            text = Path(settings.cluster_secret_file).read_text()
+            text = decode_file(Path(settings.cluster_secret_file).read_bytes())
         except (OSError, UnicodeDecodeError) as error:
             raise StartError(
                 f"cannot read the cluster secret: {error}", code="directory_unreadable"

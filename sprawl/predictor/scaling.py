@@ -19,6 +19,7 @@ from sprawl.limits import SETTINGS_FILE_BYTES_MAX
 from sprawl.metrics.capacity import Capacity
 from sprawl.predictor.advice import Advisor
 from sprawl.predictor.thresholds import Thresholds, Value
+from sprawl.text import decode_file
 
 _log: Final = logging.getLogger("sprawl.predictor")
 _MEGABYTE: Final = 1_000_000
@@ -56,8 +57,8 @@ class Scaling:
         except OSError as error:
             raise Unavailable(f"{self._file} cannot be read: {error.strerror}") from error
         try:
-            members = orjson.loads(data)
-        except orjson.JSONDecodeError as error:
+            members = orjson.loads(decode_file(data))
+        except (orjson.JSONDecodeError, UnicodeDecodeError) as error:
             raise InvalidRequest(f"{self._file}: {error}", code="bad_json") from error
         if not isinstance(members, dict):
             raise InvalidRequest(f"{self._file} holds no JSON object", code="bad_json")

@@ -1,9 +1,7 @@
-"""Settings: from flags, environment, a TOML file and defaults to one frozen record.
+"""Load a node's settings from flags, environment variables, a TOML file and defaults.
 
-In: ``argv``, the environment, the text of a file. Out: ``Settings`` with the origin of every value,
-and what is worth a warning. Invariants: precedence flag > environment > file > default; an empty
-value counts as not given; nothing here touches a socket or starts anything. The one table is in
-``table.py``; the parser, the help, ``-printConfig`` and the reference are derived from it.
+The sources take precedence in that order, and an empty value counts as unset. ``table.py`` defines
+every setting; the parser, the help, ``-printConfig`` and the reference page are derived from it.
 """
 
 from sprawl.settings.kinds import Setting, Value

@@ -1,8 +1,6 @@
-"""One setting as data, and how each kind of value is read from text.
+"""The definition of a setting, and a parser for each kind of value.
 
-In: text of a flag, variable or file member. Out: a typed value inside its bounds. Errors name the
-thing, the bound and the value; the value of a secret never appears in one. Source: Go's ``flag``
-and ``strconv`` for the spellings of booleans and integers.
+An error names the source, the rejected value and what is allowed. It never includes a secret.
 """
 
 import math
@@ -11,17 +9,22 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from sprawl.clock import SECOND_NS, parse_duration
 from sprawl.errors import SettingsError
 from sprawl.limits import NODE_ID_BYTES_MAX, SETTING_BYTES_MAX
+from sprawl.text import BOOLEANS, clean_path, clean_secret, clean_value
+from sprawl.units import parse_bytes, parse_integer, parse_seconds
 
 Value = str | int | float | bool | tuple[str, ...]
 Kind = Literal[
     "text",
+    "path",
     "lines",
     "address",
     "integer",
+    "size",
+    "bandwidth",
     "number",
+    "percentage",
     "boolean",
     "duration",
     "choice",
@@ -30,24 +33,20 @@ Kind = Literal[
     "identity",
 ]
 
-BOOLEANS: Final[Mapping[str, bool]] = {
-    **dict.fromkeys(("1", "t", "T", "true", "TRUE", "True"), True),
-    **dict.fromkeys(("0", "f", "F", "false", "FALSE", "False"), False),
-}
+NOT_A_BOOLEAN: Final = "is not a boolean; use true/false, yes/no, on/off or 1/0"
 CLUSTER_PORT_DEFAULT: Final = 7946
-_DECIMAL: Final = re.compile(r"[+-]?[0-9]+", re.ASCII)
+_CHOICE_ALIASES: Final = {"warn": "warning"}
 _HOST: Final = re.compile(r"[A-Za-z0-9_.:%-]+", re.ASCII)
 _IDENTITY: Final = re.compile(r"[A-Za-z0-9_.:-]+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setting:
-    """One row of the table of settings.
+    """The definition of one setting.
 
-    ``flag`` is the spelling of the original (``bindPort``; kebab and snake case are taken, too), or
-    empty when there is no flag. ``variables`` are in order of preference. ``low`` and ``high`` are
-    inclusive, in ``unit``. ``inert`` says why the setting has no effect in this version, or is
-    empty.
+    ``flag`` is in camel case (``bindPort``), or empty if the setting has no flag. ``variables`` are
+    in order of precedence. ``low`` and ``high`` are inclusive bounds in ``unit``. If the setting
+    has no effect, ``inert`` gives the reason.
     """
 
     name: str
@@ -66,28 +65,39 @@ class Setting:
 
     @property
     def key(self) -> str:
-        """Its name in a settings file, which is also its flag if it has one."""
+        """The key in a settings file, which equals the flag if there is one."""
         return self.flag or camel(self.name)
 
     @property
     def spellings(self) -> tuple[str, ...]:
-        """Every spelling of ``key`` that is taken."""
+        """The accepted spellings of ``key``: camel, kebab and snake case."""
         return tuple(dict.fromkeys((self.key, kebab(self.key), snake(self.key), self.name)))
 
+    def clean(self, text: str) -> str:
+        """Remove stray quotes, whitespace and line endings. An empty result means "unset"."""
+        if self.kind == "lines":
+            # A value of blank lines stays, so that it is rejected instead of disabling a secret.
+            return (clean_secret(text) or text.removesuffix("\r")).replace("\r\n", "\n")
+        if self.secret:
+            return clean_secret(text)
+        return clean_path(text) if self.kind == "path" else clean_value(text)
+
     def parse(self, text: str, source: str) -> Value:
-        """The value of ``text``; SettingsError that begins with ``source`` (``-bindPort``)."""
+        """Clean, parse and validate ``text``, or raise a SettingsError that names ``source``."""
         if len(text.encode("utf-8", "surrogateescape")) > SETTING_BYTES_MAX:
-            raise refused(source, f"its value exceeds setting_bytes_max {SETTING_BYTES_MAX}")
+            raise invalid_setting(
+                source, f"the value exceeds setting_bytes_max {SETTING_BYTES_MAX}"
+            )
         try:
-            value = _PARSERS[self.kind](self, text)
+            value = _PARSERS[self.kind](self, self.clean(text))
         except ValueError as error:
             shown = "the value" if self.secret else repr(text)
-            raise refused(source, f"{shown} {error}") from None
+            raise invalid_setting(source, f"{shown} {error}") from None
         self._check_bounds(value, source)
         return value
 
     def show(self, value: Value) -> str:
-        """The value as it may be printed, in the spelling of a TOML file; secrets are masked."""
+        """Format ``value`` as TOML, masking secrets."""
         if self.secret and value:
             return '"***"'
         if isinstance(value, bool):
@@ -102,14 +112,18 @@ class Setting:
             return
         unit = f" {self.unit}" if self.unit else ""
         if self.low is not None and value < self.low:
-            raise refused(source, f"{value}{unit} is below the minimum {_plain(self.low)}{unit}")
+            raise invalid_setting(
+                source, f"{value}{unit} is below the minimum {_plain(self.low)}{unit}"
+            )
         if self.high is not None and value > self.high:
-            raise refused(source, f"{value}{unit} exceeds the maximum {_plain(self.high)}{unit}")
+            raise invalid_setting(
+                source, f"{value}{unit} exceeds the maximum {_plain(self.high)}{unit}"
+            )
 
 
-def refused(source: str, why: str) -> SettingsError:
-    """A refusal of what ``source`` (a flag, variable or file member) says."""
-    return SettingsError(f"{source}: {why}", location=source)
+def invalid_setting(source: str, reason: str) -> SettingsError:
+    """Build the error for an invalid value from ``source``: a flag, variable or file key."""
+    return SettingsError(f"{source}: {reason}", location=source)
 
 
 def camel(name: str) -> str:
@@ -130,13 +144,13 @@ def snake(name: str) -> str:
 
 def _text(_: Setting, text: str) -> str:
     if any(not c.isprintable() for c in text):
-        raise ValueError("holds a character that cannot be printed")
+        raise ValueError("contains a non-printable character")
     return text
 
 
 def _lines(setting: Setting, text: str) -> str:
     if not text.strip():
-        raise ValueError("holds blank lines alone")
+        raise ValueError("contains only blank lines")
     _text(setting, text.replace("\n", ""))
     return text
 
@@ -144,7 +158,7 @@ def _lines(setting: Setting, text: str) -> str:
 def _address(_: Setting, text: str) -> str:
     host = text.removeprefix("[").removesuffix("]")
     if not _HOST.fullmatch(host) or (":" in host and not _is_ipv6(host)):
-        raise ValueError("is not a host name or an IP address without port")
+        raise ValueError("is not a host name or an IP address (omit the scheme and port)")
     return host
 
 
@@ -152,51 +166,44 @@ def _identity(_: Setting, text: str) -> str:
     if len(text) > NODE_ID_BYTES_MAX:
         raise ValueError(f"is longer than node_id_bytes_max {NODE_ID_BYTES_MAX}")
     if not _IDENTITY.fullmatch(text):
-        raise ValueError("holds more than letters, digits and _ . : -")
+        raise ValueError("may contain only letters, digits and _ . : -")
     return text
-
-
-def _integer(_: Setting, text: str) -> int:
-    try:
-        return int(text) if _DECIMAL.fullmatch(text) else int(text, 0)
-    except ValueError:
-        raise ValueError("is not a whole number") from None
 
 
 def _number(_: Setting, text: str) -> float:
     try:
         value = float(text)
     except ValueError:
-        raise ValueError("is not a number") from None
+        raise ValueError("is not a number such as 80 or 0.5") from None
     if not math.isfinite(value):
         raise ValueError("is not a finite number")
     return value
 
 
 def _boolean(_: Setting, text: str) -> bool:
-    if text not in BOOLEANS:
-        raise ValueError("is not a boolean; use 1, 0, t, f, true or false")
-    return BOOLEANS[text]
-
-
-def _duration(_: Setting, text: str) -> float:
-    if _DECIMAL.fullmatch(text):
-        return int(text)
-    return parse_duration_s(text)
+    if text.lower() not in BOOLEANS:
+        raise ValueError(NOT_A_BOOLEAN)
+    return BOOLEANS[text.lower()]
 
 
 def _choice(setting: Setting, text: str) -> str:
-    if text not in setting.choices:
-        raise ValueError(f"is none of {', '.join(setting.choices)}")
-    return text
+    choice = _CHOICE_ALIASES.get(text.lower(), text.lower())
+    if choice not in setting.choices:
+        raise ValueError(f"is not one of {', '.join(setting.choices)}")
+    return choice
+
+
+def _items(text: str) -> tuple[str, ...]:
+    """Split a list at commas and line breaks."""
+    return tuple(filter(None, map(clean_value, re.split(r"[,\n]", text))))
 
 
 def _seeds(_: Setting, text: str) -> tuple[str, ...]:
-    return tuple(_seed(part.strip()) for part in text.split(",") if part.strip())
+    return tuple(map(_seed, _items(text)))
 
 
 def _seed(text: str) -> str:
-    """``host:port`` in one spelling; a missing port is the default cluster port."""
+    """Normalize a seed to ``host:port``, adding the default cluster port if it has none."""
     if text.count(":") > 1 and not text.startswith("["):
         host, port = text, ""
     else:
@@ -208,14 +215,14 @@ def _seed(text: str) -> str:
     if not port:
         number = CLUSTER_PORT_DEFAULT
     if not _HOST.fullmatch(bare) or not 1 <= number <= 65_535:
-        raise ValueError("is not a comma list of host:port")
+        raise ValueError("is not a comma-separated list of host:port")
     return f"[{bare}]:{number}" if ":" in bare else f"{bare}:{number}"
 
 
 def _hosts(_: Setting, text: str) -> tuple[str, ...]:
-    parts = tuple(part.strip() for part in text.split(",") if part.strip())
+    parts = _items(text)
     if not all(map(_is_host, parts)):
-        raise ValueError("is not a comma list of host names, IP addresses and networks")
+        raise ValueError("is not a comma-separated list of host names, IP addresses and networks")
     return parts
 
 
@@ -225,18 +232,9 @@ def _is_host(text: str) -> bool:
     try:
         ip_network(text, strict=False)
     except ValueError:
-        # Digits and dots alone are an address that is none.
+        # Require a letter: digits and dots alone are a malformed IP address.
         return re.fullmatch(r"(?=.*[A-Za-z])[A-Za-z0-9_.-]+", text, re.ASCII) is not None
     return True
-
-
-def parse_duration_s(text: str) -> float:
-    """Seconds of a Go duration, whole ones as integers; ValueError says what is wrong."""
-    try:
-        value_ns = parse_duration(text)
-    except ValueError:
-        raise ValueError("is not a duration such as 300ms, 45s or 1h30m") from None
-    return value_ns // SECOND_NS if value_ns % SECOND_NS == 0 else value_ns / SECOND_NS
 
 
 def _plain(bound: float) -> str:
@@ -261,12 +259,16 @@ def _escape(character: str) -> str:
 
 _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "text": _text,
+    "path": _text,
     "lines": _lines,
     "address": _address,
-    "integer": _integer,
+    "integer": lambda _, text: parse_integer(text),
+    "size": lambda _, text: parse_bytes(text),
+    "bandwidth": lambda _, text: parse_bytes(text.lower().removesuffix("/s")),
     "number": _number,
+    "percentage": lambda setting, text: _number(setting, text.removesuffix("%")),
     "boolean": _boolean,
-    "duration": _duration,
+    "duration": lambda _, text: parse_seconds(text),
     "choice": _choice,
     "seeds": _seeds,
     "hosts": _hosts,

@@ -1,7 +1,6 @@
-"""Settings as text: the help, ``-printConfig`` and the lines of the start.
+"""Format settings for ``-help``, ``-printConfig`` and the startup log, with secrets masked.
 
-In: the table and a record of settings. Out: lines. Invariant: a secret is never in them. What
-``-printConfig`` writes can be given back with ``-settings``, secrets aside.
+The output of ``-printConfig`` is a valid settings file.
 """
 
 from sprawl.settings.kinds import Setting
@@ -11,17 +10,17 @@ USAGE = "usage: sprawl [-name=value ...]    sprawl -help lists every setting"
 
 
 def help_lines() -> list[str]:
-    """The whole help: usage, then every setting with its flag, variables, default and bounds."""
+    """Return the usage text and the flag, variables, default and bounds of each setting."""
     lines = [
         "usage: sprawl [-name=value ...]",
         "",
-        "Starts a node. Every setting is a flag (-name value, -name=value, --name value,",
-        "--name=value), an environment variable or a member of the settings file; flags go",
-        "before the environment, the environment before the file. An empty value is not given.",
+        "Start a node. Settings come from flags (-name value or -name=value, with one or two",
+        "dashes), environment variables and the settings file, in that order of precedence.",
+        "An empty value counts as unset. Sizes accept units (100MB, 1GiB), as do durations (45s, 7d).",
         "",
-        "  -help, -h        this text",
-        "  -version         the version",
-        "  -printConfig     every setting with its value and origin, secrets masked",
+        "  -help, -h        show this help",
+        "  -version         show the version",
+        "  -printConfig     show the value and source of every setting, with secrets masked",
         "",
     ]
     for row in TABLE.values():
@@ -30,7 +29,7 @@ def help_lines() -> list[str]:
 
 
 def config_lines(settings: Settings) -> list[str]:
-    """Every setting as ``name = value  # origin``; those not given and empty are commented out."""
+    """Format each setting as ``name = value  # origin``, commenting out empty and secret ones."""
     lines = []
     for name, row in TABLE.items():
         value = getattr(settings, name)
@@ -40,7 +39,7 @@ def config_lines(settings: Settings) -> list[str]:
 
 
 def effective_lines(settings: Settings) -> list[str]:
-    """The settings that differ from their defaults, as ``name=value (origin)``."""
+    """Format the settings that differ from their defaults as ``name=value (origin)``."""
     return [
         f"{row.key}={row.show(getattr(settings, name))} ({settings.origin(name)})"
         for name, row in TABLE.items()
@@ -49,7 +48,7 @@ def effective_lines(settings: Settings) -> list[str]:
 
 
 def changes(old: Settings, new: Settings) -> list[tuple[Setting, str, str]]:
-    """Row, old text and new text of every setting that differs."""
+    """Return the definition, old value and new value of each changed setting."""
     return [
         (row, row.show(getattr(old, name)), row.show(getattr(new, name)))
         for name, row in TABLE.items()

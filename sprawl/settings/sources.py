@@ -1,9 +1,7 @@
-"""Flags, environment and file, put together by precedence.
+"""Merge flags, environment variables and the settings file by precedence.
 
-In: ``argv`` without the program's name, the environment, the text of the settings file. Out:
-``Invocation`` (what the command line says) and ``Loaded`` (the settings and what is worth a
-warning). Raises ``SettingsError`` whose detail is one line; a name that is not known comes with the
-nearest one that is. Go's ``flag`` package is the source of the spellings.
+Flag syntax follows Go's ``flag`` package. Invalid input raises a one-line ``SettingsError``, which
+suggests the closest match for an unknown name.
 """
 
 import re
@@ -15,8 +13,9 @@ from typing import Any, Final
 
 from sprawl.errors import SettingsError
 from sprawl.limits import SETTINGS_FILE_BYTES_MAX
-from sprawl.settings.kinds import BOOLEANS, Setting, Value, refused
+from sprawl.settings.kinds import NOT_A_BOOLEAN, Setting, Value, invalid_setting
 from sprawl.settings.table import FOREIGN, IGNORED, TABLE, Origin, Settings
+from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, decode_file, is_quoted
 
 _COMMANDS: Final[Mapping[str, str]] = {
     "h": "help",
@@ -35,16 +34,17 @@ _KEYS: Final[Mapping[str, Setting]] = {
 _VARIABLES: Final[Mapping[str, Setting]] = {
     variable: row for row in TABLE.values() for variable in row.variables
 }
+_NUMERIC_KINDS: Final = ("integer", "size", "bandwidth", "number", "percentage", "duration")
 _KUBERNETES: Final = re.compile(r"_SERVICE_HOST$|_SERVICE_PORT(_|$)|_PORT(_|$)")
 _SERVICE_URL: Final = re.compile(r"(tcp|udp|sctp)://\S+:[0-9]+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class Invocation:
-    """What the command line says: texts by setting, and which of the other things it asks for."""
+    """A parsed command line: the values of its flags and the actions it requests."""
 
     texts: Mapping[str, tuple[str, str]]
-    """Name of the setting → (text, flag as it was spelt)."""
+    """The unparsed value and the flag as typed, by setting name."""
     asks_help: bool = False
     asks_version: bool = False
     asks_print_config: bool = False
@@ -52,7 +52,7 @@ class Invocation:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """Checked settings, warnings (something is probably wrong) and notices (nothing is)."""
+    """Validated settings, with the warnings and notices to log at startup."""
 
     settings: Settings
     warnings: tuple[str, ...] = ()
@@ -60,7 +60,7 @@ class Loaded:
 
 
 def parse_flags(argv: Iterable[str]) -> Invocation:
-    """Reads Go-style flags; the last of a repeated flag counts, an empty value is not given."""
+    """Parse Go-style flags. If a flag is repeated, the last value wins."""
     texts: dict[str, tuple[str, str]] = {}
     asked: set[str] = set()
     rest = list(argv)
@@ -90,35 +90,49 @@ def load(
     environment: Mapping[str, str],
     read_file: Callable[[str], bytes] | None = None,
 ) -> Loaded:
-    """The settings of flags over environment over file over defaults."""
+    """Resolve each setting from its flag, else its variables, else the file, else its default."""
+    # The byte order mark of an env file can end up in the name of its first variable.
+    environment = {name.removeprefix(BYTE_ORDER_MARK): text for name, text in environment.items()}
     warnings: list[str] = []
     values: dict[str, Value] = {}
     origins: dict[str, Origin] = {}
 
-    def take(row: Setting, text: str, origin: Origin) -> None:
-        if text != "" and row.name not in origins:
+    def assign(row: Setting, text: str, origin: Origin) -> None:
+        cleaned = row.clean(text)
+        if cleaned and row.name not in origins:
             values[row.name] = row.parse(text, origin.where)
             origins[row.name] = origin
+            if origin.source == "environment" and (syntax := _env_file_syntax(row, cleaned)):
+                warnings.append(f"{origin.where} contains {syntax}, used as part of the value")
 
     for name, (text, flag) in invocation.texts.items():
-        take(TABLE[name], text, Origin("flag", flag))
+        assign(TABLE[name], text, Origin("flag", flag))
     for variable, row in _VARIABLES.items():
         text = environment.get(variable, "")
         if _is_injected(row, text):
-            warnings.append(f"{variable}={text} looks like a Kubernetes Service, not ours: ignored")
+            warnings.append(
+                f"{variable}={text} is ignored: it looks like a Kubernetes Service link"
+            )
             continue
-        take(row, text, Origin("environment", variable))
+        assign(row, text, Origin("environment", variable))
     if path := str(values.get("settings", "")):
-        for row, text in _read_members(path, read_file or _read_file):
-            take(row, text, Origin("file", f"{path}: {row.key}"))
+        for row, text in _read_entries(path, read_file or _read_file):
+            assign(row, text, Origin("file", f"{path}: {row.key}"))
     settings = Settings(**_arguments(values), origins=MappingProxyType(origins))
-    _check_together(settings)
+    _check_threshold_order(settings)
     warnings += _unknown_variables(environment)
     return Loaded(settings, tuple(warnings), tuple(_notices(settings, environment)))
 
 
+def _env_file_syntax(row: Setting, text: str) -> str:
+    """Describe env file syntax in a value that is unsafe to remove, or return an empty string."""
+    if is_quoted(text):
+        return "surrounding quotes"
+    return "a # comment" if " #" in text and not row.secret else ""
+
+
 def _split(word: str) -> tuple[str, bool, str]:
-    """Name, whether ``=`` gave a value, and that value."""
+    """Split a flag into its name, whether it has ``=value``, and the value."""
     name, equals, text = word.partition("=")
     bare = name[2:] if name.startswith("--") else name[1:]
     if not name.startswith("-") or not bare or bare.startswith("-"):
@@ -128,16 +142,16 @@ def _split(word: str) -> tuple[str, bool, str]:
 
 def _next_text(row: Setting, rest: list[str], flag: str) -> str:
     if row.kind == "boolean":
-        return rest.pop(0) if rest and rest[0] in BOOLEANS else "true"
+        return rest.pop(0) if rest and row.clean(rest[0]).lower() in BOOLEANS else "true"
     if not rest:
-        raise refused(flag, "needs a value")
+        raise invalid_setting(flag, "needs a value")
     return rest.pop(0)
 
 
 def _flag_boolean(text: str, word: str) -> bool:
-    if text not in BOOLEANS:
-        raise refused(word, "is not a boolean; use 1, 0, t, f, true or false")
-    return BOOLEANS[text]
+    if text.lower() not in BOOLEANS:
+        raise invalid_setting(word, NOT_A_BOOLEAN)
+    return BOOLEANS[text.lower()]
 
 
 def _read_file(path: str) -> bytes:
@@ -145,7 +159,7 @@ def _read_file(path: str) -> bytes:
         return file.read(SETTINGS_FILE_BYTES_MAX + 1)
 
 
-def _read_members(path: str, read: Callable[[str], bytes]) -> list[tuple[Setting, str]]:
+def _read_entries(path: str, read: Callable[[str], bytes]) -> list[tuple[Setting, str]]:
     import tomllib
 
     try:
@@ -154,26 +168,34 @@ def _read_members(path: str, read: Callable[[str], bytes]) -> list[tuple[Setting
         raise SettingsError(f"settings file {path}: {error.strerror or error}") from error
     if len(data) > SETTINGS_FILE_BYTES_MAX:
         raise SettingsError(
-            f"settings file {path}: more than settings_file_bytes_max {SETTINGS_FILE_BYTES_MAX}"
+            f"settings file {path}: larger than settings_file_bytes_max {SETTINGS_FILE_BYTES_MAX}"
         )
     try:
-        document = tomllib.loads(data.decode())
+        document = tomllib.loads(decode_file(data))
+    except UnicodeDecodeError as error:
+        raise SettingsError(
+            f"settings file {path}: invalid text at byte {error.start}; save it as UTF-8"
+        ) from error
     except ValueError as error:
-        raise SettingsError(f"settings file {path}: {error}") from error
-    return [_member(path, key, value) for key, value in document.items()]
+        raise SettingsError(
+            f"settings file {path}: {error}; the format is TOML, so quote text and units: key = '7d'"
+        ) from error
+    return [_entry(path, key, value) for key, value in document.items()]
 
 
-def _member(path: str, key: str, value: object) -> tuple[Setting, str]:
+def _entry(path: str, key: str, value: object) -> tuple[Setting, str]:
     row = _KEYS.get(key)
     if row is None:
-        raise _unknown("member", f"{path}: {key}", _KEYS, "", key)
+        raise _unknown("setting", f"{path}: {key}", _KEYS, "", key)
     if row.name == "settings":
-        raise refused(f"{path}: {key}", "a settings file cannot name another one")
+        raise invalid_setting(
+            f"{path}: {key}", "a settings file cannot include another settings file"
+        )
     return row, _text_of(row, value, f"{path}: {key}")
 
 
 def _text_of(row: Setting, value: object, source: str) -> str:
-    """The text of a TOML value, when its type fits the setting's."""
+    """Convert a TOML value to text, rejecting a type that does not fit the setting."""
     is_boolean = isinstance(value, bool)
     if is_boolean and row.kind == "boolean":
         return "true" if value else "false"
@@ -182,19 +204,21 @@ def _text_of(row: Setting, value: object, source: str) -> str:
     takes_list = row.kind in {"seeds", "hosts"}
     if takes_list and isinstance(value, list) and all(isinstance(v, str) for v in value):
         return ",".join(value)
-    if not is_boolean and isinstance(value, int) and row.kind in ("integer", "number", "duration"):
-        return str(value)
-    if isinstance(value, float) and row.kind in ("number", "duration"):
-        return f"{value!r}s" if row.kind == "duration" else repr(value)
-    raise refused(source, f"a TOML {type(value).__name__} is no {row.kind}")
+    if (
+        not is_boolean
+        and isinstance(value, int | float)
+        and row.kind in (*_NUMERIC_KINDS, "boolean")
+    ):
+        return str(value).removesuffix(".0")
+    raise invalid_setting(source, f"expected {row.kind}, got a TOML {type(value).__name__}")
 
 
 def _arguments(values: Mapping[str, Value]) -> dict[str, Any]:
     return dict(values)
 
 
-def _check_together(settings: Settings) -> None:
-    """What no single value can tell."""
+def _check_threshold_order(settings: Settings) -> None:
+    """Require each scale-up threshold to be above its scale-down threshold."""
     for up, down in (
         ("cpu_scale_up_threshold", "cpu_scale_down_threshold"),
         ("mem_scale_up_threshold", "mem_scale_down_threshold"),
@@ -204,7 +228,7 @@ def _check_together(settings: Settings) -> None:
         if high <= low:
             at_fault = up if settings.is_given(up) else down
             where = settings.origin(at_fault).where
-            raise refused(where, f"{up} {high:g} must be above {down} {low:g}")
+            raise invalid_setting(where, f"{up} {high:g} must be above {down} {low:g}")
 
 
 def _is_injected(row: Setting, text: str) -> bool:
@@ -243,7 +267,7 @@ def _unknown(
 
 
 def _hint(word: str, known: Iterable[str], prefix: str) -> str:
-    """``; did you mean -httpPort?``, or nothing when no name is near."""
+    """Suggest the closest known name, or return an empty string if none is close."""
     from difflib import get_close_matches
 
     folded: dict[str, str] = {}

@@ -1,8 +1,7 @@
-"""The one table of settings: every flag, variable and file member of the node.
+"""Define every setting of a node, with its flag, variables, default and bounds.
 
-In: nothing. Out: ``Settings`` (frozen; one typed attribute per setting), ``TABLE`` (name → row) and
-``IGNORED`` (variables that are taken and do nothing). Invariant: every row of the original's
-contract is here, and nothing reads a flag or a variable past it.
+``Settings`` has one typed field per setting, and ``TABLE`` maps each field name to its definition.
+All flags and variables of the legacy API are either in ``TABLE`` or in ``IGNORED``.
 """
 
 import dataclasses
@@ -16,8 +15,8 @@ from sprawl.settings.kinds import Kind, Setting, Value, camel
 
 Source = Literal["flag", "environment", "file", "default"]
 
-MEMORY_ONLY: Final = "a publish to memory ends at once, none is ever in progress"
-BY_ITSELF: Final = "changes of the table are told at once"
+_NO_PUBLISH_QUEUE: Final = "in-flight publishes are limited by bytes, not by count"
+_NO_REFRESH: Final = "slot table changes are pushed immediately"
 
 _PORT_MAX: Final = 65_535
 _AGE_S_MAX: Final = limits.TTL_S_MAX
@@ -26,7 +25,7 @@ _BYTES_MAX: Final = 2**62
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Where a value came from: ``where`` is the flag, variable or file member as it was spelt."""
+    """The source of a value. ``where`` is the flag, variable or file key."""
 
     source: Source
     where: str = ""
@@ -41,12 +40,12 @@ DEFAULT: Final = Origin("default")
 def _option(
     default: Value,
     kind: Kind,
-    help: str,  # noqa: A002 - the word of the field
+    help: str,  # noqa: A002 - matches Setting.help
     *env: str,
     flag: str | None = None,
     **rest: Any,
 ) -> Any:
-    """A field of ``Settings`` that carries its row; ``flag=None`` takes the name in camel case."""
+    """Declare a ``Settings`` field. ``flag`` defaults to the field name in camel case."""
     row = {"kind": kind, "help": help, "variables": env, "flag": flag, **rest}
     return field(default=default, metadata=row)
 
@@ -59,40 +58,50 @@ def _threshold(default: float, high: float | None, help: str, *env: str) -> Any:
     return _option(default, "number", help, *env, flag="", low=0, high=high)
 
 
+def _percentage(default: float, high: float, help: str, *env: str) -> Any:  # noqa: A002
+    return _option(default, "percentage", help, *env, flag="", low=0, high=high)
+
+
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """Every setting of a node, checked; ``origins`` says where each value came from."""
+    """The validated settings of a node. ``origins`` records the source of each value."""
 
     # Addresses.
     bind_addr: str = _option(
-        "0.0.0.0", "address", "cluster address", "SPRAWL_BIND_ADDR", "BIND_ADDR"
+        "0.0.0.0", "address", "bind address for cluster traffic", "SPRAWL_BIND_ADDR", "BIND_ADDR"
     )
     bind_port: int = _port(7946, "cluster port, UDP and TCP", "SPRAWL_BIND_PORT")
-    advertise_addr: str = _option("", "address", "address told to peers", "SPRAWL_ADVERTISE_ADDR")
+    advertise_addr: str = _option(
+        "", "address", "address advertised to other nodes", "SPRAWL_ADVERTISE_ADDR"
+    )
     http_addr: str = _option(
         "0.0.0.0", "address", "HTTP bind address", "SPRAWL_HTTP_ADDR", "HTTP_ADDR"
     )
-    http_port: int = _port(
-        8080, "publish, subscribe, API; 0 lets the system choose", "SPRAWL_HTTP_PORT", low=0
+    http_port: int = _port(8080, "HTTP API port; 0 picks a free port", "SPRAWL_HTTP_PORT", low=0)
+    health_port: int = _port(
+        8081, "health and metrics port; 0 disables it", "SPRAWL_HEALTH_PORT", low=0
     )
-    health_port: int = _port(8081, "health and metrics; 0 for none", "SPRAWL_HEALTH_PORT", low=0)
     seeds: tuple[str, ...] = _option(
-        (), "seeds", "comma list of host:port to join", "SPRAWL_CLUSTER_SEEDS", "SEEDS"
+        (),
+        "seeds",
+        "comma-separated host:port list of nodes to join",
+        "SPRAWL_CLUSTER_SEEDS",
+        "SEEDS",
     )
 
     # Identity and directory.
     node_id: str = _option(
-        "", "identity", "identity; made once and kept when not given", "SPRAWL_NODE_ID"
+        "", "identity", "node id; generated and saved on first start if unset", "SPRAWL_NODE_ID"
     )
-    data_dir: str = _option("", "text", "base directory", "SPRAWL_DATA_DIR")
+    data_dir: str = _option("", "path", "base directory", "SPRAWL_DATA_DIR")
     disk_storage_path: str = _option(
         "",
-        "text",
+        "path",
         "data directory (default ./data/<bindPort>, or <dataDir>/disk)",
         "SPRAWL_STORAGE_DISK_PATH",
         "SPRAWL_STORAGE_PATH",
     )
-    settings: str = _option("", "text", "settings file (TOML)", "SPRAWL_SETTINGS_FILE")
+    settings: str = _option("", "path", "settings file (TOML)", "SPRAWL_SETTINGS_FILE")
 
     # Tiers.
     storage_type: str = _option(
@@ -104,8 +113,8 @@ class Settings:
     )
     memory_max_size: int = _option(
         limits.MEMORY_BYTES_DEFAULT,
-        "integer",
-        "memory tier of the whole node",
+        "size",
+        "maximum size of the memory tier",
         "SPRAWL_STORAGE_MEMORY_MAX_SIZE",
         unit="bytes",
         low=limits.MEMORY_BYTES_MIN,
@@ -114,7 +123,7 @@ class Settings:
     memory_to_disk_age: float = _option(
         3600,
         "duration",
-        "age at which messages leave memory",
+        "age at which messages are evicted from memory",
         "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE",
         unit="seconds",
         low=0,
@@ -123,14 +132,14 @@ class Settings:
     disk_enabled: bool = _option(
         True,
         "boolean",
-        "disk tier",
+        "enable the disk tier",
         "SPRAWL_STORAGE_DISK_ENABLED",
         "SPRAWL_DISK_STORAGE",
     )
     disk_max_size: int = _option(
         1_073_741_824,
-        "integer",
-        "local log, then the oldest go to the cloud; at 95 %, of it or the disk: 507",
+        "size",
+        "local log size limit, enforced only if set; at 95% publishes may get 507",
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
         unit="bytes",
         low=0,
@@ -145,7 +154,9 @@ class Settings:
         low=0,
         high=_AGE_S_MAX,
     )
-    cloud_enabled: bool = _option(False, "boolean", "cloud tier", "SPRAWL_STORAGE_CLOUD_ENABLED")
+    cloud_enabled: bool = _option(
+        False, "boolean", "enable the cloud tier", "SPRAWL_STORAGE_CLOUD_ENABLED"
+    )
     s3_endpoint: str = _option(
         "",
         "text",
@@ -206,8 +217,8 @@ class Settings:
 
     cloud_upload_rate: int = _option(
         limits.CLOUD_UPLOAD_BYTES_PER_S,
-        "integer",
-        "uploads of the cloud tier at most, each second; 0 for no bound",
+        "bandwidth",
+        "maximum cloud upload volume per second; 0 is unlimited",
         "SPRAWL_STORAGE_CLOUD_UPLOAD_RATE",
         unit="bytes",
         low=0,
@@ -216,33 +227,33 @@ class Settings:
 
     # Serving.
     auto_create_topics: bool = _option(
-        True, "boolean", "a publish to an unknown topic creates it", "SPRAWL_AUTO_CREATE_TOPICS"
+        True, "boolean", "create a topic on its first publish", "SPRAWL_AUTO_CREATE_TOPICS"
     )
     push_allow: tuple[str, ...] = _option(
         (),
         "hosts",
-        "comma list of hosts and networks that may be pushed to by http, and not be public",
+        "comma-separated webhook hosts and networks that may be private or use plain HTTP",
         "SPRAWL_PUSH_ALLOW",
     )
     push_secrets_dir: str = _option(
         "",
-        "text",
-        "directory of secrets that sign pushed messages",
+        "path",
+        "directory of webhook signing secrets",
         "SPRAWL_PUSH_SECRETS_DIR",
     )
     max_concurrent_requests: int = _option(
         0,
         "integer",
-        "publishes in progress, then 503; 0 bounds bytes in flight only",
+        "maximum concurrent publishes",
         "SPRAWL_MAX_CONCURRENT_REQUESTS",
         low=0,
         high=1_000_000,
-        inert=MEMORY_ONLY,
+        inert=_NO_PUBLISH_QUEUE,
     )
     connections_max: int = _option(
         limits.CONNECTIONS_MAX,
         "integer",
-        "open client connections",
+        "maximum client connections",
         "SPRAWL_CONNECTIONS_MAX",
         low=1,
         high=1_000_000,
@@ -250,7 +261,7 @@ class Settings:
     connections_per_address_max: int = _option(
         limits.CONNECTIONS_PER_ADDRESS_MAX,
         "integer",
-        "open client connections of one address",
+        "maximum client connections per IP address",
         "SPRAWL_CONNECTIONS_PER_ADDRESS_MAX",
         low=1,
         high=1_000_000,
@@ -258,7 +269,7 @@ class Settings:
     publish_rate_per_address: int = _option(
         0,
         "integer",
-        "messages a second that this node takes of an address, then 429; 0 for no bound",
+        "messages/s per IP address before this node returns 429; 0 is unlimited",
         "SPRAWL_PUBLISH_RATE_PER_ADDRESS",
         low=0,
         high=limits.PUBLISH_RATE_MAX,
@@ -266,7 +277,7 @@ class Settings:
     publish_rate_per_topic: int = _option(
         0,
         "integer",
-        "messages a second that this node takes for a topic, then 429; 0 for no bound",
+        "messages/s per topic before this node returns 429; 0 is unlimited",
         "SPRAWL_PUBLISH_RATE_PER_TOPIC",
         low=0,
         high=limits.PUBLISH_RATE_MAX,
@@ -274,7 +285,7 @@ class Settings:
     drain_timeout_s: float = _option(
         limits.DRAIN_TIMEOUT_S_DEFAULT,
         "duration",
-        "how long a stopping node waits for what is in flight",
+        "time to wait for in-flight requests on shutdown",
         "SPRAWL_DRAIN_TIMEOUT_S",
         flag="drainTimeout",
         unit="seconds",
@@ -287,7 +298,7 @@ class Settings:
     log_level: str = _option(
         "info",
         "choice",
-        "least level that is written",
+        "minimum log level",
         "SPRAWL_LOG_LEVEL",
         choices=("debug", "info", "warning", "error"),
         reloadable=True,
@@ -295,7 +306,7 @@ class Settings:
     log_format: str = _option(
         "text",
         "choice",
-        "text, or json (one object a line)",
+        "log format; json writes one object per line",
         "SPRAWL_LOG_FORMAT",
         choices=("text", "json"),
         reloadable=True,
@@ -303,7 +314,7 @@ class Settings:
     log_payloads: bool = _option(
         False,
         "boolean",
-        "write payloads of deliveries, escaped",
+        "log the escaped payloads of delivered messages",
         "SPRAWL_LOG_PAYLOADS",
         reloadable=True,
     )
@@ -312,46 +323,46 @@ class Settings:
     insecure: bool = _option(
         False,
         "boolean",
-        "peers on other hosts without a secret",
+        "allow peers on other hosts without a cluster secret",
         "SPRAWL_INSECURE",
     )
     cluster_secret: str = _option(
         "",
         "lines",
-        "secret shared by all nodes; several while it is replaced, one a line",
+        "secret shared by all nodes; one per line during rotation",
         "SPRAWL_CLUSTER_SECRET",
         flag="",
         secret=True,
     )
     cluster_secret_file: str = _option(
         "",
-        "text",
-        "file that holds the cluster secret, taken up when it is replaced",
+        "path",
+        "file containing the cluster secret; reloaded when it changes",
         "SPRAWL_CLUSTER_SECRET_FILE",
     )
     cluster_tls_dir: str = _option(
         "",
-        "text",
-        "directory of tls.crt, tls.key and ca.crt, by which nodes know each other",
+        "path",
+        "directory with tls.crt, tls.key and ca.crt for mutual TLS between nodes",
         "SPRAWL_CLUSTER_TLS_DIR",
     )
     cluster_refresh_interval: float = _option(
         30,
         "duration",
-        "table refresh",
+        "slot table refresh interval",
         "CLUSTER_REFRESH_INTERVAL",
         unit="seconds",
         low=1,
         high=86_400,
-        inert=BY_ITSELF,
+        inert=_NO_REFRESH,
     )
 
     # Predictor.
-    enable_ai: bool = _option(True, "boolean", "predictor on or off", "SPRAWL_ENABLE_AI")
+    enable_ai: bool = _option(True, "boolean", "enable the load predictor", "SPRAWL_ENABLE_AI")
     ai_debug: bool = _option(False, "boolean", "verbose predictor log", "AI_DEBUG")
     ai_config_file: str = _option(
         "",
-        "text",
+        "path",
         "thresholds file (JSON)",
         "SPRAWL_AI_CONFIG_FILE",
         "SPRAWL_CONFIG_FILE",
@@ -359,22 +370,22 @@ class Settings:
     config_reload_interval: float = _option(
         300,
         "duration",
-        "how often the thresholds file is looked at",
+        "how often to check the thresholds file for changes",
         "SPRAWL_CONFIG_RELOAD_INTERVAL",
         unit="seconds",
         low=1,
         high=86_400,
     )
-    cpu_scale_up_threshold: float = _threshold(
+    cpu_scale_up_threshold: float = _percentage(
         80, 100, "CPU percent above which to scale up", "SPRAWL_CPU_SCALE_UP_THRESHOLD"
     )
-    cpu_scale_down_threshold: float = _threshold(
+    cpu_scale_down_threshold: float = _percentage(
         20, 100, "CPU percent below which to scale down", "SPRAWL_CPU_SCALE_DOWN_THRESHOLD"
     )
-    mem_scale_up_threshold: float = _threshold(
+    mem_scale_up_threshold: float = _percentage(
         85, 100, "memory percent above which to scale up", "SPRAWL_MEM_SCALE_UP_THRESHOLD"
     )
-    mem_scale_down_threshold: float = _threshold(
+    mem_scale_down_threshold: float = _percentage(
         30, 100, "memory percent below which to scale down", "SPRAWL_MEM_SCALE_DOWN_THRESHOLD"
     )
     msg_rate_scale_up_threshold: float = _threshold(
@@ -384,32 +395,35 @@ class Settings:
         500, None, "messages/s below which to scale down", "SPRAWL_MSG_RATE_SCALE_DOWN_THRESHOLD"
     )
     min_confidence_threshold: float = _threshold(
-        0.7, 1, "least confidence of advice", "SPRAWL_MIN_CONFIDENCE_THRESHOLD"
+        0.7, 1, "minimum confidence for scaling advice", "SPRAWL_MIN_CONFIDENCE_THRESHOLD"
     )
     enable_dynamic_adjustment: bool = _option(
         True,
         "boolean",
-        "thresholds adjust themselves",
+        "adjust thresholds automatically",
         "SPRAWL_ENABLE_DYNAMIC_ADJUSTMENT",
         flag="",
     )
     adjustment_factor: float = _threshold(
-        0.5, 1, "how far an adjustment goes", "SPRAWL_ADJUSTMENT_FACTOR"
+        0.5, 1, "size of an automatic adjustment", "SPRAWL_ADJUSTMENT_FACTOR"
     )
     learning_rate: float = _threshold(0.1, 1, "how fast thresholds adjust", "SPRAWL_LEARNING_RATE")
-    hysteresis_percent: float = _threshold(
-        10, 50, "distance between up and down again", "SPRAWL_HYSTERESIS_PERCENT"
+    hysteresis_percent: float = _percentage(
+        10, 50, "hysteresis around thresholds, in percent", "SPRAWL_HYSTERESIS_PERCENT"
     )
     bad_threshold_detection_enabled: bool = _option(
         True,
         "boolean",
-        "thresholds that flap are noticed",
+        "detect flapping thresholds",
         "SPRAWL_BAD_THRESHOLD_DETECTION_ENABLED",
         "SPRAWL_BAD_THRESHOLD_DETECTION",
         flag="",
     )
     bad_threshold_adjustment_factor: float = _threshold(
-        0.3, 1, "how far a flapping threshold is moved", "SPRAWL_BAD_THRESHOLD_ADJUSTMENT_FACTOR"
+        0.3,
+        1,
+        "size of the adjustment to a flapping threshold",
+        "SPRAWL_BAD_THRESHOLD_ADJUSTMENT_FACTOR",
     )
 
     origins: Mapping[str, Origin] = field(
@@ -417,11 +431,11 @@ class Settings:
     )
 
     def origin(self, name: str) -> Origin:
-        """Where the value of ``name`` came from."""
+        """Return the source of the setting ``name``."""
         return self.origins.get(name, DEFAULT)
 
     def is_given(self, name: str) -> bool:
-        """Whether anyone asked for this value."""
+        """Return True if the setting ``name`` was set explicitly."""
         return self.origin(name).source != "default"
 
     @property
@@ -445,12 +459,12 @@ class Settings:
 
     @property
     def disk_bytes_bound(self) -> int:
-        """Bytes that the disk tier may hold; 0 for no bound but the disk's own."""
+        """The size limit of the disk tier, or 0 if only free space limits it."""
         return self.disk_max_size if self.is_given("disk_max_size") else 0
 
     @property
     def storage_type_asked(self) -> str:
-        """``s3``, ``disk`` or ``memory``: what was asked for, whatever is on."""
+        """The requested storage type, which may differ from the tiers that are enabled."""
         if self.storage_type == "memory":
             return "memory"
         if self.cloud_enabled or self.storage_type == "s3":
@@ -471,18 +485,18 @@ def _row(item: "dataclasses.Field[Any]") -> Setting:
 TABLE: Final[Mapping[str, Setting]] = MappingProxyType(
     {item.name: _row(item) for item in dataclasses.fields(Settings) if item.metadata}
 )
-"""Every setting by its name, in the order of the help."""
+"""All settings by name, in help order."""
 
 IGNORED: Final[Mapping[str, str]] = MappingProxyType(
     {
         "SPRAWL_RAFT_PORT": "Raft shares the cluster port",
         "SPRAWL_HTTP_PORT_VALIDATE": "ports are always validated",
-        "POD_NAME": "the node id is SPRAWL_NODE_ID or made once",
-        "POD_NAMESPACE": "namespaces play no part",
+        "POD_NAME": "the node id is SPRAWL_NODE_ID or generated on first start",
+        "POD_NAMESPACE": "namespaces are not used",
         "SPRAWL_TEST_MODE": "there is no test mode",
     }
 )
-"""Variables of the original that are taken and do nothing, with the reason."""
+"""Legacy variables that are accepted but ignored, with the reason."""
 
 FOREIGN: Final = frozenset(
     {

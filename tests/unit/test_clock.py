@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.clock import SECOND_NS, ManualClock, go_duration, parse_duration, rfc3339
+from sprawl.clock import SECOND_NS, ManualClock, go_duration, rfc3339
+from sprawl.units import parse_nanoseconds
 
 
 @pytest.mark.parametrize(
@@ -22,18 +23,18 @@ from sprawl.clock import SECOND_NS, ManualClock, go_duration, parse_duration, rf
 )
 def test_durations_are_written_as_go_writes_them(elapsed_ns: int, text: str) -> None:
     assert go_duration(elapsed_ns) == text
-    assert parse_duration(text) == elapsed_ns
+    assert parse_nanoseconds(text) == elapsed_ns
 
 
 @given(st.integers(min_value=-(10**15), max_value=10**15))
 def test_every_duration_reads_back(elapsed_ns: int) -> None:
-    assert parse_duration(go_duration(elapsed_ns)) == elapsed_ns
+    assert parse_nanoseconds(go_duration(elapsed_ns)) == elapsed_ns
 
 
-@pytest.mark.parametrize("text", ["", "5", "s", "1x", "1s ", "1m,5s", "--1s", "1.2.3s", "٣s"])
+@pytest.mark.parametrize("text", ["", "5", "s", "1x", "1s 2", "1m,5s", "--1s", "1.2.3s", "٣s"])
 def test_what_is_no_duration_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a duration"):
-        parse_duration(text)
+        parse_nanoseconds(text)
 
 
 def test_times_are_utc_without_trailing_zeros() -> None:

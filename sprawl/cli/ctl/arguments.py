@@ -9,14 +9,10 @@ behind it.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 import click
 
-_TRUTHS: Final = {
-    **dict.fromkeys(("1", "t", "T", "true", "TRUE", "True"), True),
-    **dict.fromkeys(("0", "f", "F", "false", "FALSE", "False"), False),
-}
+from sprawl.text import BOOLEANS
 
 
 def _leaves(group: click.Group) -> Iterator[click.Command]:
@@ -77,8 +73,8 @@ def _spelled(command: click.Command, arguments: Sequence[str]) -> Iterator[str]:
             yield from rest
             return
         name, sign, value = word.partition("=")
-        if sign and name in flags and value in _TRUTHS:
-            yield from _flag(flags[name], name, is_on=_TRUTHS[value])
+        if sign and name in flags and value.lower() in BOOLEANS:
+            yield from _flag(flags[name], name, is_on=BOOLEANS[value.lower()])
         elif sign and name in valued and len(name) == 2:
             yield from (name, value)
         else:

@@ -17,7 +17,7 @@ import click
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.load import HEAD, Check, Plan, Receiver, Sender, Totals, Workers
-from sprawl.cli.ctl.options import Duration, nodes_option, output_option
+from sprawl.cli.ctl.options import Duration, Size, nodes_option, output_option
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client
 
@@ -39,7 +39,7 @@ def _options(*, rate: float) -> Callable[[_Command], _Command]:
             click.option("--clients", type=click.IntRange(1, 1000), default=1, show_default=True),
             click.option(
                 "--size",
-                type=click.IntRange(HEAD.size, 1024 * 1024),
+                type=Size(HEAD.size, 1024 * 1024),
                 default=128,
                 show_default=True,
                 help="Bytes of a payload.",
@@ -50,7 +50,7 @@ def _options(*, rate: float) -> Callable[[_Command], _Command]:
                          help="Messages a second, all clients; 0: as fast as answers allow."),
             click.option("--duration", type=Duration(), default=10.0, show_default="10s"),
             click.option("--warmup", type=Duration(), default=1.0, show_default="1s"),
-            click.option("--durability", default=None, help="memory, disk, quorum, quorum-disk."),
+            click.option("--durability", type=str.lower, metavar="LEVEL", default=None, help="memory, disk, quorum, quorum-disk."),
             click.option("--json", "as_json", is_flag=True, help="Same as -o json."),
         ):  # fmt: skip
             command = option(command)

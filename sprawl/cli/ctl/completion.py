@@ -15,6 +15,8 @@ from click.shell_completion import (
     add_completion_class,
 )
 
+from sprawl.cli.ctl.options import Choice
+
 
 @add_completion_class
 class _PowerShell(ShellComplete):
@@ -62,7 +64,7 @@ _SHELLS: dict[str, type[ShellComplete]] = {
 
 
 @click.command()
-@click.argument("shell", type=click.Choice(list(_SHELLS)))
+@click.argument("shell", type=Choice(list(_SHELLS)))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
     """Print the completion script of a shell (bash: `source <(sprawlctl completion bash)`)."""

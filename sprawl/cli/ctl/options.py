@@ -3,62 +3,106 @@
 In: text from the command line. Out: values, or a usage error that names what is taken.
 """
 
+import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
 
 import click
 
 from sprawl.client.address import parse_all
 from sprawl.errors import SprawlError
+from sprawl.text import clean_value
+from sprawl.units import parse_bytes, parse_seconds
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 DEFAULT_NODE: Final = "http://localhost:8080"
 
-_UNITS: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0} | {
-    "m": 60.0,
-    "h": 3600.0,
-}
-_PIECE: Final = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
+
+def _parse(
+    parser: Callable[[str], float],
+    value: object,
+    param: click.Parameter | None,
+    ctx: click.Context | None,
+) -> float:
+    try:
+        number = parser(clean_value(str(value)))
+    except ValueError as error:
+        raise click.BadParameter(f"{value!r} {error}", ctx, param) from None
+    if number < 0:
+        raise click.BadParameter(f"{value!r} must not be negative", ctx, param)
+    return number
 
 
 class Duration(click.ParamType[float]):
-    """A Go duration (``100ms``, ``1m30s``, ``0``) as seconds."""
+    """A duration such as ``100ms``, ``1m30s`` or ``7d``. A bare number is in seconds."""
 
     name = "duration"
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
-        """Seconds, at least 0."""
-        if not isinstance(value, str):
-            return float(value)
-        if value == "0":
-            return 0.0
-        total_s, at = 0.0, 0
-        while at < len(value) and (piece := _PIECE.match(value, at)):
-            total_s += float(piece[1]) * _UNITS[piece[2]]
-            at = piece.end()
-        if not value or at < len(value):
-            self.fail(f'"{value}" is no duration, it takes 100ms, 30s or 1m30s', param, ctx)
-        return total_s
+        """Return the duration in seconds."""
+        return float(_parse(parse_seconds, value, param, ctx))
+
+
+class WholeSeconds(Duration):
+    """A duration for a field with a resolution of one second."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the duration in seconds. Never round, because 0 often means "unlimited"."""
+        seconds = super().convert(value, param, ctx)
+        if not seconds.is_integer():
+            self.fail(f"{value!r} is not a whole number of seconds", param, ctx)
+        return int(seconds)
+
+
+class Size(click.IntRange):
+    """A size such as ``4096``, ``100MB`` or ``1GiB``, within optional bounds."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the size in bytes."""
+        return super().convert(_parse(parse_bytes, value, param, ctx), param, ctx)
+
+
+class Choice(click.Choice[str]):
+    """One of a fixed set of words, in any letter case."""
+
+    def __init__(self, choices: Sequence[str]) -> None:
+        super().__init__(choices, case_sensitive=False)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return the canonical spelling."""
+        return super().convert(clean_value(value), param, ctx)
 
 
 class Range(click.ParamType[str]):
-    """Where a read begins, as nodes spell it; ``@TIME`` is short for ``time:TIME``."""
+    """The start position of a read. ``@TIME`` and a bare date are short for ``time:TIME``."""
 
     name = "range"
-    _TAKEN = re.compile(r"earliest|latest|offset:\d+|time:.+|cursor:[A-Za-z0-9_-]+|-\d[\w.]*")
+    _ABSOLUTE = re.compile(r"earliest|latest|offset:\d+|time:.+|cursor:[A-Za-z0-9_-]+")
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """The value of ``from``."""
-        text = f"time:{value[1:]}" if value.startswith("@") else str(value)
-        if not self._TAKEN.fullmatch(text):
+        """Return the value of the ``from`` parameter. The node validates times and cursors."""
+        text = clean_value(value)
+        if re.fullmatch(r"-(\d+[smhd])+", text):
+            return text
+        # Require a unit: "-10" could be meant as the last ten messages.
+        if text.startswith("-") and text[-1].isalpha():
+            seconds = _parse(parse_seconds, text[1:], param, ctx)
+            return f"-{seconds:.9f}".rstrip("0").rstrip(".") + "s"
+        if re.match(r"@|\d{4}-\d\d-\d\d", text):
+            text = f"time:{text.removeprefix('@')}"
+        keyword, colon, rest = text.partition(":")
+        text = keyword.lower() + colon + rest
+        if not self._ABSOLUTE.fullmatch(text):
             self.fail(
-                f'"{value}" is no start, it takes earliest, latest, offset:N, -10m, '
-                "@2026-01-01T00:00:00Z or cursor:C",
+                f"{value!r} is not a start position; use earliest, latest, offset:N, -10m, "
+                "2026-01-01, 2026-01-01T00:00:00Z or cursor:C",
                 param,
                 ctx,
             )
@@ -80,6 +124,26 @@ class Nodes(click.ParamType[tuple[str, ...]]):
             return tuple(address.url for address in parse_all(value))
         except SprawlError as error:
             self.fail(error.detail, param, ctx)
+
+
+class SettingOption(click.Option):
+    """An option that reads a node setting's environment variables the same way the node does."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        """Return the value of the first variable that is set."""
+        # Imported late: most commands do not need the table, which takes 20 ms to load.
+        from sprawl.settings import TABLE
+
+        names = [self.envvar] if isinstance(self.envvar, str) else self.envvar or ()
+        for name in names:
+            setting = next(row for row in TABLE.values() if name in row.variables)
+            text = os.environ.get(name, "")
+            if setting.clean(text):
+                try:
+                    return str(setting.parse(text, name))
+                except SprawlError as error:
+                    raise click.UsageError(error.detail, ctx) from None
+        return None
 
 
 def _merged(
@@ -105,7 +169,7 @@ def output_option(command: _Command) -> _Command:
     return click.option(
         "-o",
         "--output",
-        type=click.Choice(["table", "json", "ndjson", "raw"]),
+        type=Choice(["table", "json", "ndjson", "raw"]),
         default="table",
         show_default=True,
         help="How results are written.",

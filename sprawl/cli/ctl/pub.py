@@ -9,7 +9,7 @@ import sys
 import click
 
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.options import nodes_option, output_option
+from sprawl.cli.ctl.options import WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.pub_lines import LinePublisher, members_of
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Outgoing
@@ -24,8 +24,14 @@ from sprawl.limits import PAYLOAD_BYTES_MAX
 @click.option("--key", default=None, help="Key: its messages keep their order.")
 @click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE")
 @click.option("--content-type", default=None)
-@click.option("--ttl", type=click.IntRange(0), default=None, help="Lifetime in seconds.")
-@click.option("--durability", default=None, help="memory, disk, quorum or quorum-disk.")
+@click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
+@click.option(
+    "--durability",
+    type=str.lower,
+    metavar="LEVEL",
+    default=None,
+    help="memory, disk, quorum or quorum-disk.",
+)
 @click.option("--id", "name", default=None, help="Idempotency key: stored once.")
 @click.option("--if-match", type=click.IntRange(0), default=None, help="Only after this offset.")
 @click.option("--partition", type=click.IntRange(0), default=None)

@@ -14,7 +14,13 @@ import click
 import msgspec
 
 from sprawl.cli.ctl import exits, output
-from sprawl.cli.ctl.options import Duration, nodes_option, output_option, topic_option
+from sprawl.cli.ctl.options import (
+    Duration,
+    WholeSeconds,
+    nodes_option,
+    output_option,
+    topic_option,
+)
 from sprawl.cli.ctl.run import run
 from sprawl.client.address import parse
 from sprawl.client.http import Request
@@ -38,7 +44,7 @@ _WORST_FIRST: Final = (exits.NOT_ALLOWED, exits.NOT_FOUND, exits.TIMED_OUT, exit
 @click.option("-P", "--parallel", type=click.IntRange(1, 1000), default=1, help="Senders.")
 @click.option("-i", "--interval", type=Duration(), default=0.0, help="Pause of a sender.")
 @click.option("-w", "--wait/--no-wait", default=True, help="Wait until the message is stored.")
-@click.option("--ttl", type=click.IntRange(0), default=None, help="Lifetime in seconds.")
+@click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
 @output_option
 def publish(
     nodes: tuple[str, ...],

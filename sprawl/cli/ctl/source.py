@@ -10,6 +10,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from sprawl.cli.ctl.options import SettingOption
+
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 _VISIBLE: Final = "A flag is visible in ps: better by the variable."
@@ -50,6 +52,7 @@ def bucket_options(command: _Command) -> _Command:
         command = click.option(
             f"--{name.replace('_', '-')}",
             name,
+            cls=SettingOption,
             envvar=list(variables),
             show_envvar=True,
             # An empty region lets parse_place tell "unset" from an explicit us-east-1.

@@ -9,6 +9,7 @@ import msgspec
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.delete import delete_all
 from sprawl.cli.ctl.options import (
+    Choice,
     Duration,
     Range,
     nodes_option,
@@ -63,15 +64,15 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 @click.argument("name")
 @click.argument("topics", nargs=-1, required=True)
 @click.option("--from", "from_", type=Range(), default=None, help="In topics that exist.")
-@click.option("--ack-mode", "ack", type=click.Choice(["explicit", "auto", "none"]), default=None)
+@click.option("--ack-mode", "ack", type=Choice(["explicit", "auto", "none"]), default=None)
 @click.option("--lease", "lease_s", type=Duration(), default=None)
 @click.option("--max-in-flight", type=click.IntRange(1), default=None)
 @click.option("--retry", type=Duration(), multiple=True, help="After the first, second, … nack.")
 @click.option("--max-attempts", type=click.IntRange(0), default=None)
 @click.option("--dead-letter", default=None, help="Topic.  [default: NAME.dead]")
-@click.option("--order", type=click.Choice(["key", "none"]), default=None)
+@click.option("--order", type=Choice(["key", "none"]), default=None)
 @click.option("--idle-expiry", "idle_expiry_s", type=Duration(), default=None)
-@click.option("--on-full", type=click.Choice(["block", "drop_oldest", "disconnect"]), default=None)
+@click.option("--on-full", type=Choice(["block", "drop_oldest", "disconnect"]), default=None)
 @click.option("--hold-retention", is_flag=True, help="Retention takes only what is settled.")
 @click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="Only these.")
 @click.option("--push", "url", default=None, metavar="URL", help="Push messages there.")

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from sprawl.errors import InvalidRequest
+from sprawl.text import decode_file
 
 _NAME: Final = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]{0,127}", re.ASCII)
 _PREFIX: Final = "whsec_"
@@ -33,7 +34,7 @@ def read_secrets(folder: str, name: str) -> tuple[bytes, ...]:
     path = Path(folder, name)
     try:
         with path.open("rb") as file:
-            text = file.read(_FILE_BYTES_MAX).decode("ascii", "replace")
+            text = decode_file(file.read(_FILE_BYTES_MAX), "replace")
         mode = path.stat().st_mode
     except OSError as error:
         raise _refused(name, f"its file cannot be read: {error.strerror}") from error

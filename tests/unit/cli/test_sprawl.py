@@ -169,7 +169,7 @@ def test_an_identity_that_cannot_be_read_is_refused_with_1(sprawl: Command, tmp_
         (["-bindPort"], "sprawl: -bindPort: needs a value"),
         (["-settings=no.toml"], "sprawl: settings file no.toml: No such file or directory"),
         (["-bindPort=\x1b[31m\n"], "sprawl: -bindPort: '\\x1b[31m\\n' is not a whole number"),
-        (["-nodeId=\udcff"], "sprawl: -nodeId: '\\udcff' holds more than letters, digits and"),
+        (["-nodeId=\udcff"], "sprawl: -nodeId: '\\udcff' may contain only letters, digits and"),
     ],
 )
 def test_a_bad_setting_is_one_line_and_the_usage_with_2(

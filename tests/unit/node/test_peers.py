@@ -44,7 +44,9 @@ def test_the_variable_comes_before_the_file(tmp_path: Path) -> None:
 def test_blank_lines_are_no_secret(tmp_path: Path) -> None:
     (file := tmp_path / "secret").write_text("\n")
     assert secrets() == ()
-    with pytest.raises(SettingsError, match="SPRAWL_CLUSTER_SECRET: the value holds blank lines"):
+    with pytest.raises(
+        SettingsError, match="SPRAWL_CLUSTER_SECRET: the value contains only blank lines"
+    ):
         secrets(SPRAWL_CLUSTER_SECRET=" \n")
     with pytest.raises(StartError, match="secret holds no cluster secret"):
         secrets(SPRAWL_CLUSTER_SECRET_FILE=str(file))

@@ -67,6 +67,8 @@ def test_every_variable_of_a_setting_sets_it(row: object) -> None:
         "duration": "90s",
         "seeds": "a:1",
         "hosts": "a",
+        "size": "1GB",
+        "bandwidth": "1MB/s",
     }.get(row.kind, str(int(row.high or 9)) if row.kind == "integer" else "0.5")
     if row.name.endswith("_up_threshold"):
         text = "99" if row.high else "9999"
@@ -111,11 +113,11 @@ def test_a_settings_file_takes_names_as_flags_do() -> None:
     ("file", "part"),
     [
         (b"bindPrt = 1", "f.toml: bindPrt; did you mean bindPort?"),
-        (b"bindPort = true", "f.toml: bindPort: a TOML bool is no integer"),
-        (b"bindPort = [1]", "a TOML list is no integer"),
-        (b"[cluster]\nx = 1", "unknown member f.toml: cluster"),
+        (b"bindPort = true", "f.toml: bindPort: expected integer, got a TOML bool"),
+        (b"bindPort = [1]", "expected integer, got a TOML list"),
+        (b"[cluster]\nx = 1", "unknown setting f.toml: cluster"),
         (b"bindPort = 70000", "f.toml: bindPort: 70000 exceeds the maximum 65535"),
-        (b"settings = 'g.toml'", "a settings file cannot name another one"),
+        (b"settings = 'g.toml'", "a settings file cannot include another settings file"),
         (b"bindPort =", "settings file f.toml: Invalid value"),
         (b"\xff", "settings file f.toml: "),
     ],
@@ -143,14 +145,14 @@ def test_a_settings_file_that_is_not_there_is_refused() -> None:
         (["-bindPort=0"], "-bindPort: 0 is below the minimum 1"),
         (["-bindPort=65536"], "-bindPort: 65536 exceeds the maximum 65535"),
         (["-memoryMaxSize=1"], "-memoryMaxSize: 1 bytes is below the minimum 16777216 bytes"),
-        (["-insecure=yes"], "-insecure: 'yes' is not a boolean; use 1, 0, t, f, true or false"),
-        (["-storageType=tape"], "-storageType: 'tape' is none of memory, disk, s3"),
-        (["-seeds=a:b"], "-seeds: 'a:b' is not a comma list of host:port"),
-        (["-seeds=a:70000"], "-seeds: 'a:70000' is not a comma list of host:port"),
+        (["-insecure=maybe"], "-insecure: 'maybe' is not a boolean; use true/false"),
+        (["-storageType=tape"], "-storageType: 'tape' is not one of memory, disk, s3"),
+        (["-seeds=a:b"], "-seeds: 'a:b' is not a comma-separated list of host:port"),
+        (["-seeds=a:70000"], "-seeds: 'a:70000' is not a comma-separated list of host:port"),
         (["-httpAddr=1.2.3.4:80"], "-httpAddr: '1.2.3.4:80' is not a host name or an IP address"),
         (["-drainTimeout=soon"], "-drainTimeout: 'soon' is not a duration such as"),
-        (["-nodeId=a b"], "-nodeId: 'a b' holds more than letters, digits and _ . : -"),
-        (["-dataDir=a\x1bb"], "-dataDir: 'a\\x1bb' holds a character that cannot be printed"),
+        (["-nodeId=a b"], "-nodeId: 'a b' may contain only letters, digits and _ . : -"),
+        (["-dataDir=a\x1bb"], "-dataDir: 'a\\x1bb' contains a non-printable character"),
     ],
 )
 def test_a_bad_flag_is_refused_by_one_line(argv: list[str], detail: str) -> None:
@@ -158,7 +160,7 @@ def test_a_bad_flag_is_refused_by_one_line(argv: list[str], detail: str) -> None
 
 
 def test_a_secret_is_never_in_a_refusal() -> None:
-    assert "hunter2" not in refusal("-s3SecretKey=hunter2\n").detail
+    assert "hunter2" not in refusal("-s3SecretKey=hunter2\x1b").detail
 
 
 def test_up_must_be_above_down() -> None:
@@ -209,5 +211,5 @@ def test_a_variable_without_effect_gets_one_notice(variable: str) -> None:
 def test_a_setting_that_has_no_effect_yet_says_so_when_it_was_changed() -> None:
     assert loaded("-clusterRefreshInterval=30").notices == ()
     assert loaded("-clusterRefreshInterval=60").notices == (
-        "-clusterRefreshInterval has no effect: changes of the table are told at once",
+        "-clusterRefreshInterval has no effect: slot table changes are pushed immediately",
     )

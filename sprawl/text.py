@@ -1,0 +1,47 @@
+"""Remove what editors, shells and env files add to configuration text.
+
+A shell that sources an env file with CRLF line endings keeps the carriage returns, and
+``docker run --env-file`` keeps quotes and trailing spaces. Never apply this to message payloads.
+"""
+
+import codecs
+import os.path
+from collections.abc import Mapping
+from typing import Final
+
+BYTE_ORDER_MARK: Final = "\ufeff"
+BOOLEANS: Final[Mapping[str, bool]] = {
+    **dict.fromkeys(("1", "t", "true", "y", "yes", "on"), True),
+    **dict.fromkeys(("0", "f", "false", "n", "no", "off"), False),
+}
+"""The spellings of a boolean, in lower case."""
+
+
+def decode_file(data: bytes, errors: str = "strict") -> str:
+    """Decode UTF-8, or UTF-16 with a byte order mark, and normalize line endings to LF."""
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    text = data.decode("utf-16" if is_utf16 else "utf-8-sig", errors)
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def is_quoted(text: str) -> bool:
+    """Return True if ``text`` is enclosed in one pair of quotes."""
+    return text.startswith(("'", '"')) and text.find(text[0], 1) == len(text) - 1
+
+
+def clean_secret(text: str) -> str:
+    """Strip a byte order mark and a line ending. Anything else may be part of the secret."""
+    return text.removeprefix(BYTE_ORDER_MARK).rstrip("\r\n")
+
+
+def clean_value(text: str) -> str:
+    """Strip a byte order mark, surrounding whitespace and one pair of quotes."""
+    text = clean_secret(text).strip()
+    return text[1:-1].strip() if is_quoted(text) else text
+
+
+def clean_path(text: str) -> str:
+    """Clean a path and expand ``~``, unless it exists as written and so may already hold data."""
+    if os.path.lexists(text):
+        return text
+    return os.path.expanduser(clean_value(text))  # noqa: PTH111 # Path would also normalize it

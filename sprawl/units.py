@@ -1,0 +1,78 @@
+"""Parse the counts, sizes and durations of settings and command-line options.
+
+Each parser raises ValueError with a predicate such as "is not a size". The caller prefixes the
+value and its source.
+"""
+
+import re
+from contextlib import suppress
+from fractions import Fraction
+from typing import Final
+
+# YAML tools such as Helm write large numbers with an exponent.
+_NUMBER: Final = r"(?:[0-9]{1,30}(?:\.[0-9]{0,30})?|\.[0-9]{1,30})(?:[eE][+-]?[0-9]{1,2})?"
+_QUANTITY: Final = re.compile(rf"({_NUMBER})\s*([A-Za-zµμ]+)\s*")
+
+_BYTES: Final = dict.fromkeys(("b", "byte", "bytes"), 1) | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgtp", 1)
+    for suffix, base in (("", 1000), ("b", 1000), ("i", 1024), ("ib", 1024))
+}
+_NANOSECONDS: Final = {
+    name: nanoseconds
+    for names, nanoseconds in (
+        ("ns", 1),
+        ("us µs μs", 10**3),
+        ("ms msec millisecond milliseconds", 10**6),
+        ("s sec secs second seconds", 10**9),
+        ("m min mins minute minutes", 60 * 10**9),
+        ("h hr hrs hour hours", 3_600 * 10**9),
+        ("d day days", 86_400 * 10**9),
+        ("w week weeks", 604_800 * 10**9),
+    )
+    for name in names.split()
+}
+
+
+def parse_integer(text: str) -> int:
+    """Parse ``1000``, ``1_000``, ``1e3`` or ``0x3e8``. ``1,000`` and ``1.000`` are ambiguous."""
+    for base in (10, 0):
+        with suppress(ValueError):
+            return int(text, base)
+    if "e" in text.lower() and re.fullmatch(_NUMBER, text) and Fraction(text).denominator == 1:
+        return int(Fraction(text))
+    raise ValueError("is not a whole number")
+
+
+def parse_bytes(text: str) -> int:
+    """Parse a size. ``MB`` and ``M`` are powers of 1000; ``MiB`` and ``Mi`` are powers of 1024."""
+    with suppress(ValueError):
+        return parse_integer(text)
+    match = _QUANTITY.fullmatch(text)
+    if match is None or match[2].lower() not in _BYTES:
+        raise ValueError("is not a size such as 4096, 100MB or 1.5GiB")
+    size = Fraction(match[1]) * _BYTES[match[2].lower()]
+    if 0 < size < 1:
+        # Rounding down would give 0, which usually means "unlimited".
+        raise ValueError("is less than one byte")
+    return int(size)
+
+
+def parse_seconds(text: str) -> float:
+    """Parse a duration, where a bare number is in seconds. Whole seconds are returned as an int."""
+    nanoseconds = parse_nanoseconds(f"{text}s" if re.fullmatch(f"[+-]?{_NUMBER}", text) else text)
+    return nanoseconds / 10**9 if nanoseconds % 10**9 else nanoseconds // 10**9
+
+
+def parse_nanoseconds(text: str) -> int:
+    """Parse a duration with units, such as ``300ms``, ``1h30m`` or ``7 days``."""
+    sign, body = (-1, text[1:]) if text.startswith("-") else (1, text.removeprefix("+"))
+    total = position = 0
+    while (match := _QUANTITY.match(body, position)) and match[2].lower() in _NANOSECONDS:
+        if match[2] == "M" and position == 0:
+            raise ValueError("is ambiguous: use m for minutes, or d (days) instead of months")
+        total += int(Fraction(match[1]) * _NANOSECONDS[match[2].lower()])
+        position = match.end()
+    if not body or position < len(body):
+        raise ValueError("is not a duration such as 300ms, 45s, 1h30m or 7d")
+    return sign * total
