@@ -41,6 +41,9 @@ class Cloud(Protocol):
     async def check_store(self) -> str:
         """Why the store cannot be used now, empty when it can."""
 
+    async def fork(self) -> None:
+        """Start moving a fenced cluster to a new prefix."""
+
     def ask(self) -> None:
         """What memory has let go of now is to move, whatever its age."""
 

@@ -23,6 +23,8 @@ from sprawl.limits import CLOUD_ASK_TIMEOUT_S, SLOTS_COUNT
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
+# Released versions send this text, and ``sync_ownership`` matches it.
+_MALFORMED: Final = "a question about a move to the cloud"
 
 Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values; without a value a key is taken back."""
@@ -62,12 +64,23 @@ class Pledge(Protocol):
         """What it sees below the id of its cluster; where that is ``claim``, it is pledged to it first."""
 
 
+class Fencing(Protocol):
+    """The node's bucket ownership state."""
+
+    async def handle_sync(self, body: bytes) -> bytes:
+        """On the coordinator, exchange that state with a follower."""
+
+
 class Cloud(Protocol):
     """The cloud tier of this node, as others ask it."""
 
     @property
     def recorder(self) -> Recorder:
         """Its part that writes to the log."""
+
+    @property
+    def fencing(self) -> Fencing:
+        """Its bucket ownership state."""
 
     @property
     def pledge(self) -> Pledge:
@@ -119,7 +132,11 @@ class _See(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=8):
     claim: Annotated[str, Meta(pattern=r"\A([0-9a-f]{64})?\Z")]
 
 
-_Question = _Record | _Ends | _Read | _Grant | _Announce | _Commit | _Hurry | _See
+class _SyncOwnership(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=9):
+    body: bytes
+
+
+_Question = _Record | _Ends | _Read | _Grant | _Announce | _Commit | _Hurry | _See | _SyncOwnership
 _decoder: Final = msgspec.msgpack.Decoder(_Question)
 
 
@@ -213,6 +230,16 @@ class Moves:
     async def hurry(self, node_id: str, lasts: BySlot) -> str:
         """Has another node move its slots up to sequences, whatever their age; why moves fail there, or nothing."""
         return _answer_of(await self._ask(node_id, _Hurry(dict(lasts))), str)
+
+    async def sync_ownership(self, body: bytes) -> bytes:
+        """Exchange bucket ownership state with the coordinator. Empty if its version has no fencing."""
+        try:
+            return _answer_of(await self._ask_home(_SyncOwnership(body)), bytes)
+        except SprawlError as error:
+            # Earlier versions reject the unknown tag as a malformed request.
+            if error.detail.startswith(_MALFORMED):
+                return b""
+            raise
 
     def uploaders(self) -> list[str]:
         """The other nodes that move slots and can be asked to."""
@@ -315,7 +342,7 @@ class Moves:
         try:
             question = _decoder.decode(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise LinkBroken(f"a question about a move to the cloud: {error}") from error
+            raise LinkBroken(f"{_MALFORMED}: {error}") from error
         if isinstance(question, _Read):
             if self._cloud is None:
                 return b""
@@ -326,7 +353,7 @@ class Moves:
             return msgspec.msgpack.encode(await self._own_sight(question.claim))
         if self._cloud is None:
             raise NotAvailable("this node has no cloud tier")
-        if isinstance(question, _Grant | _Announce | _Commit | _Hurry):
+        if isinstance(question, _Grant | _Announce | _Commit | _Hurry | _SyncOwnership):
             return msgspec.msgpack.encode(await _of_a_move(self._cloud, node_id, question))
         table = self._table()
         if isinstance(question, _Ends):
@@ -356,7 +383,7 @@ class Moves:
 
 
 async def _of_a_move(
-    cloud: Cloud, node_id: str, question: _Grant | _Announce | _Commit | _Hurry
+    cloud: Cloud, node_id: str, question: _Grant | _Announce | _Commit | _Hurry | _SyncOwnership
 ) -> object:
     """What the cloud tier answers to a node that uploads, or that waits for an upload."""
     match question:
@@ -371,3 +398,5 @@ async def _of_a_move(
             return await cloud.recorder.commit(node_id, number)
         case _Hurry(lasts):
             return await cloud.hurry(lasts)
+        case _SyncOwnership(body):
+            return await cloud.fencing.handle_sync(body)

@@ -425,6 +425,17 @@ def _v1() -> Iterator[Endpoint]:
         answers={200: "Tiers"},
     )
     yield Endpoint(
+        method="POST",
+        path="/v1/tiers/cloud:fork",
+        name="fork_cloud_tier",
+        summary="Start copying a fenced cloud tier to a new prefix. Accepted from this host only.",
+        answered="cold",
+        handler=v1_tiers.fork,
+        answers={200: "ForkStarted"},
+        errors=("invalid_parameter", "not_available", "unavailable"),
+        guard="local",
+    )
+    yield Endpoint(
         method="GET",
         path="/openapi.json",
         name="get_openapi",

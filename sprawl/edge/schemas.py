@@ -535,6 +535,7 @@ SCHEMAS: Final[dict[str, Schema]] = {
             )
         }
     ),
+    "ForkStarted": answer({"state": TEXT}),
     "SetTier": answer({"topic": TEXT, "tier": TEXT}),
     "SetTierDone": answer({"status": TEXT, "tier": TEXT, "topic": TEXT}),
     "Dht": answer(

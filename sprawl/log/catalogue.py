@@ -12,6 +12,7 @@ belong on a pool's threads. Source: docs/design/cloud.md.
 | ``history`` | | 16 bytes: which log the objects in the bucket are of |
 | ``cluster`` | | 16 bytes: the cluster id below which they lie; put before other nodes hold the log, or once all that do are pledged |
 | ``pledge`` | | 32 bytes: cluster id and history on which replicas have agreed that began without a cloud tier |
+| ``owner`` | | ``OwnerRecord`` as JSON |
 | ``build`` | | the name of the build that a leader of several nodes is recording; empty: none |
 """
 
@@ -28,6 +29,7 @@ from msgspec import Struct
 from sprawl._native import SegmentManifest, snapshot_entries
 from sprawl.errors import LogDamaged, StartError
 from sprawl.limits import CATALOGUE_BYTES, MANIFEST_PIECE_BYTES
+from sprawl.log.owner_record import OWNER_KEY, OwnerRecord, decode_owner
 from sprawl.log.retention import ColdSpan
 from sprawl.log.store import (
     FOLDER_NAME,
@@ -115,7 +117,8 @@ def manifest_records(value: bytes) -> list[Record]:
     return [
         (key, state)
         for key, state in snapshot_entries(value)
-        if state is not None and (key == BUILD_KEY or len(key) in (_SLOT.size, PIECE_KEY.size))
+        if state is not None
+        and (key in (BUILD_KEY, OWNER_KEY) or len(key) in (_SLOT.size, PIECE_KEY.size))
     ]
 
 
@@ -176,6 +179,15 @@ class Catalogue:
         """Oldest and newest append time in them, 0 without one."""
         times = tuple(self._times.values())
         return min((t for t, _ in times), default=0), max((t for _, t in times), default=0)
+
+    def segment_keys(self) -> list[str]:
+        """Return the keys of all committed segments."""
+        with self._lock:
+            return list(self._sizes)
+
+    def owner(self) -> OwnerRecord:
+        """Return the stored bucket owner record."""
+        return decode_owner(self._store.state_get(OWNER_KEY))
 
     def load(self) -> Iterator[tuple[int, bytes]]:
         """Every piece with the end of its window; in the order of each slot. Once, at a start."""
@@ -400,12 +412,14 @@ class Claim(Struct, frozen=True):
 
 def claim_of(directory: Path) -> Claim:
     """The claim of a log that no process has open; none of its files changes."""
-    names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, HEIR_STATE, REPLICA_STATE]
-    history, segment, cluster, heir, replica = first_states(directory, names)
+    names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, HEIR_STATE, REPLICA_STATE, OWNER_KEY]
+    history, segment, cluster, heir, replica, owner = first_states(directory, names)
+    history_id = _id_of(HISTORY_STATE, history and history[1])
+    fork_id = decode_owner(owner and owner[1]).for_history(history_id).fork_id
     return Claim(
-        _id_of(HISTORY_STATE, history and history[1]),
+        history_id,
         has_segments=segment is not None,
-        cluster_id=_id_of(CLUSTER_STATE, cluster and cluster[1]),
+        cluster_id=fork_id or _id_of(CLUSTER_STATE, cluster and cluster[1]),
         heir_of=_id_of(HEIR_STATE, heir and heir[1][:_ID_BYTES]),
         is_waiting=replica is not None and cluster is None,
     )
@@ -459,6 +473,11 @@ def lost_states(
     states: dict[bytes, bytes] = {}
     missing: list[tuple[Place, Record]] = []
     for key, value in records:
+        if key == OWNER_KEY:
+            # The state can be ahead of the sealed windows.
+            if decode_owner(value).serial > catalogue.owner().serial:
+                states[key] = value
+            continue
         if key == BUILD_KEY:
             # Of several the newest comes last.
             states |= states_of_records([(key, value)], 0)

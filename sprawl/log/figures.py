@@ -85,3 +85,15 @@ class CloudFigures(Struct, frozen=True, kw_only=True):
     failed_reads: int
     damaged: Sequence[DamagedRange]
     damaged_count: int
+    is_fenced: bool = False
+    is_forking: bool = False
+    fork_status: str = ""
+
+    @property
+    def state(self) -> str:
+        """One of ``ok``, ``degraded``, ``fenced`` and ``forking``."""
+        if self.is_forking:
+            return "forking"
+        if self.is_fenced:
+            return "fenced"
+        return "degraded" if self.is_degraded else "ok"

@@ -61,10 +61,12 @@ _PROGRAMS: Final = {
         ),
     ],
     # The janitor comes every second, not every hour, and not minutes after another node led.
+    # Released segments have no grace period.
     "brisk": [
         "-c",
         (
             "from sprawl.log.cloud import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
+            "from sprawl.log.cloud import grace; grace.RELEASED_GRACE_S = 0; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
@@ -73,6 +75,7 @@ _PROGRAMS: Final = {
         "-c",
         (
             "from sprawl.log.cloud import mover; mover.JANITOR_INTERVAL_S = mover.JANITOR_LATE_S = 1; "
+            "from sprawl.log.cloud import grace; grace.RELEASED_GRACE_S = 0; "
             "import runpy; runpy.run_module('tests.cluster.apart', run_name='__main__')"
         ),
     ],

@@ -69,6 +69,8 @@ PREFIX: Final = cluster_prefix(CLUSTER_ID)
 _PLACE: Final = StorePlace("simulated", "bucket")
 _SNAPSHOT: Final = 4
 _REQUEST, _ANSWER, _FAILURE = 0, 1, 2
+# Followers send this request every second; it is not a step of an upload.
+_SYNC_OWNERSHIP: Final = b"\x92\x09"
 _HEAD: Final = struct.Struct("<BQ")
 # Seconds in which a list may not show what was put.
 _STALE_S: Final = 2
@@ -118,6 +120,8 @@ class Bucket:
 
     def head(self, key: str, deadline: Deadline) -> ObjectInfo:
         del deadline
+        if key not in self._objects:
+            raise ObjectNotFound(f"{key} is not there")
         data, modified_ns = self._objects[key]
         return ObjectInfo(key, len(data), "", modified_ns)
 
@@ -343,7 +347,8 @@ class _Links:
         self, node_id: str, channel: Channel, body: bytes, timeout_s: float
     ) -> "asyncio.Future[bytes]":
         number, future, world = next(self._numbers), self._loop.create_future(), self._host.world
-        if world.rng.random() < 4 * self._bucket.trouble:
+        is_poll = body.startswith(_SYNC_OWNERSHIP)
+        if not is_poll and world.rng.random() < 4 * self._bucket.trouble:
             # It has recorded the slots that it leads, and others those that they lead, perhaps.
             world.later(world.rng.uniform(0, 0.01), world.kill_at_once, self._host)
         if not self._host.send(node_id, channel, _HEAD.pack(_REQUEST, number) + body):
@@ -414,6 +419,12 @@ class Cloud:
             stands=host.log.stands,
             others=lambda: moves,
         )
+        ownership = tier.recorder.ownership
+        # Both reach the links, and a seed must send the same bytes in every run.
+        ownership._writer = f"{host.world.rng.getrandbits(128):032x}"
+        ownership.location = (shelf.store.path.parent.name, "boot")  # type: ignore[misc]
+        ownership.member_locations.add(ownership.location)
+        ownership.set_fence = _never_fenced  # type: ignore[method-assign]
         moves = Moves(host.name, cast("Links", self._links), lambda: host.state, tier)
         self._loop.create_task(_live(tier, host.world.rng)).add_done_callback(
             lambda task: task.result()
@@ -450,6 +461,10 @@ async def _ask(tier: CloudTier, rng: Random) -> None:
     while True:
         await asyncio.sleep(rng.uniform(0, _ASK_S))
         tier.ask()
+
+
+def _never_fenced(reason: str) -> None:
+    assert not reason, f"crashes and failovers fenced the cluster: {reason}"
 
 
 def _unread(*_: object) -> Any:

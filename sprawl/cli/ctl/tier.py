@@ -1,10 +1,11 @@
 """``sprawlctl tier``: where messages lie, moving them on, and what can be done with a bucket alone.
 
-``status`` and ``move`` ask a node; ``verify``, ``restore`` and ``query`` read a bucket, with no node.
+``status``, ``move`` and ``fork`` ask a node; ``verify``, ``restore`` and ``query`` read a bucket, with no node.
 """
 
+import asyncio
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -17,10 +18,12 @@ from sprawl.cli.ctl.source import source_options
 from sprawl.client import Client
 from sprawl.errors import BadAnswer
 
+_FORK_POLL_S: Final = 0.5
+
 
 @click.group()
 def tier() -> None:
-    """Tiers: status, move, verify, restore, query."""
+    """Tiers: status, move, fork, verify, restore, query."""
 
 
 @tier.command("status")
@@ -36,6 +39,11 @@ def status(nodes: tuple[str, ...], output: str) -> None:
     async def work() -> int:
         rows, status = await of_each(nodes, "/v1/tiers", tiers_of, {"node": "", "state": "failed"})
         out.rows(_shown(rows) if output == "table" else rows, output)
+        if output == "table":
+            # Too long for a cell, and usually the same on every node.
+            for error in dict.fromkeys(row.get("last_error") for row in rows):
+                if error:
+                    out.line(f"\ncloud tier: {out.escaped(str(error))}")
         return status
 
     run(work())
@@ -65,6 +73,40 @@ def move(topic: str, to: str, nodes: tuple[str, ...], output: str) -> None:
         if not isinstance(answer, dict):
             raise BadAnswer("/store/tiers answered no object")
         out.record({"topic": topic} | answer, output)
+        return exits.OK
+
+    run(work())
+
+
+@tier.command("fork")
+@nodes_option
+@output_option
+def fork(nodes: tuple[str, ...], output: str) -> None:
+    """Copy a fenced cluster's objects to a new prefix and resume uploads there.
+
+    The old prefix is not changed. Run this on the host of any node. The copy continues if the
+    command is interrupted.
+    """
+
+    async def cloud_tier(client: Client) -> out.Row:
+        return listed(await client.get("/v1/tiers"), "tiers", nodes[0])[-1]
+
+    async def work() -> int:
+        # One node only: the others learn of the fork a moment later.
+        async with Client(nodes[:1]) as client:
+            await client.post("/v1/tiers/cloud:fork")
+            progress = None
+            while (row := await cloud_tier(client)).get("state") == "forking":
+                if row.get("fork_status") != progress:
+                    progress = row.get("fork_status")
+                    out.complain(str(progress))
+                await asyncio.sleep(_FORK_POLL_S)
+        if row.get("state") == "fenced":
+            out.complain(str(row.get("fork_status") or "the fork was interrupted; run it again"))
+            return exits.FAILED
+        out.record(
+            {name: row.get(name) for name in ("state", "bucket", "prefix", "segments")}, output
+        )
         return exits.OK
 
     run(work())

@@ -9,6 +9,7 @@ from sprawl._native import topic_id_text
 from sprawl.broker.store_report import TierReport, store_report
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
+from sprawl.errors import NotAvailable
 from sprawl.log.figures import CloudFigures, DiskFigures
 from sprawl.metrics.registry import gauge
 
@@ -44,7 +45,8 @@ def get(call: Call) -> Response:
                 "endpoint": moved.endpoint,
                 "bucket": moved.bucket,
                 "prefix": moved.prefix,
-                "state": "degraded" if moved.is_degraded else "ok",
+                "state": moved.state,
+                "fork_status": moved.fork_status or None,
                 "last_error": moved.error or None,
                 "segments": moved.segments_count,
                 "waiting_windows": moved.waiting_windows,
@@ -57,6 +59,14 @@ def get(call: Call) -> Response:
             | _damage(moved)
         )
     return json_response({"tiers": shown})
+
+
+async def fork(call: Call) -> Response:
+    """Start moving a fenced cloud tier to a new prefix. ``GET /v1/tiers`` reports the progress."""
+    if (cloud := call.context.cloud) is None:
+        raise NotAvailable("the cloud tier is off")
+    await cloud.fork()
+    return json_response({"state": cloud.figures().state})
 
 
 def _tier(tier: TierReport) -> dict[str, object]:

@@ -56,6 +56,7 @@ from sprawl.log.cloud.bucket import build_of
 from sprawl.log.cloud.cold import ColdReads, Run
 from sprawl.log.cloud.contact import claim_parts, history_of, lost, put_history, require_history
 from sprawl.log.cloud.covered import CoveredWindows
+from sprawl.log.cloud.fencing import Fencing
 from sprawl.log.cloud.grants import Epochs, Sequences
 from sprawl.log.cloud.indexes import ALL_SLOTS, OWN_IDS_MAX, Indexes
 from sprawl.log.cloud.layout import (
@@ -67,6 +68,7 @@ from sprawl.log.cloud.layout import (
 from sprawl.log.cloud.metadata import METADATA_KEY
 from sprawl.log.cloud.metadata_writer import MetadataWriter
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow, Mover
+from sprawl.log.cloud.objects import Upload
 from sprawl.log.cloud.parts import Disk, Engine, Others, Stands
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.pledge import Pledge
@@ -174,12 +176,13 @@ class CloudTier:
     ) -> None:
         self.place: Final[StorePlace] = remote.place
         self.catalogue: Final = catalogue
+        cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
         self.reads: Final = ColdReads(
             remote,
             cluster_prefix(cluster_id),
             run=run,
             look=look,
-            check_store=self.check_store,
+            check_store=self._check_contact,
             pass_over=self._pass_over,
         )
         self._prefix = cluster_prefix(cluster_id)
@@ -214,10 +217,16 @@ class CloudTier:
             now_ns=now_ns,
             stands=stands,
             others=others,
-            check_store=self.check_store,
+            history=lambda: self._history,
+            check_contact=self._check_contact,
             may_grant=lambda: self._duty is not None and self._mover.has_cleared,
             tell=self._tell,
         )
+        self._ownership: Final = self.recorder.ownership
+        self.fencing: Final = Fencing(
+            self.recorder, others=others, is_bound=self._is_bound, switch_prefix=self._switch_prefix
+        )
+        self._stored_fork_id = ""
         self.recording: Final = self.recorder.recording
         """Held while a move is recorded."""
         self._mover = Mover(
@@ -281,6 +290,38 @@ class CloudTier:
             self._was_tried.set()
 
     async def check_store(self) -> str:
+        """Return why the bucket cannot be written to now, or "" if it can."""
+        return await self._check_contact() or self._ownership.fence_reason
+
+    def _is_bound(self) -> bool:
+        """Return whether the bucket was reachable at the last contact and has this log's history."""
+        return self._is_open and self._was_open and not self._heir_of
+
+    async def fork(self) -> None:
+        """Start moving a fenced cluster to a new prefix; ``figures`` reports the progress."""
+        await self.fencing.start_fork()
+
+    async def _switch_prefix(self, fork_id: str) -> None:
+        """Continue under the prefix of a committed fork."""
+        if fork_id != self._cluster_id:
+            self._set_cluster_id(fork_id)
+            # An unfinished upload went to the old prefix, and starts again.
+            self._build = None
+            self._unrecorded_keys.clear()
+            self._ownership.reset()
+            self._mover.retry_now()
+            self._error = None
+            _log.warning("the cloud tier continues under the new prefix %s", self._prefix)
+        if fork_id != self._stored_fork_id:
+            if await asyncio.to_thread(self.catalogue.cluster_id):
+                await self._disk.put_states({CLUSTER_STATE: bytes.fromhex(fork_id)})
+            self._stored_fork_id = fork_id
+
+    def _set_cluster_id(self, cluster_id: str) -> None:
+        self._cluster_id, self._prefix = cluster_id, cluster_prefix(cluster_id)
+        self.reads.prefix = self.recorder.prefix.path = self._prefix
+
+    async def _check_contact(self) -> str:
         """Why the bucket cannot be used now, empty when it can.
 
         It is asked, unless it is known to be away; once it is, the tier is degraded until ``run``
@@ -293,7 +334,7 @@ class CloudTier:
         return await self._contact()
 
     async def _contact(self) -> str:
-        """As ``check_store``, and asks in any case."""
+        """As ``_check_contact``, and asks in any case."""
         try:
             await self._open()
         except SprawlError as error:
@@ -335,6 +376,8 @@ class CloudTier:
         Not before its node has a cluster: one that finds the cluster that still uses them ends, and has changed nothing.
         """
         if heir_of and await history_of(self._remote, self._prefix) == heir_of:
+            if self._ownership.fence_reason:
+                return
             try:
                 await self._require_no_more(self._held)
             except StartError as error:
@@ -345,6 +388,8 @@ class CloudTier:
             try:
                 self._others()
             except Unavailable:
+                return
+            if not await self._ownership.is_vacant():
                 return
             await self._put_history(history, create_only=False)
         await require_history(self._remote, self._prefix, history)
@@ -358,7 +403,7 @@ class CloudTier:
         Nothing here would name them, so they would be removed. A build that was not put whole is left over from a move
         that ended. A restored log (``held`` is empty) names a build for all slots or for none.
         """
-        objects = await self.recorder.objects()
+        objects = await self.recorder.prefix.objects()
         if not held:
             self._known_covers |= await asyncio.to_thread(self.recorder.names)
         sizes = {info.key: info.size_bytes for info in objects}
@@ -407,9 +452,8 @@ class CloudTier:
         async with self.recording:
             if self.pledge.is_waiting:
                 await self.pledge.begin()
-                self._cluster_id, self._history = claim_parts(self.pledge.claim)
-                self._prefix = cluster_prefix(self._cluster_id)
-                self.reads.prefix = self.recorder.prefix = self._prefix
+                cluster_id, self._history = claim_parts(self.pledge.claim)
+                self._set_cluster_id(cluster_id)
                 self._heir_of, self._held = "", {}
                 # The start may be long ago.
                 self._whole_lsn = 0
@@ -472,6 +516,8 @@ class CloudTier:
         self._is_offered = True
         if why := await self.check_store():
             return f"its object store cannot be used: {why}"
+        if self._heir_of:
+            return "it has not taken over its bucket yet"
         if why := await self._end_cut_off():
             return why
         # Who copies a log that has nothing could not tell that it did.
@@ -551,7 +597,7 @@ class CloudTier:
         """Once a second, as the home: ends the moves that nodes have left."""
         while True:
             await asyncio.sleep(_PAUSE_S)
-            if self.recorder.grants.is_busy:
+            if self.recorder.grants.is_busy and not self._ownership.fence_reason:
                 await self._telling(self.recorder.settle_left())
 
     async def _urge(self) -> None:
@@ -685,16 +731,17 @@ class CloudTier:
 
     async def _work(self) -> None:
         await self._wait_for_all()
-        await asyncio.gather(self._move(), self._tend(), self._urge(), self._metadata.run())
+        await asyncio.gather(
+            self._move(), self._tend(), self._urge(), self._metadata.run(), self.fencing.run()
+        )
 
     def _metadata_epoch(self) -> int | None:
         """Return the coordinator epoch if this node has caught up and its cluster owns the bucket."""
-        owns_bucket = self._is_open and self._was_open and not self._heir_of
+        owns_bucket = self._is_bound() and self._ownership.is_owner
         return self.recorder.epoch if owns_bucket and self._mover.has_cleared else None
 
     async def _upload_metadata(self, data: bytes, epoch: int) -> None:
-        if why := await self.check_store():
-            raise Unavailable(why, retry_after_s=1)
+        await self._ownership.acquire()
         self.recorder.require_leading(epoch)
         await self._remote.put(self._prefix + METADATA_KEY, data)
 
@@ -704,7 +751,8 @@ class CloudTier:
             await self._feed()
             await self._look_covered()
             is_ready = self._is_open and not self._heir_of
-            if not is_ready and (await self._contact() or self._heir_of):
+            is_waiting = not is_ready and (await self._contact() or self._heir_of)
+            if is_waiting or self._ownership.fence_reason:
                 await self._drop_meanwhile()
                 await asyncio.sleep(_PAUSE_S)
                 continue
@@ -807,7 +855,7 @@ class CloudTier:
             and not await self.check_store()
         ):
             try:
-                await self.recorder.delete(tuple(self._unrecorded_keys), ())
+                await self.recorder.discard(sorted(self._unrecorded_keys), ())
             except SprawlError as error:
                 _log.debug("what was put for nothing is left to who leads: %s", error.detail)
             self._unrecorded_keys.clear()
@@ -825,12 +873,16 @@ class CloudTier:
         now_ns = self._now_ns()
         stats = self.reads.stats
         oldest_ns, newest_ns = self.catalogue.times
+        fence_reason = self._ownership.fence_reason
         return CloudFigures(
             endpoint=self.place.shown,
             bucket=self.place.bucket,
             prefix=self._prefix,
-            is_degraded=self._error is not None,
-            error=self._error or "",
+            is_degraded=self._error is not None or bool(fence_reason),
+            error=fence_reason or self._error or "",
+            is_fenced=bool(fence_reason),
+            is_forking=self.fencing.is_forking,
+            fork_status=self.fencing.fork_status,
             segments_count=self.catalogue.segments_count,
             stored_bytes=self.catalogue.stored_bytes,
             oldest_ns=oldest_ns,
@@ -900,8 +952,10 @@ class CloudTier:
                 self._build = await (self._built(window) if is_whole else self._built_part(window))
                 return plan.Built(self._build.objects)
             case plan.Put(window, built):
-                assert self._build is not None, "what is put was built"
-                self._require_granted(self._build.granted)
+                build = self._current_build()
+                self._require_granted(build.granted)
+                if build.granted is None:
+                    await self.recorder.begin_upload(one.key for one in build.objects)
                 if built.key != SUBSCRIPTIONS_KEY:
                     self._unrecorded_keys.add(built.key)
                 await self._put(window, built)
@@ -910,26 +964,39 @@ class CloudTier:
                 if not await self._is_equal(built):
                     return plan.Differs()
             case plan.Record(window):
-                assert self._build is not None, "what is recorded was built"
-                assert self._build.window == window, "what is recorded was built last"
+                build = self._current_build()
+                assert build.window == window, "what is recorded was built last"
                 if self._duty is not None:
-                    await self._commit(self._build.granted)
+                    await self._commit(build.granted)
                     return plan.PartDone()
-                await self._record(self._build)
+                await self._record(build)
             case plan.Drop(window):
                 await self._drop(window)
             case plan.List():
+                if not self._was_open:
+                    # An empty log that may still join a cluster has not claimed a prefix.
+                    return plan.Listed((), frozenset())
                 return await self.recorder.cleared()
             case plan.ListUploads():
                 return plan.UploadsListed(tuple(await self._remote.uploads(self._prefix)))
             case plan.Delete(keys, uploads):
-                await self.recorder.delete(keys, uploads)
-                _log.info(
-                    "%d objects that no manifest names and %d uploads that did not end were removed",
-                    len(keys),
-                    len(uploads),
-                )
+                await self._discard(keys, uploads)
         return plan.Done()
+
+    def _current_build(self) -> _Build:
+        if self._build is None:
+            raise _GrantEnded("the prefix changed during the upload", retry_after_s=1)
+        return self._build
+
+    async def _discard(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
+        if keys:
+            await self._ownership.acquire()
+        await self.recorder.discard(keys, uploads)
+        _log.info(
+            "moved %d objects of aborted uploads to the trash and aborted %d multipart uploads",
+            len(keys),
+            len(uploads),
+        )
 
     async def _built_part(self, window: LocalWindow) -> _Build:
         """What a window has of the slots that this node leads, under a grant; the home knows its objects."""
@@ -949,6 +1016,8 @@ class CloudTier:
         if all(covers.get(slot, -1) >= last for slot, last in lasts.items()):
             # Recorded, and not yet in a window here.
             return nothing
+        # The grant is for the coordinator's prefix, which a fork may have changed.
+        await self._at_home(lambda _: self.fencing.sync(), lambda _: self.fencing.sync)
         granted = _Granted(number, duty, sorted(covers.items()))
         objects = (await self._built(window, granted)).objects
         objects = tuple(one for one in objects if one.key != SUBSCRIPTIONS_KEY)
@@ -1128,8 +1197,7 @@ class CloudTier:
             await self._remote.call("segments.put", members, timeout_s=_timeout_s(built))
 
     async def _rebuild(self, window: LocalWindow, built: BuiltObject) -> None:
-        assert self._build is not None, "what is put was built"
-        again = await self._built(window, self._build.granted)
+        again = await self._built(window, self._current_build().granted)
         if built not in again.objects and not _is_as_of_now(built):
             raise _BuiltOtherwise(f"{built.key} became another when it was built again")
 
@@ -1158,6 +1226,8 @@ class CloudTier:
             await self.recorder.record_slots(build.records, ends, build.epoch)
             if name:
                 await self.recorder.name_build("", build.epoch)
+            if build.objects:
+                await self.recorder.publish_commits()
 
     async def _drop(self, window: LocalWindow) -> None:
         for found in self._windows.all[:1]:
@@ -1200,7 +1270,7 @@ class CloudTier:
             self._recover()
 
     def _fail(self, reason: str) -> None:
-        if self._worker.is_stopped:
+        if self._worker.is_stopped or self._ownership.fence_reason:
             return
         if reason != self._error:
             _log.warning("the cloud tier is degraded: %s", reason)

@@ -24,6 +24,10 @@ SUBSCRIPTIONS_KEY: Final = "_sprawl/subscriptions"
 DATA_PREFIX: Final = "data/"
 MANIFESTS_PREFIX: Final = "_sprawl/manifest/"
 TOPICS_PREFIX: Final = "_sprawl/topics/"
+INVENTORY_PREFIX: Final = "_sprawl/inventory/"
+TRASH_PREFIX: Final = "_sprawl/trash/"
+OWNER_PREFIX: Final = "_sprawl/owner/"
+PROBE_KEY: Final = OWNER_PREFIX + "probe"
 
 _SEGMENT: Final = re.compile(
     r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})\.parquet"

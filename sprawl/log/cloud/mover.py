@@ -104,7 +104,7 @@ class ListUploads(Struct, frozen=True):
 
 
 class Delete(Struct, frozen=True):
-    """Remove objects; abort multipart uploads."""
+    """Move objects to the trash; abort multipart uploads."""
 
     keys: tuple[str, ...]
     uploads: tuple[Upload, ...]
@@ -176,7 +176,7 @@ class Built(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """``List`` is done: objects, and the names that manifest records name.
+    """``List`` is done: objects of aborted uploads and released segments, and the names that manifest records name.
 
     ``is_final``: no other of these objects will ever be named, or put again.
     """
@@ -336,6 +336,11 @@ class Mover:
             case _:
                 self._report(event, now_ns)
         self._advance(now_ns)
+
+    def retry_now(self) -> None:
+        """Forget the last error and its backoff, because the cause has been removed."""
+        self._error, self._passing_ns = None, None
+        self._retry_ns = self._failures = 0
 
     def take(self) -> Effect | None:
         """The effect to perform now; None while one is under way or nothing is due."""

@@ -144,6 +144,9 @@ class Others(Protocol):
     async def hurry(self, node_id: str, lasts: Sequences) -> str:
         """``CloudTier.hurry`` of another node."""
 
+    async def sync_ownership(self, body: bytes) -> bytes:
+        """Call ``Fencing.handle_sync`` on the coordinator. Empty if its version has no fencing."""
+
     async def sights(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
         """``Pledge.sight`` of all other members but those without a disk tier; of one that does not tell, why."""
 

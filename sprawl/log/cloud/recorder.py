@@ -3,13 +3,13 @@
 In: builds that were put and read back, by this node or under a grant. Out: records of ``$sys.manifest`` and their states,
 grants, lists of what has no name. Invariants: builds are recorded one after another, each for all of its slots; nothing counts as
 recorded before a majority has it; nothing is granted, recorded or removed by who is not the home any more, and nothing is
-removed that may still be recorded. Source: docs/design/cloud.md, Several nodes and Clearing.
+removed that may still be recorded. Source: docs/design/cloud.md, Several nodes and Deletion.
 """
 
 import asyncio
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -24,7 +24,6 @@ from sprawl.errors import (
 from sprawl.limits import (
     CLOUD_ASK_TIMEOUT_S,
     MANIFEST_BATCH_BYTES,
-    OBJECTS_PAGE_MAX,
     STATES_PUT_MAX,
 )
 from sprawl.log.catalogue import (
@@ -35,21 +34,29 @@ from sprawl.log.catalogue import (
     slot_records,
     states_of_records,
 )
+from sprawl.log.cloud import grace
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
 from sprawl.log.cloud.grants import Epochs, Grant, Grants, Sequences
 from sprawl.log.cloud.indexes import ALL_SLOTS, Indexes
+from sprawl.log.cloud.inventory import Inventory
 from sprawl.log.cloud.layout import (
     SUBSCRIPTIONS_KEY,
+    TOPICS_PREFIX,
     build_name,
     manifest_key,
+    object_name,
     pack_values,
     segment_name,
+    topics_key,
 )
 from sprawl.log.cloud.objects import ObjectInfo, Upload
+from sprawl.log.cloud.ownership import Ownership
 from sprawl.log.cloud.parts import Disk, Engine, Others, Records, Stands
+from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.lasting import subscriptions_known
+from sprawl.log.owner_record import OWNER_KEY
 from sprawl.log.sent import needless_sent
 from sprawl.log.store import LogStore
 
@@ -80,7 +87,7 @@ class _Dead(Struct, frozen=True):
 class Recorder:
     """Of one node, whether it is the home or not: every leader appends what the home has it append.
 
-    ``check_store`` tells why the bucket cannot be used, ``may_grant`` whether this node's own moves allow those of
+    ``check_contact`` tells why the bucket cannot be reached, ``may_grant`` whether this node's own moves allow those of
     others; ``tell`` takes what the mover has to know.
     """
 
@@ -97,12 +104,13 @@ class Recorder:
         now_ns: Callable[[], int],
         stands: Stands,
         others: Callable[[], Others | None],
-        check_store: Callable[[], Awaitable[str]],
+        history: Callable[[], str],
+        check_contact: Callable[[], Awaitable[str]],
         may_grant: Callable[[], bool],
         tell: Callable[[plan.Event], None],
     ) -> None:
         self._remote: Final = remote
-        self.prefix = prefix
+        self.prefix: Final = Prefix(remote, prefix)
         """Below which the objects lie; a replica that waits learns it later."""
         self._engine: Final = engine
         self._disk: Final = disk
@@ -112,7 +120,6 @@ class Recorder:
         self._now_ns: Final = now_ns
         self._stands: Final = stands
         self._others: Final = others
-        self._check_store: Final = check_store
         self._may_grant: Final = may_grant
         self._tell: Final = tell
         # Whether what the home before was recording is recorded.
@@ -124,11 +131,26 @@ class Recorder:
         self.grants: Final = Grants(self._uploads)
         self.recording: Final = asyncio.Lock()
         """Held while a move is recorded: it begins by whether others hold the log, and ends by that."""
+        self.ownership: Final = Ownership(
+            prefix=self.prefix,
+            coordinator=self,
+            store=store,
+            disk=disk,
+            history=history,
+            check_contact=check_contact,
+            now_ns=now_ns,
+        )
+        self._inventory: Final = Inventory(self.prefix)
+        self._catching_up: Final = asyncio.Lock()
+        self._is_reconciled = False
+        self._unknown_count = 0
 
     def lead(self, epoch: int | None) -> None:
         """This node is the home under an epoch above that of every leadership before; None: it is not."""
         self.epoch, self._has_finished, self._subscriptions = epoch, False, None
         self.grants.clear()
+        self._inventory.invalidate()
+        self._is_reconciled = False
 
     def require_leading(self, epoch: int | None) -> None:
         """Raises Unavailable unless this leadership goes on; nothing is appended between this and a wait."""
@@ -203,6 +225,25 @@ class Recorder:
         """Has all nodes know which build is being recorded, or that none is."""
         await self._append([(_BUILD_SLOT, [(BUILD_KEY, name.encode())])], epoch)
 
+    async def commit_owner(self, value: bytes, epoch: int | None) -> None:
+        """Append the bucket owner record and wait until a majority has synced it."""
+        await self._append([(_BUILD_SLOT, [(OWNER_KEY, value)])], epoch)
+
+    async def publish_commits(self) -> None:
+        """Update the generation and the inventory to match the log. The caller holds ``recording``."""
+        self._is_reconciled = False
+        keys = await asyncio.to_thread(self._catalogue.segment_keys)
+        await self.ownership.acquire(unmark=await asyncio.to_thread(_names_of, keys))
+        await self._inventory.update(keys)
+        self._is_reconciled = True
+
+    async def reconcile(self) -> None:
+        """Publish commits that a crash, a failover or an earlier version left unpublished."""
+        if not self._is_reconciled:
+            await self.catch_up()
+            async with self.recording:
+                await self.publish_commits()
+
     async def record_slots(
         self,
         recorded: Sequence[tuple[int, list[Record]]],
@@ -243,7 +284,41 @@ class Recorder:
 
     # --- What an earlier home has left. ---
 
-    async def _catch_up(self, epoch: int | None) -> None:
+    async def catch_up(self) -> None:
+        """Learn what earlier coordinators committed, and finish a build that they left open."""
+        async with self._catching_up:
+            epoch = self.epoch
+            if not self._has_finished:
+                await self._await_committed(epoch)
+                await self._finish_build(epoch)
+                self.require_leading(epoch)
+                self._has_finished = True
+
+    async def unknown_builds(self) -> tuple[bool, set[str]]:
+        """Inspect the complete builds in the bucket that the log has not recorded.
+
+        Return whether one reaches past the end of the log, and the names of the others.
+        """
+        keys = [info.key for info in await self.prefix.objects()]
+        complete = {object_name(key) for key in keys if key.startswith(TOPICS_PREFIX)}
+        unknown = complete - await asyncio.to_thread(self.names)
+        redundant: set[str] = set()
+        for key in keys:
+            if (build := build_of(key)) is None or build[0] not in unknown:
+                continue
+            try:
+                manifest = SegmentManifest(await self.prefix.get(key) or b"")
+            except LogDamaged:
+                continue
+            lasts = {slot: last for slot, _, _, last in manifest.covers}
+            end_lsn = await self._indexes.look(self._indexes.sealed_until, lasts)
+            if end_lsn is None:
+                return True, set()
+            if end_lsn:
+                redundant |= _names_of([manifest.key])
+        return False, redundant
+
+    async def _await_committed(self, epoch: int | None) -> None:
         """Returns once this node knows all that was recorded before it became the home, also where others lead."""
         others = self._others()
         ends = await others.ends() if others is not None else {}
@@ -262,7 +337,7 @@ class Recorder:
         name = await asyncio.to_thread(self._catalogue.open_build)
         if not name:
             return
-        objects = await self.objects()
+        objects = await self.prefix.objects()
         keys = [info.key for info in objects if (build_of(info.key) or ("", 0))[0] == name]
         if not (manifests := await self._manifests(keys)):
             raise LogDamaged(f"build {name} was being recorded, and its manifests are not there")
@@ -272,7 +347,7 @@ class Recorder:
     async def _manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
         """The copies of the manifests among the objects of a build, in order; raises LogDamaged unless they are all or none."""
         manifests = [
-            SegmentManifest(bytes(await self._remote.get(self.prefix + key)))
+            SegmentManifest(bytes(await self._remote.get(self.prefix.path + key)))
             for key in keys
             if build_of(key) is not None
         ]
@@ -317,7 +392,15 @@ class Recorder:
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
         """Notes the objects that a node is about to put, so that they stay; False when its grant has ended."""
+        if not self.grants.announce(node_id, number, tuple(keys)):
+            return False
+        await self.begin_upload(keys)
+        # The grant may have ended while the bucket was being updated.
         return self.grants.announce(node_id, number, tuple(keys))
+
+    async def begin_upload(self, keys: Iterable[str]) -> None:
+        """Confirm ownership and record the intent to upload, the evidence for a later cleanup."""
+        await self.ownership.acquire(mark={name for key in keys if (name := object_name(key))})
 
     async def commit(self, node_id: str, number: int) -> bool:
         """Records what a node has put and read back; False when its grant has ended, with records or without.
@@ -348,9 +431,10 @@ class Recorder:
             self._tell(plan.Tick())
         if litter := sorted(self.grants.litter):
             self._tell(plan.Littered())
-            if why := await self._check_store():
-                raise Unavailable(why, retry_after_s=1)
-            await self.delete(litter, ())
+            await self.ownership.acquire()
+            # A copy of this cluster can be given the same names; only recorded intents are ours.
+            ours = self.ownership.disposable
+            await self.discard([key for key in litter if object_name(key) in ours], ())
             self.grants.litter.difference_update(litter)
 
     async def _record_granted(self, grant: Grant, epoch: int | None) -> None:
@@ -363,6 +447,7 @@ class Recorder:
             self.grants.doubt(grant)
             raise
         if manifests:
+            await self.ownership.acquire()
             await self._put_subscriptions()
             grant.is_named = True
             await self.name_build(build_name(manifests[0].key), epoch)
@@ -372,6 +457,8 @@ class Recorder:
         covers = dict(await asyncio.to_thread(self._catalogue.covers))
         short = [(s, 0, 0, last) for s, last in grant.lasts.items() if covers.get(s, -1) < last]
         await self.record_slots(slot_records(short, []), dict.fromkeys(grant.lasts, 0), epoch)
+        if manifests:
+            await self.publish_commits()
 
     async def _have_sealed(self, lasts: Sequences, epoch: int | None) -> None:
         """Returns once windows here have what another node has moved: a piece says which window it is of."""
@@ -389,11 +476,9 @@ class Recorder:
         """Puts what subscriptions have settled, unless it is there: it has one name, so one node writes it."""
         known = await asyncio.to_thread(subscriptions_known, self._store)
         data = await asyncio.to_thread(packed_states, list(known.items()))
-        digest, key = hashlib.sha256(data).digest(), self.prefix + SUBSCRIPTIONS_KEY
+        digest, key = hashlib.sha256(data).digest(), self.prefix.path + SUBSCRIPTIONS_KEY
         if digest == self._subscriptions:
             return
-        if why := await self._check_store():
-            raise Unavailable(why, retry_after_s=1)
         self._subscriptions = None
         await self._remote.put(key, data)
         if await self._remote.get(key, is_urgent=False) != data:
@@ -406,16 +491,13 @@ class Recorder:
         """Removes what is over, and lists the bucket; first ends what an earlier leader began."""
         epoch = self.epoch
         is_replica = self._disk.is_replica
-        if not self._has_finished:
-            await self._catch_up(epoch)
-            await self._finish_build(epoch)
-            self.require_leading(epoch)
-            self._has_finished = True
+        await self.catch_up()
+        await self.ownership.check()
         async with self.recording:
             # A segment of which some slots are recorded would be judged by these.
             await self._settle_grants(epoch)
             await self._remove_dead(epoch)
-        objects = await self.objects()
+        objects = await self.prefix.objects()
         async with self.recording:
             await self._settle_grants(epoch)
             if is_replica:
@@ -424,10 +506,37 @@ class Recorder:
             # Whatever is listed was announced before.
             named = self.grants.names | await asyncio.to_thread(self.names)
             self.require_leading(epoch)
-        return plan.Listed(objects, frozenset(named), is_final=is_replica)
+            aborted = await self._sweep(objects, named)
+        return plan.Listed(aborted, frozenset(named), is_final=is_replica)
+
+    async def _sweep(
+        self, objects: Sequence[ObjectInfo], named: set[str]
+    ) -> tuple[ObjectInfo, ...]:
+        """Empty expired trash, and return the unreferenced objects that are known to be disposable."""
+        disposable, now_ns = self.ownership.disposable, self._now_ns()
+        unreferenced = {object_name(info.key) for info in objects} - named - {""}
+        unknown = unreferenced - disposable.keys()
+        if len(unknown) > self._unknown_count:
+            _log.warning(
+                "keeping objects under %s that this cluster has no record of (%d names, such as %s)",
+                self.prefix,
+                len(unknown),
+                min(unknown),
+            )
+        self._unknown_count = len(unknown)
+        # An intent outlives its objects, because a deposed leader's upload can arrive late.
+        gone = disposable.keys() - unreferenced - named
+        expired = {name for name in gone if grace.has_expired(disposable[name], now_ns)}
+        trash = grace.expired_trash(objects, now_ns)
+        if self.ownership.is_owner and (expired or trash):
+            await self.ownership.acquire(unmark=expired)
+            for key in trash:
+                await self.prefix.delete(key)
+        aborted = unreferenced - unknown
+        return tuple(info for info in objects if object_name(info.key) in aborted)
 
     async def _remove_dead(self, epoch: int | None) -> None:
-        """Removes segments of which no record can be read any more, and takes their names back."""
+        """Delete the segments that have had no readable record for the whole grace period."""
         found = await asyncio.to_thread(self._find_dead)
         for manifest, topic_id, partition in found.over:
             self._engine.pass_over_cold(manifest.spans(topic_id, partition))
@@ -436,17 +545,36 @@ class Recorder:
         if found.segments:
             # Where a partition ends may be told by its low offset alone from here on.
             await self._disk.write_lows()
-        for key, names in found.segments.items():
+        due = await grace.due_segments(self._store, self._disk, found.segments, self._now_ns())
+        # A copy never takes the prefix over just to delete: the original may only be stopped.
+        if due and self.ownership.is_owner:
+            await self._delete_released({key: found.segments[key] for key in due}, epoch)
+        if names := await asyncio.to_thread(needless_sent, self._store, found.oldest_ns):
+            await self._disk.put_states({}, names)
+
+    async def _delete_released(
+        self, segments: Mapping[str, list[bytes]], epoch: int | None
+    ) -> None:
+        """Remove segments from the log, then from the inventory, then from the bucket."""
+        # With this evidence the janitor finishes the job after a crash.
+        await self.ownership.acquire(mark=_names_of(segments))
+        self._is_reconciled = False
+        for key, names in segments.items():
             taken_back = [(slot, [(key, None) for key in keys]) for slot, keys in _by_slot(names)]
             await self._append(taken_back, epoch)
             await self._disk.put_states({}, names)
             await asyncio.to_thread(self._catalogue.remove, names, [key])
-            # A crash in between leaves what nobody names, not even the bucket: the janitor's.
-            await self.delete([manifest_key(key), key], ())
-        if found.segments:
-            _log.info("%d segments that nobody can read any more were removed", len(found.segments))
-        if names := await asyncio.to_thread(needless_sent, self._store, found.oldest_ns):
-            await self._disk.put_states({}, names)
+        await self.publish_commits()
+        deleted: set[str] = set()
+        for key in segments:
+            keys = [manifest_key(key), key]
+            if key.endswith("-0000.parquet") and build_name(key) in self.ownership.disposable:
+                keys.append(topics_key(key))
+            for one in keys:
+                await self.prefix.delete(one)
+            deleted.update(map(object_name, keys))
+        await self.ownership.acquire(unmark=deleted)
+        _log.info("deleted %d released segments after their grace period", len(segments))
 
     def _find_dead(self) -> "_Dead":
         """Looks at every range in the order of offsets; the first that lives keeps those after it."""
@@ -473,32 +601,22 @@ class Recorder:
         dead = {key: of for key, of in names.items() if key not in living}
         return _Dead(over, dead, oldest_ns)
 
-    async def objects(self) -> tuple[ObjectInfo, ...]:
-        """All objects of this log, with their keys below its prefix."""
-        objects: list[ObjectInfo] = []
-        after, is_last = "", False
-        while not is_last:
-            page = await self._remote.page(self.prefix, after=after, limit=OBJECTS_PAGE_MAX)
-            objects += page
-            is_last = len(page) < OBJECTS_PAGE_MAX
-            after = page[-1].key if page else ""
-        cut = len(self.prefix)
-        return tuple(
-            ObjectInfo(info.key[cut:], info.size_bytes, info.etag, info.modified_ns)
-            for info in objects
-        )
-
     def names(self) -> frozenset[str]:
         """The segments and builds that manifests name; blocks."""
-        names = {segment_name(manifest.key) for _, manifest in self._catalogue.pieces()}
-        return frozenset(names | {name.partition("-")[0] for name in names})
+        return _names_of({manifest.key for _, manifest in self._catalogue.pieces()})
 
-    async def delete(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
-        """Removes objects, and aborts uploads in parts."""
+    async def discard(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
+        """Move the objects of aborted uploads to the trash, and abort multipart uploads."""
         for key in keys:
-            await self._remote.delete(self.prefix + key)
+            await grace.move_to_trash(self.prefix, key)
         for upload in uploads:
             await self._remote.abort(upload)
+
+
+def _names_of(segment_keys: Iterable[str]) -> frozenset[str]:
+    """Return the names of these segments and of their builds."""
+    names = set(map(segment_name, segment_keys))
+    return frozenset(names | {name.partition("-")[0] for name in names})
 
 
 def _batches(records: Sequence[Record]) -> list[list[Record]]:

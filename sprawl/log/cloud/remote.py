@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from sprawl.errors import Closed
-from sprawl.limits import WORKER_START_TIMEOUT_S
+from sprawl.errors import Closed, ObjectNotFound
+from sprawl.limits import CLOUD_OBJECT_BYTES_PER_S, WORKER_START_TIMEOUT_S
 from sprawl.log.cloud.objects import ObjectInfo, Upload
 from sprawl.log.cloud.place import StorePlace
 from sprawl.worker.frames import Body
@@ -71,6 +71,17 @@ class RemoteStore:
         members = {"key": key, "start": start, "length": length}
         answer = await self._call("get", members, urgency=URGENT if is_urgent else BACKGROUND)
         return answer.body
+
+    async def copy(self, key: str, target: str) -> bool:
+        """Copy an object and verify the copy. Return False if the source does not exist."""
+        try:
+            size_bytes = (await self.head(key)).size_bytes
+        except ObjectNotFound:
+            return False
+        # Three transfers: download, upload and read back.
+        timeout_s = self._timeout_s + 3 * size_bytes / CLOUD_OBJECT_BYTES_PER_S
+        await self.call("objects.copy", {"key": key, "target": target}, timeout_s=timeout_s)
+        return True
 
     async def head(self, key: str) -> ObjectInfo:
         """What is known of an object."""

@@ -24,17 +24,23 @@ from sprawl.log.cloud.bucket import (
     Bucket,
     build_of,
 )
+from sprawl.log.cloud.inventory import decode_inventory
 from sprawl.log.cloud.layout import (
     DATA_PREFIX,
     HISTORY_KEY,
+    INVENTORY_PREFIX,
     MANIFESTS_PREFIX,
     TOPICS_PREFIX,
+    build_name,
     manifest_key,
     unpack_values,
 )
 
 _PLACE: Final = struct.Struct(">QH")
 _OFFSET: Final = struct.Struct(">Q")
+_MISSING: Final = (
+    "missing data: the segment was committed and never released, but is not in the bucket"
+)
 _TABLES: Final = """
     create table parts (cover text, part integer, parts integer, covers blob, key text);
     create table copies (key text primary key) without rowid;
@@ -53,6 +59,7 @@ class Verified:
 
     ``unfinished_builds`` and ``unnamed_objects`` (without a manifest) are of moves that go on or did
     not end; ``removed_segments`` held nothing that could be read any more.
+    ``missing_segments`` are in the inventory, but gone together with their manifests.
     """
 
     cluster_id: str
@@ -66,6 +73,7 @@ class Verified:
     unfinished_builds: int = 0
     removed_segments: int = 0
     unnamed_objects: int = 0
+    missing_segments: int = 0
     faults: int = 0
     oldest_ns: int = 0
     newest_ns: int = 0
@@ -90,6 +98,7 @@ def verify(bucket: Bucket, fault: Fault) -> Verified:
         for key, why in ledger.faults():
             tell(key, why)
         found.unnamed_objects = _unnamed(bucket, ledger, tell)
+        found.missing_segments = _check_inventory(bucket, ledger, tell)
         found.builds, found.partitions, found.topics = ledger.counts()
         found.unfinished_builds, found.removed_segments = ledger.missing()
     return found
@@ -189,6 +198,42 @@ def _topics(bucket: Bucket, ledger: "_Ledger", tell: Fault) -> None:
                 ledger.add_topics(key for key, _ in snapshot_entries(value))
         except (LogDamaged, ObjectDamaged, ObjectNotFound) as error:
             tell(info.key, error.detail)
+
+
+def _check_inventory(bucket: Bucket, ledger: "_Ledger", tell: Fault) -> int:
+    """Report committed segments that a restore would not find; return how many are gone entirely."""
+    count = 0
+    for info in bucket.objects(INVENTORY_PREFIX):
+        try:
+            losses = {
+                key: _loss(bucket, ledger, key) for key in decode_inventory(bucket.read(info.key))
+            }
+            # A running node unlists a segment before deleting it.
+            listed = decode_inventory(bucket.read(info.key)) if any(losses.values()) else []
+        except ObjectNotFound:
+            continue
+        except ObjectDamaged as error:
+            tell(info.key, error.detail)
+            continue
+        for key in listed:
+            if why := losses.get(key):
+                count += why == _MISSING
+                tell(key, why)
+    return count
+
+
+def _loss(bucket: Bucket, ledger: "_Ledger", key: str) -> str:
+    """Describe what a committed segment lacks, unless another check reports it."""
+    manifest, build = manifest_key(key), build_name(key)
+    if not (ledger.has(manifest) or bucket.has(manifest) or bucket.has(key)):
+        return _MISSING
+    if not ledger.is_finished(build):
+        # The build may have been committed since the first listing.
+        for info in bucket.objects(TOPICS_PREFIX):
+            if info.key.endswith(build):
+                return ""
+        return "the topic configurations of this committed segment are missing"
+    return ""
 
 
 def _unnamed(bucket: Bucket, ledger: "_Ledger", tell: Fault) -> int:

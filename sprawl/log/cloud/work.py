@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from sprawl.clock import Clock, SystemClock
-from sprawl.errors import Closed
+from sprawl.errors import Closed, ObjectDamaged
 from sprawl.log.cloud.folder import FolderStore
 from sprawl.log.cloud.objects import Deadline, ObjectInfo, Store, Upload
 from sprawl.log.cloud.place import StorePlace
@@ -51,6 +51,7 @@ class ObjectWork:
             "objects.try": self.try_out,
             "objects.put": self.put,
             "objects.get": self.get,
+            "objects.copy": self.copy,
             "objects.head": self.head,
             "objects.page": self.page,
             "objects.delete": self.delete,
@@ -101,6 +102,15 @@ class ObjectWork:
         length = msgspec.convert(call.members["length"], int | None)
         data = self.store.get(_key(call), self._deadline(call), start=start, length=length)
         return Answer(body=data)
+
+    def copy(self, call: Call) -> Answer:
+        """Copy ``key`` to ``target`` and read the copy back."""
+        target, deadline = msgspec.convert(call.members["target"], str), self._deadline(call)
+        data = self.store.get(_key(call), deadline)
+        self.store.put(target, data, deadline)
+        if self.store.get(target, deadline) != data:
+            raise ObjectDamaged(f"{target} differs from what was uploaded")
+        return Answer()
 
     def head(self, call: Call) -> Answer:
         """``key``."""

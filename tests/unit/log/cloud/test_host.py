@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from sprawl._native import Engine, Replicas, topic_id_parse
+from sprawl.log.cloud.grace import RELEASED_GRACE_S
 from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
@@ -131,6 +132,9 @@ async def test_publishes_go_on_while_what_is_over_leaves_the_cloud(
     # Cleared is once an hour.
     house.now_ns += 7_200 * SECOND
     house.engine.sweep(house.now_ns)
+    await _until(house, lambda: any(house.tier.store.state_iter(b"released:")))
+    assert cloud.catalogue.segments_count == 1
+    house.now_ns += RELEASED_GRACE_S * SECOND
     await _until(house, lambda: cloud.catalogue.segments_count == 0)
     assert len(set(engine.turns)) == len(engine.turns) == len(topics)
     assert [house.held(topic)["low_offset"] for topic in topics] == [10, 10, 10]

@@ -1,0 +1,195 @@
+"""Run the fencing protocol on one node, share its outcome with the cluster, and fork on request.
+
+The coordinator polls the bucket; followers poll the coordinator. See docs/fencing.md.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+import msgspec
+
+from sprawl.errors import InvalidRequest, LinkBroken, SprawlError
+from sprawl.log.cloud.contact import put_history
+from sprawl.log.cloud.generations import Location
+from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix, object_name
+from sprawl.log.cloud.ownership import POLL_S
+from sprawl.log.cloud.parts import Others
+from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.owner_record import OwnerRecord
+
+_log: Final = logging.getLogger("sprawl.log")
+
+T = TypeVar("T")
+
+
+class _Request(msgspec.Struct, frozen=True):
+    record: OwnerRecord
+    is_owner: bool
+    location: Location
+    starts_fork: bool
+
+
+class _Response(msgspec.Struct, frozen=True):
+    record: OwnerRecord
+    is_owner: bool
+    fence_reason: str
+    is_forking: bool
+    fork_status: str
+
+
+class Fencing:
+    """The background task behind the cloud tier's ``fenced`` and ``forking`` states.
+
+    ``is_bound`` returns whether the bucket is reachable and has this log's history.
+    ``switch_prefix`` points the tier at the prefix of a fork; it is idempotent.
+    """
+
+    def __init__(
+        self,
+        recorder: Recorder,
+        *,
+        others: Callable[[], Others | None],
+        is_bound: Callable[[], bool],
+        switch_prefix: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._recorder = recorder
+        self._ownership = recorder.ownership
+        self._others = others
+        self._is_bound = is_bound
+        self._switch_prefix = switch_prefix
+        # Kept after a failed fork, so that a retry leaves no second partial copy.
+        self._fork_id = ""
+        self.is_forking = False
+        self.fork_status = ""
+        """Progress of the running fork, or why the last one failed."""
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        # Separate loops: waiting for a commit must not delay the response to a probe.
+        await asyncio.gather(_repeat(self._poll), _repeat(self._reconcile))
+
+    async def start_fork(self) -> None:
+        """Start copying this cluster's objects to a new prefix. Raises InvalidRequest unless fenced."""
+        if self._recorder.epoch is None:
+            await self.sync(starts_fork=True)
+        elif not self.is_forking:
+            if not self._ownership.fence_reason:
+                raise InvalidRequest(
+                    f"the cloud tier is not fenced, so it keeps using {self._recorder.prefix}",
+                    code="invalid_parameter",
+                )
+            self.is_forking, self.fork_status = True, "listing objects"
+
+    async def sync(self, *, starts_fork: bool = False) -> None:
+        """On a follower, exchange ownership state with the coordinator."""
+        ownership, others = self._ownership, self._others()
+        if others is None or not others.is_elsewhere(0):
+            return
+        request = _Request(ownership.record, ownership.is_owner, ownership.location, starts_fork)
+        if not (body := await others.sync_ownership(msgspec.msgpack.encode(request))):
+            return
+        response = _decode(body, _Response)
+        if await self._learn(response.record) and self._recorder.epoch is None:
+            ownership.is_owner |= response.is_owner
+            ownership.set_fence(response.fence_reason)
+            self.is_forking, self.fork_status = response.is_forking, response.fork_status
+
+    async def handle_sync(self, body: bytes) -> bytes:
+        """On the coordinator, respond to a follower's ``sync``."""
+        ownership, request = self._ownership, _decode(body, _Request)
+        self._recorder.require_leading(self._recorder.epoch)
+        if await self._learn(request.record):
+            ownership.member_locations.add(request.location)
+            ownership.is_owner |= request.is_owner and not ownership.fence_reason
+        if request.starts_fork:
+            await self.start_fork()
+        response = _Response(
+            ownership.record,
+            ownership.is_owner,
+            ownership.fence_reason,
+            self.is_forking,
+            self.fork_status,
+        )
+        return msgspec.msgpack.encode(response)
+
+    async def _learn(self, record: OwnerRecord) -> bool:
+        """Apply a peer's record. Return False if one of the two nodes has not copied the log yet."""
+        if record.history != self._ownership.record.history:
+            return False
+        await self._ownership.learn(record)
+        await self._apply_fork()
+        return True
+
+    async def _apply_fork(self) -> None:
+        if fork_id := self._ownership.record.fork_id:
+            await self._switch_prefix(fork_id)
+
+    async def _poll(self) -> None:
+        await self._apply_fork()
+        if self._recorder.epoch is None:
+            await self.sync()
+        elif self.is_forking:
+            try:
+                # A new coordinator may find that its predecessor completed the fork.
+                if self._ownership.fence_reason:
+                    await self._fork()
+                self.fork_status = ""
+            except SprawlError as error:
+                self.fork_status = f"fork failed: {error.detail}"
+                _log.warning("%s", self.fork_status)
+            self.is_forking = False
+        elif self._is_bound():
+            await self._ownership.poll()
+
+    async def _reconcile(self) -> None:
+        if self._recorder.epoch is not None and self._ownership.is_owner and self._is_bound():
+            await self._recorder.reconcile()
+
+    async def _fork(self) -> None:
+        """Copy every object that the log references, then commit the new prefix."""
+        recorder, source, epoch = self._recorder, self._recorder.prefix, self._recorder.epoch
+        fork_id = self._fork_id = self._fork_id or secrets.token_hex(16)
+        target = cluster_prefix(fork_id)
+        async with recorder.recording:
+            # Drop open grants and finish a partly recorded build, as a new coordinator does.
+            recorder.require_leading(epoch)
+            recorder.lead(epoch)
+            await recorder.catch_up()
+            names = await asyncio.to_thread(recorder.names)
+            keys = [info.key for info in await source.objects() if object_name(info.key) in names]
+            missing = {name for name in names if "-" in name}
+            for count, key in enumerate(keys):
+                self.fork_status = f"copied {count} of {len(keys)} objects to {target}"
+                recorder.require_leading(epoch)
+                is_copied = await source.remote.copy(source.path + key, target + key)
+                if is_copied and key.startswith(DATA_PREFIX):
+                    missing.discard(object_name(key))
+            await put_history(source.remote, fork_id, self._ownership.record.history)
+            await self._ownership.commit_fork(fork_id, epoch)
+            self._fork_id = ""
+            await self._apply_fork()
+        if missing:
+            _log.warning(
+                "%d segments were deleted before the fork; `sprawlctl tier verify` lists them",
+                len(missing),
+            )
+
+
+async def _repeat(step: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        try:
+            await step()
+        except SprawlError as error:
+            # Every write repeats the check and reports its failure.
+            _log.debug("bucket ownership check failed: %s", error.detail)
+        await asyncio.sleep(POLL_S)
+
+
+def _decode(body: bytes, kind: type[T]) -> T:
+    try:
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise LinkBroken(f"invalid bucket ownership message: {error}") from error
