@@ -2,13 +2,14 @@
 
 import json
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import httpx
 import pytest
 
 from sprawl.limits import PARTITIONS_MAX, READ_TOPICS_MAX
-from tests.contract.tier_calls import to_disk, until
+from tests.contract.tier_calls import metric, to_disk, until
 from tests.contract.topic_reads import (
     ACCEPT,
     BATCH,
@@ -90,6 +91,18 @@ def test_open_streams_and_old_cursors_follow_growth(http, topic, form):
             after += publish_keyed(http, topic, f"p{partitions}-", 50)
         assert take(stream, 100)[0] == sorted(after)
     assert read_pages(http, topic, f"cursor:{cursor}")[0] == sorted(after)
+
+
+def test_a_long_poll_wakes_for_a_new_partition(node, http, topic):
+    resize(http, topic, 1)
+    path = f"/v1/topics/{topic}/messages"
+    before = metric(node, "sprawl_fetch_requests_total")
+    with ThreadPoolExecutor(1) as pool:
+        poll = pool.submit(httpx.get, f"{node.url}{path}?wait=30", timeout=60)
+        until("the poll waits", lambda: metric(node, "sprawl_fetch_requests_total") > before)
+        resize(http, topic, 4)
+        http.post(f"{path}?partition=3", content="x")
+        assert [message["partition"] for message in poll.result().json()["messages"]] == [3]
 
 
 def test_a_stream_of_one_partition_ignores_growth(http, topic):

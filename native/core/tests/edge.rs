@@ -20,7 +20,7 @@ fn edge() -> Edge {
         memory_bytes_max: 1 << 20,
         chunk_bytes: 32 * 1024,
         dedup_keys_max: 100,
-        topics_max: 200,
+        topics_max: 2 * READ_TOPICS_MAX,
         seed: 3,
         auto_create: true,
         delete_grace_s: 10,
