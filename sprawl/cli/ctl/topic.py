@@ -19,13 +19,18 @@ def topic() -> None:
 
 @topic.command("ls")
 @click.argument("prefix", default="")
+@click.option("--deleted", is_flag=True, help="List deleted topics that can be restored.")
 @nodes_option
 @output_option
-def ls(prefix: str, nodes: tuple[str, ...], output: str) -> None:
+def ls(prefix: str, deleted: bool, nodes: tuple[str, ...], output: str) -> None:
     """List the topics whose names begin with PREFIX."""
 
     async def work(client: Client) -> None:
-        found = [msgspec.structs.asdict(found) async for found in client.topics().list(prefix)]
+        listed = client.topics().list(prefix, deleted=deleted)
+        found = [msgspec.structs.asdict(summary) async for summary in listed]
+        if not deleted:
+            for row in found:
+                del row["deleted"]
         out.rows(found, output)
 
     run_with(nodes, work)
@@ -93,12 +98,19 @@ def delete(
 
 @topic.command("undelete")
 @click.argument("name")
+@click.option(
+    "--id", "topic_id", help="Topic id from `topic ls --deleted`; default: the last deleted."
+)
+@click.option("--rename", is_flag=True, help="If NAME is in use, restore as NAME~restored-ID.")
 @nodes_option
 @output_option
-def undelete(name: str, nodes: tuple[str, ...], output: str) -> None:
-    """Bring a deleted topic back, while its grace time lasts."""
+def undelete(
+    name: str, topic_id: str | None, rename: bool, nodes: tuple[str, ...], output: str
+) -> None:
+    """Restore a deleted topic within its grace period."""
 
     async def work(client: Client) -> None:
-        out.record(msgspec.to_builtins(await client.topics().undelete(name)), output)
+        restored = await client.topics().undelete(name, topic_id=topic_id, rename=rename)
+        out.record(msgspec.to_builtins(restored), output)
 
     run_with(nodes, work)
