@@ -61,11 +61,7 @@ def encode_request(
         "user-agent": "sprawl",
         "content-length": f"{len(body)}",
         **{name.lower(): value for name, value in push.headers},
-        "ce-specversion": "1.0",
-        "ce-id": message["id"],
-        "ce-source": f"/v1/topics/{topic}",
-        "ce-type": "sprawl.message",
-        "ce-time": message["timestamp"],
+        **_cloud_event_headers(message, topic),
         "sprawl-subscription": subscription,
         "sprawl-attempt": f"{message['attempt']}",
         "webhook-id": message["id"],
@@ -73,14 +69,29 @@ def encode_request(
     }
     if "content_type" in message:
         headers["content-type"] = quote(message["content_type"], safe=_PRINTABLE)
-    if "key" in message:
-        headers["ce-partitionkey"] = quote(message["key"], safe=_PLAIN)
     # What its publisher said of an event goes before what the node knows.
     headers |= _published(message.get("headers", {}))
     if secrets:
         headers["webhook-signature"] = sign(secrets, message["id"], now_s, body)
     lines = [f"POST {target.path} HTTP/1.1", *(f"{n}: {v}" for n, v in headers.items()), "", ""]
     return "\r\n".join(lines).encode("ascii") + body
+
+
+def _cloud_event_headers(message: Mapping[str, Any], topic: str) -> dict[str, str]:
+    """Describe the message as a binary-mode CloudEvent, unless its body already is an event."""
+    # Structured and batched events carry their attributes in the body.
+    if message.get("content_type", "").lower().startswith("application/cloudevents"):
+        return {}
+    headers = {
+        "ce-specversion": "1.0",
+        "ce-id": message["id"],
+        "ce-source": f"/v1/topics/{topic}",
+        "ce-type": "sprawl.message",
+        "ce-time": message["timestamp"],
+    }
+    if "key" in message:
+        headers["ce-partitionkey"] = quote(message["key"], safe=_PLAIN)
+    return headers
 
 
 def _published(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
