@@ -203,6 +203,7 @@ cdef class Listener:
     cdef object answered_quorum
     cdef object wake_committer
     cdef object read_disk
+    cdef object client_address
     cdef readonly object open_stream
     # Connections of which a request waits for a leader of its slot.
     cdef list leaderless
@@ -247,6 +248,7 @@ cdef class Listener:
         self.answered_quorum = 0
         self.wake_committer = None
         self.read_disk = None
+        self.client_address = None
         self.open_stream = None
         self.leaderless = []
         self.slots_changes = 0
@@ -406,6 +408,10 @@ cdef class Listener:
         ``read_disk(want, done)`` calls ``done(page)`` in the loop, with ``None`` when the disk cannot be read."""
         self.wake_committer = wake_committer
         self.read_disk = read_disk
+
+    def use_client_address(self, client_address):
+        """Identify each direct client by ``client_address(socket_address, now_ns)``."""
+        self.client_address = client_address
 
     def use_forwarder(self, open_stream):
         """Connects the other nodes: ``open_stream(node_id, address, port, hops, sink)`` gives a stream to one of them."""
@@ -719,6 +725,8 @@ cdef class Protocol:
         # Only the node itself has none.
         self.address = peer[:2] if isinstance(peer, tuple) else ("unknown", 0)
         self.hops = transport.get_extra_info("hops") or 0
+        if listener.client_address is not None and not self.hops and isinstance(peer, tuple):
+            self.address = (listener.client_address(peer[0], read_clock(CLOCK_MONOTONIC)), peer[1])
         if listener.is_draining or not listener.caps.admit(self.address[0], self.hops > 0):
             if listener.reserve is not None and not listener.is_draining and not self.hops:
                 listener.reserve(transport)

@@ -2,7 +2,7 @@
 
 In: headers and the peer's address. Out: nothing, or ``NotAllowed`` (403). Invariants: a mutating
 request, or a WebSocket handshake, that a foreign page caused is refused; what destroys is answered
-to this host only, under a name of this host (a page can rebind a name of its own to 127.0.0.1).
+to this host only, addressed by IP or as localhost (a page can rebind a name of its own to 127.0.0.1).
 Source: Fetch metadata, RFC 6454.
 """
 
@@ -14,6 +14,14 @@ from urllib.parse import urlsplit
 from sprawl.errors import NotAllowed, error_for
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
+_PROXY_HEADERS: Final = (
+    "forwarded",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+    "x-real-ip",
+    "via",
+)
 
 
 def check_origin(headers: Mapping[str, str]) -> None:
@@ -31,15 +39,37 @@ def check_origin(headers: Mapping[str, str]) -> None:
 
 
 def check_local(peer: str, headers: Mapping[str, str]) -> None:
-    """Raises unless the client is on this host and asked for this host."""
+    """Raise NotAllowed unless the request came directly from the host of the node it was sent to.
+
+    That node reports all of its own addresses as loopback (``Here.client_address``), so the
+    check gives the same result after the request is forwarded to a leader.
+    """
+    for header in _PROXY_HEADERS:
+        if header in headers:
+            raise NotAllowed(
+                f"this operation is not allowed through a proxy (found header {header}); "
+                "send it directly to a node from that node's host"
+            )
     if not is_loopback(peer):
         raise NotAllowed(
             f"answered to clients on this host only, not to {peer or 'an unknown peer'}: in a container "
             "use docker exec or kubectl exec"
         )
     name = _hostname(headers.get("host", ""))
-    if name != "localhost" and not is_loopback(name):
-        raise NotAllowed(f"host {name[:256]!r} is not a name of this host; use localhost")
+    # DNS rebinding needs a host name, so any IP address is safe.
+    if name != "localhost" and not _is_ip_address(name):
+        raise NotAllowed(
+            f"host name {name[:256]!r} is not allowed for this operation; "
+            "use localhost or the node's IP address"
+        )
+
+
+def _is_ip_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
 
 
 def is_loopback(address: str) -> bool:

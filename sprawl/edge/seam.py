@@ -241,6 +241,9 @@ class Listener(Watcher, Protocol):
     def use_reserve(self, take: Callable[[asyncio.Transport], None]) -> None:
         """``take`` gets the connections of clients that are above the bounds, instead of their refusal."""
 
+    def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
+        """Identify each direct client by ``client_address(socket_address, now_ns)``."""
+
     def use_forwarder(self, open_stream: OpenStream) -> None:
         """Connects the other nodes: who opens a stream to one of them for a client."""
 

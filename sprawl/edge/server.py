@@ -46,6 +46,7 @@ from sprawl.limits import (
     SUBSCRIPTION_IN_FLIGHT_MAX,
 )
 from sprawl.predictor.predictor import Predictor
+from sprawl.security import Here
 
 TICK_S: Final = 0.1
 """Seconds between two looks at what is due by time: the precision of waits and heartbeats."""
@@ -127,6 +128,7 @@ class EdgeServer:
         """Begins to accept on bound sockets; after return a client is answered."""
         main = self._port(is_health_port=False)
         main.listener.use_reserve(self._reserve.take)
+        main.listener.use_client_address(Here().client_address)
         self._subscriptions.attach(main.listener)
         self._disk.attach(main.listener)
         self._delivery.attach(main.listener)

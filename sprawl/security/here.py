@@ -39,6 +39,15 @@ class Here:
         self._addresses: frozenset[str] = frozenset()
         self._read_ns: int | None = None
 
+    def client_address(self, address: str, now_ns: int) -> str:
+        """Return a loopback address for a client on this host, else ``address`` unchanged.
+
+        A forwarded request carries this address to a node that does not know this host's interfaces.
+        """
+        if address.startswith("127.") or address == "::1" or not self.has(address, now_ns):
+            return address
+        return "127.0.0.1"
+
     def has(self, address: str, now_ns: int) -> bool:
         """Whether ``address``, an IP address as a socket gives it, is this host's; not an empty one, as of a peer that has gone."""
         if not address:

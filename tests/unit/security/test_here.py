@@ -29,3 +29,11 @@ def test_a_new_address_is_found_after_five_seconds_at_most() -> None:
     assert here.has("10.0.0.1", 0)
     assert not here.has("10.0.0.2", 5 * SECOND_NS - 1)
     assert here.has("10.0.0.2", 5 * SECOND_NS)
+
+
+def test_only_own_addresses_are_reported_as_loopback() -> None:
+    here = Here(lambda: frozenset({"192.0.2.1", "2001:db8::1"}))
+    for own in ("192.0.2.1", "::ffff:192.0.2.1", "2001:db8::1"):
+        assert here.client_address(own, 0) == "127.0.0.1"
+    for unchanged in ("192.0.2.2", "2001:db8::2", "127.0.0.2", "::1", ""):
+        assert here.client_address(unchanged, 0) == unchanged
