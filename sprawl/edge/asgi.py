@@ -222,6 +222,9 @@ class _Exchange:
             else:
                 self._is_chunked = True
                 headers.append((b"Transfer-Encoding", b"chunked"))
+        if not is_last:
+            # nginx holds a stream back until its buffer is full unless told otherwise.
+            headers.append((b"X-Accel-Buffering", b"no"))
         if self._asks_to_close:
             headers.append((b"Connection", b"close"))
         elif self._request.http_version == "1.0":

@@ -57,13 +57,15 @@ _READ: Final = (
     Parameter(
         "from",
         _TEXT,
-        "`earliest` (default), `latest`, `offset:N`, `time:RFC3339`, `-10m`, `cursor:C`.",
+        "`earliest` (default), `latest`, `offset:N`, `time:RFC3339`, `time:2026-01-31`, `-10m`, `cursor:C`.",
     ),
     Parameter("partition", _number(0, PARTITIONS_MAX - 1), "One partition only."),
     Parameter("limit", _number(1, READ_LIMIT_MAX), "Messages in one answer."),
     Parameter("max_bytes", _number(1, READ_BYTES_MAX), "Bytes of messages in one answer."),
     Parameter(
-        "wait", {"type": "number", "minimum": 0, "maximum": READ_WAIT_S_MAX}, "Seconds to wait."
+        "wait",
+        {"type": "number", "minimum": 0, "maximum": READ_WAIT_S_MAX},
+        "Seconds to wait; also `500ms` or `2m`.",
     ),
     Parameter("key", _TEXT, "Messages of this key only."),
     Parameter("value", {"type": "string", "enum": ["json"]}, "JSON values as `json`."),
@@ -86,7 +88,9 @@ _PUBLISH: Final = (
     Parameter("partition", _number(0, PARTITIONS_MAX - 1), "As `Sprawl-Partition`."),
     Parameter("durability", _TEXT, "As `Sprawl-Durability`."),
     Parameter("Sprawl-Key", _TEXT, "Key: order and partition.", "header"),
-    Parameter("Sprawl-TTL", _number(0, 3_162_240_000), "Lifetime in seconds.", "header"),
+    Parameter(
+        "Sprawl-TTL", _number(0, 3_162_240_000), "TTL in seconds; also `15m` or `7d`.", "header"
+    ),
     Parameter("Sprawl-Partition", _number(0, PARTITIONS_MAX - 1), "Partition.", "header"),
     Parameter(
         "Sprawl-Durability",
@@ -530,7 +534,7 @@ def _subscriptions() -> Iterator[Endpoint]:
         parameters=(
             Parameter("max", _number(1, PULL_MESSAGES_MAX), "Messages unsettled at once."),
             Parameter("max_bytes", _number(1, READ_BYTES_MAX), "Bytes unsettled at once."),
-            Parameter("lease_s", _number(1, LEASE_S_MAX), "Seconds of each lease."),
+            Parameter("lease_s", _number(1, LEASE_S_MAX), "Lease in seconds; also `5m`."),
         ),
         answers={200: "Deliveries"},
         answer_types=("text/event-stream", "application/x-ndjson"),

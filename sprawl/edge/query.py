@@ -4,8 +4,11 @@ In: parsed parameters. Out: values, or InvalidRequest ``invalid_parameter`` nami
 the bound and the value.
 """
 
+from contextlib import suppress
+
 from starlette.datastructures import QueryParams
 
+from sprawl.clock import SECOND_NS, parse_duration
 from sprawl.errors import InvalidRequest
 
 
@@ -21,6 +24,21 @@ def integer(query: QueryParams, name: str, default: int, minimum: int, maximum: 
             code="invalid_parameter",
         )
     return int(text)
+
+
+def duration_s(query: QueryParams, name: str, minimum: int, maximum: int) -> float | None:
+    """Parse seconds or a duration such as ``5m``; return None if the parameter is absent."""
+    text = query.get(name)
+    if text is None:
+        return None
+    with suppress(ValueError):
+        ns = parse_duration(f"{text}s" if text.isdigit() else text)
+        if minimum * SECOND_NS <= ns <= maximum * SECOND_NS:
+            return ns / SECOND_NS
+    raise InvalidRequest(
+        f"{name} must be {minimum} to {maximum} seconds, such as 30 or 5m, not {text[:32]!r}",
+        code="invalid_parameter",
+    )
 
 
 def choice(query: QueryParams, name: str, default: str, values: tuple[str, ...]) -> str:

@@ -5,6 +5,7 @@ value outside its bounds is refused naming the bound and the value; what a field
 what its schema says. Source: RFC 8259, RFC 6901.
 """
 
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Mapping
 from typing import Any, Protocol
 
@@ -192,16 +193,18 @@ class Object(Struct, frozen=True):
 
 def read_object(body: bytes, fields: Object) -> dict[str, object]:
     """The members of a JSON object in a body; an empty body is an empty object."""
-    if not body:
+    if not body or body == BOM_UTF8:
         return {}
     return fields.read(parse(body), "")
 
 
 def parse(body: bytes) -> object:
-    """A JSON document, or InvalidRequest ``bad_json``."""
+    """Parse JSON, ignoring a UTF-8 byte order mark; raise InvalidRequest ``bad_json``."""
     try:
-        document: object = orjson.loads(body)
+        document: object = orjson.loads(body.removeprefix(BOM_UTF8))
     except orjson.JSONDecodeError as error:
+        if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+            raise InvalidRequest("the body is UTF-16; save it as UTF-8", code="bad_json") from error
         raise InvalidRequest(f"the body is not JSON: {error}", code="bad_json") from error
     return document
 

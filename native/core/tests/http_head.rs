@@ -127,6 +127,7 @@ fn targets_take_the_characters_of_rfc_3986_and_patterns() {
     for (target, path, query) in [
         ("/v1/topics/orders.>/messages", "/v1/topics/orders.>/messages", ""),
         ("/a:pull?from=offset:3&x=/?", "/a:pull", "from=offset:3&x=/?"),
+        ("/a|[b]^?k={\"é\"}|", "/a|[b]^", "k={\"é\"}|"),
         ("/?", "/", ""),
         ("//a", "//a", ""),
         ("http://A:80", "/", ""),
@@ -262,9 +263,12 @@ fn header_name_with_a_blank_is_refused() {
 }
 
 #[test]
-fn header_name_with_an_underscore_is_refused() {
+fn underscore_is_rejected_only_in_an_alias_of_a_known_header() {
     refuse_fields("Content_Length: 5\r\n");
-    refuse_fields("X_Y: 1\r\n");
+    refuse_fields("Sprawl_Key: 1\r\n");
+    refuse_fields("Sprawl_Header_a: 1\r\n");
+    assert!(!accept(b"GET / HTTP/1.1\r\nHost: a\r\nX_Y: 1\r\n\r\n").has_record_headers);
+    assert!(accept(b"GET / HTTP/1.1\r\nHost: a\r\nSprawl-Header-a_b: 1\r\n\r\n").has_record_headers);
 }
 
 #[test]
@@ -343,11 +347,9 @@ fn expect_of_something_else_is_refused() {
 }
 
 #[test]
-fn upgrade_to_h2c_is_refused() {
-    refuse_fields(
-        "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n",
-    );
-    refuse_fields("Upgrade: websocket, H2C\r\n");
+fn upgrade_to_h2c_is_ignored() {
+    let head = accept(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n");
+    assert!(head.keep_alive && !head.upgrade_websocket);
 }
 
 #[test]
@@ -375,10 +377,9 @@ fn control_characters_in_values_are_refused() {
 
 #[test]
 fn characters_outside_rfc_3986_in_the_target_are_refused() {
-    for target in [
-        "/a\"b", "/a<b", "/a\\b", "/a^b", "/a`b", "/a{b}", "/a|b", "/a[b]", "/a#b", "/a?x=\"", "/\u{e9}",
-        "/\x7f",
-    ] {
+    for target in
+        ["/a\"b", "/a<b", "/a\\b", "/a`b", "/a{b}", "/a#b", "/a?x=#", "/a?x=\x7f", "/\u{e9}", "/\x7f"]
+    {
         refuse(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"));
     }
     refuse("GET  / HTTP/1.1\r\nHost: a\r\n\r\n");

@@ -59,8 +59,10 @@ def _value(payload: bytes, form: str) -> dict[str, object]:
         return {"base64": b64encode(payload).decode("ascii")}
     if form == "json":
         try:
-            return {"json": orjson.loads(payload)}
+            orjson.loads(payload)
         except orjson.JSONDecodeError:
             # As in a read: what is not JSON keeps its plain form.
             return {**text_or_base64(payload)}
+        # Re-encoding would round large numbers and fail on deep nesting.
+        return {"json": orjson.Fragment(payload)}
     return {**text_or_base64(payload)}

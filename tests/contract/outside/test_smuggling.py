@@ -97,7 +97,7 @@ SMUGGLING = {
     "name with blank": post(b"X Y: 1\r\nContent-Length: 5", b"hello"),
     "name with blank behind": post(b"X : 1\r\nContent-Length: 5", b"hello"),
     "name with tab behind": post(b"X\t: 1\r\nContent-Length: 5", b"hello"),
-    "name with underscore": post(b"X_Y: 1\r\nContent-Length: 5", b"hello"),
+    "length name with underscore": post(b"Content_Length: 1\r\nContent-Length: 5", b"hello"),
     "name with NUL": post(b"X\x00Y: 1\r\nContent-Length: 5", b"hello"),
     "name with a byte above 127": post(b"X\xffY: 1\r\nContent-Length: 5", b"hello"),
     "leading colon": post(b": 1\r\nContent-Length: 5", b"hello"),
@@ -132,10 +132,6 @@ SMUGGLING = {
     "Expect of something else": post(b"Expect: 200-ok\r\nContent-Length: 5", b"hello"),
     "Expect twice": post(
         b"Expect: 100-continue\r\nExpect: 100-continue\r\nContent-Length: 5", b"hello"
-    ),
-    "upgrade to h2c": post(
-        b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk",
-        line=b"GET /health HTTP/1.1",
     ),
     "LF only": post(b"Content-Length: 5", b"hello").replace(b"\r\n", b"\n"),
     "one line with LF only": post(b"X: 1\nContent-Length: 5", b"hello"),
@@ -178,6 +174,8 @@ def test_the_sound_form_of_these_requests_is_stored(node: RunningNode) -> None:
     sound = [
         PUBLISH,
         post(b"Content-Length:5", b"hello"),
+        post(b"X_Y: 1\r\nContent-Length: 5", b"hello"),
+        post(b"Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 5", b"hello"),
         chunked(ONE_CHUNK),
         chunked(b"5;a=b;c\r\nhello\r\n0\r\nX-Checksum: 1\r\n\r\n"),
         chunked(b"00000005\r\nhello\r\n0\r\n\r\n"),

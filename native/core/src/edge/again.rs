@@ -5,10 +5,12 @@
 
 use super::encode::Form;
 use super::fetch::Fetch;
+use super::reader::Reader;
 use super::split::begin_request;
 use super::time::Clock;
 use super::{route, wanted_form, Hot};
 use crate::http::{head, response, Head, Known, Method};
+use crate::json::strip_bom;
 use crate::limits::LEADER_PAUSE_NS;
 use serde_json::Value;
 
@@ -20,6 +22,19 @@ pub(super) fn is_pull(head: &Head<'_>) -> bool {
 /// Whether a read names no place but the end that there is when it begins.
 pub(super) fn begins_at_end(head: &Head<'_>) -> bool {
     head.get(Known::LastEventId).is_none() && head.query.split('&').any(|pair| pair == "from=latest")
+}
+
+/// Returns true for an SSE stream that would start at a later position if its request were repeated.
+///
+/// Such a stream opens with an event id, so that a client which reconnects before the first message misses
+/// nothing. A start time that must still be looked up on disk has no cursor yet.
+pub(super) fn needs_initial_id(head: &Head<'_>, reader: &Reader) -> bool {
+    let is_relative = || {
+        Fetch::parse(head.query, head.get_str(Known::LastEventId), 0)
+            .is_ok_and(|fetch| fetch.relative_start_ns().is_some())
+            && reader.places().iter().all(|place| place.since_ns == 0)
+    };
+    reader.form() == Form::Sse && (begins_at_end(head) || is_relative())
 }
 
 /// How long a request waits for a leader because it may wait for messages, too, or has no end: 0 for all others.
@@ -39,7 +54,7 @@ fn wait_ns(head: &Head<'_>, body: &[u8]) -> i64 {
     match route(head) {
         Some(Hot::Fetch(_)) => Fetch::parse(head.query, None, 0).map_or(0, |fetch| fetch.wait_ns()),
         None if is_pull(head) && head.method == Method::Post => {
-            let asked = serde_json::from_slice::<Value>(body).ok();
+            let asked = serde_json::from_slice::<Value>(strip_bom(body)).ok();
             let wait_s = asked.and_then(|asked| asked.get("wait_s")?.as_f64()).unwrap_or_default();
             #[allow(clippy::cast_possible_truncation)] // what is too long is cut
             let wait_ns = (wait_s * 1e9) as i64;
@@ -70,7 +85,7 @@ pub(super) fn repeat(request: &[u8], asked_ns: i64, now_ns: i64, cursor: &str) -
     if !is_pull(&head) {
         return read_on(&head, asked_ns, &format!("wait={left_s:.3}"), cursor);
     }
-    let Ok(Value::Object(mut asked)) = serde_json::from_slice(body) else { return as_it_was() };
+    let Ok(Value::Object(mut asked)) = serde_json::from_slice(strip_bom(body)) else { return as_it_was() };
     asked.insert("wait_s".into(), left_s.into());
     let mut out = begin_request(&head, head.query);
     close_after(&head, &mut out);

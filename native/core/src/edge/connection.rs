@@ -3,6 +3,7 @@
 use super::admission::Address;
 use super::again;
 use super::away::Away;
+use super::encode::write_event_id;
 use super::leaders::{slot_of_name, Form};
 use super::page::Want;
 use super::publish::{draining, is_media_type, Asked, NDJSON};
@@ -12,6 +13,7 @@ use super::{route, Edge, Exchange, Hot};
 use crate::http::chunked::Decoder;
 use crate::http::response::{self, Refusal};
 use crate::http::{head, Framing, Head, HttpError, Known};
+use crate::json::trim_line;
 use crate::limits::{
     BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX, FORWARD_HOPS_MAX, LINES_COUNT_MAX,
     WRITE_BUFFER_BYTES_MAX,
@@ -20,6 +22,7 @@ use crate::log::durable::both;
 use crate::log::Log;
 use crate::problem::{Code, Outcome, Problem};
 use std::borrow::Cow;
+use std::ops::RangeInclusive;
 
 /// An incomplete request of at most this size is held even when the bound on all of them is reached.
 const SMALL_BODY_BYTES: usize = 65_536;
@@ -129,6 +132,12 @@ const LOOKED_BYTES_MAX: usize = 4 * 1024 * 1024;
 const LINES_PIECE_BYTES: usize = 1_024;
 /// The same of lines that go to several leaders: a piece takes as long as their answers.
 const SPLIT_PIECE_BYTES: usize = 128 * 1_024;
+/// Lengths of NDJSON bodies that are received in full before the response starts. nginx stops sending a body
+/// once it sees the response head, and many clients read nothing until they have sent everything. Shorter
+/// bodies fit in the socket buffers.
+const BUFFERED_LINES_BYTES: RangeInclusive<u64> = 16 * 1_024..=BODY_BYTES_MAX as u64;
+/// An NDJSON body shorter than this cannot have more than `LINES_COUNT_MAX` non-empty lines.
+const FEW_LINES_BYTES: usize = 2 * LINES_COUNT_MAX;
 
 pub(super) enum State {
     /// Between requests, or inside one whose bytes are not complete.
@@ -681,17 +690,21 @@ impl Edge {
         let is_share = connection.hops > 0
             && matches!(head.framing, Framing::Length(_))
             && matches!(&hot, Some(Hot::Publish(topic)) if !self.log.leads_topic(topic.as_bytes()));
-        let streams = is_lines && head.minor_version == 1 && !is_share;
         let body_at = head.consumed;
         let has_whole_body = match head.framing {
             Framing::None => true,
             Framing::Length(length) => (input.len() - body_at) as u64 >= length,
             Framing::Chunked => false,
         };
-        if !has_whole_body && connection.row.is_some() {
+        let streams = is_lines
+            && head.minor_version == 1
+            && !is_share
+            && streams_lines(head.framing, has_whole_body, connection.hops > 0);
+        let is_incremental = streams || !has_whole_body;
+        if is_incremental && connection.row.is_some() {
             return Ok(Served::Starved);
         }
-        if !has_whole_body && connection.is_hot && (!self.log.leads_all() || connection.is_away()) {
+        if is_incremental && connection.is_hot && (!self.log.leads_all() || connection.is_away()) {
             if streams {
                 if let Some(served) = self.begin_relay(connection, &head, now_ns, out)? {
                     return Ok(served);
@@ -704,10 +717,12 @@ impl Edge {
                 return Ok(Served::Starved);
             }
         }
+        if streams {
+            return self.begin_lines(connection, &head, now_ns, out);
+        }
         let length = match head.framing {
             Framing::None => 0,
             Framing::Length(length) => length,
-            Framing::Chunked if streams => return self.begin_lines(connection, &head, now_ns, out),
             Framing::Chunked => {
                 Self::ask_for_body(connection, &head, out);
                 let head = input[..body_at].to_vec();
@@ -718,9 +733,6 @@ impl Edge {
         };
         let available = (input.len() - body_at) as u64;
         if available < length {
-            if streams {
-                return self.begin_lines(connection, &head, now_ns, out);
-            }
             let total = admit_body(length, bound)?;
             if total > SMALL_BODY_BYTES && self.bodies.left() < total as i64 {
                 return Err(no_room());
@@ -803,6 +815,11 @@ impl Edge {
                 response::early_cursor(out, &waiting.reader.cursor());
             }
         }
+        if let Step::Stream(waiting) = &step {
+            if again::needs_initial_id(head, &waiting.reader) {
+                write_event_id(out, &waiting.reader.cursor(), waiting.is_chunked);
+            }
+        }
         match step {
             Step::More if head.keep_alive => Served::Next(consumed),
             Step::More => Served::Step(consumed, Step::Close),
@@ -831,7 +848,7 @@ impl Edge {
         Ok(self.dispatch(connection, &head, hot, &body, progress.consumed, now_ns, out))
     }
 
-    /// Begins a stream of lines whose body is not here yet.
+    /// Starts the response to an NDJSON body that is published piece by piece.
     fn begin_lines(
         &mut self,
         connection: &mut Connection,
@@ -867,6 +884,7 @@ impl Edge {
             "Sprawl-Durability",
             reached.name(self.log.copies(), self.log.is_volatile).as_bytes(),
         );
+        out.extend_from_slice(response::NO_PROXY_BUFFERING);
         response::begin_chunks(out);
         connection.state = State::Lines(Box::new(Lines {
             topic: topic.into_owned(),
@@ -999,7 +1017,7 @@ impl Edge {
     }
 
     fn line(&mut self, lines: &Lines, line: &[u8], address: Address, now_ns: i64, results: &mut Vec<u8>) {
-        let line = line.trim_ascii();
+        let line = trim_line(line);
         if !line.is_empty() {
             self.publish_line(&lines.topic, line, &lines.asked, Some(address), now_ns, results);
             results.push(b'\n');
@@ -1020,6 +1038,16 @@ impl Edge {
             end_lines(&draining(), out);
             self.end(connection);
         }
+    }
+}
+
+/// Returns true if an NDJSON body should now be published piece by piece, with a streamed response.
+fn streams_lines(framing: Framing, has_whole_body: bool, is_forwarded: bool) -> bool {
+    match framing {
+        Framing::Length(length) if !is_forwarded && BUFFERED_LINES_BYTES.contains(&length) => {
+            has_whole_body && length >= FEW_LINES_BYTES as u64
+        }
+        _ => !has_whole_body,
     }
 }
 
@@ -1046,8 +1074,7 @@ fn no_room() -> Problem {
 
 /// Refuses a body of lines whose answer would be far longer than it is.
 fn check_lines_count(body: &[u8]) -> Result<(), Problem> {
-    // A line has a byte, and one that ends it.
-    if body.len() < 2 * LINES_COUNT_MAX {
+    if body.len() < FEW_LINES_BYTES {
         return Ok(());
     }
     let count = body.strip_suffix(b"\n").unwrap_or(body).split(|byte| *byte == b'\n').count();

@@ -8,6 +8,7 @@ use crate::envelope::HOME_SLOT;
 use crate::http::query::percent_decode_path;
 use crate::http::Head;
 use crate::ids;
+use crate::json::strip_bom;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_128;
@@ -48,6 +49,6 @@ fn of_group(name: &str) -> u16 {
 
 /// A member of a JSON object that is a text, and not empty; the last of two counts.
 fn member(body: &[u8], name: &str) -> Option<String> {
-    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(body).ok()?;
+    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(strip_bom(body)).ok()?;
     serde_json::from_str(members.get(name)?.get()).ok().filter(|text: &String| !text.is_empty())
 }

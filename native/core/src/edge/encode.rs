@@ -2,9 +2,9 @@
 
 use super::time::Clock;
 use crate::batch::RecordRef;
-use crate::http::response::write_number;
+use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
-use crate::json::write_string;
+use crate::json::{is_embeddable, write_string};
 
 /// How messages are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,7 +94,7 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
         write_string(out, content_type);
     }
     let value = record.value.unwrap_or_default();
-    if origin.json_values && serde_json::from_slice::<serde::de::IgnoredAny>(value).is_ok() {
+    if origin.json_values && is_embeddable(value) {
         out.extend_from_slice(b",\"json\":");
         // A line break inside the value would end an SSE field or an NDJSON line.
         out.extend(value.iter().map(|&b| if b == b'\n' || b == b'\r' { b' ' } else { b }));
@@ -159,6 +159,16 @@ pub fn write_event(out: &mut Vec<u8>, id: &str, event: &str, data: impl FnOnce(&
     out.extend_from_slice(b"\ndata: ");
     data(out);
     out.extend_from_slice(b"\n\n");
+}
+
+/// Appends an SSE block that sets the client's last event id without dispatching an event.
+pub fn write_event_id(out: &mut Vec<u8>, id: &str, is_chunked: bool) {
+    let block = format!("id: {id}\n\n");
+    if is_chunked {
+        chunk(out, block.as_bytes());
+    } else {
+        out.extend_from_slice(block.as_bytes());
+    }
 }
 
 /// Appends an unmasked WebSocket frame (RFC 6455 §5.2) whose payload `write` appends.

@@ -11,6 +11,7 @@ use crate::batch::Header;
 use crate::http::{Head, Known};
 use crate::ids;
 use crate::json::publish::{self, AliasPublish};
+use crate::json::trim_line;
 use crate::log::dedup::Producer;
 use crate::log::{NewRecord, Options};
 use crate::problem::Problem;
@@ -186,7 +187,7 @@ impl Edge {
                 Ok(texts.map(|(at, text)| item(text.as_bytes(), publish::parse_message(at, text))).collect())
             }
             Form::Lines => {
-                let lines = body.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+                let lines = body.split(|byte| *byte == b'\n').map(trim_line);
                 let lines = lines.filter(|line| !line.is_empty());
                 Ok(lines.map(|line| item(line, publish::parse_item(line, true))).collect())
             }

@@ -2,13 +2,14 @@
 
 use super::admission::Address;
 use super::encode::write_id;
+use super::time::parse_whole_seconds;
 use super::{Edge, Exchange};
 use crate::batch::{self, BatchError, Verified};
 use crate::http::known::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
 use crate::http::{query, Head, Known};
 use crate::json::publish::{for_each_message, parse_alias, parse_item, AliasPublish, Item};
-use crate::json::write_string;
+use crate::json::{trim_line, write_string};
 use crate::limits;
 use crate::log::dedup::Producer;
 use crate::log::durable::Level;
@@ -118,8 +119,10 @@ impl Asked {
             let (name, value) = pair?;
             match &*name {
                 "partition" => asked.options.partition = Some(partition(value.as_bytes())?),
-                "atomic" if matches!(&*value, "true" | "1" | "") => asked.is_atomic = true,
-                "atomic" if matches!(&*value, "false" | "0") => {}
+                "atomic" if matches!(&*value.to_ascii_lowercase(), "true" | "1" | "") => {
+                    asked.is_atomic = true
+                }
+                "atomic" if matches!(&*value.to_ascii_lowercase(), "false" | "0") => {}
                 "durability" => asked.level = level(value.as_bytes(), offered)?,
                 _ => {
                     let shown: String = name.chars().take(64).collect();
@@ -245,6 +248,16 @@ fn producer(exchange: &Exchange<'_>) -> Result<Option<Producer>, Problem> {
         epoch: i16::try_from(epoch).unwrap_or_default(),
         sequence: i32::try_from(sequence).unwrap_or_default(),
     }))
+}
+
+/// Parses `Sprawl-TTL` into seconds.
+fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
+    let max = limits::TTL_S_MAX;
+    let seconds = std::str::from_utf8(value).ok().and_then(parse_whole_seconds);
+    seconds.filter(|seconds| *seconds <= max).ok_or_else(|| {
+        let wants = format!("a whole number of seconds up to {max}, such as 90, 15m or 7d");
+        invalid("Sprawl-TTL", value, &wants)
+    })
 }
 
 /// Lifetime in seconds; 0 is "the topic's".
@@ -374,7 +387,7 @@ impl Edge {
             return Err(payload_too_large(body.len()));
         }
         let ttl_s = match head.get(Known::SprawlTtl) {
-            Some(value) => ttl(Some(integer("Sprawl-TTL", value, limits::TTL_S_MAX)?)),
+            Some(value) => ttl(Some(parse_ttl_header(value)?)),
             None => None,
         };
         let mut headers: Vec<(&[u8], &[u8])> = Vec::new();
@@ -594,7 +607,7 @@ impl Edge {
         );
         let mark = response::begin_body(out);
         for line in body.split(|b| *b == b'\n') {
-            let line = line.trim_ascii();
+            let line = trim_line(line);
             if !line.is_empty() {
                 self.publish_line(topic, line, &asked, Some(exchange.address), exchange.now_ns, out);
                 out.push(b'\n');

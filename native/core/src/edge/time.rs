@@ -110,49 +110,79 @@ fn digits(text: &[u8]) -> Option<i64> {
     text.iter().try_fold(0i64, |value, digit| Some(value * 10 + i64::from(digit - b'0')))
 }
 
-/// Nanoseconds since the Unix epoch of an RFC 3339 time (`Z` or an offset, up to nine fraction digits).
+/// Parses an RFC 3339 time, or a common ISO 8601 variant, into nanoseconds since the Unix epoch.
+///
+/// A date alone means midnight UTC. A time of day may omit its seconds but not its zone, because a wrong guess
+/// would silently skip messages. Times outside 1970 to 2262 are clamped.
 #[must_use]
 pub fn parse_rfc3339(text: &str) -> Option<i64> {
-    let b = text.as_bytes();
-    if b.len() < 20
-        || b[4] != b'-'
-        || b[7] != b'-'
-        || !matches!(b[10], b'T' | b't' | b' ')
-        || b[13] != b':'
-        || b[16] != b':'
-    {
-        return None;
-    }
-    let (year, month, day) = (digits(&b[0..4])?, digits(&b[5..7])?, digits(&b[8..10])?);
-    let (hour, minute, second) = (digits(&b[11..13])?, digits(&b[14..16])?, digits(&b[17..19])?);
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let mut rest = &b[19..];
-    let mut fraction = 0;
-    if rest[0] == b'.' {
-        let end = rest[1..].iter().position(|c| !c.is_ascii_digit())? + 1;
-        let value = digits(&rest[1..end])?;
-        fraction = value * 10i64.pow(u32::try_from(10 - end).ok()?);
-        rest = &rest[end..];
-    }
-    let offset_s = match rest {
-        b"Z" | b"z" => 0,
-        [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] => {
-            let seconds = digits(&[*h1, *h2])? * 3600 + digits(&[*m1, *m2])? * 60;
-            if *sign == b'+' {
-                seconds
-            } else {
-                -seconds
-            }
+    let (date, time) = text.as_bytes().split_at_checked(10)?;
+    let (seconds, nanos) = match time {
+        [] => (0, 0),
+        [b'T' | b't' | b' ', time @ ..] => parse_time_of_day(time)?,
+        _ => return None,
+    };
+    let seconds = parse_date(date)? * 86_400 + seconds;
+    Some(seconds.saturating_mul(1_000_000_000).saturating_add(nanos).max(0))
+}
+
+/// Parses `YYYY-MM-DD` into days since the Unix epoch.
+fn parse_date(date: &[u8]) -> Option<i64> {
+    let [year @ .., b'-', m1, m2, b'-', d1, d2] = date else { return None };
+    let (month, day) = (digits(&[*m1, *m2])?, digits(&[*d1, *d2])?);
+    let days = days_from_civil(digits(year)?, month, day);
+    // A date that does not exist, such as 30 February, converts back to a different one.
+    let (_, real_month, real_day) = civil_from_days(days);
+    (i64::from(real_month) == month && i64::from(real_day) == day).then_some(days)
+}
+
+/// Parses `HH:MM[:SS[.fraction]]` and a zone into seconds and nanoseconds from midnight UTC.
+fn parse_time_of_day(time: &[u8]) -> Option<(i64, i64)> {
+    let zone_at = time.iter().position(|byte| !matches!(byte, b'0'..=b'9' | b':' | b'.' | b','))?;
+    let (clock, zone) = time.split_at(zone_at);
+    let (minutes, rest) = clock.split_at_checked(5)?;
+    let (second, nanos) = match *rest {
+        [] => (0, 0),
+        [b':', s1, s2] => (digits(&[s1, s2])?, 0),
+        [b':', s1, s2, b'.' | b',', ref fraction @ ..] => {
+            (digits(&[s1, s2])?, digits(fraction)? * 10i64.pow(9 - u32::try_from(fraction.len()).ok()?))
         }
         _ => return None,
     };
-    let seconds = days_from_civil(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second - offset_s;
-    seconds.checked_mul(1_000_000_000)?.checked_add(fraction)
+    (second <= 60).then_some((parse_hours_minutes(minutes)? + second - parse_zone(zone)?, nanos))
 }
 
-/// Nanoseconds of a duration like `10m`, `1h30m`, `250ms`, `1.5s`, `2d` (Go's units, and days).
+/// Parses a time zone into seconds east of UTC.
+fn parse_zone(zone: &[u8]) -> Option<i64> {
+    match zone.trim_ascii_start() {
+        b"Z" | b"z" | b"UTC" => Some(0),
+        [b'-', offset @ ..] => Some(-parse_hours_minutes(offset)?),
+        // An unescaped `+` in a query string is decoded to a space, so the sign may be missing.
+        [b'+', offset @ ..] | offset => parse_hours_minutes(offset),
+    }
+}
+
+/// Parses `HH`, `HHMM` or `HH:MM` into seconds.
+fn parse_hours_minutes(text: &[u8]) -> Option<i64> {
+    let (hours, minutes) = match *text {
+        [_, _] => (digits(text)?, 0),
+        [h1, h2, m1, m2] | [h1, h2, b':', m1, m2] => (digits(&[h1, h2])?, digits(&[m1, m2])?),
+        _ => return None,
+    };
+    (hours < 24 && minutes < 60).then_some(hours * 3600 + minutes * 60)
+}
+
+/// Parses a number of seconds, or a duration that is a whole number of seconds.
+#[must_use]
+pub fn parse_whole_seconds(text: &str) -> Option<u64> {
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return text.parse().ok();
+    }
+    let ns = parse_duration(text)?.unsigned_abs();
+    (ns % 1_000_000_000 == 0).then_some(ns / 1_000_000_000)
+}
+
+/// Parses a duration such as `250ms`, `1.5s`, `1h30m`, `7d` or `2w` into nanoseconds.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<i64> {
     let mut rest = text;
@@ -165,7 +195,7 @@ pub fn parse_duration(text: &str) -> Option<i64> {
         let value: f64 = rest[..end].parse().ok()?;
         rest = &rest[end..];
         let unit_end = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        let unit = match &rest[..unit_end] {
+        let unit = match rest[..unit_end].trim_ascii() {
             "ns" => 1.0,
             "us" | "µs" => 1e3,
             "ms" => 1e6,
@@ -173,10 +203,11 @@ pub fn parse_duration(text: &str) -> Option<i64> {
             "m" => 60e9,
             "h" => 3600e9,
             "d" => 86_400e9,
+            "w" => 604_800e9,
             _ => return None,
         };
         rest = &rest[unit_end..];
-        let ns = value * unit;
+        let ns = (value * unit).round();
         if !(0.0..9e18).contains(&ns) {
             return None;
         }
@@ -215,7 +246,7 @@ mod tests {
     fn times_and_durations_parse() {
         assert_eq!(parse_rfc3339("2026-11-23T12:34:56.789Z"), Some(1_795_437_296_789_000_000));
         assert_eq!(parse_rfc3339("2026-11-23T13:34:56+01:00"), Some(1_795_437_296_000_000_000));
-        for bad in ["", "2026-11-23", "2026-13-23T12:34:56Z", "2026-11-23T12:34:56", "2026-11-23T12:34:56.Z"]
+        for bad in ["", "2026-02-30", "2026-13-23T12:34:56Z", "2026-11-23T12:34:56", "2026-11-23T12:34:56.Z"]
         {
             assert_eq!(parse_rfc3339(bad), None, "{bad}");
         }

@@ -3,12 +3,12 @@
 //! The tokens are found by `httparse`; this module then holds the head to RFC 9112 without its leniencies,
 //! because a head that two servers read differently is how requests are smuggled. Every line ends in CRLF,
 //! framing headers are spelled in exactly one way, and what remains ambiguous is refused. One pass over the
-//! fields notes where every [`Known`] header lies. No allocation. Invariant: an accepted head has at most one
+//! fields notes where every [`Known`] header lies. Invariant: an accepted head has at most one
 //! way to find the end of its body.
 
 use std::mem::MaybeUninit;
 
-use super::known::{is_cloud_event_attribute, record_header_name, Known};
+use super::known::{is_cloud_event_attribute, is_underscore_alias, record_header_name, Known};
 use super::response::Connection;
 use super::{hex_value, HttpError};
 use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
@@ -320,13 +320,17 @@ impl<'a> Fields<'a> {
             let raw = &window[name_end + 1..end];
             match Known::lookup(header.name.as_bytes()) {
                 Some(known) => self.note(known, start, header.value, raw)?,
-                None if header.name.contains('_') => {
-                    return Err(HttpError::Malformed("underscore in a header name"));
+                None if record_header_name(header.name).is_some()
+                    || is_cloud_event_attribute(header.name) =>
+                {
+                    self.has_record_headers = true;
                 }
-                None => {
-                    self.has_record_headers |=
-                        record_header_name(header.name).is_some() || is_cloud_event_attribute(header.name);
+                None if is_underscore_alias(header.name) => {
+                    return Err(HttpError::Malformed(
+                        "a standard or Sprawl header name has \"_\" in place of \"-\"",
+                    ));
                 }
+                None => {}
             }
         }
         if line_end(window, at)? != window.len() {
@@ -361,12 +365,9 @@ impl<'a> Fields<'a> {
                 }
             }
             Known::Upgrade => {
-                for protocol in tokens(value) {
-                    if protocol.eq_ignore_ascii_case(b"h2c") {
-                        return Err(HttpError::Malformed("Upgrade: h2c is not spoken here"));
-                    }
-                    self.asks_websocket |= protocol.eq_ignore_ascii_case(b"websocket");
-                }
+                // Other protocols, such as h2c, are ignored and the response is HTTP/1.1 (RFC 9110 §7.8).
+                self.asks_websocket |=
+                    tokens(value).any(|protocol| protocol.eq_ignore_ascii_case(b"websocket"));
             }
             Known::Expect => {
                 if !value.eq_ignore_ascii_case(b"100-continue") {
@@ -442,12 +443,12 @@ fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii)
 }
 
-/// What a byte may be in a request target: 0 refused, 1 plain, 2 needs a look.
+/// What a byte may be in a request target: 0 not allowed in a path, 1 plain, 2 needs a look.
 const TARGET: [u8; 256] = {
     let mut table = [0; 256];
     // RFC 3986 pchar, "/" and "?"; and ">", which closes a topic pattern and which clients send as it is
-    // typed.
-    let plain = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~!$&'()*+,;=:@/>";
+    // typed. Browsers also leave "|", "^", "[" and "]" unescaped.
+    let plain = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~!$&'()*+,;=:@/>|^[]";
     let mut index = 0;
     while index < plain.len() {
         table[plain[index] as usize] = 1;
@@ -497,6 +498,8 @@ fn split_path(target: &str) -> Result<(&str, &str), HttpError> {
     for (at, &byte) in bytes.iter().enumerate().skip(plain) {
         match TARGET[usize::from(byte)] {
             1 => {}
+            // Browsers, Go and curl send punctuation in a query unescaped, and curl also UTF-8.
+            0 if question.is_some() && byte > b' ' && !matches!(byte, b'#' | 0x7f) => {}
             0 => {
                 return Err(HttpError::Malformed(
                     "character that must be percent-encoded in the request target",

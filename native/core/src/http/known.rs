@@ -176,6 +176,21 @@ pub fn record_header_name(name: &str) -> Option<&str> {
     (prefix.eq_ignore_ascii_case(PREFIX) && !rest.is_empty()).then_some(rest)
 }
 
+/// Returns true if replacing `_` by `-` would turn an unknown name into one that has a meaning here.
+///
+/// Some gateways treat the two characters alike, so `Content_Length` is ambiguous. Ignoring `Sprawl_Key`
+/// would silently drop the key.
+#[must_use]
+pub fn is_underscore_alias(name: &str) -> bool {
+    if !name.contains('_') {
+        return false;
+    }
+    let name = name.replace('_', "-");
+    Known::lookup(name.as_bytes()).is_some()
+        || record_header_name(&name).is_some()
+        || is_cloud_event_attribute(&name)
+}
+
 /// Whether a field belongs to a `CloudEvents` event in binary mode (`ce-<attribute>`).
 #[must_use]
 pub fn is_cloud_event_attribute(name: &str) -> bool {

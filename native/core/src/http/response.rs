@@ -33,6 +33,9 @@ const DIGITS_RESERVED: usize = 3;
 /// The interim answer to `Expect: 100-continue`.
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
+/// The header that tells nginx to pass a streamed response on without buffering it.
+pub const NO_PROXY_BUFFERING: &[u8] = b"X-Accel-Buffering: no\r\n";
+
 /// Says where a read begins that waits for its answer: an interim answer (RFC 8297) that only other nodes get.
 pub fn early_cursor(out: &mut Vec<u8>, cursor: &str) {
     out.extend_from_slice(b"HTTP/1.1 103 Early Hints\r\n");

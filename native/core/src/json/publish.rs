@@ -13,8 +13,8 @@ use std::ops::ControlFlow;
 use serde::de::{DeserializeSeed, Deserializer as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::base64;
 use super::scan::{is_depth_within, pointer, Name, Scalar};
+use super::{base64, strip_bom};
 use crate::limits::{
     BATCH_RECORDS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
     RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
@@ -118,7 +118,7 @@ where
 
 /// The messages of `{"messages":[…]}` as they were sent; errors as those of [`for_each_message`].
 pub(crate) fn message_texts(body: &[u8]) -> Result<Vec<&str>, Problem> {
-    messages(utf8(body)?)
+    messages(utf8(strip_bom(body))?)
 }
 
 /// Parses one of [`message_texts`], whose problem names its place in the body.
@@ -137,15 +137,20 @@ pub(crate) fn parse_message(index: usize, text: &str) -> Result<Item<'_>, Proble
 /// (`BadJson`, or `InvalidMember` for a member of another type), `message payload cannot be empty`, and a
 /// sentence for a bad `ttl`, `id`, `key` or header (all `InvalidMember`); `TooLarge` for the payload.
 pub fn parse_alias(body: &[u8]) -> Result<AliasPublish<'_>, Problem> {
-    let text = utf8(body).map_err(|_| invalid_body(Code::BadJson))?;
+    let text = utf8(strip_bom(body)).map_err(|_| invalid_body(Code::BadJson))?;
     let mut members = Alias::new();
     object(text, &mut members).map_err(|_| invalid_body(Code::BadJson))?;
     members.finish()
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, Problem> {
-    std::str::from_utf8(bytes)
-        .map_err(|error| Problem::new(Code::BadJson, format!("not UTF-8 at byte {}", error.valid_up_to())))
+    std::str::from_utf8(bytes).map_err(|error| {
+        let detail = match bytes {
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "the body is UTF-16; save it as UTF-8".to_owned(),
+            _ => format!("not UTF-8 at byte {}", error.valid_up_to()),
+        };
+        Problem::new(Code::BadJson, detail)
+    })
 }
 
 fn syntax(error: &serde_json::Error) -> Problem {
