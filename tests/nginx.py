@@ -21,7 +21,7 @@ from tests.ports import free_port
 
 _START_TIMEOUT_S = 60
 
-# The recommended configuration. SERVERS and LISTEN are replaced before nginx starts.
+# The configuration in docs/http.md. SERVERS and LISTEN are replaced before nginx starts.
 RECOMMENDED = """\
 map $http_upgrade $sprawl_connection {
     ~*^websocket$ upgrade;
@@ -35,7 +35,8 @@ upstream sprawl {
 
 server {
     listen LISTEN;
-    client_max_body_size 0;
+    client_max_body_size 16m;
+    large_client_header_buffers 4 64k;
     ignore_invalid_headers off;
 
     location / {
@@ -46,6 +47,8 @@ server {
         proxy_set_header Upgrade $http_upgrade;
         proxy_set_header Connection $sprawl_connection;
         proxy_read_timeout 1h;
+        proxy_buffer_size 64k;
+        proxy_buffers 4 64k;
     }
 }
 """

@@ -3,7 +3,6 @@
 The page is the node's ``/openapi.json``; what runs on it is written here. One browser for the module.
 """
 
-import gc
 import json
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -11,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 import httpx
 import pytest
 
+from tests.browser import open_browser
 from tests.contract.outside.relay import Relay
 from tests.contract.outside.running_node import RunningNode, until
 from tests.contract.tier_calls import Start, publish_lines
-from tests.needs import chromedriver, chromium
 
 if TYPE_CHECKING:
     from selenium.webdriver import Chrome
@@ -25,11 +24,6 @@ pytestmark = [
     # Selenium leaves sockets to its driver unclosed; they are collected at any time.
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
-
-FLAGS = (
-    "--headless=new --no-sandbox --disable-gpu --disable-quic --no-first-run --disable-dev-shm-usage "
-    "--disable-background-networking --disable-component-update --disable-sync --mute-audio"
-)
 
 EVENTS = """
 const done = arguments[arguments.length - 1];
@@ -138,22 +132,8 @@ socket.onerror = () => fetch(origin + "/v1/topics/own/messages", {method: "POST"
 
 @pytest.fixture(scope="module")
 def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator["Chrome"]:
-    from selenium.webdriver import Chrome, ChromeOptions
-    from selenium.webdriver.chrome.service import Service
-
-    binary, driver = chromium(), chromedriver()
-    assert binary is not None and driver is not None
-    options = ChromeOptions()
-    options.binary_location = binary
-    for flag in FLAGS.split():
-        options.add_argument(flag)
-    options.add_argument(f"--user-data-dir={tmp_path_factory.mktemp('browser')}")
-    opened = Chrome(options=options, service=Service(executable_path=driver))
-    opened.set_script_timeout(90)
-    yield opened
-    opened.quit()
-    del opened
-    gc.collect()
+    with open_browser(tmp_path_factory.mktemp("browser")) as opened:
+        yield opened
 
 
 def on_page(browser: "Chrome", node: RunningNode) -> None:
