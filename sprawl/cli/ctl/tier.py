@@ -12,7 +12,12 @@ import click
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.answers import listed, of_each
-from sprawl.cli.ctl.options import nodes_option, output_option
+from sprawl.cli.ctl.options import (
+    Choice,
+    SettingOption,
+    nodes_option,
+    output_option,
+)
 from sprawl.cli.ctl.run import run
 from sprawl.cli.ctl.source import source_options
 from sprawl.client import Client
@@ -61,7 +66,7 @@ def _shown(rows: Sequence[out.Row]) -> list[out.Row]:
 
 @tier.command("move")
 @click.argument("topic")
-@click.option("--to", type=click.Choice(["disk", "cloud"]), required=True)
+@click.option("--to", type=Choice(["disk", "cloud"]), required=True)
 @nodes_option
 @output_option
 def move(topic: str, to: str, nodes: tuple[str, ...], output: str) -> None:
@@ -127,12 +132,13 @@ def verify(output: str, **place: Any) -> None:
 @click.option(
     "--path",
     default="",
+    cls=SettingOption,
     envvar=["SPRAWL_STORAGE_DISK_PATH", "SPRAWL_STORAGE_PATH"],
     help="Empty or absent data directory.  [default: ./data/<bindPort>]",
 )
 @click.option(
     "--bindPort", "--bind-port", "bind_port", type=click.IntRange(1, 65_535), default=7946,
-    envvar="SPRAWL_BIND_PORT", show_default=True, help="Cluster port of the node.",
+    cls=SettingOption, envvar="SPRAWL_BIND_PORT", show_default=True, help="Cluster port of the node.",
 )  # fmt: skip
 @click.option("--node-id", default="", help="Identity of the node.  [default: a new one]")
 @click.option("--skip-damaged", is_flag=True, help="Leave out what cannot be read, naming it.")

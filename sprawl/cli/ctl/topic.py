@@ -7,7 +7,14 @@ import msgspec
 
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.delete import delete_all
-from sprawl.cli.ctl.options import nodes_option, output_option, yes_options
+from sprawl.cli.ctl.options import (
+    Choice,
+    Size,
+    WholeSeconds,
+    nodes_option,
+    output_option,
+    yes_options,
+)
 from sprawl.cli.ctl.run import run_with
 from sprawl.client import Client
 
@@ -53,17 +60,17 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 @click.argument("name")
 @click.option("--partitions", type=click.IntRange(1), default=None)
 @click.option("--replicas", type=click.IntRange(1), default=None)
-@click.option("--retention-age", "retention_age_s", type=click.IntRange(0), default=None)
-@click.option("--retention-bytes", type=click.IntRange(0), default=None)
+@click.option("--retention-age", "retention_age_s", type=WholeSeconds(), default=None)
+@click.option("--retention-bytes", type=Size(0), default=None)
 @click.option("--retention-count", type=click.IntRange(0), default=None)
-@click.option("--ttl", "ttl_s", type=click.IntRange(0), default=None)
-@click.option("--durability", default=None)
-@click.option("--discard", type=click.Choice(["old", "new"]), default=None)
-@click.option("--dedup-window", "dedup_window_s", type=click.IntRange(0), default=None)
+@click.option("--ttl", "ttl_s", type=WholeSeconds(), default=None)
+@click.option("--durability", type=str.lower, metavar="LEVEL", default=None)
+@click.option("--discard", type=Choice(["old", "new"]), default=None)
+@click.option("--dedup-window", "dedup_window_s", type=WholeSeconds(), default=None)
 @nodes_option
 @output_option
 def create(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
-    """Create a topic, or change what is given (ages and windows in seconds)."""
+    """Create a topic, or update the given options (durations like 7d, sizes like 1GiB)."""
 
     async def work(client: Client) -> None:
         out.record(msgspec.to_builtins(await client.topics().put(name, **config)), output)
