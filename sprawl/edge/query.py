@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from starlette.datastructures import QueryParams
 
-from sprawl.clock import SECOND_NS, parse_duration
 from sprawl.errors import InvalidRequest
+from sprawl.units import parse_seconds
 
 
 def integer(query: QueryParams, name: str, default: int, minimum: int, maximum: int) -> int:
@@ -32,9 +32,9 @@ def duration_s(query: QueryParams, name: str, minimum: int, maximum: int) -> flo
     if text is None:
         return None
     with suppress(ValueError):
-        ns = parse_duration(f"{text}s" if text.isdigit() else text)
-        if minimum * SECOND_NS <= ns <= maximum * SECOND_NS:
-            return ns / SECOND_NS
+        seconds = parse_seconds(text)
+        if minimum <= seconds <= maximum:
+            return seconds
     raise InvalidRequest(
         f"{name} must be {minimum} to {maximum} seconds, such as 30 or 5m, not {text[:32]!r}",
         code="invalid_parameter",
