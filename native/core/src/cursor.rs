@@ -43,7 +43,7 @@ pub struct Entry {
     pub topic_id: u64,
     /// The partition.
     pub partition: u16,
-    /// Epoch of the slot's leader that served the last record.
+    /// The stamp that detects a restore (`edge/divergence.rs`). Older cursors have the leader epoch here.
     pub epoch: u32,
     /// Offset to read next.
     pub next: u64,

@@ -82,6 +82,8 @@ codes! {
     TopicConflict "topic_conflict" 409 false "Topic configuration conflict";
     /// The offset lies below what the topic retains.
     OffsetExpired "offset_expired" 410 false "Offset expired";
+    /// A cursor that points past the recovery point of a restored log.
+    CursorDiverged "cursor_diverged" 410 false "Cursor diverged";
     /// `If-Match` or `If-None-Match` did not hold.
     ExpectationFailed "expectation_failed" 412 false "Precondition failed";
     /// A body above its bound.

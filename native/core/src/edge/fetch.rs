@@ -1,5 +1,6 @@
 //! The parameters of a read, and the reader they make. Contract: the table "Read" of the API reference.
 
+use super::divergence::{self, Check};
 use super::encode::Form;
 use super::reader::{check_size, is_pattern, place, Checkpoints, Filter, Place, Reader};
 use super::time::{parse_duration, parse_rfc3339};
@@ -274,6 +275,11 @@ impl Fetch {
                 }
             }
         }
+        if matches!(form, Form::Json | Form::Binary) {
+            // The other forms report a diverged cursor in a gap event.
+            divergence::reject_diverged(&places)?;
+        }
+        divergence::stamp(log, &mut places);
         check_range(log, if retained.is_empty() { &places } else { &retained })?;
         let awaited = (is_pattern || is_early).then(|| topic.to_owned());
         let mut reader = Reader::new(places, form, self.json_values, self.filter, awaited);
@@ -386,7 +392,8 @@ fn resume(
             return Err(Problem::new(Code::InvalidCursor, detail));
         };
         let place = &mut places[at];
-        place.next = entry.next;
+        (place.next, place.epoch) = (entry.next, entry.epoch);
+        place.check = Check::of(log, place.part, entry);
         after = at + 1;
     }
     Ok(())
@@ -420,7 +427,7 @@ pub(super) fn check_range(log: &Log, places: &[Place]) -> Result<(), Problem> {
             );
             return Err(Problem::new(Code::OffsetExpired, detail).resuming_at(cursor));
         }
-        if asked.next > part.end {
+        if asked.check.resume_at(asked.next) > part.end {
             let detail =
                 format!("offset {} of partition {} is above its end {}", asked.next, asked.number, part.end);
             return Err(Problem::new(Code::OffsetOutOfRange, detail));

@@ -290,7 +290,8 @@ impl Place {
         let next = offset.saturating_add(1);
         let is_its = |entry: &&mut Entry| (entry.topic_id, entry.partition) == (topic_id, partition);
         if let Some(entry) = self.entries.iter_mut().find(is_its) {
-            entry.next = next;
+            // The stamp does not cover messages that were appended after it was issued.
+            (entry.next, entry.epoch) = (next, 0);
         } else if self.entries.len() < ENTRIES_MAX {
             self.has_grown = true;
             self.entries.push(Entry { topic_id, partition, epoch: 0, next });

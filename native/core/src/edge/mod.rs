@@ -10,6 +10,7 @@ mod away;
 mod choosing;
 mod connection;
 mod delivering;
+pub mod divergence;
 pub mod encode;
 pub mod encoded;
 mod events;
@@ -303,7 +304,9 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Progress {
         waiting.reader.catch_up(&self.log);
-        let in_range = fetch::check_range(&self.log, waiting.reader.places());
+        let places = waiting.reader.places();
+        let in_range =
+            divergence::reject_diverged(places).and_then(|()| fetch::check_range(&self.log, places));
         if let Err(problem) = in_range.and_then(|()| self.check_unsent()) {
             // Overtaken while it waited: a plain answer has no other way to tell.
             self.refuse_fetch(waiting, &problem, now_ns, out);

@@ -4,6 +4,7 @@
 //! cursor. Readers at the same place with the same shape write the same bytes, which [`Reader::share_key`] tells, so a
 //! driver encodes once for all of them.
 
+use super::divergence::{self, Check};
 use super::encode::{self, Form, Origin};
 use super::page::{Page, Want};
 use super::time::Clock;
@@ -33,8 +34,10 @@ pub struct Place {
     pub topic_id: u64,
     /// Partition number.
     pub number: u16,
-    /// Epoch under which the reader saw it.
+    /// The stamp of its cursor entry.
     pub epoch: u32,
+    /// Whether the cursor that the read resumed from matches the log.
+    pub check: Check,
     /// Next offset to read.
     pub next: u64,
     /// Only records appended at or after this time, ns since the Unix epoch, once the disk has said which; else 0.
@@ -83,7 +86,7 @@ pub struct Gap {
     pub from: u64,
     /// Offset after the last.
     pub to: u64,
-    /// `retention`, `damaged` or `lost_tail`.
+    /// `retention`, `damaged` or `lost_tail`; or `restored`, when the reader moves back and `to` is below `from`.
     pub reason: &'static str,
 }
 
@@ -256,7 +259,7 @@ impl Reader {
     #[must_use]
     pub fn share_key(&self, log: &Log, now_ns: i64) -> Option<u128> {
         let [place] = &self.places[..] else { return None };
-        if self.awaited.is_some() || self.left.is_some() {
+        if self.awaited.is_some() || self.left.is_some() || place.check != Check::Valid {
             return None;
         }
         let mut hash = Xxh3Default::default();
@@ -313,6 +316,9 @@ impl Reader {
     /// What it needs from disk before the next pull has something to give; `None` when nothing.
     #[must_use]
     pub fn want(&self, log: &Log) -> Option<Want> {
+        if let Some(lookup) = divergence::lookup(log, &self.places) {
+            return Some(lookup);
+        }
         if let Some(place) = self.unresolved(log) {
             return Some(place.want(log, 1));
         }
@@ -360,6 +366,10 @@ impl Reader {
 
     /// Takes what the disk gave for [`Reader::want`].
     pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
+        if divergence::complete(log, &mut self.places, &page) {
+            return;
+        }
+        divergence::stamp(log, &mut self.places);
         for place in &mut self.places {
             if page.covers(place.topic_id, place.number, place.next) && place.since_ns != 0 {
                 let part = log.part(place.part);
@@ -438,16 +448,23 @@ impl Reader {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Pulled {
-        if self.unresolved(log).is_some() {
+        if self.unresolved(log).is_some() || divergence::lookup(log, &self.places).is_some() {
             return Pulled { more: true, ..Pulled::default() };
         }
         let start = out.len();
+        for at in 0..self.places.len() {
+            log.settle(self.places[at].part);
+            if let Check::Diverged(offset) = self.places[at].check {
+                self.places[at].check = Check::Valid;
+                self.write_gap(at, offset, "restored", out);
+            }
+        }
+        divergence::stamp(log, &mut self.places);
         let messages_max = messages_max.min(self.left.unwrap_or(u64::MAX));
         let mut pulled = Pulled::default();
         let mut looked = 0;
         for step in 0..self.places.len() {
             let at = (self.turn + step) % self.places.len();
-            log.settle(self.places[at].part);
             if log.is_deleted(self.places[at].topic, self.places[at].topic_id) {
                 // Of a pattern the other topics go on, and this one when it is brought back.
                 self.ended |= self.awaited.is_none();
@@ -500,12 +517,13 @@ impl Reader {
         if batch.bytes.len() < bytes_min || expires || batch.base < place.next {
             return None;
         }
-        if Self::is_cold(log, &place) {
+        if Self::is_cold(log, &place) || place.check != Check::Valid {
             return None;
         }
         let (slice, end) = (log.lease(&batch)?, batch.end());
         let messages = u64::from(batch.envelope.records_count);
         self.places[0].next = end;
+        divergence::stamp(log, &mut self.places);
         Some((slice, messages))
     }
 
@@ -803,7 +821,16 @@ fn copy_record(builder: &mut Builder, record: &RecordRef<'_>) -> Result<(), Batc
 #[must_use]
 pub fn place(log: &Log, topic: u32, part: u32, next: u64) -> Place {
     let topic_id = log.topics().get(topic).id;
-    Place { part, topic, topic_id, number: log.part(part).number, epoch: log.epoch(part), next, since_ns: 0 }
+    Place {
+        part,
+        topic,
+        topic_id,
+        number: log.part(part).number,
+        epoch: 0,
+        check: Check::Valid,
+        next,
+        since_ns: 0,
+    }
 }
 
 /// Rejects a read of more topics or partitions than a cursor holds.

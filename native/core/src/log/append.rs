@@ -628,6 +628,7 @@ impl Log {
         });
         let part = &mut self.parts[handle as usize];
         part.index.push(Entry { base, position });
+        part.newest_ns = part.newest_ns.max(append_ns);
         part.bytes += total as u64;
         let end = base + u64::from(count);
         let is_replicated = self.is_replicated(slot);

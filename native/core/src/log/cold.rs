@@ -139,6 +139,7 @@ impl Log {
         let Some(disk) = &mut self.disk else { return };
         disk.note_newest(handle, end_lsn);
         let part = &mut self.parts[handle as usize];
+        part.newest_ns = part.newest_ns.max(range.newest_ns);
         let start = range.first.max(part.end);
         if range.end <= start {
             return;

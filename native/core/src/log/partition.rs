@@ -224,7 +224,9 @@ pub struct Partition {
     pub bytes: u64,
     /// Bytes of the batches that readers do not see yet: they are not synced, or not committed.
     pub hidden_bytes: u64,
-    /// What of that is on disk alone.
+    /// Latest append time of any of its batches, including removed ones; 0 if it has had none.
+    pub newest_ns: i64,
+    /// Its records that are only on disk.
     pub moved: Moved,
     /// What of that is in the cloud alone; most partitions have nothing there.
     pub cold: Option<Box<Cold>>,
@@ -269,6 +271,7 @@ impl Partition {
             visible: 0,
             bytes: 0,
             hidden_bytes: 0,
+            newest_ns: 0,
             moved: Moved::default(),
             cold: None,
             index: Index::Empty,

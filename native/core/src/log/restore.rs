@@ -437,6 +437,7 @@ impl Log {
         };
         disk.note_newest(handle, batch.end_lsn);
         let part = &mut self.parts[handle as usize];
+        part.newest_ns = part.newest_ns.max(batch.append_ns);
         // What lies below the low offset, or was found in the cloud, too.
         let start = batch.base.max(part.end);
         if end <= start {

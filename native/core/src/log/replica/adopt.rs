@@ -209,6 +209,7 @@ impl Log {
         let count = u64::from(envelope.records_count);
         let part = &mut self.parts[handle as usize];
         part.index.push(entry);
+        part.newest_ns = part.newest_ns.max(envelope.append_ns);
         part.bytes += length as u64;
         part.end = entry.base + count;
         self.counters.restored_records += count;
