@@ -10,6 +10,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.find_topic import find_topic
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
+from sprawl.log.backup_source import BackupSource
 from sprawl.log.figures import CloudFigures, DiskFigures
 from sprawl.log.windows import Found
 
@@ -18,6 +19,10 @@ TIERS: Final = ("memory", "disk", "cloud")
 
 class Disk(Protocol):
     """The disk tier, as use cases see it."""
+
+    @property
+    def backups(self) -> BackupSource:
+        """Return the service that backs up this log."""
 
     def figures(self) -> DiskFigures:
         """What it says of itself, at once."""

@@ -14,12 +14,12 @@ from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.answers import listed, of_each
 from sprawl.cli.ctl.options import (
     Choice,
-    SettingOption,
     nodes_option,
     output_option,
 )
 from sprawl.cli.ctl.run import run
 from sprawl.cli.ctl.source import source_options
+from sprawl.cli.ctl.target import target_options
 from sprawl.client import Client
 from sprawl.errors import BadAnswer
 
@@ -129,18 +129,7 @@ def verify(output: str, **place: Any) -> None:
 
 @tier.command("restore")
 @source_options
-@click.option(
-    "--path",
-    default="",
-    cls=SettingOption,
-    envvar=["SPRAWL_STORAGE_DISK_PATH", "SPRAWL_STORAGE_PATH"],
-    help="Empty or absent data directory.  [default: ./data/<bindPort>]",
-)
-@click.option(
-    "--bindPort", "--bind-port", "bind_port", type=click.IntRange(1, 65_535), default=7946,
-    cls=SettingOption, envvar="SPRAWL_BIND_PORT", show_default=True, help="Cluster port of the node.",
-)  # fmt: skip
-@click.option("--node-id", default="", help="Identity of the node.  [default: a new one]")
+@target_options
 @click.option("--skip-damaged", is_flag=True, help="Leave out what cannot be read, naming it.")
 @output_option
 def restore(
