@@ -934,6 +934,9 @@ class Engine:
     def remembered_since(self, now_ns: int) -> int:
         """What was appended before this time need not be known when it comes again."""
 
+    def exempt_from_restore_jump(self, created_ns: int) -> None:
+        """Keep a bucket restore's offset jump from applying to topics created after this time."""
+
     def finish_restore(
         self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]
     ) -> int | None:

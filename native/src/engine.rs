@@ -506,6 +506,10 @@ impl Engine {
         self.lock().edge.log.remembered_since(now_ns)
     }
 
+    fn exempt_from_restore_jump(&self, created_ns: i64) {
+        self.lock().edge.log.exempt_from_restore_jump(created_ns);
+    }
+
     fn finish_restore(&self, unclean: Vec<(u64, u64)>, damaged_lsns: Vec<u64>) -> Option<u64> {
         self.lock().edge.log.finish_restore(&unclean, &damaged_lsns)
     }

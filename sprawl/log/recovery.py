@@ -46,7 +46,7 @@ from sprawl.log.lasting import (
     subscriptions_known,
 )
 from sprawl.log.starts import Starts, ended_in_order, start_state
-from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore
+from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, counter_of
 from sprawl.log.windows import Window, newest_in, window_of
 from sprawl.model import IN_PARTS_KEY, IN_SLOTS_KEY
 
@@ -74,6 +74,9 @@ SHARED_REPLICA: Final = b"3"
 
 DAMAGED_STATE: Final = b"damaged"
 """State: where bytes ended that a start found to hold no whole batch, and 1."""
+
+RESTORED_STATE: Final = b"restored"
+"""State: creation time of the newest topic that was restored from a bucket."""
 
 _COUNTED: Final = struct.Struct("<QQ")
 _LSN_BYTES: Final = 8
@@ -105,6 +108,9 @@ class Engine(Lasting, Protocol):
 
     def restore_cold(self, piece: bytes, end_lsn: int) -> None:
         """What a manifest names lies in the cloud; its window ended at ``end_lsn``."""
+
+    def exempt_from_restore_jump(self, created_ns: int) -> None:
+        """Keep a bucket restore's offset jump from applying to topics created after this time."""
 
     def finish_restore(
         self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]
@@ -247,6 +253,8 @@ def restore(
             engine.restore_batches(window.first_lsn, value, lifespans)
         for value in _values(store, found, window, _SLOTS):
             engine.restore_sequences(value)
+    if (restored := store.state_get(RESTORED_STATE)) is not None:
+        engine.exempt_from_restore_jump(counter_of(RESTORED_STATE, restored))
     nameless = engine.finish_restore(found.unclean, found.damaged_lsns)
     if nameless is not None and found.is_damaged:
         raise LogDamaged(

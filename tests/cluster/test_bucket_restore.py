@@ -79,6 +79,13 @@ def test_topic_changes_after_the_last_upload_are_restored(nodes, tmp_path, size)
     call(node, "POST", "topics/deleted:undelete")
     assert payloads(node, "deleted") == ["old"]
 
+    # Only restored topics can have lost messages, so a restart gives a new one no gap.
+    call(node, "PUT", "topics/later", partitions=1)
+    assert node.stop() == 0
+    node.start()
+    assert partition(node, "later")["high_offset"] == 0
+    assert ask(node, "/v1/topics/empty")["partitions"][0]["high_offset"] == 1 << 24
+
 
 def test_subscriptions_are_restored_and_do_not_count_the_offset_jump(nodes, tmp_path):
     objects = tmp_path / "objects"

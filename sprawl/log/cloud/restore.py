@@ -39,7 +39,7 @@ from sprawl.log.cloud.layout import (
 from sprawl.log.cloud.metadata import METADATA_KEY, MetadataSnapshot, decode_snapshot
 from sprawl.log.cloud.restore_topics import merge_topics
 from sprawl.log.lasting import low_states, sequence_states, subscription_states, topic_states
-from sprawl.log.recovery import damaged_state
+from sprawl.log.recovery import RESTORED_STATE, damaged_state
 from sprawl.log.starts import start_state
 from sprawl.log.store import LogStore, counter
 from sprawl.log.times import time_state
@@ -217,7 +217,9 @@ def _restore_metadata(
     # Jump past offsets that are known to have been assigned, for example after an earlier restore.
     jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
     states.put(damaged_state(range(_LOST_LSN, _LOST_LSN + jumps)))
-    # The time since then counts as downtime, which retention ignores.
+    created_ns = max((topic.created_ns for topic in topics.values()), default=0)
+    states.put({RESTORED_STATE: counter(created_ns)})
+    # The time since the recovery point counts as downtime, which retention ignores.
     states.put(time_state(now_ns))
 
 

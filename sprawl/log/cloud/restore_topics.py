@@ -6,8 +6,9 @@ from typing import Final, NamedTuple
 
 from sprawl.errors import ObjectDamaged
 
-# The fixed part of a topic record (docs/design/disk.md): version, partitions, deletion time.
-_HEADER: Final = struct.Struct("<B3xI60xq")
+# The fixed part of a topic record (docs/design/disk.md): version, partitions, creation and
+# deletion time.
+_HEADER: Final = struct.Struct("<B3xI52xqq")
 _DELETED: Final = struct.Struct("<q")
 _TTL_COUNT_BYTES: Final = 2
 _TTL_ENTRY_BYTES: Final = 16
@@ -19,6 +20,7 @@ class Topic(NamedTuple):
     record: bytes
     name: bytes
     partitions: int
+    created_ns: int
     is_deleted: bool
 
 
@@ -45,12 +47,12 @@ def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[
 def _parse(record: bytes) -> Topic:
     if len(record) <= _HEADER.size or record[0] not in (1, 2):
         raise ObjectDamaged("a topic record in the bucket is truncated or from a newer version")
-    version, partitions, deleted_ns = _HEADER.unpack_from(record)
+    version, partitions, created_ns, deleted_ns = _HEADER.unpack_from(record)
     name = record[_HEADER.size :]
     if version > 1:
         count = int.from_bytes(name[:_TTL_COUNT_BYTES], "little")
         name = name[_TTL_COUNT_BYTES + count * _TTL_ENTRY_BYTES :]
-    return Topic(record, name, partitions, is_deleted=deleted_ns != 0)
+    return Topic(record, name, partitions, created_ns, is_deleted=deleted_ns != 0)
 
 
 def _delete(topic: Topic, now_ns: int) -> Topic:

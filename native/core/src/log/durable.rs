@@ -8,6 +8,7 @@ use super::restore::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
 use super::retain::parsed;
 use super::Log;
 use crate::arena::Slice;
+use crate::envelope::ENVELOPE_LEN;
 use crate::limits::SLOTS_COUNT;
 use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
@@ -267,6 +268,28 @@ impl Disk {
 }
 
 impl Log {
+    /// Keeps the offset jump of a bucket restore from applying to topics created after `created_ns`. Call it before
+    /// [`Log::finish_restore`]. The restore marks positions within the log's first entry header as damaged.
+    pub fn exempt_from_restore_jump(&mut self, created_ns: i64) {
+        let Some(disk) = &mut self.disk else { return };
+        for topic in self.topics.behind(Some((created_ns, u64::MAX))) {
+            for handle in topic.parts.as_slice() {
+                disk.note_newest(*handle, ENVELOPE_LEN as u64);
+            }
+        }
+    }
+
+    /// Returns how many offsets in `[from, to)` a partition jumped over at startup. Returns 0 unless the range reaches the
+    /// end of the jump, because a replica may since have received records for those offsets.
+    #[must_use]
+    pub fn jumped_offsets(&self, handle: u32, from: u64, to: u64) -> u64 {
+        let Some(disk) = &self.disk else { return 0 };
+        match (disk.skipped_from.get(handle as usize), disk.restored_ends.get(handle as usize)) {
+            (Some(&start), Some(&end)) if end <= to => end.saturating_sub(start.max(from)),
+            _ => 0,
+        }
+    }
+
     /// Whether the node has a disk tier.
     #[must_use]
     pub fn has_disk(&self) -> bool {
