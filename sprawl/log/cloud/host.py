@@ -234,7 +234,6 @@ class CloudTier:
         )
         self._metadata = MetadataWriter(
             engine=engine,
-            disk=disk,
             store=store,
             catalogue=catalogue,
             now_ns=now_ns,

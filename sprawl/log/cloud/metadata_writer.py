@@ -13,7 +13,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud.metadata import MetadataSnapshot, encode_snapshot
-from sprawl.log.cloud.parts import Disk, Engine
+from sprawl.log.cloud.parts import Engine
 from sprawl.log.lasting import subscriptions_known
 from sprawl.log.store import LogStore
 
@@ -47,7 +47,6 @@ class MetadataWriter:
         self,
         *,
         engine: Engine,
-        disk: Disk,
         store: LogStore,
         catalogue: Catalogue,
         now_ns: Callable[[], int],
@@ -55,7 +54,6 @@ class MetadataWriter:
         upload: Callable[[bytes, int], Awaitable[None]],
     ) -> None:
         self._engine = engine
-        self._disk = disk
         self._store = store
         self._catalogue = catalogue
         self._now_ns = now_ns
