@@ -66,7 +66,7 @@ class Size(click.IntRange):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Return the size in bytes."""
-        return super().convert(_parse(parse_bytes, value, param, ctx), param, ctx)
+        return super().convert(int(_parse(parse_bytes, value, param, ctx)), param, ctx)
 
 
 class Choice(click.Choice[str]):
