@@ -878,7 +878,7 @@ class Engine:
         """Key and value of the present records in ``$sys.topics`` of those topics that are known."""
 
     def export_topics(
-        self, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
+        self, after: tuple[int, int] | None, limit: int
     ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
         """List topics in creation order, including deleted ones that are not yet purged.
 
@@ -1138,7 +1138,7 @@ class Engine:
         """A topic with its partitions and configuration."""
 
     def topics_page(
-        self, prefix: str, after: tuple[int, int] | None, limit: int
+        self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
         """Topics in the order of creation behind ``after``, a creation time and an id; a page may be short."""
 
