@@ -1,13 +1,12 @@
-"""The client room: talks to nodes over HTTP, from asyncio or (``sprawl.client.sync``) without it.
+"""The asyncio client for Sprawl. See ``sprawl.client.sync`` for the blocking client.
 
-In: urls of nodes and calls. Out: receipts, messages, errors of ``sprawl.errors``.
-Invariants: every publish carries what makes a retry harmless (an idempotency key or a producer's
-sequence), so retries never store a message twice inside the topic's deduplication window; only
-errors that say so are retried; every network wait has a deadline; every queue has a bound.
-Layer: above the formats only; nothing of a node's rooms is imported here.
+Every publish carries an idempotency key or a producer sequence, so a retry stores no second copy
+within the topic's deduplication window. Network waits and buffers are bounded. This package does
+not import server code.
 
-Read in this order: ``client`` (the front), ``caller`` (retries and failover), ``http`` (one
-connection), ``producer`` and ``lane`` (batches in order), ``reader``, ``subscription`` and ``lease``.
+A request passes through ``client`` (public API), ``caller`` (retries and failover), ``pool`` and
+``http``. A batched message passes through ``producer``, ``dispatcher`` and ``partition_sender``.
+``loop_state``, ``forking`` and ``exit_flush`` handle event loop and process lifecycles.
 """
 
 from sprawl._hot.collect import Delivery

@@ -1,8 +1,8 @@
-"""What consumers say of messages, joined into few requests.
+"""Batch a subscription's ack, nack, term and extend operations.
 
-In: one verdict a message. Out: whether it had an effect. Invariants: one request is under way; what is
-said meanwhile goes with the next; a request without an answer is repeated, and of an ack id that is
-``stale`` then nobody knows whether the try before settled it or its lease was over.
+One request is in flight at a time, and operations queued meanwhile go into later requests. If a
+retried request reports an ack id as ``stale``, the result is unknown: either the first attempt
+settled the message or its lease expired.
 """
 
 import asyncio
@@ -17,10 +17,10 @@ from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer, Closed, SprawlError
 
 Effect = bool | None
-"""Whether a verdict had an effect; None: nobody knows, since a try that may have had it was not answered."""
+"""Whether an operation took effect, or None if a lost response leaves this unknown."""
 
-_Said = tuple[str, tuple[tuple[str, object], ...]]
-"""Verb and members of a request: those of equal ones travel together."""
+_Operation = tuple[str, tuple[tuple[str, object], ...]]
+"""A verb and its fields. Equal operations share a request."""
 
 
 class _Outcome(msgspec.Struct, frozen=True):
@@ -31,13 +31,13 @@ _OUTCOME: Final = msgspec.json.Decoder(_Outcome)
 
 
 class AckBatcher:
-    """The verdicts on messages of the subscription at ``path``."""
+    """The queue of lease operations for the subscription at ``path``."""
 
     def __init__(self, caller: Caller, path: str, retry: Retry) -> None:
         self._caller = caller
         self._path = path
         self._retry = retry
-        self._open: dict[_Said, list[tuple[str, asyncio.Future[Effect]]]] = {}
+        self._queued: dict[_Operation, list[tuple[str, asyncio.Future[Effect]]]] = {}
         self._sending: asyncio.Task[None] | None = None
         # The loop on which the subscription was opened.
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -56,46 +56,48 @@ class AckBatcher:
             )
 
     def say(self, verb: str, ack_id: str, **members: object) -> "asyncio.Future[Effect]":
-        """Has it sent with this turn's others; the future says whether it had an effect."""
+        """Queue an operation and return a future for its effect."""
         loop = asyncio.get_running_loop()
-        answered: asyncio.Future[Effect] = loop.create_future()
-        said = (verb, tuple(members.items()))
-        self._open.setdefault(said, []).append((ack_id, answered))
+        future: asyncio.Future[Effect] = loop.create_future()
+        operation = (verb, tuple(members.items()))
+        self._queued.setdefault(operation, []).append((ack_id, future))
         if self._sending is None:
-            self._sending = loop.create_task(self._send(), name=f"verdicts for {self._path}")
-        return answered
+            self._sending = loop.create_task(self._send(), name=f"acks for {self._path}")
+        return future
 
     async def flush(self, timeout_s: float) -> None:
-        """Waits until everything is answered, or the time is over."""
+        """Wait up to ``timeout_s`` for all queued operations to complete."""
         if self._sending is not None:
             await asyncio.wait([self._sending], timeout=timeout_s)
 
     def close(self) -> None:
-        """Gives up what is unanswered: it fails with ``closed``."""
+        """Fail pending operations with ``Closed``."""
         if self._sending is not None:
             self._sending.cancel()
 
     async def _send(self) -> None:
         try:
-            while self._open:
-                said, waiting = next(iter(self._open.items()))
+            while self._queued:
+                operation, waiting = next(iter(self._queued.items()))
                 sent = waiting[: bounds.ACK_IDS_MAX]
-                results = await self._ask(said, [ack_id for ack_id, _ in sent])
-                # Others have their turn before the rest.
-                del self._open[said]
+                results = await self._request(operation, [ack_id for ack_id, _ in sent])
+                # Move any remainder to the back, so that other operations are not starved.
+                del self._queued[operation]
                 if len(waiting) > len(sent):
-                    self._open[said] = waiting[len(sent) :]
-                _answer(sent, results)
+                    self._queued[operation] = waiting[len(sent) :]
+                _set_results(sent, results)
         finally:
             self._sending = None
-            left, self._open = self._open, {}
+            left, self._queued = self._queued, {}
             for waiting in left.values():
-                closed = Closed("the subscription was closed before the answer")
-                _answer(waiting, [closed] * len(waiting))
+                closed = Closed("the subscription was closed before the response arrived")
+                _set_results(waiting, [closed] * len(waiting))
 
-    async def _ask(self, said: _Said, ack_ids: list[str]) -> "list[Effect | SprawlError]":
-        """One request; what became of each."""
-        verb, members = said
+    async def _request(
+        self, operation: _Operation, ack_ids: list[str]
+    ) -> "list[Effect | SprawlError]":
+        """Send one request and return the result for each ack id."""
+        verb, members = operation
         body = msgspec.json.encode({"ack_ids": ack_ids, **dict(members)})
         headers = (("Content-Type", "application/json"),)
         request = Request("POST", f"{self._path}:{verb}", headers, body)
@@ -105,23 +107,23 @@ class AckBatcher:
             if len(results) != len(ack_ids):
                 raise BadAnswer(f"{len(results)} results for {len(ack_ids)} ack ids")
         except msgspec.DecodeError as error:
-            return [BadAnswer(f"answer to {verb} not understood: {error}")] * len(ack_ids)
+            return [BadAnswer(f"invalid response to {verb}: {error}")] * len(ack_ids)
         except SprawlError as error:
             return [error] * len(ack_ids)
-        # An extension settles nothing: its lease is over whatever became of the try before.
+        # Extending never settles a message, so "stale" always means that the lease expired.
         is_unknown = response.is_repeat and verb != "extend"
         known = {"ok": True, "stale": None if is_unknown else False}
-        refused = BadAnswer(f"a node calls an ack id of {self._path} forged or foreign")
-        return [known.get(result, refused) for result in results]
+        rejected = BadAnswer(f"the node rejected an ack id as invalid for {self._path}")
+        return [known.get(result, rejected) for result in results]
 
 
-def _answer(
+def _set_results(
     waiting: "list[tuple[str, asyncio.Future[Effect]]]", results: "list[Effect | SprawlError]"
 ) -> None:
-    for (_, answered), result in zip(waiting, results, strict=True):
-        if answered.done():
-            continue  # nobody waits any more
+    for (_, future), result in zip(waiting, results, strict=True):
+        if future.done():
+            continue  # The caller cancelled its wait.
         if isinstance(result, SprawlError):
-            answered.set_exception(result)
+            future.set_exception(result)
         else:
-            answered.set_result(result)
+            future.set_result(result)

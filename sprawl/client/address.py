@@ -1,8 +1,4 @@
-"""Urls of nodes as hosts and ports.
-
-In: text as people type it. Out: ``Address``. Invariant: an ``Address`` can be connected to.
-Source: RFC 3986 (the part of it that a node's url needs).
-"""
+"""Parse node URLs."""
 
 import ssl
 from collections.abc import Iterable
@@ -14,9 +10,14 @@ from sprawl.errors import InvalidRequest
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """One node: ``url`` without a slash at the end, and what to connect to.
+    """The location of one node.
 
-    ``prefix`` is the path before every route (empty, or ``/name`` behind a proxy).
+    Attributes:
+        url: The URL without a trailing slash.
+        host: Host name or IP address.
+        port: TCP port.
+        prefix: Path prepended to every route, such as ``/name`` behind a proxy.
+        tls: TLS context for ``https``, otherwise None.
     """
 
     url: str
@@ -33,7 +34,7 @@ class Address:
 
 
 def parse(url: str) -> Address:
-    """The address of ``url``; ``localhost:8080`` is taken as ``http``. Raises InvalidRequest."""
+    """Parse a URL, assuming ``http`` if it has no scheme. Raise ``InvalidRequest`` if invalid."""
     text = url.strip()
     if "://" not in text:
         text = f"http://{text}"
@@ -42,11 +43,11 @@ def parse(url: str) -> Address:
         port = parts.port
     except ValueError as error:
         raise InvalidRequest(
-            f'"{url}" is not a node\'s url: {error}', code="invalid_parameter"
+            f'invalid node URL "{url}": {error}', code="invalid_parameter"
         ) from error
     if parts.scheme not in {"http", "https"} or not parts.hostname or parts.query or parts.fragment:
         raise InvalidRequest(
-            f'"{url}" is not a node\'s url, it takes http://host:port or https://host:port',
+            f'invalid node URL "{url}": expected http://host:port or https://host:port',
             code="invalid_parameter",
         )
     tls = ssl.create_default_context() if parts.scheme == "https" else None
@@ -62,9 +63,9 @@ def parse(url: str) -> Address:
 
 
 def parse_all(urls: str | Iterable[str]) -> tuple[Address, ...]:
-    """The addresses of one url, a comma list, or several; in order, each once."""
+    """Parse one or more URLs or comma-separated lists, dropping duplicates."""
     texts = [urls] if isinstance(urls, str) else list(urls)
     names = [part.strip() for text in texts for part in text.split(",") if part.strip()]
     if not names:
-        raise InvalidRequest("no url of a node was given", code="invalid_parameter")
+        raise InvalidRequest("at least one node URL is required", code="invalid_parameter")
     return tuple({address.url: address for address in map(parse, names)}.values())

@@ -1,8 +1,7 @@
-"""A producer's batch: messages that travel together, and what became of them.
+"""A producer's batch and the results of its messages.
 
-In: records, later one result per part. Out: receipts by position. Invariants: every part ends with
-exactly one result; positions keep the order of publishing. A batch is one part, unless its topic
-has several partitions: then one part per partition.
+A batch starts as one part. Parts are split by partition, and again to isolate a rejected record.
+Each part that is not split receives exactly one result.
 """
 
 import asyncio
@@ -15,11 +14,11 @@ from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
 
 Record = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes]] | None, int]
-"""(key, value, headers, timestamp in ms): what the encoder takes."""
+"""Encoder input: key, value, headers and timestamp in milliseconds."""
 
 
 class Placed(NamedTuple):
-    """A node's answer to one part."""
+    """The position and durability of a stored part."""
 
     topic_id: str
     partition: int
@@ -31,7 +30,7 @@ class Placed(NamedTuple):
     is_duplicate: bool
 
     def receipt(self, topic: str, position: int) -> Receipt:
-        """The receipt of the message at ``position`` of the part."""
+        """Return the receipt of the part's message at ``position``."""
         offset = self.base_offset + position
         return Receipt(
             id=f"{self.topic_id}-{self.partition}-{offset}" if self.topic_id else "",
@@ -47,7 +46,7 @@ class Placed(NamedTuple):
 
 
 class Part:
-    """The records of one batch that go to one partition (None: the node chooses)."""
+    """Records of one batch that are sent to one partition in one request."""
 
     __slots__ = ("batch", "moved", "partition", "records", "result", "trace")
 
@@ -59,7 +58,7 @@ class Part:
         self.moved: list[tuple[Part, int]] | None = None
         self.result: Placed | SprawlError | None = None
         self.trace: TracebackType | None = None
-        """Where the error comes from, without those who raised it again."""
+        """The error's traceback before any delivery re-raised it."""
 
     def split_by_key(self, partition_of: Callable[[bytes | None], int]) -> list["Part"]:
         """Replace this part with one part per partition."""
@@ -89,7 +88,7 @@ class Part:
         return parts
 
     def settle(self, result: Placed | SprawlError) -> None:
-        """Ends the part; the last part of a batch ends the batch."""
+        """Set the result. The last part to settle completes the batch."""
         assert self.result is None
         self.result = result
         if isinstance(result, SprawlError):
@@ -116,18 +115,18 @@ class Batch(Collected):
 
     @property
     def error(self) -> SprawlError | None:
-        """The first error of its parts."""
+        """The first error among the parts, if any."""
         results = [part.result for part in self.parts]
         return next((r for r in results if isinstance(r, SprawlError)), None)
 
     def divide(self, partition_of: Callable[[bytes | None], int] | None) -> list[Part]:
-        """Makes the parts: one per partition that ``partition_of`` names, or one of everything for the only one."""
+        """Create one part per partition, or a single part if ``partition_of`` is None."""
         root = Part(self, self.records, 0)
         self.parts = [root]
         return [root] if partition_of is None else root.split_by_key(partition_of)
 
     def part_settled(self) -> None:
-        """Counts one result down; wakes everybody after the last."""
+        """Count a settled part, and notify waiters and callbacks after the last one."""
         self.open_count -= 1
         if self.open_count:
             return
@@ -142,12 +141,12 @@ class Batch(Collected):
         self._on_done(self)
 
     def fail(self, error: SprawlError) -> None:
-        """Ends a batch that was never sent."""
+        """Fail a batch that was never sent."""
         for part in self.divide(None):
             part.settle(error)
 
     def result_of(self, index: int) -> Receipt | SprawlError:
-        """What became of the message at ``index`` of a batch that is done."""
+        """Return the receipt or error of the message at ``index`` in a completed batch."""
         part, position = self._locate(index)
         result = part.result
         if not isinstance(result, Placed):
@@ -156,7 +155,7 @@ class Batch(Collected):
         return result.receipt(self.topic, position)
 
     def trace_of(self, index: int) -> TracebackType | None:
-        """The traceback that the error of the message at ``index`` came with."""
+        """Return the original traceback of the error for the message at ``index``."""
         return self._locate(index)[0].trace
 
     def _locate(self, index: int) -> tuple[Part, int]:
@@ -166,7 +165,7 @@ class Batch(Collected):
         return part, index
 
     def wait(self) -> "asyncio.Future[None]":
-        """A future of the caller's own (it may be cancelled) that ends with the batch."""
+        """Return a future that completes with the batch. Cancelling it affects no other waiter."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if self.open_count:
             self._waiters.append(waiter)
@@ -175,7 +174,7 @@ class Batch(Collected):
         return waiter
 
     def call(self, callback: "Callable[[Delivery], object]", delivery: "Delivery") -> None:
-        """Calls ``callback`` from the loop once the batch is done."""
+        """Schedule ``callback(delivery)`` for when the batch completes."""
         if self.open_count:
             self._callbacks.append((callback, delivery))
         else:

@@ -1,71 +1,67 @@
-"""Every maximum of the client, with its unit and the reason for it.
-
-In: nothing. Out: constants whose names end in their unit. What happens at a bound stands beside it.
-The bounds that client and node share are in ``sprawl.limits``.
-"""
+"""Client defaults and limits. Limits shared with the server are in ``sprawl.limits``."""
 
 from typing import Final
 
-# Seconds to open a connection; then the next url is tried.
+# Time to connect before trying the next URL.
 CONNECT_TIMEOUT_S: Final = 5.0
-# Seconds for one answer: longer than a node's own publish timeout, so that its 504 arrives first.
+# Time to wait for one response. Exceeds a node's publish timeout, so its 504 arrives first.
 ANSWER_TIMEOUT_S: Final = 20.0
-# Seconds for a call with all its retries, when the caller does not say.
+# Default deadline of a call, including retries.
 CALL_TIMEOUT_S: Final = 30.0
-# Tries of one call, the first included, each with all nodes that are not reached or not able; then the last error is raised.
+# Attempts per call, including the first. Each attempt may fail over through every node.
 TRIES_MAX: Final = 8
-# Milliseconds before the second try, doubled from try to try, and their ceiling.
+# Initial and maximum backoff. The backoff doubles after each attempt.
 BACKOFF_MS: Final = 50
 BACKOFF_MS_MAX: Final = 5_000
-# Connections to one url that publishes share by pipelining.
+# Pipelined connections per URL.
 SHARED_CONNECTIONS_MAX: Final = 4
-# Requests without an answer on one shared connection, on average; at the bound callers wait.
+# Average number of pending requests per pipelined connection before callers wait.
 PIPELINED_MAX: Final = 64
-# Idle connections kept for one url; more are closed after use.
+# Idle connections kept per URL.
 IDLE_CONNECTIONS_MAX: Final = 8
-# Seconds an idle connection is trusted: below a node's keep-alive of 75 s.
+# Time for which an idle connection is reused. Shorter than a node's 75 s keep-alive.
 IDLE_S_MAX: Final = 60.0
-# Bytes of an answer that are kept in memory; more is refused.
+# Largest accepted response body.
 ANSWER_BYTES_MAX: Final = 128 * 1024 * 1024
-# Unanswered batches of one lane: a node remembers at least the last five of a producer.
+# Batches in flight per partition. A node deduplicates a producer's last five.
 LANE_BATCHES_MAX: Final = 5
-# Bytes of records after which a producer closes a batch.
+# Default size at which a producer seals a batch.
 PRODUCER_BATCH_BYTES: Final = 256 * 1024
-# Messages accepted and not answered, when the caller does not say; then ``on_full`` decides.
+# Default number of pending messages at which ``on_full`` applies.
 PRODUCER_IN_FLIGHT_MAX: Final = 100_000
-# Milliseconds a batch waits for company.
+# Default time that a batch waits for more messages.
 PRODUCER_LINGER_MS: Final = 5.0
-# Seconds a producer tries one batch before its deliveries fail.
+# Time for which a producer retries a batch.
 PRODUCER_TIMEOUT_S: Final = 120.0
-# Seconds the count of a topic's partitions is trusted.
+# Time for which a partition count is cached. Key ordering on the server relies on the maximum.
 PARTITIONS_AGE_S_MIN: Final = 1.0
 PARTITIONS_AGE_S_MAX: Final = 30.0
 # Time to flush producers when the client closes, its loop shuts down or the process exits.
 SHUTDOWN_FLUSH_S: Final = 10.0
 # Interval at which a reader checks whether a deleted topic exists again.
 DELETED_POLL_S: Final = 0.5
-# Publishes of a client before it asks who leads what; until then any node passes them on.
+# Publishes before the client starts discovering partition leaders.
 LEADERS_CALLS_MIN: Final = 16
-# Seconds between two looks at who leads what, and after one of them was lost.
+# Leader refresh interval, normally and after a leader has failed.
 LEADERS_AGE_S_MAX: Final = 30.0
 LEADERS_LOST_S: Final = 2.0
-# Seconds for an answer of a leader that the client found by itself; then a given url is asked again, which knows whether that one lives.
+# Time to wait for a discovered leader before falling back to a configured URL.
 LEADER_TIMEOUT_S: Final = 5.0
-# Bytes of one page of a read.
+# Size of one page of a read.
 PAGE_BYTES: Final = 1024 * 1024
-# Seconds a following read waits at the node for its first message.
+# Duration of one long poll.
 FOLLOW_WAIT_S: Final = 15.0
-# Bytes that a record costs beside key, value and headers (varints, at most).
+# Maximum encoded size of a record, excluding its key, value and headers.
 RECORD_OVERHEAD_BYTES: Final = 24
-# Messages of one page of a read, as a node allows.
+# Messages per page (server limit).
 PAGE_MESSAGES_MAX: Final = 10_000
-# Seconds a following read looks for a node before it gives up.
+# Time for which readers and subscriptions retry an unreachable cluster.
 RECONNECT_S_MAX: Final = 300.0
-# Messages that a subscription takes at once, when the caller does not say; as many are held ahead.
+# Default number of messages per pull.
 PREFETCH: Final = 100
-# Ack ids of one request, as a node allows.
+# Ack ids per request (server limit).
 ACK_IDS_MAX: Final = 10_000
-# Seconds for which the lease of a message is extended; then a handler that hangs loses it.
+# Time after which a lease is no longer extended, so that a stuck handler loses its message.
 HOLD_S_MAX: Final = 3_600.0
-# Seconds that the end of a subscription waits for answers; then leases run out by themselves.
+# Time that a closing subscription waits for responses. Remaining leases expire on the server.
 DRAIN_S_MAX: Final = 5.0

@@ -1,10 +1,8 @@
-"""Calls with retries and failover over several nodes.
+"""Send idempotent requests with retries and failover.
 
-In: requests that may be repeated without harm. Out: an answer below 400, or the error of the last
-try. Invariants: a request is tried again only after a retryable error; a node that is not reached
-or not able is left for the next one at once, and waiting starts when all were tried; the deadline
-of the call holds for all its tries together; once a try had no answer, no error of a later one says
-that nothing was done.
+Only retryable errors are retried. An unreachable or unavailable node is skipped at once, and
+backoff starts after every node has been tried. One deadline covers all attempts. If any attempt has
+an unknown outcome, so does the final error.
 """
 
 import asyncio
@@ -25,7 +23,7 @@ from sprawl.errors import Closed, SprawlError
 
 
 class Caller:
-    """The nodes of a client, and which of them is asked first."""
+    """Chooses a node for each request and retries failures."""
 
     def __init__(
         self,
@@ -42,7 +40,7 @@ class Caller:
         self.is_closing = False
         self.is_closed = False
         self._states: dict[asyncio.AbstractEventLoop, LoopState] = {}
-        self._at = 0
+        self._preferred = 0
         forking.register(self)
 
     def reset_after_fork(self) -> None:
@@ -70,25 +68,25 @@ class Caller:
     @property
     def pool(self) -> Pool:
         """The pool of the preferred node."""
-        return self.state.pools[self._at]
+        return self.state.pools[self._preferred]
 
     def pool_for(self, topic: str, partition: int) -> Pool:
-        """The node that leads the partition, where that is known; else the one that is asked first."""
+        """Return the pool of the partition's leader if known, otherwise the preferred node's."""
         state = self.state
-        return state.leaders.pool(topic, partition) or state.pools[self._at]
+        return state.leaders.pool(topic, partition) or state.pools[self._preferred]
 
     def wait_s(self, pool: Pool, answer_timeout_s: float) -> float:
-        """How long an answer of a node is waited for: of a leader that fell silent the others know soon."""
+        """Return the response timeout, which is shorter for a discovered leader."""
         if pool.is_discovered:
             return min(answer_timeout_s, bounds.LEADER_TIMEOUT_S)
         return answer_timeout_s
 
     def leave(self, pool: Pool) -> None:
-        """Asks another node from now on."""
+        """Fail over from ``pool`` to another node."""
         if self.is_closed:
             return
         if pool is self.pool:
-            self._at = (self._at + 1) % len(self.addresses)
+            self._preferred = (self._preferred + 1) % len(self.addresses)
         elif pool.is_discovered:
             pool.drop_idle()
             self.state.leaders.leave()
@@ -101,24 +99,24 @@ class Caller:
         retry: Retry | None = None,
         answer_timeout_s: float | None = None,
     ) -> Response:
-        """The answer, pipelined with others; ``to`` is asked first. Raises SprawlError."""
+        """Send a pipelined request, trying ``to`` first. Raise ``SprawlError`` on failure."""
 
         async def once(pool: Pool, timeout_s: float) -> Response:
             return await pool.exchange(request, timeout_s)
 
-        return await self._repeat(once, retry, answer_timeout_s, to)
+        return await self._call_with_retries(once, retry, answer_timeout_s, to)
 
     async def call_alone(
         self, request: Request, *, retry: Retry | None = None, answer_timeout_s: float | None = None
     ) -> Response:
-        """As ``call``, for what is answered late: on a connection of its own."""
+        """Send a request that may be slow, such as a long poll, on a dedicated connection."""
 
         async def once(pool: Pool, timeout_s: float) -> Response:
             return await pool.exchange_alone(request, timeout_s)
 
-        return await self._repeat(once, retry, answer_timeout_s)
+        return await self._call_with_retries(once, retry, answer_timeout_s)
 
-    async def _repeat(
+    async def _call_with_retries(
         self,
         once: Callable[[Pool, float], Awaitable[Response]],
         retry: Retry | None,
@@ -129,30 +127,30 @@ class Caller:
         answer_timeout_s = answer_timeout_s or self.answer_timeout_s
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + retry.timeout_s
-        tries = hops = 0
+        tries = failovers = 0
         is_unknown = False
         while True:
             try:
                 pool, to = to or self.pool, None
             except Closed as error:
-                # While it waited for the next try.
+                # The client was closed during the backoff.
                 error.may_be_done = is_unknown
                 raise
             left_s = min(self.wait_s(pool, answer_timeout_s), deadline_s - loop.time())
             try:
-                answer = await once(pool, max(0.001, left_s))
-                if answer.status >= 400:
-                    raise error_of(answer)
+                response = await once(pool, max(0.001, left_s))
+                if response.status >= 400:
+                    raise error_of(response)
             except SprawlError as error:
                 error.may_be_done = error.may_be_done or is_unknown
                 is_unknown = is_unknown or error.outcome == "unknown"
-                hops += 1
+                failovers += 1
                 if is_hop_error(error):
                     self.leave(pool)
                 else:
-                    hops = 0
+                    failovers = 0
                 wait_s = 0.0
-                if hops % len(self.addresses) == 0:
+                if failovers % len(self.addresses) == 0:
                     tries += 1
                     wait_s = retry.wait_s(tries, error, self.rng)
                 if self.is_closed or not error.retryable or tries >= retry.tries_max:
@@ -161,11 +159,11 @@ class Caller:
                     raise
                 await asyncio.sleep(wait_s)
             else:
-                answer.is_repeat = is_unknown
-                return answer
+                response.is_repeat = is_unknown
+                return response
 
     def close(self) -> None:
-        """Closes every connection; calls in progress fail."""
+        """Close every connection on its own loop. Calls in progress fail."""
         self.is_closed = True
         for loop, state in self._states.copy().items():
             with suppress(RuntimeError):  # The loop is already closed.

@@ -1,7 +1,4 @@
-"""The front of the client: one object for a cluster.
-
-In: urls. Out: receipts, readers, producers. Invariant: everything opened here ends with ``close``.
-"""
+"""The asyncio client's entry point."""
 
 import asyncio
 import random
@@ -38,10 +35,20 @@ from sprawl.errors import BadAnswer, InvalidRequest, SprawlError
 
 
 class Client:
-    """A client of the nodes at ``urls`` (one, a comma list, or several); use ``async with``.
+    """A client for one Sprawl node or cluster.
 
-    The first url that works is used, the others when it does not. ``timeout_s`` bounds each call
-    with all its retries. Nothing is connected before the first call. One client serves one loop.
+    Use it with ``async with``, or call ``close``. It connects on first use, and can be used from
+    several event loops and after a fork.
+
+    Args:
+        urls: One URL, a comma-separated list or an iterable. Later URLs are used for failover.
+        timeout_s: Deadline of a call, including retries.
+        tries_max: Maximum attempts per call. Each attempt may try every URL.
+        answer_timeout_s: Time to wait for a single response.
+        rng: Source of backoff jitter.
+
+    Raises:
+        InvalidRequest: A URL is invalid.
     """
 
     def __init__(
@@ -74,7 +81,7 @@ class Client:
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """The nodes, in the order given."""
+        """The configured nodes, in order."""
         return self._caller.addresses
 
     async def __aenter__(self) -> Self:
@@ -102,11 +109,29 @@ class Client:
         partition: int | None = None,
         if_match: int | None = None,
     ) -> Receipt:
-        """Publishes one message and returns once its durability is reached.
+        """Publish one message and wait for its acknowledgement.
 
-        ``if_match``: append only if the partition's last offset is this (else PreconditionFailed).
-        Without ``idempotency_key`` one is made, so a retry stores no second copy, unless partitions were
-        added in between. Raises SprawlError; ``outcome`` says whether the message may be stored all the same.
+        Args:
+            topic: Topic name.
+            data: Payload. Text is encoded as UTF-8.
+            key: Partitioning key. Messages with the same key keep their order.
+            headers: Application headers.
+            content_type: Media type of the payload.
+            ttl_s: Time to live. None or 0 uses the topic's default.
+            durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
+            idempotency_key: Deduplicates the message within the topic's deduplication window.
+                Generated if omitted, so that retries are safe.
+            partition: Target partition, overriding the key.
+            if_match: Append only if this is the partition's last offset.
+
+        Returns:
+            The message's position and the durability it reached.
+
+        Raises:
+            TypeError: The payload, the key or a header is neither bytes nor text.
+            TooLarge: The message exceeds a size limit.
+            PreconditionFailed: ``if_match`` did not match.
+            SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
         outgoing = Outgoing(
             data=to_bytes(data),
@@ -153,10 +178,22 @@ class Client:
         *,
         durability: str | None = None,
     ) -> list[Receipt]:
-        """Publishes messages together and returns their receipts in order.
+        """Publish several messages and wait for all of their results.
 
-        Messages of one partition keep their order. Raises the first error when any message failed;
-        its ``members["results"]`` holds for each message its receipt or its error.
+        Order is preserved within each partition. The batch is not atomic.
+
+        Args:
+            topic: Topic name.
+            messages: Payloads, or ``Outgoing`` objects for messages with metadata.
+            durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
+
+        Returns:
+            One receipt per message, in order.
+
+        Raises:
+            TypeError: ``messages`` is a single message or contains a wrong type. Nothing is sent.
+            SprawlError: The first failure. Its ``members["results"]`` lists each message's receipt
+                or error.
         """
         producer = self._batcher(durability)
         deliveries: list[Delivery | SprawlError] = []
@@ -200,7 +237,22 @@ class Client:
         durability: str | None = None,
         compression: str = "none",
     ) -> Producer:
-        """A batching producer: ``async with c.producer() as p: p.publish_nowait(topic, data)``."""
+        """Create a batching producer.
+
+        Args:
+            linger_ms: Time that a batch waits for more messages.
+            max_batch_bytes: Size at which a batch is sent immediately.
+            max_in_flight: Maximum number of pending messages.
+            on_full: Whether to ``block``, ``raise`` or ``drop`` at ``max_in_flight``.
+            durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
+            compression: ``none``, ``gzip``, ``snappy``, ``lz4`` or ``zstd``.
+
+        Returns:
+            A producer, to be used as a context manager.
+
+        Raises:
+            InvalidRequest: An option is invalid.
+        """
         return Producer(
             self._caller,
             self._partitions,
@@ -224,13 +276,22 @@ class Client:
         headers: Mapping[str, str] | None = None,
         on_gap: OnGap = "raise",
     ) -> Reader:
-        """Messages of a topic or pattern, ``async for message in c.read(topic)``.
+        """Create a reader for a topic or pattern.
 
-        ``from_``: ``earliest``, ``latest``, ``offset:N``, ``time:RFC3339``, ``-10m``, ``cursor:C``.
-        With ``follow`` it waits for new messages for ever and reconnects by itself; without, it
-        ends at the present end. Where messages are missing it raises: Expired for those that
-        retention removed, LogDamaged for those that a node has lost, after all that came before
-        them; ``members["cursor"]`` is the place behind. ``on_gap="skip"`` goes on there by itself.
+        Args:
+            topic: Topic name, or a pattern such as ``orders.*`` or ``orders.>``.
+            from_: ``earliest``, ``latest``, ``offset:N``, ``time:RFC3339``, ``-10m`` or
+                ``cursor:C``.
+            partition: Read only this partition.
+            follow: Wait for new messages instead of stopping at the current end.
+            limit: Stop after this many messages.
+            key: Return only messages with this key.
+            headers: Return only messages with all of these headers.
+            on_gap: Whether to ``raise`` or ``skip`` when messages have expired, were lost, or were
+                deleted with their topic.
+
+        Returns:
+            An iterator over the messages. It sends no request until it is used.
         """
         return Reader(
             self._caller,
@@ -253,46 +314,80 @@ class Client:
         prefetch: int = bounds.PREFETCH,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
-        """A consumer of a work queue: ``async with c.subscription(name) as s: async for m in s:``.
+        """Create a consumer for a subscription (a work queue).
 
-        With ``topics`` (patterns, too) the subscription is made when there is none, as ``options`` say;
-        without, it must exist. ``prefetch``: messages taken at once, and as many again while those
-        are handled; 0: one at a time, when it is asked for.
+        Args:
+            name: Subscription name.
+            topics: Topics or patterns with which to create the subscription. If omitted, the
+                subscription must exist.
+            prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
+            **options: Settings for a new subscription. See ``SubscriptionOptions``.
+
+        Returns:
+            A consumer, to be opened as a context manager and then iterated.
+
+        Raises:
+            InvalidRequest: ``prefetch`` is out of range, or options are given without ``topics``.
         """
         return Subscription(self._caller, name, topics=topics, prefetch=prefetch, options=options)
 
     def subscriptions(self) -> Subscriptions:
-        """Administration of subscriptions."""
+        """Return the subscription administration API."""
         return Subscriptions(self._caller)
 
     def topics(self) -> Topics:
-        """Administration of topics."""
+        """Return the topic administration API."""
         return Topics(self._caller, self._partitions)
 
     async def get(self, path: str) -> object:
-        """The decoded JSON of any ``GET`` route of a node, for example ``/v1/node``."""
+        """Send a ``GET`` request to any JSON route.
+
+        Args:
+            path: Encoded path and query, such as ``/v1/node``.
+
+        Returns:
+            The decoded response.
+
+        Raises:
+            SprawlError: The request failed or the response is not JSON.
+        """
         if not path.startswith("/"):
-            raise InvalidRequest(f'path "{path}" does not begin with /', code="invalid_parameter")
+            raise InvalidRequest(f'path "{path}" must start with /', code="invalid_parameter")
         response = await self._caller.call_alone(Request("GET", path))
         try:
             return msgspec.json.decode(response.body)
         except msgspec.DecodeError as error:
-            raise BadAnswer(f"answer of {path} is no JSON: {error}") from error
+            raise BadAnswer(f"response from {path} is not valid JSON: {error}") from error
 
     async def post(self, path: str, body: object = None) -> object:
-        """As ``get``, for a ``POST`` of JSON, or of no body, that may be repeated without harm."""
-        asked = Request("POST", path)
+        """Send a ``POST`` request to a JSON route that is safe to retry.
+
+        Args:
+            path: Encoded path and query.
+            body: Value to send as JSON, or None for an empty body.
+
+        Returns:
+            The decoded response.
+
+        Raises:
+            SprawlError: The request failed or the response is not JSON.
+        """
+        request = Request("POST", path)
         if body is not None:
             headers = (("Content-Type", "application/json"),)
-            asked = Request("POST", path, headers, msgspec.json.encode(body))
-        response = await self._caller.call_alone(asked)
+            request = Request("POST", path, headers, msgspec.json.encode(body))
+        response = await self._caller.call_alone(request)
         try:
             return msgspec.json.decode(response.body)
         except msgspec.DecodeError as error:
-            raise BadAnswer(f"answer of {path} is no JSON: {error}") from error
+            raise BadAnswer(f"response from {path} is not valid JSON: {error}") from error
 
     async def close(self) -> None:
-        """Ends producers (unflushed messages fail with ``closed``), readers, subscriptions, connections."""
+        """Close the client with its producers, readers, subscriptions and connections.
+
+        Producers are flushed for up to 10 seconds. Messages still pending after that fail with
+        ``Closed``, and a warning is logged.
+        """
         # Any publish_batch call still pending here was cancelled or will raise the failure itself.
         for (loop, _), batcher in self._batchers.copy().items():
             if loop is asyncio.get_running_loop():
@@ -301,6 +396,6 @@ class Client:
 
 
 def _partition_of(message: Outgoing, count: int) -> int:
-    """Where a node puts it; a message without a key goes by its idempotency key."""
+    """Return the partition a node would choose: by key, otherwise by idempotency key."""
     name = str(message.idempotency_key).encode() if message.key is None else message.key
     return partition_of(to_bytes(name), count)

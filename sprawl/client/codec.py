@@ -1,7 +1,6 @@
-"""Facade of the compiled batch and cursor codecs.
+"""Record header encoding, and the client's only import of the native batch and cursor codecs.
 
-In: records, bytes. Out: bytes, records. Invariant: the only module of this room that imports
-``sprawl._native``. Source: Apache Kafka's RecordBatch v2; the cursor format of the API.
+Batches use Apache Kafka's RecordBatch v2 format.
 """
 
 from collections.abc import Mapping
@@ -29,7 +28,7 @@ __all__ = [
 ]
 
 CODECS: Final[Mapping[str, int]] = {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
-"""Compression of a batch by name, as Kafka numbers it."""
+"""Kafka's compression codec numbers, by name."""
 
 TTL: Final = b"\x01"
 IDEMPOTENCY_KEY: Final = b"\x02"
@@ -55,26 +54,32 @@ def headers_of(
     ttl_s: int | None,
     idempotency_key: str | None,
 ) -> list[tuple[bytes, bytes]] | None:
-    """The record headers of a message, the reserved ones first; None when there are none.
+    """Validate and encode a message's record headers.
 
-    Everything is checked here, so that one wrong message cannot spoil the batch it would be in.
-    Raises InvalidRequest, TooLarge.
+    Returns:
+        The headers, reserved ones first, or None if there are none.
+
+    Raises:
+        TypeError: A value has the wrong type.
+        InvalidRequest: A value is out of range or a header name is reserved.
+        TooLarge: The headers exceed the count or size limit.
     """
-    found: list[tuple[bytes, bytes]] = []
+    encoded: list[tuple[bytes, bytes]] = []
     if ttl_s:
         _check_type("ttl_s", ttl_s, int)
         if not 0 < ttl_s <= limits.TTL_S_MAX:
             raise InvalidRequest(
-                f"ttl of {ttl_s} s is outside 0 to {limits.TTL_S_MAX}", code="invalid_parameter"
+                f"ttl_s must be between 0 and {limits.TTL_S_MAX}, not {ttl_s}",
+                code="invalid_parameter",
             )
-        found.append((TTL, ttl_s.to_bytes(4, "big")))
+        encoded.append((TTL, ttl_s.to_bytes(4, "big")))
     if idempotency_key is not None:
-        found.append((IDEMPOTENCY_KEY, _checked_key(idempotency_key)))
+        encoded.append((IDEMPOTENCY_KEY, _encode_idempotency_key(idempotency_key)))
     if content_type is not None:
-        found.append((CONTENT_TYPE, _checked_type(content_type)))
+        encoded.append((CONTENT_TYPE, _encode_content_type(content_type)))
     if headers:
-        found += _checked(headers)
-    return found or None
+        encoded += _encode_user_headers(headers)
+    return encoded or None
 
 
 def _check_type(name: str, value: object, expected: type) -> None:
@@ -82,43 +87,45 @@ def _check_type(name: str, value: object, expected: type) -> None:
         raise TypeError(f"{name} must be {expected.__name__}, not {type(value).__name__}")
 
 
-def _checked_key(text: str) -> bytes:
+def _encode_idempotency_key(text: str) -> bytes:
     _check_type("idempotency_key", text, str)
     key = text.encode()
     if not 1 <= len(key) <= limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise InvalidRequest(
-            f"idempotency key of {len(key)} bytes is outside 1 to "
+            f"idempotency key has {len(key)} bytes, expected 1 to "
             f"{limits.IDEMPOTENCY_KEY_BYTES_MAX}",
             code="invalid_parameter",
         )
     return key
 
 
-def _checked_type(text: str) -> bytes:
+def _encode_content_type(text: str) -> bytes:
     _check_type("content_type", text, str)
     if not (text.isascii() and text.isprintable()) or not (
         1 <= len(text) <= limits.CONTENT_TYPE_BYTES_MAX
     ):
         raise InvalidRequest(
-            f"content type of {len(text)} characters is not ASCII text of 1 to "
+            f"content type {text[:80]!r} must be printable ASCII with a length of 1 to "
             f"{limits.CONTENT_TYPE_BYTES_MAX}",
             code="invalid_parameter",
         )
     return _CODES.get(text) or text.encode()
 
 
-def _checked(headers: Mapping[str, str | bytes]) -> list[tuple[bytes, bytes]]:
-    found = []
+def _encode_user_headers(headers: Mapping[str, str | bytes]) -> list[tuple[bytes, bytes]]:
+    encoded = []
     for name, value in headers.items():
         _check_type("header name", name, str)
         raw = name.encode()
         if not raw or (len(raw) == 1 and raw[0] <= _RESERVED_MAX):
-            raise InvalidRequest(f"header name {name!r} is reserved", code="invalid_header")
-        found.append((raw, to_bytes(value, "header value")))
-    size = sum(len(name) + len(value) for name, value in found)
-    if len(found) > limits.RECORD_HEADERS_COUNT_MAX or size > limits.RECORD_HEADERS_BYTES_MAX:
+            raise InvalidRequest(
+                f"header name {name!r} is empty or reserved", code="invalid_header"
+            )
+        encoded.append((raw, to_bytes(value, "header value")))
+    size = sum(len(name) + len(value) for name, value in encoded)
+    if len(encoded) > limits.RECORD_HEADERS_COUNT_MAX or size > limits.RECORD_HEADERS_BYTES_MAX:
         raise TooLarge(
-            f"{len(found)} headers of {size} bytes exceed {limits.RECORD_HEADERS_COUNT_MAX} of "
-            f"{limits.RECORD_HEADERS_BYTES_MAX}"
+            f"{len(encoded)} headers totalling {size} bytes exceed the limit of "
+            f"{limits.RECORD_HEADERS_COUNT_MAX} headers or {limits.RECORD_HEADERS_BYTES_MAX} bytes"
         )
-    return found
+    return encoded

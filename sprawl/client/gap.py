@@ -1,8 +1,7 @@
-"""Offsets that a node has lost: where they lie in a page, and what comes before them.
+"""Split a page of messages at its gaps (ranges of lost offsets).
 
-In: a page and the gaps that its answer names. Out: the messages before the gaps, the cursor that
-stands at them, the one behind them. Invariants: no message is on both sides and none on neither;
-a cursor passes a gap only where the gap is named. Source: the API's ``gaps`` and ``Sprawl-Gap``.
+Every message falls either before or after the split. A cursor moves past a gap only when that gap
+is reported to the application.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,7 +15,7 @@ Places = Mapping[tuple[str, int], int]
 
 
 class Parted(NamedTuple):
-    """A page up to its gaps; ``lost`` are those that ``cursor_behind`` passes."""
+    """A page truncated at its gaps. ``lost`` lists the gaps that ``cursor_behind`` skips."""
 
     messages: list[Message]
     cursor: str
@@ -25,7 +24,7 @@ class Parted(NamedTuple):
 
 
 def gaps_of(header: str) -> list[Gap]:
-    """The gaps that ``Sprawl-Gap`` names. Raises ValueError."""
+    """Parse a ``Sprawl-Gap`` header. Raise ``ValueError`` if it is malformed."""
     gaps = []
     for text in header.split(", "):
         partition, offsets, reason = text.split(";")
@@ -35,9 +34,10 @@ def gaps_of(header: str) -> list[Gap]:
 
 
 def parted(messages: list[Message], gaps: list[Gap], cursor: str, begun: str) -> Parted:
-    """The page that was read from ``begun`` (empty: not known) to ``cursor``, up to its first gaps.
+    """Truncate a page at the first gap of each partition.
 
-    Gaps of a pattern do not name their topic: one that may be of several parts each of them.
+    The page was read from cursor ``begun`` (empty if unknown) to ``cursor``. Gaps do not name their
+    topic, so in a pattern read a gap truncates every topic it could belong to.
     """
     starts, ends = places_of(begun), places_of(cursor)
     owned = [
@@ -50,23 +50,25 @@ def parted(messages: list[Message], gaps: list[Gap], cursor: str, begun: str) ->
     for place, gap in owned:
         stops[place] = min(gap.from_, stops.get(place, gap.from_))
     before: list[Message] = []
-    behind: list[Message] = []
+    after: list[Message] = []
     for message in messages:
         stop = stops.get((message.topic_id, message.partition))
-        (before if stop is None or message.offset < stop else behind).append(message)
-    goes_on = first_offsets(behind)
-    passed = {gap: None for place, gap in owned if gap.from_ < goes_on.get(place, ends[place])}
-    return Parted(before, moved(cursor, stops), moved(cursor, goes_on), list(passed))
+        (before if stop is None or message.offset < stop else after).append(message)
+    resume_offsets = first_offsets(after)
+    passed = {
+        gap: None for place, gap in owned if gap.from_ < resume_offsets.get(place, ends[place])
+    }
+    return Parted(before, moved(cursor, stops), moved(cursor, resume_offsets), list(passed))
 
 
 def places_of(cursor: str) -> dict[tuple[str, int], int]:
-    """The next offsets of a cursor; none of an empty one."""
+    """Return the next offset of each partition in ``cursor``, which may be empty."""
     entries = cursor_decode(cursor) if cursor else []
     return {(topic_id_text(topic_id), number): next_ for topic_id, number, _, next_ in entries}
 
 
 def first_offsets(messages: Iterable[Message]) -> dict[tuple[str, int], int]:
-    """The offset of the first message of each partition."""
+    """Return the offset of the first message in each partition."""
     first: dict[tuple[str, int], int] = {}
     for message in messages:
         first.setdefault((message.topic_id, message.partition), message.offset)
@@ -74,7 +76,7 @@ def first_offsets(messages: Iterable[Message]) -> dict[tuple[str, int], int]:
 
 
 def moved(cursor: str, offsets: Places) -> str:
-    """The cursor with these next offsets in place of its own."""
+    """Return ``cursor`` with the given partitions moved to ``offsets``."""
     return cursor_encode(
         [
             (topic_id, number, epoch, offsets.get((topic_id_text(topic_id), number), next_))

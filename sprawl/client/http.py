@@ -1,10 +1,8 @@
-"""One HTTP/1.1 connection: requests in, answers in the same order out.
+"""A pipelined HTTP/1.1 client connection (RFC 9112, parsed by httptools).
 
-In: ``Request``. Out: ``Response``. Requests may be pipelined; what is
-sent in one turn of the loop is one write. Invariants: answers are matched to requests by order
-alone; when the connection ends, every unanswered request fails with ``connection_lost`` and none is
-sent again from here (``caller`` decides that).
-Source: RFC 9112, parsed by llhttp (httptools).
+Requests from one loop iteration are combined into one write, and responses are matched by order.
+When the connection closes, pending requests fail with ``connection_lost``. Retrying is left to the
+caller.
 """
 
 import asyncio
@@ -23,7 +21,7 @@ from sprawl.errors import BadAnswer, ConnectionFailed, InvalidRequest
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One request. ``target`` is path and query, encoded; header values are without line breaks."""
+    """An HTTP request. ``target`` is the percent-encoded path and query."""
 
     method: str
     target: str
@@ -31,28 +29,29 @@ class Request:
     body: bytes = b""
 
     def encode(self, address: Address) -> bytes:
-        """The bytes on the wire, the body included. Raises InvalidRequest."""
+        """Serialize the request. Raise ``InvalidRequest`` for a header that HTTP cannot carry."""
         lines = [f"{self.method} {address.prefix}{self.target} HTTP/1.1"]
         lines.append(f"Host: {address.authority}")
         lines += [f"{name}: {value}" for name, value in self.headers]
         if self.body or self.method in {"POST", "PUT"}:
             lines.append(f"Content-Length: {len(self.body)}")
         if any("\r" in line or "\n" in line for line in lines):
-            raise InvalidRequest("a header of the request has a line break", code="invalid_header")
+            raise InvalidRequest("request header contains a line break", code="invalid_header")
         try:
             head = "\r\n".join(lines).encode("latin-1")
         except UnicodeEncodeError as error:
             raise InvalidRequest(
-                f"a header of the request is not latin-1: {error}", code="invalid_header"
+                f"request header is not valid Latin-1: {error}", code="invalid_header"
             ) from error
         return head + b"\r\n\r\n" + self.body
 
 
 @dataclass(slots=True)
 class Response:
-    """A whole answer; header names are in lower case, a repeated one keeps its last value.
+    """A complete HTTP response.
 
-    ``is_repeat``: an earlier try had no answer, so what was asked for may have been done by that one.
+    Header names are lowercase, and a repeated header keeps its last value. ``is_repeat`` means that
+    an earlier attempt had an unknown outcome and may have taken effect.
     """
 
     status: int
@@ -65,7 +64,7 @@ class Response:
 class _Exchange:
     future: "asyncio.Future[Response]"
     headers: dict[str, str] = field(default_factory=dict)
-    pieces: list[bytes] = field(default_factory=list)
+    chunks: list[bytes] = field(default_factory=list)
     bytes_count: int = 0
 
 
@@ -99,18 +98,18 @@ class Connection(asyncio.Protocol):
 
     @property
     def pending_count(self) -> int:
-        """Requests without an answer."""
+        """Number of requests awaiting a response."""
         return len(self._exchanges)
 
     async def writable(self) -> None:
-        """Waits until what was written is sent, or the connection is lost."""
+        """Wait until the write buffer has drained or the connection is lost."""
         await self._writable.wait()
 
     def send(self, request: Request) -> "asyncio.Future[Response]":
-        """Sends ``request`` with this turn's write; the future has the whole answer."""
+        """Queue ``request`` for the next write and return a future for its response."""
         future: asyncio.Future[Response] = self._loop.create_future()
         if not self.is_open:
-            future.set_exception(self._lost("closed before the request"))
+            future.set_exception(self._lost_error("closed before the request"))
             return future
         encoded = request.encode(self.address)
         self._exchanges.append(_Exchange(future))
@@ -127,19 +126,19 @@ class Connection(asyncio.Protocol):
         self._unsent.clear()
 
     def close(self) -> None:
-        """Ends the connection now; unanswered requests fail with ``connection_lost``."""
+        """Abort the connection. Pending requests fail with ``connection_lost``."""
         if self._loop.is_closed():
             return
         if self._transport is not None:
             self._transport.abort()
-        self._end(self._lost("closed"))
+        self._fail_pending(self._lost_error("closed"))
 
-    def _lost(self, why: str) -> ConnectionFailed:
+    def _lost_error(self, reason: str) -> ConnectionFailed:
         return ConnectionFailed(
-            f"connection to {self.address.url} lost: {why}", code="connection_lost"
+            f"connection to {self.address.url} lost: {reason}", code="connection_lost"
         )
 
-    def _end(self, error: Exception) -> None:
+    def _fail_pending(self, error: Exception) -> None:
         self.is_open = False
         exchanges, self._exchanges = self._exchanges, deque()
         for exchange in exchanges:
@@ -147,77 +146,79 @@ class Connection(asyncio.Protocol):
                 exchange.future.set_exception(error)
         self._writable.set()
 
-    # --- asyncio calls these ---
+    # asyncio callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keeps the transport."""
+        """Store the transport."""
         self._transport = cast("asyncio.Transport", transport)
         self.is_open = True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Fails what has no answer."""
-        self._end(self._lost(str(exc) if exc else "the node closed it"))
+        """Fail the pending requests."""
+        self._fail_pending(self._lost_error(str(exc) if exc else "the node closed it"))
 
     def pause_writing(self) -> None:
-        """Makes ``writable`` wait."""
+        """Block callers of ``writable``."""
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        """Lets ``writable`` go on."""
+        """Wake callers of ``writable``."""
         self._writable.set()
 
     def data_received(self, data: bytes) -> None:
-        """Parses answers; bytes that are no answer end the connection."""
+        """Parse responses, and abort the connection on invalid HTTP."""
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
             cause = error.__context__
             known = cause if isinstance(cause, BadAnswer) else None
-            refusal = known or BadAnswer(f"{self.address.url} answered no HTTP: {error}")
+            failure = known or BadAnswer(
+                f"{self.address.url} sent an invalid HTTP response: {error}"
+            )
             if self._transport is not None:
                 self._transport.abort()
-            self._end(refusal)
+            self._fail_pending(failure)
 
-    # --- httptools calls these ---
+    # httptools callbacks.
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Keeps one header of the answer at the head of the line."""
+        """Record a header of the current response."""
         if not self._exchanges:
-            raise BadAnswer(f"{self.address.url} answered without a question")
+            raise BadAnswer(f"{self.address.url} sent an unsolicited response")
         self._exchanges[0].headers[name.decode("latin-1").lower()] = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
-        """Notes whether the connection lives on after this answer."""
+        """Record whether the connection can be reused."""
         if not self._exchanges:
-            raise BadAnswer(f"{self.address.url} answered without a question")
+            raise BadAnswer(f"{self.address.url} sent an unsolicited response")
         status = self._parser.get_status_code()
         if status >= 200 and not self._parser.should_keep_alive():
             self._is_reusable = False
 
     def on_body(self, body: bytes) -> None:
-        """Keeps or passes on a piece of the body."""
+        """Buffer a chunk of the body, enforcing the size limit."""
         if not self._exchanges:
-            return  # closed inside this very read
+            return  # The connection was closed during this read.
         exchange = self._exchanges[0]
         exchange.bytes_count += len(body)
         if exchange.bytes_count > bounds.ANSWER_BYTES_MAX:
             raise BadAnswer(
-                f"answer of more than {bounds.ANSWER_BYTES_MAX} bytes from {self.address.url}"
+                f"response from {self.address.url} exceeds {bounds.ANSWER_BYTES_MAX} bytes"
             )
-        exchange.pieces.append(body)
+        exchange.chunks.append(body)
 
     def on_message_complete(self) -> None:
-        """Answers the request at the head of the line."""
+        """Complete the oldest pending request."""
         if not self._exchanges:
             return
         status = self._parser.get_status_code()
         exchange = self._exchanges[0]
-        if status < 200:  # an interim answer, the real one follows
+        if status < 200:  # An interim response precedes the final one.
             exchange.headers.clear()
             return
         self._exchanges.popleft()
         if not exchange.future.done():
-            body = exchange.pieces[0] if len(exchange.pieces) == 1 else b"".join(exchange.pieces)
+            body = exchange.chunks[0] if len(exchange.chunks) == 1 else b"".join(exchange.chunks)
             exchange.future.set_result(Response(status, exchange.headers, body))
         if not self._is_reusable:
             self.close()
@@ -226,7 +227,7 @@ class Connection(asyncio.Protocol):
 
 
 async def connect(address: Address) -> Connection:
-    """An open connection. Raises ConnectionFailed (``connection_failed``): nothing was sent."""
+    """Open a connection, or raise ``ConnectionFailed``."""
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(bounds.CONNECT_TIMEOUT_S):

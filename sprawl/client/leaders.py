@@ -1,8 +1,8 @@
-"""Which node leads a topic's partition, so that publishes go straight there.
+"""Discover partition leaders, so that publishes avoid a forwarding hop.
 
-In: the slot table and the members, as the cluster tells them. Out: the connections to a leader, or None: then any node takes
-the request and passes it on. Invariants: no publish waits for any of this; a leader is used only once it was reached at the address
-that the cluster knows, and has said that it belongs to the same cluster: behind a proxy that address may be nobody's, or another's.
+Discovery runs in the background and never delays a publish. A leader is used only after it has
+confirmed its cluster id, because behind a proxy its advertised address may be unreachable or belong
+to another cluster.
 """
 
 import asyncio
@@ -44,11 +44,11 @@ class _Slots(msgspec.Struct, frozen=True):
 
 _CLUSTER: Final = msgspec.json.Decoder(_Cluster)
 _SLOTS: Final = msgspec.json.Decoder(_Slots)
-_WHO: Final = Request("GET", "/v1/cluster")
+_GET_CLUSTER: Final = Request("GET", "/v1/cluster")
 
 
 class _LeaderPool(Pool):
-    """Connections to a node of one cluster: at its address may be another one by the time that one is opened."""
+    """A pool that verifies the cluster id on every new connection."""
 
     is_discovered = True
 
@@ -57,92 +57,94 @@ class _LeaderPool(Pool):
         self._cluster_id: Final = cluster_id
 
     async def open(self) -> Connection:
-        """As ever, and asks first who is there."""
+        """Open a connection and verify that the node belongs to the expected cluster."""
         connection = await super().open()
         try:
             async with asyncio.timeout(bounds.CONNECT_TIMEOUT_S):
-                answer = await connection.send(_WHO)
-            if _CLUSTER.decode(answer.body).cluster_id == self._cluster_id:
+                response = await connection.send(_GET_CLUSTER)
+            if _CLUSTER.decode(response.body).cluster_id == self._cluster_id:
                 return connection
-            why = "is in another cluster now"
+            reason = "belongs to a different cluster"
         except (TimeoutError, msgspec.DecodeError):
-            why = "does not say which cluster it is in"
+            reason = "did not report its cluster id"
         except BaseException:
             connection.close()
             raise
         connection.close()
-        raise ConnectionFailed(f"{self.address.url} {why}")
+        raise ConnectionFailed(f"{self.address.url} {reason}")
 
 
 class Leaders:
-    """The leaders that a client knows; they are asked for in the background while it publishes.
+    """A cache of slot leaders, refreshed in the background while the client publishes.
 
-    ``ask`` gives the answer of any node, ``address`` that of the one that is asked first.
+    Args:
+        ask: Sends a request to any configured node.
+        address: Returns the address of the preferred node.
     """
 
     def __init__(
         self, ask: Callable[[Request], Awaitable[Response]], address: Callable[[], Address]
     ) -> None:
-        self._ask = ask
+        self._request = ask
         self._address = address
-        # Kept as long as the client: somebody may be using one.
+        # Pools are never evicted, because a request may still be using one.
         self._pools: dict[tuple[Address, str], Pool] = {}
         self._by_slot: list[Pool | None] = []
         self._epoch = 0
         self._calls_count = 0
-        self._renew_at_s = 0.0
-        self._renewing: asyncio.Task[None] | None = None
+        self._refresh_at_s = 0.0
+        self._refresh_task: asyncio.Task[None] | None = None
 
     def pool(self, topic: str, partition: int) -> Pool | None:
-        """The connections to its leader, when that is known."""
+        """Return the pool of the partition's leader, or None if the leader is unknown."""
         self._calls_count += 1
-        if self._calls_count > bounds.LEADERS_CALLS_MIN and self._renewing is None:
+        if self._calls_count > bounds.LEADERS_CALLS_MIN and self._refresh_task is None:
             loop = asyncio.get_running_loop()
-            if loop.time() >= self._renew_at_s:
-                self._renewing = loop.create_task(self._renew(), name="leaders of a client")
+            if loop.time() >= self._refresh_at_s:
+                self._refresh_task = loop.create_task(self._refresh(), name="leaders of a client")
         return self._by_slot[slot_of(topic, partition)] if self._by_slot else None
 
     def leave(self) -> None:
-        """One was not reached, or not able: any node is asked until the cluster has told again who leads."""
-        self._forget()
-        # By then another one leads, as a rule.
+        """Clear the cache after a leader has failed, and schedule an early refresh."""
+        self._clear()
+        # Failover has usually completed by then.
         soon_s = asyncio.get_running_loop().time() + bounds.LEADERS_LOST_S
-        self._renew_at_s = min(self._renew_at_s, soon_s)
+        self._refresh_at_s = min(self._refresh_at_s, soon_s)
 
     def close(self) -> None:
-        """Closes every connection."""
-        if self._renewing is not None:
-            self._renewing.cancel()
+        """Stop refreshing and close every connection."""
+        if self._refresh_task is not None:
+            self._refresh_task.cancel()
         for pool in self._pools.values():
             pool.close()
 
-    def _forget(self) -> None:
+    def _clear(self) -> None:
         self._by_slot, self._epoch = [], 0
 
-    async def _renew(self) -> None:
-        self._renew_at_s = asyncio.get_running_loop().time() + bounds.LEADERS_AGE_S_MAX
+    async def _refresh(self) -> None:
+        self._refresh_at_s = asyncio.get_running_loop().time() + bounds.LEADERS_AGE_S_MAX
         try:
-            await self._look()
+            await self._fetch_leaders()
         except (SprawlError, msgspec.DecodeError):
-            # Publishes go on without it: whoever is asked passes them on.
-            self._forget()
+            # Publishing still works, because any node forwards to the leader.
+            self._clear()
         finally:
-            self._renewing = None
+            self._refresh_task = None
 
-    async def _look(self) -> None:
-        given = self._address()
-        if given.tls is not None or given.prefix:
-            # What stands before the nodes is there for a reason.
+    async def _fetch_leaders(self) -> None:
+        configured = self._address()
+        if configured.tls is not None or configured.prefix:
+            # Do not bypass a TLS terminator or reverse proxy.
             return
-        cluster = _CLUSTER.decode((await self._ask(_WHO)).body)
+        cluster = _CLUSTER.decode((await self._request(_GET_CLUSTER)).body)
         if len(cluster.members) == 1:
-            self._forget()
+            self._clear()
         if len(cluster.members) == 1 or cluster.epoch == self._epoch:
             return
-        slots = _SLOTS.decode((await self._ask(Request("GET", "/v1/slots"))).body)
+        slots = _SLOTS.decode((await self._request(Request("GET", "/v1/slots"))).body)
         leading = {row.leader for row in slots.slots}
         pools = {
-            member.node_id: await self._reached(member, cluster.cluster_id)
+            member.node_id: await self._connect(member, cluster.cluster_id)
             for member in cluster.members
             if member.node_id in leading
         }
@@ -151,11 +153,11 @@ class Leaders:
             for row in slots.slots
             for _ in range(row.start, row.end)
         ]
-        # Who was not there is looked for again.
+        # Retry unreachable leaders on the next refresh.
         self._epoch = 0 if None in pools.values() else slots.epoch
 
-    async def _reached(self, member: _Member, cluster_id: str) -> Pool | None:
-        """The connections to a member; None when it is not there, or somebody else is."""
+    async def _connect(self, member: _Member, cluster_id: str) -> Pool | None:
+        """Return a member's pool, or None if it is unreachable or in another cluster."""
         host = f"[{member.address}]" if ":" in member.address else member.address
         address = parse(f"http://{host}:{member.http_port}")
         pool = self._pools.setdefault((address, cluster_id), _LeaderPool(address, cluster_id))

@@ -1,7 +1,7 @@
-"""One message of a subscription while it is its consumer's.
+"""Leased messages of a subscription.
 
-In: what a node gave. Out: what became of it. Invariants: the first verdict counts, later ones have no
-effect; a lease is extended only while somebody holds its message, so a forgotten one comes again.
+Only the first ack, nack or term of a message takes effect. A lease is extended only while the
+application references its message, so an abandoned message is redelivered.
 """
 
 import asyncio
@@ -17,19 +17,19 @@ from sprawl.limits import REASON_LENGTH_MAX
 
 
 class Lease:
-    """The right to one message; times of the loop's clock, in seconds.
+    """A consumer's exclusive claim on one message. Times use the event loop's clock.
 
-    ``is_lost``: a node said that its time is over; the message may be with somebody else.
+    ``is_lost`` is set when a node reports that the lease has expired.
     """
 
     __slots__ = (
-        "__weakref__", "_verdicts", "ack_id", "is_lost", "is_settled", "since_s", "until_s",
+        "__weakref__", "_acks", "ack_id", "is_lost", "is_settled", "since_s", "until_s",
     )  # fmt: skip
 
     def __init__(
         self, verdicts: AckBatcher, ack_id: str, since_s: float, until_s: float, *, is_settled: bool
     ) -> None:
-        self._verdicts: Final = verdicts
+        self._acks: Final = verdicts
         self.since_s: Final = since_s
         self.ack_id = ack_id
         self.until_s = until_s
@@ -39,24 +39,24 @@ class Lease:
     @property
     def is_foreign(self) -> bool:
         """Whether the lease belongs to another event loop or process."""
-        return self._verdicts.is_foreign
+        return self._acks.is_foreign
 
     def is_kept(self, now_s: float) -> bool:
-        """Whether it is to be extended: nobody has said anything yet, and not for too long."""
+        """Return whether the lease should still be extended."""
         return not self.is_settled and now_s - self.since_s < bounds.HOLD_S_MAX
 
     def renew(self, ack_id: str, until_s: float) -> None:
-        """Goes on with a later attempt at the same message."""
+        """Adopt the ack id of a redelivery of the same message."""
         self.ack_id = ack_id
         self.until_s = until_s
         self.is_lost = False
 
     def settle(self, verb: str, **members: object) -> "asyncio.Future[Effect]":
-        """Says what became of the message; whether it had an effect."""
+        """Send an ack, nack or term, unless the message is already settled."""
         if self.is_settled:
             return _no_effect()
-        self._verdicts.check_owner()
-        result = self._verdicts.say(verb, self.ack_id, **members)
+        self._acks.check_owner()
+        result = self._acks.say(verb, self.ack_id, **members)
         self.is_settled = True
         if members.get("delay_s"):
             result.add_done_callback(self._reopen_if_rejected)
@@ -68,18 +68,18 @@ class Lease:
             self.is_settled = False
 
     def extend(self, lease_s: float) -> "asyncio.Future[Effect]":
-        """Makes it last ``lease_s`` from now; whether it is still this consumer's."""
+        """Extend the lease to ``lease_s`` from now. The result is False if it has expired."""
         if self.is_settled:
             return _no_effect()
-        self._verdicts.check_owner()
+        self._acks.check_owner()
         until_s = asyncio.get_running_loop().time() + lease_s
-        extended = self._verdicts.say("extend", self.ack_id, lease_s=lease_s)
-        extended.add_done_callback(partial(self._extended, self.ack_id, until_s))
+        extended = self._acks.say("extend", self.ack_id, lease_s=lease_s)
+        extended.add_done_callback(partial(self._on_extended, self.ack_id, until_s))
         return extended
 
-    def _extended(self, ack_id: str, until_s: float, done: "asyncio.Future[Effect]") -> None:
+    def _on_extended(self, ack_id: str, until_s: float, done: "asyncio.Future[Effect]") -> None:
         if done.cancelled() or done.exception() is not None or ack_id != self.ack_id:
-            return  # not known, or about an attempt before this one
+            return  # The outcome is unknown or concerns an earlier attempt.
         if done.result():
             self.until_s = until_s
         else:
@@ -87,7 +87,7 @@ class Lease:
 
 
 def reason_of(error: Exception) -> str:
-    """What a dead letter tells of the error that a handler ended with."""
+    """Format a handler's exception as a nack reason."""
     return _truncate(f"{type(error).__name__}: {error}")
 
 
@@ -98,50 +98,78 @@ def _truncate(reason: object) -> str:
 
 
 def _no_effect() -> "asyncio.Future[Effect]":
-    answered: asyncio.Future[Effect] = asyncio.get_running_loop().create_future()
-    answered.set_result(False)
-    return answered
+    result: asyncio.Future[Effect] = asyncio.get_running_loop().create_future()
+    result.set_result(False)
+    return result
 
 
 class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
-    """A message that nobody else has until it is settled; ``attempt`` counts from 1.
+    """A message that is leased to this consumer until it is settled.
 
-    Its lease is extended for as long as the message is held. ``async with message:`` acknowledges it
-    at the end, and has it given again after an exception. AckBatcher are on their way when the call
-    returns; awaited, they say whether they had an effect: without one the message was settled before,
-    or its lease was over and it comes again. None instead: one of the two, or an earlier try had the effect
-    and its answer was lost. They raise SprawlError when no node answers.
+    Used as a context manager, it is acked on success and nacked on an exception.
+
+    ``ack``, ``nack`` and ``term`` queue their request immediately and return a future. The result
+    is True if the request took effect, False if the lease had expired or the message was already
+    settled, and None if a lost response leaves this unknown. The future raises ``SprawlError`` if
+    the request fails.
+
+    Attributes:
+        attempt: Delivery attempt, starting at 1.
+        lease: The lease, which the client extends while the message is referenced.
     """
 
     attempt: int
     lease: Lease
 
     def ack(self) -> "asyncio.Future[Effect]":
-        """It is done; after the answer that is as durable as the node makes anything."""
+        """Acknowledge the message as processed.
+
+        Returns:
+            Whether the request took effect, or None if that is unknown.
+        """
         return self.lease.settle("ack")
 
     def nack(
         self, delay_s: float | None = None, *, reason: str = "", untried: bool = False
     ) -> "asyncio.Future[Effect]":
-        """It is to be given again after ``delay_s``; None: as the subscription's ``retry`` says.
+        """Release the message for redelivery.
 
-        A dead letter tells the last ``reason``. ``untried``: nobody has begun it, so that this attempt does not count and it is
-        given again at once.
+        Args:
+            delay_s: Delay before redelivery. None uses the subscription's ``retry`` schedule.
+            reason: Recorded if the message is dead-lettered. Truncated to 1,024 characters.
+            untried: Redeliver immediately without counting this attempt.
+
+        Returns:
+            Whether the request took effect, or None if that is unknown.
         """
-        said = {
+        fields = {
             "delay_s": delay_s,
             "reason": _truncate(reason) if reason else None,
             "untried": untried or None,
         }
-        members = {name: value for name, value in said.items() if value is not None}
+        members = {name: value for name, value in fields.items() if value is not None}
         return self.lease.settle("nack", **members)
 
     def term(self, reason: str = "") -> "asyncio.Future[Effect]":
-        """Nobody can handle it: it becomes a dead letter, which tells the ``reason``."""
+        """Move the message to the dead-letter topic without further attempts.
+
+        Args:
+            reason: Recorded in the dead letter. Truncated to 1,024 characters.
+
+        Returns:
+            Whether the request took effect, or None if that is unknown.
+        """
         return self.lease.settle("term", **({"reason": _truncate(reason)} if reason else {}))
 
     def extend(self, lease_s: float) -> "asyncio.Future[Effect]":
-        """Keeps it for ``lease_s`` from now at least; needed only by what blocks the loop."""
+        """Extend the lease explicitly. The client also extends it while its event loop runs.
+
+        Args:
+            lease_s: Lease duration, counted from now.
+
+        Returns:
+            Whether this consumer still holds the lease.
+        """
         return self.lease.extend(lease_s)
 
     async def __aenter__(self) -> Self:
@@ -160,4 +188,4 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
         elif isinstance(error, Exception):
             await self.nack(reason=reason_of(error))
         else:
-            self.nack(0)  # stopped, not failed; whoever stops does not wait for the answer
+            self.nack(0)  # Cancelled or interrupted: release it without waiting.

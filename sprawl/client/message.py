@@ -1,7 +1,6 @@
-"""What goes in and comes out: messages and receipts.
+"""Message and receipt types, and their JSON decoding.
 
-In: answers of a node. Out: small frozen records. Invariant: ``Message.data`` is byte for byte what
-was published. Times are integer milliseconds since the Unix epoch.
+Timestamps are integer milliseconds since the Unix epoch.
 """
 
 import base64
@@ -13,11 +12,19 @@ import msgspec
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):
-    """A node's answer to one message: where it lies and which durability was reached.
+    """The acknowledgement of one published message.
 
-    ``reached`` is never more than what holds: ``memory``, ``disk``, ``quorum``, ``quorum-disk``;
-    ``accepted`` means that the caller asked not to wait. ``is_duplicate``: it was stored by an
-    earlier try, and this is that one's place.
+    Attributes:
+        id: Message id.
+        topic: Topic name.
+        partition: Partition number.
+        offset: Position within the partition.
+        timestamp_ms: Time of the append.
+        reached: Durability reached: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``.
+            ``accepted`` means that the caller chose not to wait.
+        replicas_count: Replicas that had the message when it was acknowledged.
+        fsynced_count: Replicas that had synced it to disk.
+        is_duplicate: The message was already stored, and this receipt refers to the original.
     """
 
     id: str
@@ -32,7 +39,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 
 
 class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """One message to publish, when it is more than bytes. ``ttl_s`` 0: the topic's default."""
+    """A message with metadata for ``publish_batch``. Fields are as in ``Client.publish``."""
 
     data: bytes | str
     key: bytes | str | None = None
@@ -43,9 +50,20 @@ class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):
-    """One stored message as it was read.
+    """A stored message.
 
-    ``raw_headers`` keeps order, repetitions and bytes; ``headers`` is the usual view of them.
+    Attributes:
+        topic: Topic name.
+        partition: Partition number.
+        offset: Position within the partition.
+        topic_id: Distinguishes topics that have had the same name.
+        timestamp_ms: Message timestamp.
+        key: Partitioning key, if any.
+        data: The payload, exactly as published.
+        raw_headers: Headers as ordered pairs of bytes.
+        ttl_s: The message's own TTL. Set only when reading a single partition.
+        idempotency_key: Its deduplication key. Set only when reading a single partition.
+        content_type: Media type of the payload, if any.
     """
 
     topic: str
@@ -67,7 +85,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def headers(self) -> dict[str, str]:
-        """Headers by name; the first of a repeated name. Bytes that are not UTF-8 are escaped."""
+        """The first value of each header, decoded as UTF-8 with ``surrogateescape``."""
         return {
             name.decode(errors="surrogateescape"): value.decode(errors="surrogateescape")
             for name, value in reversed(self.raw_headers)
@@ -80,7 +98,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def text(self) -> str:
-        """``data`` as UTF-8; raises UnicodeDecodeError when it is not."""
+        """The payload decoded as UTF-8. Raises ``UnicodeDecodeError`` for other data."""
         return self.data.decode()
 
 
@@ -89,7 +107,7 @@ class _Binary(msgspec.Struct, frozen=True):
 
 
 class Wire(msgspec.Struct, frozen=True):
-    """A message as a node writes it in JSON."""
+    """The JSON representation of a message."""
 
     id: str
     partition: int
@@ -105,7 +123,7 @@ class Wire(msgspec.Struct, frozen=True):
 
 
 class Gap(msgspec.Struct, frozen=True, rename={"from_": "from"}):
-    """Offsets that a node has lost, without ``to``; ``reason`` is ``damaged`` or ``lost_tail``."""
+    """Lost offsets in the range ``[from_, to)``. ``reason`` is ``damaged`` or ``lost_tail``."""
 
     partition: int
     from_: int
@@ -129,39 +147,46 @@ _PAGE = msgspec.json.Decoder(_Page)
 
 
 def milliseconds(timestamp: str) -> int:
-    """An RFC 3339 time as milliseconds since the Unix epoch; raises ValueError."""
+    """Convert an RFC 3339 timestamp to milliseconds since the Unix epoch."""
     return round(datetime.fromisoformat(timestamp).timestamp() * 1000)
 
 
-def _bytes_of(text: str | None, binary: str | None) -> bytes | None:
+def _decode_bytes(text: str | None, binary: str | None) -> bytes | None:
     if text is not None:
         return text.encode()
     return None if binary is None else base64.b64decode(binary, validate=True)
 
 
-def _header(value: str | _Binary) -> bytes:
+def _decode_header(value: str | _Binary) -> bytes:
     return value.encode() if isinstance(value, str) else base64.b64decode(value.base64)
 
 
 def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
-    """What ``Message`` is made of; ``topic`` where the node does not name it. Raises ValueError."""
+    """Return the arguments for ``Message``, using ``topic`` if the response omits the name."""
     return {
         "topic": topic if wire.topic is None else wire.topic,
         "topic_id": wire.id.partition("-")[0],
         "partition": wire.partition,
         "offset": wire.offset,
         "timestamp_ms": milliseconds(wire.timestamp),
-        "key": _bytes_of(wire.key, wire.key_base64),
-        "data": _bytes_of(wire.payload, wire.base64) or b"",
-        "raw_headers": [(name.encode(), _header(value)) for name, value in wire.headers.items()],
+        "key": _decode_bytes(wire.key, wire.key_base64),
+        "data": _decode_bytes(wire.payload, wire.base64) or b"",
+        "raw_headers": [
+            (name.encode(), _decode_header(value)) for name, value in wire.headers.items()
+        ],
         "content_type": wire.content_type,
     }
 
 
 def page_of(body: bytes, topic: str) -> tuple[list[Message], str, bool, list[Gap]]:
-    """(messages, cursor, is up to date, gaps) of a JSON read.
+    """Decode a JSON read response.
 
-    Raises msgspec.DecodeError, ValueError.
+    Returns:
+        The messages, the next cursor, whether the read is up to date, and the gaps.
+
+    Raises:
+        msgspec.DecodeError: The response has the wrong structure.
+        ValueError: A timestamp or base64 value is malformed.
     """
     page = _PAGE.decode(body)
     messages = [Message(**members_of(wire, topic)) for wire in page.messages]

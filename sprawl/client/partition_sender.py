@@ -1,19 +1,18 @@
-"""One producer's way to one partition: batches in order, each stored once.
+"""Send one producer's batches to one partition, in order and without duplicates.
 
-In: parts of batches, in the order of publishing. Out: their results, in the same order.
-Invariants: a lane has an identity of its own (producer id, sequence from 0) that no other sender
-uses; a batch keeps its sequence through every try, so a repeated one is answered with its first
-place; several batches are in flight only behind one that this connection has seen answered, so a
-lost first batch can never be overtaken; a new identity is taken only when the rest is certainly not
-stored. Source: the idempotent producer of Apache Kafka.
+The protocol is that of Kafka's idempotent producer. Each sender has its own producer id, and a
+batch keeps its sequence number across retries. Pipelining starts only after the first
+acknowledgement on a connection, so a lost first batch cannot be overtaken. A batch is renumbered
+only if it is known not to be stored.
 
-| answer to the oldest batch | what follows |
-|---|---|
-| 2xx | its receipt; the window opens to ``LANE_BATCHES_MAX`` |
-| lost connection, timeout, 5xx, 429 | all unanswered are sent again as they were, after a pause |
-| ``sequence_gap`` | certainly not stored: the rest goes out under a new identity |
-| ``sequence_too_old``, ``producer_fenced`` | the same, unless an earlier try had no answer: then it fails, outcome unknown |
-| anything else | it fails, and so does what an earlier try may have stored; the rest goes out under a new identity |
+Responses to the oldest batch:
+    Success: Complete the batch and allow ``LANE_BATCHES_MAX`` in flight.
+    Retryable error: Back off, then resend the pending batches unchanged.
+    ``sequence_gap``: Resend under a new producer id.
+    ``sequence_too_old``, ``producer_fenced``: The same, but fail if the batch may be stored.
+    ``too_large``, ``idempotency_conflict``: Bisect the batch to isolate the offending record.
+    Missing partition: Hand the queue back for rerouting.
+    Other errors: Fail the batch and any that may be stored, then renumber the rest.
 """
 
 import asyncio
@@ -44,8 +43,8 @@ _EPOCH_MAX: Final = 2**15 - 1
 _RECORD_ERRORS: Final = frozenset({"too_large", "idempotency_conflict"})
 
 
-class _Sent:
-    """A part with the bytes it has been given for its identity."""
+class _Pending:
+    """A queued part with its encoded body and the state of its request."""
 
     __slots__ = ("body", "future", "is_unknown", "part", "since_s")
 
@@ -70,15 +69,17 @@ class _Sent:
         )
 
     def settle(self, error: SprawlError) -> None:
-        """Ends it with an error of its own: of other parts other things are known."""
+        """Fail the part with a copy of ``error`` that carries this part's outcome."""
         own, sent = copy(error), self.future
-        has_answer = sent is None or (sent.done() and not sent.cancelled() and not sent.exception())
-        own.may_be_done = self.is_unknown or not has_answer
+        has_response = sent is None or (
+            sent.done() and not sent.cancelled() and not sent.exception()
+        )
+        own.may_be_done = self.is_unknown or not has_response
         self.part.settle(own)
 
 
 class PartitionSender:
-    """The batches of one topic's partition."""
+    """The ordered queue of batches for one partition."""
 
     def __init__(
         self,
@@ -96,54 +97,54 @@ class PartitionSender:
         self._topic = topic
         self._partition = partition
         self._codec = codec
-        self._turns = turns
+        self._connection_limit = turns
         self._target = f"/v1/topics/{quote(topic, safe='')}/messages?partition={partition}"
         headers = [("Content-Type", "application/x-sprawl-batch")]
         if durability is not None:
             headers.append(("Sprawl-Durability", durability))
         self._headers = tuple(headers)
-        self._queue: deque[_Sent] = deque()
+        self._queue: deque[_Pending] = deque()
         self._sequence = 0
         self._producer_id = 0
         self._epoch = 0
         self._failures = 0
-        self._take_identity()
+        self._reset_sequence()
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is queued or unanswered."""
+        """Whether nothing is queued or in flight."""
         return not self._queue
 
     def push(self, part: Part) -> None:
-        """Queues a part behind all others; ``run`` must be running or be started."""
-        self._queue.append(_Sent(part, asyncio.get_running_loop().time()))
+        """Append a part to the queue. The caller must ensure that ``run`` is running."""
+        self._queue.append(_Pending(part, asyncio.get_running_loop().time()))
 
     def fail(self, error: SprawlError) -> None:
-        """Ends everything queued."""
+        """Fail every queued part."""
         while self._queue:
             self._queue.popleft().settle(error)
 
     async def run(self) -> None:
-        """Sends until nothing is queued."""
+        """Send until the queue is empty."""
         while self._queue:
-            async with self._turns:
-                error = await self._turn()
+            async with self._connection_limit:
+                error = await self._send_on_connection()
             if error is not None and self._queue:
-                await self._pause(error)
+                await self._back_off(error)
 
-    async def _turn(self) -> SprawlError | None:
-        """One connection's work; the error after which a pause is due."""
+    async def _send_on_connection(self) -> SprawlError | None:
+        """Send on one connection. Return the error that interrupted sending, if any."""
         pool = None
         try:
             pool = self._pool()
             connection = await pool.lend()
         except SprawlError as error:
-            return self._refused(error, pool)
+            return self._on_connection_error(error, pool)
         try:
             await self._send_all(pool, connection)
         except SprawlError as error:
             connection.close()
-            return self._refused(error, pool)
+            return self._on_connection_error(error, pool)
         except asyncio.CancelledError:
             self._mark_in_flight_unknown()
             raise
@@ -156,7 +157,7 @@ class PartitionSender:
     def _pool(self) -> Pool:
         return self._caller.pool_for(self._topic, self._partition)
 
-    def _refused(self, error: SprawlError, pool: Pool | None) -> SprawlError:
+    def _on_connection_error(self, error: SprawlError, pool: Pool | None) -> SprawlError:
         if isinstance(error, Closed):
             self.fail(error)
         elif pool is not None and is_hop_error(error):
@@ -164,18 +165,18 @@ class PartitionSender:
         return error
 
     async def _send_all(self, pool: Pool, connection: Connection) -> None:
-        """Keeps a window of batches in flight; returns when nothing is left, or another node is to be asked."""
+        """Keep a window of batches in flight until the queue is empty or the leader changes."""
         window = 1
         while self._queue:
             if self._pool() is pool:
-                self._fill(connection, window)
+                self._fill_window(connection, window)
             if not self._queue or self._queue[0].future is None:
                 return
             head = self._queue[0]
             try:
-                placed = placed_of(await self._answer(head, pool))
+                placed = placed_of(await self._await_response(head, pool))
             except SprawlError as error:
-                await self._judge(error, head)
+                await self._handle_error(error, head)
                 window = 1
                 continue
             self._failures = 0
@@ -188,8 +189,8 @@ class PartitionSender:
             # A duplicate does not prove that the node knows this producer's sequence.
             window = 1 if placed.is_duplicate else bounds.LANE_BATCHES_MAX
 
-    def _fill(self, connection: Connection, window: int) -> None:
-        """Sends what of the window is not sent yet; a batch that cannot be encoded fails alone."""
+    def _fill_window(self, connection: Connection, window: int) -> None:
+        """Send the window's unsent batches. A batch that cannot be encoded fails alone."""
         for sent in list(islice(self._queue, window)):
             if sent.future is not None:
                 continue
@@ -200,34 +201,34 @@ class PartitionSender:
                 sent.part.settle(error)
                 continue
             sent.future = connection.send(request)
-            # Of a lost connection only the first error is met; what was behind it is sent again.
-            sent.future.add_done_callback(_seen)
+            # After a disconnect, only the oldest batch's future is awaited.
+            sent.future.add_done_callback(_mark_retrieved)
 
-    async def _answer(self, sent: _Sent, pool: Pool) -> Response:
+    async def _await_response(self, sent: _Pending, pool: Pool) -> Response:
         assert sent.future is not None
         timeout_s = self._caller.wait_s(pool, self._caller.answer_timeout_s)
         try:
             async with asyncio.timeout(timeout_s):
                 response = await sent.future
         except TimeoutError as error:
-            raise Timeout(f"no answer to a batch within {timeout_s:g} s") from error
+            raise Timeout(f"no response to a batch within {timeout_s:g} s") from error
         return response
 
-    async def _judge(self, error: SprawlError, head: _Sent) -> None:
-        """Applies the table above; raises ``error`` when the connection's work ends with it."""
-        is_numbered = error.code in {"sequence_gap", "sequence_too_old", "producer_fenced"}
+    async def _handle_error(self, error: SprawlError, head: _Pending) -> None:
+        """Handle an error for the oldest batch, re-raising it if the connection must close."""
+        is_sequence_error = error.code in {"sequence_gap", "sequence_too_old", "producer_fenced"}
         is_safe = error.code == "sequence_gap" or not head.is_unknown
         if error.outcome == "unknown":
             self._mark_in_flight_unknown()
         if error.retryable or error.outcome == "unknown":
             raise error
         await self._drain()
-        if is_numbered and is_safe:
-            self._take_identity()
+        if is_sequence_error and is_safe:
+            self._reset_sequence()
         elif error.code in _RECORD_ERRORS and is_safe and len(head.part.records) > 1:
             self._split_head(math.ceil(len(head.part.records) / 2), error)
         elif error.code != "invalid_parameter" or not await self._reroute():
-            self._give_up(error)
+            self._fail_head(error)
 
     def _mark_in_flight_unknown(self) -> None:
         for sent in self._queue:
@@ -237,7 +238,7 @@ class PartitionSender:
         """Requeue the oldest batch in parts of ``count`` records."""
         head = self._queue.popleft()
         parts = head.part.split_by_count(count)
-        self._queue.extendleft(_Sent(part, head.since_s) for part in reversed(parts))
+        self._queue.extendleft(_Pending(part, head.since_s) for part in reversed(parts))
         self._renumber(error)
 
     async def _reroute(self) -> bool:
@@ -247,7 +248,7 @@ class PartitionSender:
             return False
         while self._queue:
             route(self._queue.popleft().part)
-        self._take_identity()
+        self._reset_sequence()
         return True
 
     async def _drain(self) -> None:
@@ -271,7 +272,7 @@ class PartitionSender:
                     self._queue.remove(sent)
                     sent.part.settle(placed)
 
-    def _take_identity(self, *, keep_id: bool = False) -> None:
+    def _reset_sequence(self, *, keep_id: bool = False) -> None:
         """Restart at sequence 0 under a new producer id, or under the next epoch of this one."""
         if keep_id and self._epoch < _EPOCH_MAX:
             self._epoch += 1
@@ -284,47 +285,47 @@ class PartitionSender:
             sent.future = None
             sent.is_unknown = False
 
-    def _request(self, sent: _Sent) -> Request:
+    def _request(self, sent: _Pending) -> Request:
         if sent.body is None:
             identity = (self._producer_id, self._epoch, self._sequence)
             sent.body = encode_batch(sent.part.records, self._codec, identity)
             self._sequence = (self._sequence + len(sent.part.records)) % _SEQUENCES
         return Request("POST", self._target, self._headers, sent.body)
 
-    async def _pause(self, error: SprawlError) -> None:
-        """Gives up what must be, then waits before the next turn, unless another node is left."""
+    async def _back_off(self, error: SprawlError) -> None:
+        """Fail batches that cannot be retried, then back off unless another node is untried."""
         self._failures += 1
         now_s = asyncio.get_running_loop().time()
-        is_given_up = not error.retryable
+        is_final = not error.retryable
         if now_s - self._queue[0].since_s > bounds.PRODUCER_TIMEOUT_S:
-            is_given_up = True
-        if is_given_up:
-            self._give_up(error, now_s - bounds.PRODUCER_TIMEOUT_S)
+            is_final = True
+        if is_final:
+            self._fail_head(error, now_s - bounds.PRODUCER_TIMEOUT_S)
         retry = self._caller.retry
         if not is_hop_error(error) or self._failures % len(self._caller.addresses) == 0:
             await asyncio.sleep(retry.wait_s(self._failures, error, self._caller.rng))
 
-    def _give_up(self, error: SprawlError, before_s: float = -math.inf) -> None:
-        """Fails the head, what is too old, and what may have been stored; renumbers the rest."""
+    def _fail_head(self, error: SprawlError, before_s: float = -math.inf) -> None:
+        """Fail the oldest batch and renumber the rest."""
         self._queue.popleft().settle(error)
         self._renumber(error, before_s)
 
     def _renumber(self, error: SprawlError, before_s: float = -math.inf) -> None:
         """Start a new epoch. Fail batches queued before ``before_s`` or possibly already stored."""
-        kept: deque[_Sent] = deque()
+        kept: deque[_Pending] = deque()
         for sent in self._queue:
             if sent.is_unknown or sent.since_s < before_s:
                 sent.settle(error)
             else:
                 kept.append(sent)
         self._queue = kept
-        self._take_identity(keep_id=True)
+        self._reset_sequence(keep_id=True)
 
 
-def _seen(answered: "asyncio.Future[Response]") -> None:
-    """Nobody need ask for its error."""
-    if not answered.cancelled():
-        answered.exception()
+def _mark_retrieved(future: "asyncio.Future[Response]") -> None:
+    """Stop asyncio from logging the future's exception as never retrieved."""
+    if not future.cancelled():
+        future.exception()
 
 
 class _Durability(msgspec.Struct, frozen=True):
@@ -351,7 +352,7 @@ _RESULT = msgspec.json.Decoder(_Result)
 
 
 def placed_of(response: Response) -> Placed:
-    """The one result of a batch's answer. Raises the error it holds, or BadAnswer."""
+    """Parse the response to a batch. Raise the error it contains, or ``BadAnswer``."""
     if response.status >= 400:
         raise error_of(response)
     try:
@@ -363,7 +364,7 @@ def placed_of(response: Response) -> Placed:
         result = _RESULT.decode(raw)
         timestamp_ms = milliseconds(result.timestamp)
     except (msgspec.DecodeError, ValueError, TypeError, AttributeError) as error:
-        raise BadAnswer(f"answer to a batch not understood: {error}") from error
+        raise BadAnswer(f"invalid response to a batch: {error}") from error
     return Placed(
         topic_id=result.id.partition("-")[0],
         partition=result.partition,

@@ -1,8 +1,7 @@
-"""The connections to one node.
+"""The connection pool for one node.
 
-In: requests. Out: answers, streams, connections lent to one user. Invariants: publishes share at
-most ``SHARED_CONNECTIONS_MAX`` connections by pipelining; what may be answered late (long polls,
-a producer) never stands in front of them, because it has a connection of its own.
+Single publishes are pipelined over at most ``SHARED_CONNECTIONS_MAX`` connections. Long polls and
+producers use dedicated connections, which avoids head-of-line blocking.
 """
 
 import asyncio
@@ -25,36 +24,41 @@ class Pool:
         self.address: Final = address
         self._shared: list[Connection] = []
         self._idle: deque[Connection] = deque()
-        self._lent: set[Connection] = set()
-        self._places = asyncio.Semaphore(bounds.SHARED_CONNECTIONS_MAX * bounds.PIPELINED_MAX)
+        self._acquired: set[Connection] = set()
+        self._pipeline_limit = asyncio.Semaphore(
+            bounds.SHARED_CONNECTIONS_MAX * bounds.PIPELINED_MAX
+        )
         self._opening = asyncio.Lock()
         self._is_closed = False
 
     async def exchange(self, request: Request, timeout_s: float) -> Response:
-        """The answer to ``request``, pipelined behind others.
+        """Send ``request`` on a shared connection and return the response.
 
-        Raises ConnectionFailed, Timeout (outcome unknown), BadAnswer.
+        Raises:
+            ConnectionFailed: The connection could not be opened or was lost.
+            Timeout: No response arrived in time. The outcome is unknown.
+            BadAnswer: The response is invalid.
         """
-        async with _deadline(self.address, timeout_s) as used, self._places:
+        async with _Deadline(self.address, timeout_s) as used, self._pipeline_limit:
             connection = await self._least_loaded()
             used.append(connection)
             return await connection.send(request)
 
     async def exchange_alone(self, request: Request, timeout_s: float) -> Response:
-        """As ``exchange``, on a connection that nobody else uses meanwhile."""
+        """Send ``request`` like ``exchange``, but on a dedicated connection."""
         connection = await self.lend()
         try:
-            async with _deadline(self.address, timeout_s) as used:
+            async with _Deadline(self.address, timeout_s) as used:
                 used.append(connection)
                 return await connection.send(request)
         except asyncio.CancelledError:
-            connection.close()  # its late answer must not meet the next request
+            connection.close()  # The next request must not receive this response.
             raise
         finally:
             self.give_back(connection)
 
     async def lend(self) -> Connection:
-        """A connection of one's own until ``give_back``. Raises ConnectionFailed, Closed."""
+        """Acquire a dedicated connection. Release it with ``give_back``."""
         self._check_open()
         now_s = asyncio.get_running_loop().time()
         while self._idle:
@@ -65,20 +69,20 @@ class Pool:
         else:
             connection = await self.open()
             connection.idle_since_s = now_s
-        self._lent.add(connection)
+        self._acquired.add(connection)
         return connection
 
     def give_back(self, connection: Connection) -> None:
-        """Takes a lent connection back; it is kept when it is whole and there is room."""
-        self._lent.discard(connection)
-        is_whole = connection.is_open and not connection.pending_count
-        if is_whole and not self._is_closed and len(self._idle) < bounds.IDLE_CONNECTIONS_MAX:
+        """Release a dedicated connection, keeping it for reuse if possible."""
+        self._acquired.discard(connection)
+        is_reusable = connection.is_open and not connection.pending_count
+        if is_reusable and not self._is_closed and len(self._idle) < bounds.IDLE_CONNECTIONS_MAX:
             self._idle.append(connection)
         else:
             connection.close()
 
     async def open(self) -> Connection:
-        """One more connection. Raises ConnectionFailed."""
+        """Open a new connection."""
         connection = await connect(self.address)
         if self._is_closed:
             connection.close()
@@ -86,21 +90,21 @@ class Pool:
         return connection
 
     def drop_idle(self) -> None:
-        """Closes the connections that nobody uses: the node may not be there any more."""
+        """Close idle connections, which are probably stale after a node failure."""
         while self._idle:
             self._idle.pop().close()
 
     def close(self) -> None:
-        """Closes every connection; what is unanswered fails with ``connection_lost``."""
+        """Close every connection. Pending requests fail with ``connection_lost``."""
         self._is_closed = True
-        for connection in [*self._shared, *self._idle, *self._lent]:
+        for connection in [*self._shared, *self._idle, *self._acquired]:
             connection.close()
         self._shared.clear()
         self._idle.clear()
-        self._lent.clear()
+        self._acquired.clear()
 
     async def _least_loaded(self) -> Connection:
-        """A shared connection; opens one more while all have something to do."""
+        """Return the least loaded shared connection, opening another if all are busy."""
         while True:
             self._check_open()
             now_s = asyncio.get_running_loop().time()
@@ -126,7 +130,7 @@ class Pool:
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise Closed(f"the client of {self.address.url} is closed")
+            raise Closed(f"the client for {self.address.url} is closed")
 
 
 def _load(connection: Connection) -> int:
@@ -140,8 +144,8 @@ def _is_fresh(connection: Connection, now_s: float) -> bool:
     )
 
 
-class _deadline:  # noqa: N801 - reads as a statement
-    """``async with``: at the deadline the connection used is closed and Timeout raised."""
+class _Deadline:
+    """A timeout scope that closes the connections in use and raises ``Timeout``."""
 
     def __init__(self, address: Address, timeout_s: float) -> None:
         self._address = address
@@ -160,10 +164,10 @@ class _deadline:  # noqa: N801 - reads as a statement
             for connection in self._used:
                 connection.close()
             raise Timeout(
-                f"no answer from {self._address.url} within {self._timeout_s:g} s"
+                f"no response from {self._address.url} within {self._timeout_s:g} s"
             ) from error
 
 
 def is_hop_error(error: SprawlError) -> bool:
-    """Whether another node may do better right now: this one is not reached or not able."""
+    """Return whether ``error`` calls for immediate failover to another node."""
     return isinstance(error, BadAnswer) or error.status in {0, 503, 504}

@@ -1,8 +1,6 @@
-"""Answers that say no, as errors.
+"""Convert error responses (RFC 9457 or the legacy API's format) to exceptions.
 
-In: status, headers and body of an answer. Out: an error of ``sprawl.errors`` that keeps every
-member of the problem. Invariant: an answer of 400 or more always becomes an error, also when its
-body is nothing known (a proxy's page). Source: RFC 9457; the original's error shape.
+Every status of 400 or above becomes an exception, even if the body is a proxy's error page.
 """
 
 from collections.abc import Mapping
@@ -47,18 +45,18 @@ def _code(members: Mapping[str, object], status: int) -> str:
 
 
 def _seconds(value: object) -> int | None:
-    """``Retry-After`` in seconds; its date form is treated as absent."""
+    """Parse ``Retry-After`` as seconds. The date form is ignored."""
     text = str(value) if isinstance(value, str | int) else ""
     return int(text) if text.isascii() and text.isdigit() else None
 
 
 def error_of_members(members: Mapping[str, object], status: int) -> SprawlError:
-    """The error of a problem's members (also of one item in a batch's results)."""
+    """Build an exception from a problem document or a failed item of a batch response."""
     detail = members.get("detail") or members.get("error") or members.get("title")
     location = members.get("location")
     return error_for(
         _code(members, status),
-        str(detail or f"the node answered {status}"),
+        str(detail or f"request failed with HTTP status {status}"),
         location if isinstance(location, str) else "",
         retry_after_s=_seconds(members.get("retry_after")),
         members=members,
@@ -66,7 +64,7 @@ def error_of_members(members: Mapping[str, object], status: int) -> SprawlError:
 
 
 def error_of(response: Response) -> SprawlError:
-    """The error that ``response`` (status 400 or more) stands for."""
+    """Build the exception for a response with status 400 or above."""
     try:
         decoded = msgspec.json.decode(response.body)
     except msgspec.DecodeError:

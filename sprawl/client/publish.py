@@ -1,8 +1,7 @@
-"""One message as a request, one answer as a receipt.
+"""Build publish requests and parse their receipts.
 
-In: messages, answers. Out: requests, receipts. Invariant: a message arrives as it was given: what
-HTTP headers cannot carry byte for byte (a key or header that is not plain ASCII, a name with upper
-case) travels as a batch of one record.
+If HTTP headers cannot carry a message's metadata unchanged (for example a non-ASCII key or an
+uppercase header name), the message is sent as a record batch of one.
 """
 
 import re
@@ -34,16 +33,15 @@ def publish_request(
     partition: int | None,
     if_match: int | None,
 ) -> Request:
-    """The request that publishes ``message``, which has its idempotency key.
+    """Validate ``message``, which must have an idempotency key, and build its request.
 
-    A message that does not fit headers needs its ``partition`` when the topic has several: a node
-    does not look into batches. Raises InvalidRequest, TooLarge.
+    Pass ``partition`` if ``fits_headers`` is false, because nodes do not route batches by key.
     """
     assert message.idempotency_key is not None
     data = to_bytes(message.data)
     key = None if message.key is None else to_bytes(message.key, "key")
     check_payload(data)
-    checked = headers_of(
+    record_headers = headers_of(
         message.headers, message.content_type, message.ttl_s, message.idempotency_key
     )
     headers: list[tuple[str, str]] = []
@@ -57,7 +55,7 @@ def publish_request(
     if not fits_headers(message):
         headers.append(("Content-Type", "application/x-sprawl-batch"))
         now_ms = time.time_ns() // 1_000_000
-        body = encode_batch([(key, data, checked, now_ms)])
+        body = encode_batch([(key, data, record_headers, now_ms)])
         return Request("POST", target, tuple(headers), body)
     if message.content_type is not None:
         headers.append(("Content-Type", message.content_type))
@@ -76,7 +74,7 @@ def _text(value: str | bytes) -> str:
 
 
 def fits_headers(message: Outgoing) -> bool:
-    """Whether key, headers and types survive HTTP's own rules for headers."""
+    """Return whether HTTP headers can carry the message's metadata unchanged."""
     values = [
         to_bytes(value, "header value")
         for value in (
@@ -88,14 +86,14 @@ def fits_headers(message: Outgoing) -> bool:
         if value is not None
     ]
     return (
-        not (message.content_type or "").lower().startswith(_SPECIAL)
+        not (message.content_type or "").lower().startswith(_BATCH_CONTENT_TYPES)
         and all(map(_VALUE.fullmatch, values))
         and all(_NAME.fullmatch(str(name)) for name in message.headers or ())
     )
 
 
-# Content types that a publish gives a meaning of its own, so a message cannot have them as its own.
-_SPECIAL: Final = (
+# Content types that make a node parse the request body as several messages.
+_BATCH_CONTENT_TYPES: Final = (
     "application/vnd.sprawl.messages+json",
     "application/x-ndjson",
     "application/x-sprawl-batch",
@@ -120,7 +118,7 @@ _RECEIPT = msgspec.json.Decoder(_Receipt)
 
 
 def receipt_of(response: Response, topic: str) -> Receipt:
-    """The receipt of a single publish, in either form. Raises BadAnswer."""
+    """Parse the response to a single publish, sent either as a raw body or as a batch."""
     is_duplicate = response.headers.get("sprawl-duplicate") == "true"
     try:
         receipt = _RECEIPT.decode(response.body)
@@ -160,7 +158,7 @@ def _prepare(message: Outgoing) -> Outgoing:
 
 
 async def batch_receipts(deliveries: Sequence[Delivery | SprawlError]) -> list[Receipt]:
-    """The receipts in order. Raises the first error, with every result in its members."""
+    """Return all receipts, or raise the first error with every result in ``members``."""
     results: list[Receipt | SprawlError] = []
     for delivery in deliveries:
         try:

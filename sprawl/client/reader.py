@@ -1,10 +1,8 @@
-"""Reading a topic: pages in order, a cursor that survives connections and nodes.
+"""Read a topic or pattern page by page, with a resumable cursor.
 
-In: where to begin. Out: messages. Invariants: ``cursor`` never runs ahead of what was handed out;
-an error in between costs nothing, the next page begins where the last one ended; messages that
-retention took before they were read are never skipped silently (``offset_expired``), nor are those
-that a node has lost (``log_damaged``, after the messages before them).
-One partition is read as stored batches, several (or a pattern) as JSON.
+The cursor never passes a message that the application has not received, and missing messages are
+always reported. A single partition is read as record batches. Several partitions and patterns are
+read as JSON.
 """
 
 import asyncio
@@ -36,7 +34,7 @@ _log: Final = logging.getLogger(__name__)
 # Longer cursors are sent in a header, because the request line is limited to 8 KiB.
 _QUERY_CURSOR_LENGTH_MAX: Final = 4_000
 _BATCH: Final = "application/x-sprawl-batch"
-_IN_DETAIL: Final = re.compile(r"cursor:([A-Za-z0-9_-]+)")
+_CURSOR_IN_DETAIL: Final = re.compile(r"cursor:([A-Za-z0-9_-]+)")
 
 
 class _Page(NamedTuple):
@@ -45,14 +43,18 @@ class _Page(NamedTuple):
     is_up_to_date: bool
     gaps: list[Gap]
     error: SprawlError | None = None
-    """Raised behind the messages."""
+    """Raised after the messages have been consumed."""
 
 
 class Reader:
-    """Messages of a topic or pattern: ``async for message in reader``; made by ``Client.read``.
+    """An iterator over a topic or pattern. Create one with ``Client.read``.
 
-    ``cursor`` is where to go on after the last message handed out: give it to ``from_`` as
-    ``cursor:…``, at any node, at any time. ``gaps_count`` counts gaps passed over.
+    Unless gaps are skipped, iteration raises ``Expired`` for messages removed by retention,
+    ``LogDamaged`` for lost messages, and ``NotFound`` when the topic is deleted or recreated. The
+    first two carry the position after the gap in ``members["cursor"]``.
+
+    Attributes:
+        gaps_count: Number of gaps skipped.
     """
 
     def __init__(
@@ -78,7 +80,7 @@ class Reader:
         self._partition = partition
         self._from = from_
         self._is_following = follow
-        self._left = limit
+        self._remaining = limit
         self._on_gap = on_gap
         self._filters: dict[str, str] = {}
         if key is not None:
@@ -91,7 +93,7 @@ class Reader:
                 caller.retry, tries_max=1_000_000, timeout_s=bounds.RECONNECT_S_MAX
             )
         self._is_binary: bool | None = None
-        self._is_placed = False
+        self._has_position = False
         self._is_ended = limit == 0
         self._is_deleted = False
         # The synchronous reader pops from other threads, which is safe on a deque.
@@ -103,7 +105,10 @@ class Reader:
 
     @property
     def cursor(self) -> str:
-        """Where to go on after the last message handed out; empty before the first page."""
+        """The position after the last message returned, or empty before the first page.
+
+        To resume on any node, pass ``from_=f"cursor:{cursor}"`` to ``Client.read``.
+        """
         left = self._page.copy()
         if not left:
             return self._cursor
@@ -126,7 +131,7 @@ class Reader:
         while not self._page:
             if self._is_ended:
                 return False
-            await self._turn_page()
+            await self._load_page()
         return True
 
     def taken(self) -> Message | None:
@@ -137,15 +142,23 @@ class Reader:
             return None
 
     async def start(self) -> None:
-        """Finds the place to begin: after return, nothing published later is missed.
+        """Resolve the starting position now, so that no later publish is missed.
 
-        Without it the first message asked for does this. Raises SprawlError.
+        Otherwise the first iteration does this.
+
+        Raises:
+            NotFound: The topic does not exist.
+            SprawlError: The first request failed.
         """
-        while not self._is_placed and not self._is_ended:
-            await self._turn_page()
+        while not self._has_position and not self._is_ended:
+            await self._load_page()
 
     async def pages(self) -> AsyncIterator[list[Message]]:
-        """The same messages a list at a time, as they came: for those who count microseconds."""
+        """Iterate a page at a time, which has less overhead per message.
+
+        Yields:
+            Non-empty lists of messages.
+        """
         while await self.fill():
             page = list(self._page)
             self._page.clear()
@@ -169,7 +182,7 @@ class Reader:
             task.cancel()
             await asyncio.wait([task])
 
-    async def _turn_page(self) -> None:
+    async def _load_page(self) -> None:
         """Wait for the next page and buffer it, unless another task does so first."""
         if self._error is not None:
             # The next call retries from the gap, because another replica may have the data.
@@ -186,19 +199,19 @@ class Reader:
         if task.cancelled():
             return
         page = task.result()
-        messages = page.messages[: self._left]
+        messages = page.messages[: self._remaining]
         self._page, self._cursor = deque(messages), page.cursor
-        if self._left is not None:
-            self._left -= len(messages)
+        if self._remaining is not None:
+            self._remaining -= len(messages)
         is_at_end = page.is_up_to_date and not self._is_following
-        self._is_ended = self._is_ended or is_at_end or self._left == 0
-        self._is_placed = True
+        self._is_ended = self._is_ended or is_at_end or self._remaining == 0
+        self._has_position = True
         self._error = page.error
         if not self._is_ended and page.error is None:
             self._fetch_next()
 
     def _fetch_next(self) -> None:
-        """Asks for the page after the current one while that one is worked on."""
+        """Start fetching the next page while the application processes the current one."""
         self._caller.state.resources.add(self)
         self._fetching = asyncio.get_running_loop().create_task(
             self._fetch(), name=f"read of {self._topic}"
@@ -210,7 +223,9 @@ class Reader:
         if self._is_binary is None:
             self._is_binary = await self._has_one_partition()
         try:
-            page = await self._ask(f"cursor:{self._cursor}" if self._cursor else self._from)
+            page = await self._request_page(
+                f"cursor:{self._cursor}" if self._cursor else self._from
+            )
         except Expired as error:
             cursor = _cursor_after_gap(error)
             if self._on_gap == "raise" or not cursor:
@@ -218,16 +233,20 @@ class Reader:
             self.gaps_count += 1
             return _Page([], cursor, is_up_to_date=False, gaps=[])
         except NotFound as error:
-            if not self._is_placed or error.code != "topic_not_found":
+            if not self._has_position or error.code != "topic_not_found":
                 raise
             return await self._on_deleted()
         except InvalidRequest as error:
-            if not self._is_placed or error.code != "invalid_cursor" or await self._is_same_topic():
+            if (
+                not self._has_position
+                or error.code != "invalid_cursor"
+                or await self._is_same_topic()
+            ):
                 raise
             return self._on_recreated()
         self._is_deleted = False
         if page.gaps and self._on_gap == "raise":
-            return self._up_to_gap(page)
+            return self._truncate_at_gap(page)
         self.gaps_count += len(page.gaps)
         return page
 
@@ -264,13 +283,15 @@ class Reader:
             _log.warning("Topic %s was recreated; reading it from the beginning", self._topic)
         return _Page([], "", is_up_to_date=False, gaps=[], error=error)
 
-    def _up_to_gap(self, page: _Page) -> _Page:
-        """The messages before the gaps of a page, with the error that names these."""
-        messages, cursor, behind, lost = parted(page.messages, page.gaps, page.cursor, self._cursor)
+    def _truncate_at_gap(self, page: _Page) -> _Page:
+        """Return the messages before the page's gaps, with an error that describes the gaps."""
+        messages, cursor, resume_cursor, lost = parted(
+            page.messages, page.gaps, page.cursor, self._cursor
+        )
         error = LogDamaged(
             f"messages of {self._topic} are lost: {', '.join(map(str, lost))}; "
-            f"go on with from=cursor:{behind}",
-            members={"cursor": behind},
+            f"go on with from=cursor:{resume_cursor}",
+            members={"cursor": resume_cursor},
         )
         return _Page(messages, cursor, is_up_to_date=False, gaps=[], error=error)
 
@@ -281,12 +302,12 @@ class Reader:
             return True
         return await self._partitions.count(self._topic) == 1
 
-    async def _ask(self, from_: str) -> _Page:
-        """One request. The first does not wait, so that its cursor is kept before anything else."""
-        wait_s = bounds.FOLLOW_WAIT_S if self._is_following and self._is_placed else 0
+    async def _request_page(self, from_: str) -> _Page:
+        """Request one page. The first request does not wait, so it establishes a cursor at once."""
+        wait_s = bounds.FOLLOW_WAIT_S if self._is_following and self._has_position else 0
         limit = bounds.PAGE_MESSAGES_MAX
-        if self._left is not None:
-            limit = min(limit, self._left)
+        if self._remaining is not None:
+            limit = min(limit, self._remaining)
         query = {
             "from": from_,
             "limit": limit,
@@ -310,26 +331,26 @@ class Reader:
         )
         try:
             if not self._is_binary:
-                return self._json(response)
+                return self._decode_json(response)
             if len(places_of(response.headers.get("sprawl-cursor", ""))) == 1:
-                return self._binary(response, from_)
+                return self._decode_binary(response, from_)
         except (msgspec.DecodeError, ValueError, KeyError, IndexError) as error:
-            raise BadAnswer(f"page of {self._topic} not understood: {error}") from error
+            raise BadAnswer(f"invalid read response for {self._topic}: {error}") from error
         # The topic has grown. Record batches do not name their partition, so read again as JSON.
         self._is_binary = False
         self._partitions.invalidate(self._topic)
-        return await self._ask(from_)
+        return await self._request_page(from_)
 
-    def _json(self, response: Response) -> _Page:
+    def _decode_json(self, response: Response) -> _Page:
         return _Page(*page_of(response.body, self._topic))
 
-    def _binary(self, response: Response, from_: str) -> _Page:
-        """Stored batches whole: what lies before the place asked for is left out."""
+    def _decode_binary(self, response: Response, from_: str) -> _Page:
+        """Decode record batches, skipping records before the requested offset."""
         cursor = response.headers["sprawl-cursor"]
         is_up_to_date = response.headers.get("sprawl-up-to-date") == "true"
         entry = cursor_decode(cursor)[0]
         topic, topic_id, partition = self._topic, topic_id_text(entry[0]), entry[1]
-        start = _start_of(from_)
+        start = _start_offset(from_)
         messages = [
             Message(
                 topic,
@@ -353,17 +374,17 @@ class Reader:
         return _Page(messages, cursor, is_up_to_date, gaps_of(gaps) if gaps else [])
 
 
-def _start_of(from_: str) -> int:
-    """The first offset asked for, 0 where only the node knows."""
+def _start_offset(from_: str) -> int:
+    """Return the first requested offset, or 0 if only the node can resolve it."""
     if from_.startswith("cursor:"):
         return cursor_decode(from_[7:])[0][3]
     return int(from_[7:]) if from_.startswith("offset:") else 0
 
 
 def _cursor_after_gap(error: SprawlError) -> str:
-    """The cursor that a node gives with 410: a member, or told in the detail."""
+    """Extract the resume cursor from a 410 response's fields or detail text."""
     member = error.members.get("cursor")
     if isinstance(member, str):
         return member
-    told = _IN_DETAIL.search(error.detail)
-    return told[1] if told else ""
+    match = _CURSOR_IN_DETAIL.search(error.detail)
+    return match[1] if match else ""

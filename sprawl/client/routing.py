@@ -1,8 +1,7 @@
-"""Where a message goes: partition of a key, slot of a partition.
+"""Map keys to partitions and partitions to slots, using 64-bit XXH3.
 
-In: names and keys. Out: integers that every node computes alike. Invariant: both functions are
-fixed for ever and equal to ``native/core/src/ids.rs`` (held together by ``tests/golden/ids.json``).
-Source: XXH3 64.
+Both mappings are part of the storage format and must match ``native/core/src/ids.rs``.
+``tests/golden/ids.json`` checks this.
 """
 
 import re
@@ -15,12 +14,12 @@ _RESTORED_SUFFIX: Final = re.compile(r"~restored-[a-z2-7]{12}[acegikmoqsuwy246]\
 
 
 def partition_of(key: bytes, partitions_count: int) -> int:
-    """The partition of ``key`` among ``partitions_count`` (at least 1)."""
+    """Return the partition for ``key``. ``partitions_count`` must be at least 1."""
     return xxh3_64_intdigest(key) % partitions_count
 
 
 def slot_of(topic: str, partition: int) -> int:
-    """The slot, 0 to 4095, of a topic's partition: the unit of placement in a cluster."""
+    """Return the partition's hash slot (0 to 4095), the unit of placement in a cluster."""
     if "~" in topic:
         topic = _RESTORED_SUFFIX.sub("", topic)
     return xxh3_64_intdigest(topic.encode() + b"\0" + partition.to_bytes(4, "little")) >> 52

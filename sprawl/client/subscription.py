@@ -1,9 +1,8 @@
-"""Consuming a subscription: messages taken ahead, each this consumer's until it is settled.
+"""Consume a subscription: prefetch messages and keep their leases alive.
 
-In: a name. Out: messages with leases. Invariants: a lease is extended in time for as long as its
-message waits here or is held; what nobody has begun is given back at the end; an idle or restarting
-node is waited for. A message that a node gives again while it is still held is not handed out twice:
-its lease goes on.
+A lease is extended while its message is buffered or referenced by the application. If a node
+redelivers a message that is still held, the existing lease continues and the application does not
+see the message twice.
 """
 
 import asyncio
@@ -26,13 +25,13 @@ from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions, path
 from sprawl.errors import BadAnswer, Closed, InvalidRequest
 
 
-class _Given(Wire, frozen=True, kw_only=True):
+class _PulledMessage(Wire, frozen=True, kw_only=True):
     attempt: int
     ack_id: str
 
 
 class _Page(msgspec.Struct, frozen=True):
-    messages: list[_Given]
+    messages: list[_PulledMessage]
     gaps: list[msgspec.Raw] = []
 
 
@@ -40,11 +39,15 @@ _PAGE: Final = msgspec.json.Decoder(_Page)
 
 
 class Subscription:
-    """Messages of a subscription: ``async for message in subscription``.
+    """A consumer of a subscription. Create one with ``Client.subscription``.
 
-    Made by ``Client.subscription`` and used by ``async with``. Several tasks may iterate at once. Leaving the block gives back what is not settled: at once, or,
-    when an exception leaves it, what was begun as the subscription's ``retry`` says. ``gaps_count`` counts the places where messages
-    were gone before anybody settled them.
+    Open it with ``async with``, then iterate from any number of tasks. Leaving the block releases
+    unsettled messages immediately. After an exception, those that the application has received
+    follow the ``retry`` schedule instead.
+
+    Attributes:
+        name: Subscription name.
+        gaps_count: Number of offset ranges that were removed before they were settled.
     """
 
     def __init__(
@@ -63,7 +66,7 @@ class Subscription:
             )
         if options and topics is None:
             raise InvalidRequest(
-                f"{', '.join(options)} without topics: a subscription that exists keeps its own",
+                f"{', '.join(options)} can only be set together with topics",
                 code="invalid_parameter",
             )
         self.name: Final = name
@@ -74,37 +77,42 @@ class Subscription:
         self._prefetch = prefetch
         self._path = path_of(name)
         self._retry = replace(caller.retry, tries_max=1_000_000, timeout_s=bounds.RECONNECT_S_MAX)
-        self._verdicts = AckBatcher(caller, self._path, self._retry)
+        self._acks = AckBatcher(caller, self._path, self._retry)
         self._leases: WeakValueDictionary[str, Lease] = WeakValueDictionary()
         self._lease_s = 0.0
         self._topic = ""
         self._is_explicit = True
         self._page: deque[LeasedMessage] = deque()
         self._pulling: asyncio.Task[list[LeasedMessage]] | None = None
-        self._keeping: asyncio.Task[None] | None = None
+        self._extend_task: asyncio.Task[None] | None = None
         self._is_open = False
 
     async def __aenter__(self) -> Self:
-        """Makes the subscription when it has topics, else finds it. Raises NotFound, Conflict."""
+        """Open the subscription, creating it if topics were given.
+
+        Raises:
+            NotFound: The subscription does not exist.
+            Conflict: It exists with different settings.
+        """
         if self._is_open:
-            self._verdicts.check_owner()
-        known = Subscriptions(self._caller)
+            self._acks.check_owner()
+        admin = Subscriptions(self._caller)
         if self._topics is None:
-            config = (await known.get(self.name)).config
+            config = (await admin.get(self.name)).config
         else:
-            config = (await known.put(self.name, topics=self._topics, **self._options)).config
+            config = (await admin.put(self.name, topics=self._topics, **self._options)).config
         self._lease_s = config.lease_s
-        # Of the only one it has, where messages do not name theirs.
+        # Responses omit the topic name when the subscription has only one.
         self._topic = config.topics[0]
         self._is_explicit = config.ack == "explicit"
         if not self._is_explicit:
-            self._prefetch = 0  # what is taken is settled: no more than somebody waits for
+            self._prefetch = 0  # Pulling settles a message, so pull only on demand.
         self._is_open = True
-        self._verdicts.loop = asyncio.get_running_loop()
+        self._acks.loop = asyncio.get_running_loop()
         self._caller.state.resources.add(self)
         if self._is_explicit:
-            self._keeping = asyncio.get_running_loop().create_task(
-                self._keep(), name=f"leases of {self.name}"
+            self._extend_task = asyncio.get_running_loop().create_task(
+                self._extend_leases(), name=f"leases of {self.name}"
             )
         return self
 
@@ -114,23 +122,23 @@ class Subscription:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if self._verdicts.is_foreign:
+        if self._acks.is_foreign:
             return  # A forked child must not release its parent's messages.
         try:
             await self.drain()
-            # What is left was begun: failed with an exception, else only left.
-            begun = list(self._leases.values())
+            # The remaining leases belong to messages that the application has received.
+            received = list(self._leases.values())
             if isinstance(error, Exception):
-                await self._give_back(begun, reason=reason_of(error))
+                await self._release(received, reason=reason_of(error))
             else:
-                await self._give_back(begun, delay_s=0)
+                await self._release(received, delay_s=0)
         finally:
-            self._verdicts.close()
-            if self._keeping is not None:
-                self._keeping.cancel()
+            self._acks.close()
+            if self._extend_task is not None:
+                self._extend_task.cancel()
 
     async def close(self) -> None:
-        """Ends it as leaving the block does."""
+        """Stop consuming and release all unsettled messages."""
         await self.__aexit__(None, None, None)
 
     async def release_loop(self) -> None:
@@ -138,12 +146,11 @@ class Subscription:
         await self.close()
 
     async def drain(self) -> None:
-        """Takes no more: iteration ends, what nobody has begun is given back at once.
+        """End iteration and release prefetched messages without counting an attempt.
 
-        Returns when everything said so far is answered, or after ``DRAIN_S_MAX``. Messages that are
-        being handled stay with their handlers.
+        Waits up to five seconds for pending acknowledgements. Running handlers keep their messages.
         """
-        self._verdicts.check_owner()
+        self._acks.check_owner()
         self._is_open = False
         pulling, self._pulling = self._pulling, None
         if pulling is not None:
@@ -152,52 +159,66 @@ class Subscription:
             if not pulling.cancelled() and pulling.exception() is None:
                 self._page.extend(pulling.result())
         left, self._page = self._page, deque()
-        await self._give_back([message.lease for message in left], untried=True)
+        await self._release([message.lease for message in left], untried=True)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> LeasedMessage:
-        """The next message, however long that takes; ends only by ``drain``.
+        """Wait for the next message. Iteration ends only after ``drain`` or ``close``.
 
-        Raises NotFound when the subscription is deleted, ConnectionFailed after ``RECONNECT_S_MAX``
-        without a node.
+        Raises:
+            NotFound: The subscription was deleted.
+            ConnectionFailed: No node was reachable for five minutes.
+            Closed: The subscription was not opened in this process and event loop.
         """
-        if self._verdicts.loop is None:
-            raise Closed(f"subscription {self.name} is not open: use async with")
-        self._verdicts.check_owner()
+        if self._acks.loop is None:
+            raise Closed(f"subscription {self.name} is not open; use it as a context manager")
+        self._acks.check_owner()
         while self._is_open:
             if not self._page:
-                await self._turn_page()
+                await self._load_page()
             elif not (message := self._page.popleft()).lease.is_lost:
                 return message
         raise StopAsyncIteration
 
     async def fetch(self, count: int, wait_s: float = bounds.FOLLOW_WAIT_S) -> list[LeasedMessage]:
-        """Up to ``count`` messages that are there, or come first within ``wait_s``; may be none."""
+        """Pull messages without prefetching.
+
+        Args:
+            count: Maximum number of messages.
+            wait_s: Time to wait for the first message.
+
+        Returns:
+            The leased messages, or an empty list if none arrived in time.
+
+        Raises:
+            Closed: The subscription is not open.
+            NotFound: The subscription was deleted.
+        """
         if not self._is_open:
-            raise Closed(f"subscription {self.name} is not open: use async with")
-        self._verdicts.check_owner()
+            raise Closed(f"subscription {self.name} is not open; use it as a context manager")
+        self._acks.check_owner()
         now = asyncio.get_running_loop().time
         until_s = now() + wait_s
         while True:
-            # No node waits for any length, and one that stops answers early.
+            # Nodes limit the wait, and respond early when they shut down.
             left_s = max(until_s - now(), 0)
-            given = await self._pull(
+            messages = await self._pull(
                 min(count, bounds.PAGE_MESSAGES_MAX), min(left_s, bounds.FOLLOW_WAIT_S)
             )
-            if given or not left_s or not self._is_open:
-                return given
+            if messages or not left_s or not self._is_open:
+                return messages
 
-    # --- pages ---
+    # Pulling.
 
-    async def _turn_page(self) -> None:
-        """Waits for the next page, and asks for the one after it. Raises SprawlError."""
+    async def _load_page(self) -> None:
+        """Wait for the current pull, buffer its messages and start the next one."""
         if self._pulling is None:
             self._pull_ahead()
         pulling = self._pulling
         assert pulling is not None
-        # Shared by all who iterate: one who is cancelled ends no other's wait.
+        # Tasks share the pull, so cancelling one of them must not cancel it.
         await asyncio.wait([pulling])
         if self._pulling is not pulling:
             return
@@ -212,7 +233,7 @@ class Subscription:
         )
 
     async def _pull(self, count: int, wait_s: float) -> list[LeasedMessage]:
-        # Its leases are extended as often as this needs, whatever the subscription says meanwhile.
+        # Pin the lease duration, in case the subscription's setting changes.
         body = msgspec.json.encode({"max": count, "wait_s": wait_s, "lease_s": self._lease_s})
         headers = (("Content-Type", "application/json"),)
         response = await self._caller.call_alone(
@@ -226,51 +247,51 @@ class Subscription:
             return [
                 LeasedMessage(**members_of(wire, self._topic), attempt=wire.attempt, lease=lease)
                 for wire in page.messages
-                if (lease := self._leased(wire)) is not None
+                if (lease := self._track_lease(wire)) is not None
             ]
         except (msgspec.DecodeError, ValueError) as error:
-            raise BadAnswer(f"messages of {self.name} not understood: {error}") from error
+            raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
 
-    # --- leases ---
+    # Lease management.
 
-    def _leased(self, given: _Given) -> Lease | None:
-        """A new lease; None when the one of a message that is still held goes on."""
+    def _track_lease(self, pulled: _PulledMessage) -> Lease | None:
+        """Return a new lease, or None after renewing that of a message that is still held."""
         now_s = asyncio.get_running_loop().time()
         until_s = now_s + self._lease_s
-        held = self._leases.get(given.id)
+        held = self._leases.get(pulled.id)
         if held is not None and held.is_kept(now_s):
-            held.renew(given.ack_id, until_s)
+            held.renew(pulled.ack_id, until_s)
             return None
-        lease = self._leases[given.id] = Lease(
-            self._verdicts, given.ack_id, now_s, until_s, is_settled=not self._is_explicit
+        lease = self._leases[pulled.id] = Lease(
+            self._acks, pulled.ack_id, now_s, until_s, is_settled=not self._is_explicit
         )
         return lease
 
-    async def _keep(self) -> None:
-        """Extends leases while at least half of each is left."""
+    async def _extend_leases(self) -> None:
+        """Extend leases before half of their duration has passed."""
         while True:
             await asyncio.sleep(self._lease_s / 4)
             extended = self._extend_due()
             if extended:
-                # An error is met by whoever iterates, too; a lease that is not extended is due again.
+                # A failed extension is retried in the next round. Iteration reports outages.
                 await asyncio.wait(extended)
 
     def _extend_due(self) -> "list[asyncio.Future[Effect]]":
-        """A function of its own: no name here may hold a lease while ``_keep`` sleeps."""
+        """Extend due leases. Separate from the loop, whose locals would keep leases referenced."""
         now_s = asyncio.get_running_loop().time()
         kept = [lease for lease in self._leases.values() if lease.is_kept(now_s)]
         if not any(lease.until_s - now_s < self._lease_s * 0.75 for lease in kept):
             return []
-        # Those that were extended together differ by moments, and are so again.
+        # Include leases that are nearly due, so that they stay in one request.
         return [
             lease.extend(self._lease_s)
             for lease in kept
             if lease.until_s - now_s < self._lease_s * 0.9
         ]
 
-    async def _give_back(self, leases: Sequence[Lease], **said: object) -> None:
-        """Has them given to others, and waits for everything that was said."""
+    async def _release(self, leases: Sequence[Lease], **fields: object) -> None:
+        """Nack ``leases`` and wait for all pending acknowledgements."""
         for lease in leases:
-            # One that no node takes back comes again when its time is over: no error to tell.
-            lease.settle("nack", **said).add_done_callback(asyncio.Future.exception)
-        await self._verdicts.flush(bounds.DRAIN_S_MAX)
+            # Ignore a failed nack: the message is redelivered when its lease expires.
+            lease.settle("nack", **fields).add_done_callback(asyncio.Future.exception)
+        await self._acks.flush(bounds.DRAIN_S_MAX)

@@ -1,8 +1,4 @@
-"""Administration of subscriptions.
-
-In: names and settings. Out: what the node holds. Every call may be repeated without harm and is
-retried as publishes are.
-"""
+"""Subscription administration. Every request is idempotent and retried on failure."""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Literal, TypedDict, Unpack
@@ -16,17 +12,24 @@ from sprawl.errors import BadAnswer, NotFound
 
 
 class SubscriptionOptions(TypedDict, total=False):
-    """What a subscription may be told beside its topics; what is left out is the node's choice.
+    """Optional subscription settings. Omitted ones use the server's defaults.
 
-    ``from_``: where it begins in topics that exist, as in ``Client.read``. ``ack``: who settles a
-    message: its consumer (``explicit``), or the node once it is sent (``auto``) or before (``none``).
-    ``retry``: seconds after the first, second, … nack. ``max_attempts``: then a message is a dead
-    letter, in the topic ``dead_letter``. ``order``: messages of a ``key`` come one after another.
-    ``idle_expiry_s``: without a consumer for so long it is deleted. ``headers``: only messages that
-    have these. ``push``: the endpoint that they are pushed to (``url``, ``secret_ref``, ``headers``).
-    ``on_full``: at ``max_in_flight`` nothing more is given (``block``), or new messages
-    take the place of the oldest, or consumers that stall are disconnected. ``hold_retention``: the
-    retention of its topics takes nothing that is not settled.
+    Attributes:
+        from_: Starting position in existing topics, as in ``Client.read``.
+        ack: ``explicit`` if the consumer settles messages. With ``auto`` the node settles them
+            after sending, and with ``none`` before.
+        lease_s: Time before an unsettled message is redelivered.
+        max_in_flight: Maximum number of leased messages.
+        retry: Redelivery delays in seconds after the first, second and later nacks.
+        max_attempts: Attempts before a message is dead-lettered.
+        dead_letter: Dead-letter topic.
+        order: ``key`` delivers the messages of each key one at a time.
+        idle_expiry_s: Delete the subscription after this long without a consumer.
+        headers: Deliver only messages with these headers.
+        push: Webhook settings: ``url``, ``secret_ref`` and ``headers``.
+        on_full: At ``max_in_flight``, pause delivery (``block``), drop the oldest messages
+            (``drop_oldest``) or ``disconnect`` stalled consumers.
+        hold_retention: Prevent topic retention from removing unsettled messages.
     """
 
     from_: str
@@ -45,7 +48,7 @@ class SubscriptionOptions(TypedDict, total=False):
 
 
 class SubscriptionConfig(msgspec.Struct, frozen=True, rename={"from_": "from"}):
-    """A subscription as it was made."""
+    """A subscription's effective settings. See ``SubscriptionOptions``."""
 
     topics: list[str]
     from_: str
@@ -64,7 +67,7 @@ class SubscriptionConfig(msgspec.Struct, frozen=True, rename={"from_": "from"}):
 
 
 class SubscriptionPartition(msgspec.Struct, frozen=True):
-    """How far a subscription has come in a partition: everything before ``cursor`` is settled."""
+    """A subscription's progress in one partition. All offsets below ``cursor`` are settled."""
 
     topic_id: str
     partition: int
@@ -80,12 +83,18 @@ class SubscriptionPartition(msgspec.Struct, frozen=True):
 
 
 class SubscriptionDetails(msgspec.Struct, frozen=True):
-    """A subscription with its configuration, and how far it has come.
+    """A subscription's configuration, progress and counters.
 
-    ``backlog``: messages that are not settled. ``time_to_loss_s``: until the first of them goes, by its
-    lifetime, retention or the bound of memory, if nothing is settled; None: that is not foreseen. ``lost``: messages that retention or damage took before they were settled;
-    ``blocked``, ``dropped``, ``disconnected``: what ``on_full`` has done, in pulls, messages and consumers. ``estimated`` names
-    figures that are estimates. ``partitions`` are all of them, or as many as are shown of those with a backlog.
+    Attributes:
+        backlog: Number of unsettled messages.
+        time_to_loss_s: Time until a TTL, retention or the memory limit removes an unsettled
+            message, or None if no loss is expected.
+        lost: Unsettled messages removed by retention or corruption.
+        blocked: Pulls blocked by ``on_full``.
+        dropped: Messages dropped by ``on_full``.
+        disconnected: Consumers disconnected by ``on_full``.
+        estimated: Names of the fields whose values are estimates.
+        partitions: Progress per partition. A large subscription lists only some with a backlog.
     """
 
     name: str
@@ -113,7 +122,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):
-    """A subscription as a list shows it."""
+    """An entry in the subscription list."""
 
     name: str
 
@@ -128,7 +137,7 @@ _PAGE = msgspec.json.Decoder(_Page)
 
 
 class Subscriptions:
-    """The subscriptions of a cluster; made by ``Client.subscriptions``."""
+    """Subscription administration, returned by ``Client.subscriptions``."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -141,9 +150,19 @@ class Subscriptions:
         replace: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> SubscriptionDetails:
-        """Creates the subscription; the same again is the same.
+        """Create a subscription, or confirm that an identical one exists.
 
-        Raises Conflict when there is another of this name, unless it is to ``replace`` its settings.
+        Args:
+            name: Subscription name.
+            topics: Topic names or patterns.
+            replace: Overwrite the settings of an existing subscription.
+            **options: See ``SubscriptionOptions``.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            Conflict: It exists with different settings and ``replace`` is false.
         """
         members: dict[str, object] = {"topics": topics, **options}
         if "from_" in members:
@@ -153,14 +172,31 @@ class Subscriptions:
         headers = (("Content-Type", "application/json"),)
         body = msgspec.json.encode(members)
         target = f"{path_of(name)}?replace=true" if replace else path_of(name)
-        return _details(await self._call(Request("PUT", target, headers, body)))
+        return _decode_details(await self._call(Request("PUT", target, headers, body)))
 
     async def get(self, name: str) -> SubscriptionDetails:
-        """The subscription. Raises NotFound."""
-        return _details(await self._call(Request("GET", path_of(name))))
+        """Describe a subscription.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        return _decode_details(await self._call(Request("GET", path_of(name))))
 
     async def list(self, prefix: str = "") -> AsyncIterator[SubscriptionSummary]:
-        """Every subscription whose name begins with ``prefix``, by name, page by page."""
+        """List subscriptions, fetching pages as needed.
+
+        Args:
+            prefix: Include only names that start with this.
+
+        Yields:
+            Subscriptions in name order.
+        """
         token = ""
         while True:
             query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
@@ -169,7 +205,7 @@ class Subscriptions:
             try:
                 page = _PAGE.decode(response.body)
             except msgspec.DecodeError as error:
-                raise BadAnswer(f"list of subscriptions not understood: {error}") from error
+                raise BadAnswer(f"invalid subscription list response: {error}") from error
             for subscription in page.subscriptions:
                 yield subscription
             if not page.next_page_token:
@@ -177,20 +213,36 @@ class Subscriptions:
             token = page.next_page_token
 
     async def delete(self, name: str) -> None:
-        """Deletes the subscription, not its topics. Raises NotFound."""
+        """Delete a subscription. Its topics are not affected.
+
+        Args:
+            name: Subscription name.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
         try:
             await self._call(Request("DELETE", path_of(name)))
         except NotFound as error:
-            # Else an earlier try did it, and its answer was lost.
+            # With an unknown outcome, an earlier attempt deleted it and the response was lost.
             if error.outcome == "none":
                 raise
 
     async def seek(
         self, name: str, from_: str | Mapping[tuple[str, int], int]
     ) -> SubscriptionDetails:
-        """Goes on from elsewhere: as ``from_`` of a read, or from the offset of each (topic, partition).
+        """Move a subscription's position, revoking leases in the affected partitions.
 
-        What is in flight there is given up; partitions that are not named, also by a cursor, go on as they are.
+        Args:
+            name: Subscription name.
+            from_: A position as in ``Client.read``, or offsets by (topic, partition). Offsets and
+                cursors move only the partitions that they name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
         """
         headers = (("Content-Type", "application/json"),)
         members: dict[str, object] = {"from": from_}
@@ -200,27 +252,49 @@ class Subscriptions:
                 "offsets": [{"topic": t, "partition": p, "offset": o} for (t, p), o in places]
             }
         body = msgspec.json.encode(members)
-        return _details(await self._call(Request("POST", f"{path_of(name)}:seek", headers, body)))
+        return _decode_details(
+            await self._call(Request("POST", f"{path_of(name)}:seek", headers, body))
+        )
 
     async def pause(self, name: str) -> SubscriptionDetails:
-        """Gives nothing until it is resumed."""
-        return _details(await self._call(Request("POST", f"{path_of(name)}:pause")))
+        """Suspend delivery until ``resume`` is called.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        return _decode_details(await self._call(Request("POST", f"{path_of(name)}:pause")))
 
     async def resume(self, name: str) -> SubscriptionDetails:
-        """Gives messages again."""
-        return _details(await self._call(Request("POST", f"{path_of(name)}:resume")))
+        """Resume delivery.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        return _decode_details(await self._call(Request("POST", f"{path_of(name)}:resume")))
 
     async def _call(self, request: Request) -> Response:
         return await self._caller.call_alone(request)
 
 
 def path_of(name: str) -> str:
-    """The path of a subscription, to which its verbs are added."""
+    """Return the URL path of a subscription."""
     return f"/v1/subscriptions/{quote(name, safe='')}"
 
 
-def _details(response: Response) -> SubscriptionDetails:
+def _decode_details(response: Response) -> SubscriptionDetails:
     try:
         return _DETAILS.decode(response.body)
     except msgspec.DecodeError as error:
-        raise BadAnswer(f"details of a subscription not understood: {error}") from error
+        raise BadAnswer(f"invalid subscription response: {error}") from error

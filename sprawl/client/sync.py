@@ -1,11 +1,7 @@
-"""The client without a loop: the same names, for threads.
+"""The blocking client, with the same API as ``sprawl.client``.
 
-In: calls from any thread. Out: the same results. The asyncio client runs on a private loop in one
-daemon thread per ``Client``; every call waits for its coroutine there. Invariant: nothing of the
-asyncio objects is touched from another thread, but through the loop.
-
-``publish_nowait`` keeps messages in a list and wakes the loop once per list, so that its cost per
-message stays near that of the asyncio producer.
+Each ``Client`` runs an asyncio client on a private event loop in a daemon thread. Calls from any
+thread are submitted to that loop and wait for the result.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -46,7 +42,19 @@ __all__ = [
 
 
 class Client:
-    """As ``sprawl.client.Client``; use ``with``. May be shared by threads."""
+    """A blocking, thread-safe client for one Sprawl node or cluster.
+
+    Use it in a ``with`` block, or call ``close``. It remains usable after a fork.
+
+    Args:
+        urls: One URL, a comma-separated list or an iterable. Later URLs are used for failover.
+        timeout_s: Deadline of a call, including retries.
+        tries_max: Maximum attempts per call. Each attempt may try every URL.
+        answer_timeout_s: Time to wait for a single response.
+
+    Raises:
+        InvalidRequest: A URL is invalid.
+    """
 
     def __init__(
         self,
@@ -93,7 +101,30 @@ class Client:
         partition: int | None = None,
         if_match: int | None = None,
     ) -> Receipt:
-        """Publishes one message and returns once its durability is reached. Raises SprawlError."""
+        """Publish one message and wait for its acknowledgement.
+
+        Args:
+            topic: Topic name.
+            data: Payload. Text is encoded as UTF-8.
+            key: Partitioning key. Messages with the same key keep their order.
+            headers: Application headers.
+            content_type: Media type of the payload.
+            ttl_s: Time to live. None or 0 uses the topic's default.
+            durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
+            idempotency_key: Deduplicates the message within the topic's deduplication window.
+                Generated if omitted, so that retries are safe.
+            partition: Target partition, overriding the key.
+            if_match: Append only if this is the partition's last offset.
+
+        Returns:
+            The message's position and the durability it reached.
+
+        Raises:
+            TypeError: The payload, the key or a header is neither bytes nor text.
+            TooLarge: The message exceeds a size limit.
+            PreconditionFailed: ``if_match`` did not match.
+            SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
+        """
         return self._loop.call(
             self._client.publish(
                 topic,
@@ -116,7 +147,23 @@ class Client:
         *,
         durability: str | None = None,
     ) -> list[Receipt]:
-        """Publishes messages together; their receipts in order. Raises SprawlError."""
+        """Publish several messages and wait for all of their results.
+
+        Order is preserved within each partition. The batch is not atomic.
+
+        Args:
+            topic: Topic name.
+            messages: Payloads, or ``Outgoing`` objects for messages with metadata.
+            durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
+
+        Returns:
+            One receipt per message, in order.
+
+        Raises:
+            TypeError: ``messages`` is a single message or contains a wrong type. Nothing is sent.
+            SprawlError: The first failure. Its ``members["results"]`` lists each message's receipt
+                or error.
+        """
         return self._loop.call(self._client.publish_batch(topic, messages, durability=durability))
 
     def producer(
@@ -129,9 +176,24 @@ class Client:
         durability: str | None = None,
         compression: str = "none",
     ) -> "Producer":
-        """A batching producer; with ``on_full="block"`` its calls wait for room."""
+        """Create a batching producer.
 
-        async def made() -> AsyncProducer:
+        Args:
+            linger_ms: Time that a batch waits for more messages.
+            max_batch_bytes: Size at which a batch is sent immediately.
+            max_in_flight: Maximum number of pending messages.
+            on_full: Whether to ``block``, ``raise`` or ``drop`` at ``max_in_flight``.
+            durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
+            compression: ``none``, ``gzip``, ``snappy``, ``lz4`` or ``zstd``.
+
+        Returns:
+            A producer, to be used as a context manager.
+
+        Raises:
+            InvalidRequest: An option is invalid.
+        """
+
+        async def create() -> AsyncProducer:
             return self._client.producer(
                 linger_ms=linger_ms,
                 max_batch_bytes=max_batch_bytes,
@@ -141,7 +203,7 @@ class Client:
                 compression=compression,
             )
 
-        return Producer(self._loop, self._loop.call(made()), max_in_flight, on_full)
+        return Producer(self._loop, self._loop.call(create()), max_in_flight, on_full)
 
     def read(
         self,
@@ -155,9 +217,25 @@ class Client:
         headers: Mapping[str, str] | None = None,
         on_gap: OnGap = "raise",
     ) -> "Reader":
-        """Messages of a topic or pattern, ``for message in c.read(topic)``."""
+        """Create a reader for a topic or pattern.
 
-        async def made() -> AsyncReader:
+        Args:
+            topic: Topic name, or a pattern such as ``orders.*`` or ``orders.>``.
+            from_: ``earliest``, ``latest``, ``offset:N``, ``time:RFC3339``, ``-10m`` or
+                ``cursor:C``.
+            partition: Read only this partition.
+            follow: Wait for new messages instead of stopping at the current end.
+            limit: Stop after this many messages.
+            key: Return only messages with this key.
+            headers: Return only messages with all of these headers.
+            on_gap: Whether to ``raise`` or ``skip`` when messages have expired, were lost, or were
+                deleted with their topic.
+
+        Returns:
+            An iterator over the messages. It sends no request until it is used.
+        """
+
+        async def create() -> AsyncReader:
             return self._client.read(
                 topic,
                 from_=from_,
@@ -169,7 +247,7 @@ class Client:
                 on_gap=on_gap,
             )
 
-        return Reader(self._loop, self._loop.call(made()))
+        return Reader(self._loop, self._loop.call(create()))
 
     def subscription(
         self,
@@ -179,31 +257,70 @@ class Client:
         prefetch: int = bounds.PREFETCH,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
-        """A consumer of a work queue: ``with c.subscription(name) as s: for m in s:``."""
+        """Create a consumer for a subscription (a work queue).
 
-        async def made() -> AsyncSubscription:
+        Args:
+            name: Subscription name.
+            topics: Topics or patterns with which to create the subscription. If omitted, the
+                subscription must exist.
+            prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
+            **options: Settings for a new subscription. See ``SubscriptionOptions``.
+
+        Returns:
+            A consumer, to be opened as a context manager and then iterated.
+
+        Raises:
+            InvalidRequest: ``prefetch`` is out of range, or options are given without ``topics``.
+        """
+
+        async def create() -> AsyncSubscription:
             return self._client.subscription(name, topics=topics, prefetch=prefetch, **options)
 
-        return Subscription(self._loop, self._loop.call(made()))
+        return Subscription(self._loop, self._loop.call(create()))
 
     def subscriptions(self) -> Subscriptions:
-        """Administration of subscriptions."""
+        """Return the subscription administration API."""
         return Subscriptions(self._loop, self._client.subscriptions())
 
     def topics(self) -> "Topics":
-        """Administration of topics."""
+        """Return the topic administration API."""
         return Topics(self._loop, self._client.topics())
 
     def get(self, path: str) -> object:
-        """The decoded JSON of any ``GET`` route of a node."""
+        """Send a ``GET`` request to any JSON route.
+
+        Args:
+            path: Encoded path and query, such as ``/v1/node``.
+
+        Returns:
+            The decoded response.
+
+        Raises:
+            SprawlError: The request failed or the response is not JSON.
+        """
         return self._loop.call(self._client.get(path))
 
     def post(self, path: str, body: object = None) -> object:
-        """As ``get``, for a ``POST`` of JSON, or of no body, that may be repeated without harm."""
+        """Send a ``POST`` request to a JSON route that is safe to retry.
+
+        Args:
+            path: Encoded path and query.
+            body: Value to send as JSON, or None for an empty body.
+
+        Returns:
+            The decoded response.
+
+        Raises:
+            SprawlError: The request failed or the response is not JSON.
+        """
         return self._loop.call(self._client.post(path, body))
 
     def close(self) -> None:
-        """Ends producers, readers, subscriptions, connections and the private thread."""
+        """Close the client with its producers, readers, subscriptions and connections.
+
+        Producers are flushed for up to 10 seconds. Messages still pending after that fail with
+        ``Closed``, and a warning is logged.
+        """
         try:
             self._loop.call(self._client.close())
         except Closed:
@@ -212,7 +329,7 @@ class Client:
 
 
 class Reader:
-    """As ``sprawl.client.Reader``: ``for message in reader``."""
+    """A blocking iterator over a topic or pattern. See ``sprawl.client.Reader``."""
 
     def __init__(self, loop: BackgroundLoop, reader: AsyncReader) -> None:
         self._loop = loop
@@ -220,12 +337,15 @@ class Reader:
 
     @property
     def cursor(self) -> str:
-        """Where to go on after the last message handed out; empty before the first."""
+        """The position after the last message returned, or empty before the first page.
+
+        To resume on any node, pass ``from_=f"cursor:{cursor}"`` to ``Client.read``.
+        """
         return self._reader.cursor
 
     @property
     def gaps_count(self) -> int:
-        """Gaps passed over."""
+        """Number of gaps skipped."""
         return self._reader.gaps_count
 
     def __iter__(self) -> Iterator[Message]:
@@ -239,45 +359,105 @@ class Reader:
         return message
 
     def pages(self) -> Iterator[list[Message]]:
-        """The same messages a list at a time."""
+        """Iterate a page at a time, which has less overhead per message.
+
+        Yields:
+            Non-empty lists of messages.
+        """
         for first in self:
             yield [first, *iter(self._reader.taken, None)]
 
     def start(self) -> None:
-        """Finds the place to begin: nothing published after return is missed."""
+        """Resolve the starting position now, so that no later publish is missed.
+
+        Otherwise the first iteration does this.
+
+        Raises:
+            NotFound: The topic does not exist.
+            SprawlError: The first request failed.
+        """
         self._loop.call(self._reader.start())
 
     def close(self) -> None:
-        """Ends the reading."""
+        """Stop reading. Threads that are waiting for a message end their iteration."""
         with suppress(Closed):
             self._loop.call(self._reader.aclose())
 
 
 class Topics:
-    """As ``sprawl.client.Topics``."""
+    """Topic administration, returned by ``Client.topics``."""
 
     def __init__(self, loop: BackgroundLoop, topics: AsyncTopics) -> None:
         self._loop = loop
         self._topics = topics
 
     def put(self, name: str, **config: Any) -> TopicDetails:
-        """Creates the topic or changes what is given; members as in ``sprawl.client.Topics.put``."""
+        """Create a topic, or update the given settings of an existing one.
+
+        Args:
+            name: Topic name.
+            **config: Settings, as in ``sprawl.client.topics.Topics.put``.
+
+        Returns:
+            The topic's name, configuration and partitions.
+
+        Raises:
+            Conflict: A setting cannot be changed to the given value.
+        """
         return self._loop.call(self._topics.put(name, **config))
 
     def get(self, name: str) -> TopicDetails:
-        """The topic. Raises NotFound."""
+        """Describe a topic.
+
+        Args:
+            name: Topic name.
+
+        Returns:
+            The topic's name, configuration and partitions.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
         return self._loop.call(self._topics.get(name))
 
     def list(self, prefix: str = "", *, deleted: bool = False) -> Iterator[TopicSummary]:
-        """Every topic whose name begins with ``prefix``."""
+        """List topics, fetching pages as needed.
+
+        Args:
+            prefix: Include only names that start with this.
+            deleted: List recoverable deleted topics instead of live ones.
+
+        Yields:
+            Topics in a stable order.
+        """
         return self._loop.each(self._topics.list(prefix, deleted=deleted))
 
     def delete(self, name: str) -> None:
-        """Deletes the topic. Raises NotFound."""
+        """Delete a topic. ``undelete`` can restore it for a limited time.
+
+        Args:
+            name: Topic name.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
         self._loop.call(self._topics.delete(name))
 
     def undelete(
         self, name: str, *, topic_id: str | None = None, rename: bool = False
     ) -> TopicDetails:
-        """Brings a deleted topic back. Raises NotFound."""
+        """Restore a deleted topic.
+
+        Args:
+            name: Topic name.
+            topic_id: Selects one of several deleted topics with this name.
+            rename: Restore under a new name if the original one is in use.
+
+        Returns:
+            The topic's name, configuration and partitions.
+
+        Raises:
+            NotFound: No such topic is recoverable.
+            Conflict: The name is in use and ``rename`` is false.
+        """
         return self._loop.call(self._topics.undelete(name, topic_id=topic_id, rename=rename))

@@ -25,7 +25,7 @@ from sprawl.errors import Closed, QueueFull, SprawlError
 
 
 class Delivery:
-    """The future of one published message: ``result()`` waits for its receipt."""
+    """The pending result of one published message."""
 
     __slots__ = ("_future",)
 
@@ -33,22 +33,43 @@ class Delivery:
         self._future: concurrent.futures.Future[Receipt] = concurrent.futures.Future()
 
     def done(self) -> bool:
-        """Whether the node has answered, or the message has failed."""
+        """Return whether the message has been acknowledged or has failed."""
         return self._future.done()
 
     def result(self, timeout_s: float | None = None) -> Receipt:
-        """The receipt. Raises the message's SprawlError, or TimeoutError."""
+        """Wait for the acknowledgement.
+
+        Args:
+            timeout_s: Time to wait, or None for no limit.
+
+        Returns:
+            The message's receipt.
+
+        Raises:
+            SprawlError: The message failed.
+            TimeoutError: The message is still pending.
+        """
         if (error := self._future.exception(timeout_s)) is not None:
             # Messages that failed together share the error, and each raise adds to its traceback.
             raise error.with_traceback(None)
         return self._future.result()
 
     def exception(self, timeout_s: float | None = None) -> BaseException | None:
-        """The error of a message that failed. Raises TimeoutError."""
+        """Wait for the result without raising the message's error.
+
+        Args:
+            timeout_s: Time to wait, or None for no limit.
+
+        Returns:
+            The error, or None if the message was acknowledged.
+
+        Raises:
+            TimeoutError: The message is still pending.
+        """
         return self._future.exception(timeout_s)
 
     def settle(self, done: AsyncDelivery) -> None:
-        """Takes over the outcome."""
+        """Copy the result of a completed asyncio delivery."""
         error = done.exception()
         if error is not None:
             self._future.set_exception(error)
@@ -56,15 +77,15 @@ class Delivery:
             self._future.set_result(done.result())
 
     def refuse(self, error: Exception) -> None:
-        """Fails without having been sent."""
+        """Fail a message that was never sent."""
         self._future.set_exception(error)
 
 
-_Call = tuple[str, bytes, dict[str, Any], Delivery]
+_Buffered = tuple[str, bytes, dict[str, Any], Delivery]
 
 
 class Producer:
-    """As ``sprawl.client.Producer``, for threads; use ``with``."""
+    """The blocking, thread-safe form of ``sprawl.client.Producer``. Use it in a ``with`` block."""
 
     def __init__(
         self, loop: BackgroundLoop, producer: AsyncProducer, in_flight_max: int, on_full: OnFull
@@ -82,7 +103,7 @@ class Producer:
         """Start empty. After a fork, the parent sends the messages that it buffered."""
         self._first_error: SprawlError | None = None
         self._in_flight_count = 0
-        self._calls: list[_Call] = []
+        self._buffer: list[_Buffered] = []
         self._lock = threading.Condition()
 
     def __enter__(self) -> Self:
@@ -111,9 +132,26 @@ class Producer:
         ttl_s: int | None = None,
         idempotency_key: str | None = None,
     ) -> Delivery:
-        """Takes one message; waits only at ``max_in_flight`` with ``on_full="block"``.
+        """Buffer one message. Blocks only at ``max_in_flight`` with ``on_full="block"``.
 
-        A message that can never be stored fails its delivery. Raises QueueFull with ``"raise"``.
+        Args:
+            topic: Topic name.
+            data: Payload. Text is encoded as UTF-8.
+            key: Partitioning key. Messages with the same key keep their order.
+            headers: Application headers.
+            content_type: Media type of the payload.
+            ttl_s: Time to live. None or 0 uses the topic's default.
+            idempotency_key: Deduplicates the message within the topic's deduplication window.
+
+        Returns:
+            A delivery whose ``result`` method waits for the receipt.
+
+        Raises:
+            TypeError: The payload, the key or a header is neither bytes nor text.
+            TooLarge: The payload, the key or the headers exceed the limit for all topics.
+            InvalidRequest: An argument is invalid.
+            QueueFull: ``max_in_flight`` is reached and ``on_full`` is ``"raise"``.
+            Closed: The producer or its client is closed.
         """
         if type(topic) is not str:
             raise TypeError(f"topic must be str, not {type(topic).__name__}")
@@ -134,24 +172,30 @@ class Producer:
             }
         delivery = Delivery()
         with self._lock:
-            if self._in_flight_count >= self._in_flight_max and not self._has_room(delivery):
+            if self._in_flight_count >= self._in_flight_max and not self._wait_for_capacity(
+                delivery
+            ):
                 return delivery
             if self._is_closed or self._loop.is_stopped:
                 raise Closed("the producer is closed")
-            if not self._calls:
-                self._loop.soon(self._take)
+            if not self._buffer:
+                self._loop.soon(self._submit_buffered)
                 UNFLUSHED.add(self)
             self._in_flight_count += 1
-            self._calls.append((topic, data, extra, delivery))
+            self._buffer.append((topic, data, extra, delivery))
         return delivery
 
     publish = publish_nowait
 
     def flush(self) -> None:
-        """Waits until every message has its answer. Raises the first error since the last flush."""
+        """Wait until every message published before this call is acknowledged or has failed.
+
+        Raises:
+            SprawlError: The first failure since the last flush. Each delivery has its own result.
+        """
 
         async def flushed() -> None:
-            self._take()
+            self._submit_buffered()
             await self._producer.flush()
             error, self._first_error = self._first_error, None
             if error is not None:
@@ -160,10 +204,10 @@ class Producer:
         self._loop.call(flushed())
 
     def close(self) -> None:
-        """Gives up what is unanswered. Call ``flush`` first to keep it."""
+        """Close without flushing. Pending messages fail with ``Closed`` and a warning is logged."""
 
         async def closed() -> None:
-            self._take()
+            self._submit_buffered()
             await self._producer.close()
 
         with self._lock:
@@ -176,9 +220,9 @@ class Producer:
         with suppress(Closed):
             self._loop.call(self._producer.release_loop(timeout_s))
 
-    def _has_room(self, delivery: Delivery) -> bool:
-        """Acts by ``on_full``; whether the message may be taken. Called with the lock held."""
-        error = QueueFull(f"{self._in_flight_max} messages are unanswered (max_in_flight)")
+    def _wait_for_capacity(self, delivery: Delivery) -> bool:
+        """Apply ``on_full`` and return whether to accept the message. The lock must be held."""
+        error = QueueFull(f"producer queue is full (max_in_flight={self._in_flight_max})")
         if self._on_full == "raise":
             raise error
         if self._on_full == "drop":
@@ -190,25 +234,25 @@ class Producer:
             self._lock.wait()
         return True
 
-    def _take(self) -> None:
-        """In the loop's thread: hands what was collected to the asyncio producer."""
+    def _submit_buffered(self) -> None:
+        """Pass buffered messages to the asyncio producer. Runs on the loop's thread."""
         with self._lock:
-            calls, self._calls = self._calls, []
-        for topic, data, extra, delivery in calls:
+            buffered, self._buffer = self._buffer, []
+        for topic, data, extra, delivery in buffered:
             try:
                 inner = self._producer.publish_nowait(topic, data, **extra)
             except SprawlError as error:
                 self._first_error = self._first_error or error
                 delivery.refuse(error)
-                self._left(1)
+                self._release_capacity(1)
             else:
-                inner.add_done_callback(partial(self._done, delivery))
+                inner.add_done_callback(partial(self._on_done, delivery))
 
-    def _done(self, delivery: Delivery, done: AsyncDelivery) -> None:
+    def _on_done(self, delivery: Delivery, done: AsyncDelivery) -> None:
         delivery.settle(done)
-        self._left(1)
+        self._release_capacity(1)
 
-    def _left(self, count: int) -> None:
+    def _release_capacity(self, count: int) -> None:
         with self._lock:
             self._in_flight_count -= count
             if not self._in_flight_count:

@@ -1,7 +1,6 @@
-"""Subscriptions for threads; the front is ``sprawl.client.sync``.
+"""Blocking subscriptions, exported by ``sprawl.client.sync``.
 
-In: calls from any thread. Out: the same results. Invariant: leases are extended by the private loop,
-so a handler may block its thread for as long as it needs.
+The background loop extends leases, so a handler may block its own thread.
 """
 
 import asyncio
@@ -25,35 +24,66 @@ from sprawl.client.subscriptions import Subscriptions as AsyncSubscriptions
 
 
 class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
-    """As ``sprawl.client.LeasedMessage``: ``with message:``, or a verdict, which waits for its answer."""
+    """The blocking form of ``sprawl.client.LeasedMessage``.
+
+    Used in a ``with`` block, it is acked on success and nacked on an exception. Each method waits
+    for the response and raises ``SprawlError`` if the request fails.
+    """
 
     attempt: int
     leased: AsyncLeasedMessage
     loop: BackgroundLoop
 
     def ack(self) -> Effect:
-        """It is done; whether that had an effect (None: nobody knows). Raises SprawlError."""
-        return self._said(self.leased.ack)
+        """Acknowledge the message as processed.
+
+        Returns:
+            Whether the request took effect, or None if that is unknown.
+        """
+        return self._call(self.leased.ack)
 
     def nack(
         self, delay_s: float | None = None, *, reason: str = "", untried: bool = False
     ) -> Effect:
-        """It is to be given again, as ``sprawl.client.LeasedMessage.nack`` says."""
-        return self._said(partial(self.leased.nack, delay_s, reason=reason, untried=untried))
+        """Release the message for redelivery.
+
+        Args:
+            delay_s: Delay before redelivery. None uses the subscription's ``retry`` schedule.
+            reason: Recorded if the message is dead-lettered. Truncated to 1,024 characters.
+            untried: Redeliver immediately without counting this attempt.
+
+        Returns:
+            Whether the request took effect, or None if that is unknown.
+        """
+        return self._call(partial(self.leased.nack, delay_s, reason=reason, untried=untried))
 
     def term(self, reason: str = "") -> Effect:
-        """Nobody can handle it: it becomes a dead letter, which tells the ``reason``."""
-        return self._said(partial(self.leased.term, reason))
+        """Move the message to the dead-letter topic without further attempts.
+
+        Args:
+            reason: Recorded in the dead letter. Truncated to 1,024 characters.
+
+        Returns:
+            Whether the request took effect, or None if that is unknown.
+        """
+        return self._call(partial(self.leased.term, reason))
 
     def extend(self, lease_s: float) -> Effect:
-        """Keeps it for ``lease_s`` from now at least."""
-        return self._said(partial(self.leased.extend, lease_s))
+        """Extend the lease explicitly. The client also extends it while its event loop runs.
 
-    def _said(self, verdict: "Callable[[], asyncio.Future[Effect]]") -> Effect:
-        async def said() -> Effect:
-            return await verdict()
+        Args:
+            lease_s: Lease duration, counted from now.
 
-        return self.loop.call(said())
+        Returns:
+            Whether this consumer still holds the lease.
+        """
+        return self._call(partial(self.leased.extend, lease_s))
+
+    def _call(self, operation: "Callable[[], asyncio.Future[Effect]]") -> Effect:
+        async def run() -> Effect:
+            return await operation()
+
+        return self.loop.call(run())
 
     def __enter__(self) -> Self:
         return self
@@ -68,7 +98,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
 
 class Subscription:
-    """As ``sprawl.client.Subscription``: ``for message in subscription``, in any number of threads."""
+    """The blocking form of ``sprawl.client.Subscription``. Several threads may iterate at once."""
 
     def __init__(self, loop: BackgroundLoop, subscription: AsyncSubscription) -> None:
         self.name = subscription.name
@@ -94,35 +124,50 @@ class Subscription:
         message = self._loop.next(self._subscription)
         if message is None:
             raise StopIteration
-        return self._for_threads(message)
+        return self._wrap(message)
 
     @property
     def gaps_count(self) -> int:
-        """Places where messages were gone before anybody settled them."""
+        """Number of offset ranges that were removed before they were settled."""
         return self._subscription.gaps_count
 
     def fetch(self, count: int, wait_s: float = bounds.FOLLOW_WAIT_S) -> list[LeasedMessage]:
-        """Up to ``count`` messages that are there, or come first within ``wait_s``; may be none."""
+        """Pull messages without prefetching.
+
+        Args:
+            count: Maximum number of messages.
+            wait_s: Time to wait for the first message.
+
+        Returns:
+            The leased messages, or an empty list if none arrived in time.
+
+        Raises:
+            Closed: The subscription is not open.
+            NotFound: The subscription was deleted.
+        """
         return [
-            self._for_threads(message)
+            self._wrap(message)
             for message in self._loop.call(self._subscription.fetch(count, wait_s))
         ]
 
     def drain(self) -> None:
-        """Takes no more: iteration ends in every thread, what nobody has begun is given back."""
+        """End iteration and release prefetched messages without counting an attempt.
+
+        Waits up to five seconds for pending acknowledgements. Running handlers keep their messages.
+        """
         self._loop.call(self._subscription.drain())
 
     def close(self) -> None:
-        """Ends it as leaving the block does."""
+        """Stop consuming and release all unsettled messages."""
         self._loop.call(self._subscription.close())
 
-    def _for_threads(self, message: AsyncLeasedMessage) -> LeasedMessage:
+    def _wrap(self, message: AsyncLeasedMessage) -> LeasedMessage:
         members = {name: getattr(message, name) for name in Message.__struct_fields__}
         return LeasedMessage(**members, attempt=message.attempt, leased=message, loop=self._loop)
 
 
 class Subscriptions:
-    """As ``sprawl.client.subscriptions.Subscriptions``."""
+    """Subscription administration, returned by ``Client.subscriptions``."""
 
     def __init__(self, loop: BackgroundLoop, subscriptions: AsyncSubscriptions) -> None:
         self._loop = loop
@@ -136,30 +181,99 @@ class Subscriptions:
         replace: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> SubscriptionDetails:
-        """Creates the subscription, or changes it with ``replace``. Raises Conflict without."""
+        """Create a subscription, or confirm that an identical one exists.
+
+        Args:
+            name: Subscription name.
+            topics: Topic names or patterns.
+            replace: Overwrite the settings of an existing subscription.
+            **options: See ``SubscriptionOptions``.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            Conflict: It exists with different settings and ``replace`` is false.
+        """
         put = self._subscriptions.put(name, topics=topics, replace=replace, **options)
         return self._loop.call(put)
 
     def get(self, name: str) -> SubscriptionDetails:
-        """The subscription. Raises NotFound."""
+        """Describe a subscription.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
         return self._loop.call(self._subscriptions.get(name))
 
     def list(self, prefix: str = "") -> Iterator[SubscriptionSummary]:
-        """Every subscription whose name begins with ``prefix``."""
+        """List subscriptions, fetching pages as needed.
+
+        Args:
+            prefix: Include only names that start with this.
+
+        Yields:
+            Subscriptions in name order.
+        """
         return self._loop.each(self._subscriptions.list(prefix))
 
     def delete(self, name: str) -> None:
-        """Deletes the subscription, not its topics. Raises NotFound."""
+        """Delete a subscription. Its topics are not affected.
+
+        Args:
+            name: Subscription name.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
         self._loop.call(self._subscriptions.delete(name))
 
     def seek(self, name: str, from_: str | Mapping[tuple[str, int], int]) -> SubscriptionDetails:
-        """Goes on from elsewhere: as ``from_`` of a read, or from the offset of each (topic, partition)."""
+        """Move a subscription's position, revoking leases in the affected partitions.
+
+        Args:
+            name: Subscription name.
+            from_: A position as in ``Client.read``, or offsets by (topic, partition). Offsets and
+                cursors move only the partitions that they name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
         return self._loop.call(self._subscriptions.seek(name, from_))
 
     def pause(self, name: str) -> SubscriptionDetails:
-        """Gives nothing until it is resumed."""
+        """Suspend delivery until ``resume`` is called.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
         return self._loop.call(self._subscriptions.pause(name))
 
     def resume(self, name: str) -> SubscriptionDetails:
-        """Gives messages again."""
+        """Resume delivery.
+
+        Args:
+            name: Subscription name.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
         return self._loop.call(self._subscriptions.resume(name))

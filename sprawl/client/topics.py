@@ -1,8 +1,4 @@
-"""Administration of topics.
-
-In: names and settings. Out: what the node holds. Every call may be repeated without harm and is
-retried as publishes are.
-"""
+"""Topic administration. Every request is idempotent and retried on failure."""
 
 from collections.abc import AsyncIterator
 from typing import Any, Literal
@@ -17,7 +13,7 @@ from sprawl.errors import BadAnswer, NotFound
 
 
 class PartitionDetails(msgspec.Struct, frozen=True):
-    """One partition: who leads it, and the offsets it holds, ``[low_offset, high_offset)``."""
+    """A partition's leader, replicas and offset range, ``[low_offset, high_offset)``."""
 
     partition: int
     leader: str
@@ -41,7 +37,7 @@ class TopicDetails(msgspec.Struct, frozen=True):
 
 
 class TopicSummary(msgspec.Struct, frozen=True):
-    """A topic as a list shows it."""
+    """An entry in the topic list. ``deleted`` is the deletion time of a deleted topic."""
 
     name: str
     partitions: int
@@ -64,7 +60,7 @@ _PAGE = msgspec.json.Decoder(_Page)
 
 
 class Topics:
-    """The topics of a cluster; made by ``Client.topics``."""
+    """Topic administration, returned by ``Client.topics``."""
 
     def __init__(self, caller: Caller, partitions: Partitions | None = None) -> None:
         self._partitions = partitions or Partitions(caller)
@@ -85,7 +81,27 @@ class Topics:
         dedup_window_s: int | None = None,
         max_message_bytes: int | None = None,
     ) -> TopicDetails:
-        """Creates the topic or changes what is given. Raises Conflict for what cannot be changed."""
+        """Create a topic, or update the given settings of an existing one.
+
+        Args:
+            name: Topic name.
+            partitions: Number of partitions. It can only increase.
+            replicas: Replication factor.
+            retention_age_s: Retention limit by age.
+            retention_bytes: Retention limit by size.
+            retention_count: Retention limit by message count.
+            ttl_s: Default message TTL.
+            durability: Default durability level.
+            discard: When storage is full, remove ``old`` messages or reject ``new`` ones.
+            dedup_window_s: Time for which idempotency keys are remembered.
+            max_message_bytes: Largest accepted payload.
+
+        Returns:
+            The topic's name, configuration and partitions.
+
+        Raises:
+            Conflict: A setting cannot be changed to the given value.
+        """
         retention = {
             "age_s": retention_age_s,
             "bytes": retention_bytes,
@@ -103,14 +119,32 @@ class Topics:
         }
         body = msgspec.json.encode({k: v for k, v in config.items() if v is not None})
         headers = (("Content-Type", "application/json"),)
-        return _details(await self._change(name, Request("PUT", _path(name), headers, body)))
+        return _decode_details(await self._change(name, Request("PUT", _path(name), headers, body)))
 
     async def get(self, name: str) -> TopicDetails:
-        """The topic. Raises NotFound."""
-        return _details(await self._call(Request("GET", _path(name))))
+        """Describe a topic.
+
+        Args:
+            name: Topic name.
+
+        Returns:
+            The topic's name, configuration and partitions.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
+        return _decode_details(await self._call(Request("GET", _path(name))))
 
     async def list(self, prefix: str = "", *, deleted: bool = False) -> AsyncIterator[TopicSummary]:
-        """Every topic whose name begins with ``prefix``, in a stable order, page by page."""
+        """List topics, fetching pages as needed.
+
+        Args:
+            prefix: Include only names that start with this.
+            deleted: List recoverable deleted topics instead of live ones.
+
+        Yields:
+            Topics in a stable order.
+        """
         token = ""
         while True:
             query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
@@ -121,7 +155,7 @@ class Topics:
             try:
                 page = _PAGE.decode(response.body)
             except msgspec.DecodeError as error:
-                raise BadAnswer(f"list of topics not understood: {error}") from error
+                raise BadAnswer(f"invalid topic list response: {error}") from error
             for topic in page.topics:
                 yield topic
             if not page.next_page_token:
@@ -129,23 +163,43 @@ class Topics:
             token = page.next_page_token
 
     async def delete(self, name: str) -> None:
-        """Deletes the topic; ``undelete`` brings it back for a while. Raises NotFound."""
+        """Delete a topic. ``undelete`` can restore it for a limited time.
+
+        Args:
+            name: Topic name.
+
+        Raises:
+            NotFound: The topic does not exist.
+        """
         try:
             await self._change(name, Request("DELETE", _path(name)))
         except NotFound as error:
-            # Else an earlier try did it, and its answer was lost.
+            # With an unknown outcome, an earlier attempt deleted it and the response was lost.
             if error.outcome == "none":
                 raise
 
     async def undelete(
         self, name: str, *, topic_id: str | None = None, rename: bool = False
     ) -> TopicDetails:
-        """Brings a deleted topic back. Raises NotFound once its time is over."""
+        """Restore a deleted topic.
+
+        Args:
+            name: Topic name.
+            topic_id: Selects one of several deleted topics with this name.
+            rename: Restore under a new name if the original one is in use.
+
+        Returns:
+            The topic's name, configuration and partitions.
+
+        Raises:
+            NotFound: No such topic is recoverable.
+            Conflict: The name is in use and ``rename`` is false.
+        """
         query = {} if topic_id is None else {"topic_id": topic_id}
         if rename:
             query["rename"] = "true"
         target = f"{_path(name)}:undelete?{urlencode(query)}".removesuffix("?")
-        return _details(await self._change(name, Request("POST", target)))
+        return _decode_details(await self._change(name, Request("POST", target)))
 
     async def _change(self, name: str, request: Request) -> Response:
         try:
@@ -161,8 +215,8 @@ def _path(name: str) -> str:
     return f"/v1/topics/{quote(name, safe='')}"
 
 
-def _details(response: Response) -> TopicDetails:
+def _decode_details(response: Response) -> TopicDetails:
     try:
         return _DETAILS.decode(response.body)
     except msgspec.DecodeError as error:
-        raise BadAnswer(f"details of a topic not understood: {error}") from error
+        raise BadAnswer(f"invalid topic response: {error}") from error
