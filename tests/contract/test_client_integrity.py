@@ -220,3 +220,17 @@ async def test_reason_is_truncated(client, admin, topic, verb, reason):
         assert await getattr(message, verb)(reason=reason)
     found = (await anext(client.read(dead))).headers["dead-letter-reason"]
     assert (found[0], len(found)) == ("é", limits.REASON_LENGTH_MAX)
+
+
+@pytest.mark.parametrize("partitions", [100, limits.PARTITIONS_MAX])
+async def test_reader_covers_every_partition_of_a_wide_topic(client, topic, partitions):
+    await client.topics().put(topic)
+    reader = client.read(topic)
+    await reader.start()
+    await client.topics().put(topic, partitions=partitions)
+    receipts = await client.publish_batch(
+        topic, [Outgoing(data="x", key=str(n)) for n in range(500)]
+    )
+    ids = [(await anext(reader)).id for _ in range(200)]
+    ids += [m.id async for m in client.read(topic, from_=f"cursor:{reader.cursor}", follow=False)]
+    assert sorted(ids) == sorted(receipt.id for receipt in receipts)
