@@ -54,14 +54,14 @@ class BackgroundLoop:
         self._lock = threading.RLock()
         self._loop = None
 
-    def call(self, work: Coroutine[Any, Any, _T]) -> _T:
+    def call(self, work: Coroutine[Any, Any, _T], timeout_s: float | None = None) -> _T:
         """Run ``work`` on the loop and return its result. An interrupt cancels it."""
         with self._lock:
             if self.is_stopped:
                 work.close()
             future = asyncio.run_coroutine_threadsafe(work, self._ensure_started())
         try:
-            return future.result()
+            return future.result(timeout_s)
         except concurrent.futures.CancelledError:
             error = Closed("the client was closed during the call")
             error.may_be_done = True

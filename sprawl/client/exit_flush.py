@@ -1,14 +1,11 @@
 """Flush producers that still have pending messages when the process exits."""
 
 import atexit
-import sys
 import time
-from typing import TYPE_CHECKING, Final, Protocol
+from multiprocessing.util import Finalize
+from typing import Final, Protocol
 
 from sprawl.client import bounds, forking
-
-if TYPE_CHECKING:
-    from multiprocessing.util import Finalize
 
 
 class Flushable(Protocol):
@@ -31,9 +28,8 @@ class _Registry:
         """Flush ``producer`` at exit unless it is discarded first."""
         self._producers.add(producer)
         # A multiprocessing child skips atexit handlers and clears inherited finalizers.
-        util = sys.modules.get("multiprocessing.util")
-        if util is not None and not (self._finalizer and self._finalizer.still_active()):
-            self._finalizer = util.Finalize(None, self._flush_all, exitpriority=0)
+        if self._finalizer is None or not self._finalizer.still_active():
+            self._finalizer = Finalize(None, self._flush_all, exitpriority=0)
 
     def discard(self, producer: Flushable) -> None:
         """Stop tracking ``producer``."""

@@ -231,9 +231,10 @@ async def connect(address: Address) -> Connection:
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(bounds.CONNECT_TIMEOUT_S):
-            _, connection = await loop.create_connection(
-                lambda: Connection(address), address.host, address.port, ssl=address.tls
-            )
+            with forking.delay_fork():  # Name resolution is not fork-safe.
+                _, connection = await loop.create_connection(
+                    lambda: Connection(address), address.host, address.port, ssl=address.tls
+                )
     except TimeoutError as error:
         raise ConnectionFailed(
             f"no connection to {address.url} within {bounds.CONNECT_TIMEOUT_S:g} s"

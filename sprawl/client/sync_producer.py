@@ -217,8 +217,8 @@ class Producer:
 
     def flush_at_exit(self, timeout_s: float) -> None:
         """Send pending messages, and log a warning for any that remain after the timeout."""
-        with suppress(Closed):
-            self._loop.call(self._producer.release_loop(timeout_s))
+        with suppress(Closed, TimeoutError):
+            self._loop.call(self._producer.release_loop(timeout_s), timeout_s + 1)
 
     def _wait_for_capacity(self, delivery: Delivery) -> bool:
         """Apply ``on_full`` and return whether to accept the message. The lock must be held."""

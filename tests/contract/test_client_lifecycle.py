@@ -113,6 +113,19 @@ def test_multiprocessing_children_flush_at_exit(program, method):
     assert program.stored() == ["buffered"] * 2 + ["single"] * 2
 
 
+def test_background_thread_imports_nothing(program):
+    """A child forked during such an import would deadlock on the module's lock."""
+    assert not program.run("""
+        before = set(sys.modules)
+        client = sync.Client(URL)
+        with client.subscription(T, topics=[T]) as jobs:
+            client.publish_batch(T, ["x"])
+            next(jobs).ack()
+            next(client.read(T))
+        assert set(sys.modules) == before, set(sys.modules) - before
+    """)
+
+
 def test_gunicorn_preload(program):
     program.write("""
         client, async_client = sync.Client(URL), Client(URL)
@@ -269,6 +282,12 @@ def test_prefetched_messages_survive_a_crashing_handler(program):
     """)
 
 
+def test_unknown_outcome_survives_pickling():
+    error = errors.Unavailable("no leader")
+    error.may_be_done = True
+    assert pickle.loads(pickle.dumps(error)).outcome == "unknown"
+
+
 @pytest.mark.long
 def test_prefetched_messages_survive_a_killed_worker(program):
     assert not program.run("""
@@ -291,9 +310,3 @@ def test_prefetched_messages_survive_a_killed_worker(program):
         dead = [m.text for m in client.read(T + "-dead", follow=False)]
         assert dead == ["poison"], dead
     """)
-
-
-def test_unknown_outcome_survives_pickling():
-    error = errors.Unavailable("no leader")
-    error.may_be_done = True
-    assert pickle.loads(pickle.dumps(error)).outcome == "unknown"
