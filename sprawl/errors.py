@@ -208,7 +208,15 @@ class SprawlError(Exception):
         """Keeps code, location and members when the error crosses a process border."""
         return (
             _rebuild,
-            (type(self), self.detail, self.code, self.location, self.retry_after_s, self.members),
+            (
+                type(self),
+                self.detail,
+                self.code,
+                self.location,
+                self.retry_after_s,
+                self.members,
+                self.may_be_done,
+            ),
         )
 
 
@@ -481,7 +489,10 @@ def _rebuild(
     location: str,
     retry_after_s: int | None,
     members: Mapping[str, object],
+    may_be_done: bool = False,
 ) -> SprawlError:
-    return kind(
+    error = kind(
         detail, code=code, location=location, retry_after_s=retry_after_s, members=dict(members)
     )
+    error.may_be_done = may_be_done
+    return error
