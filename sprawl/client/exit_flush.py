@@ -2,8 +2,10 @@
 
 import atexit
 import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from multiprocessing.util import Finalize
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from sprawl.client import bounds, forking
 
@@ -13,6 +15,16 @@ class Flushable(Protocol):
 
     def flush_at_exit(self, timeout_s: float) -> None:
         """Send pending messages, and log a warning for any that remain after the timeout."""
+
+
+class InlineExecutor(ThreadPoolExecutor):
+    """Lets asyncio resolve host names at exit, when thread pools no longer accept work."""
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        """Run ``fn`` in the calling thread. Its exceptions propagate directly."""
+        future: Future[Any] = Future()
+        future.set_result(fn(*args, **kwargs))
+        return future
 
 
 class _Registry:

@@ -20,7 +20,7 @@ from sprawl.client.batch import Batch
 from sprawl.client.caller import Caller
 from sprawl.client.codec import CODECS, headers_of
 from sprawl.client.dispatcher import Dispatcher
-from sprawl.client.exit_flush import UNFLUSHED
+from sprawl.client.exit_flush import UNFLUSHED, InlineExecutor
 from sprawl.client.partitions import Partitions
 from sprawl.client.validation import check_payload, metadata_size, to_bytes
 from sprawl.errors import Closed, InvalidRequest, QueueFull, SprawlError
@@ -236,6 +236,7 @@ class Producer(Collector[Batch]):
             with suppress(TimeoutError):
                 flushing.result(timeout_s + 1)
         elif not loop.is_closed():
+            loop.set_default_executor(InlineExecutor())
             loop.run_until_complete(self.release_loop(timeout_s))
         self._warn_pending("the process exited")
 
