@@ -10,7 +10,7 @@ use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
 use sprawl_core::delivery::acks::ack_ids;
 use sprawl_core::delivery::progress::{Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
-    self as core, Ask, Counts, Given, Ineffective, Kept, Place, Unsaved, Verdict,
+    self as core, Ask, Counts, Given, Ineffective, Kept, KeyReport, Place, Unsaved, Verdict,
 };
 use sprawl_core::disk::SlotBits;
 use sprawl_core::edge::encode::Form;
@@ -112,6 +112,9 @@ type PyKept<'py> = (u16, Place, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
 /// Topic id, partition, offset, attempts, whether a consumer gave it up.
 type PyDead = (u64, u16, u64, u16, bool);
+
+/// The fields of a [`KeyReport`].
+type PyKeyReport = (u64, Vec<u16>, i64, Vec<(i64, u64)>);
 
 /// How a subscription stands in one partition.
 #[pyclass(frozen, get_all, module = "sprawl._native")]
@@ -381,6 +384,40 @@ impl Subscription {
 
     fn go_to(&self, positions: Vec<core::Position>) {
         self.lock().subscription.go_to(&positions);
+    }
+
+    #[getter]
+    fn fenced_topics(&self) -> Vec<u64> {
+        self.lock().subscription.fenced_topics().collect()
+    }
+
+    fn key_reports(&self, topic_ids: Vec<u64>, keys_max: usize, now_ns: i64) -> Vec<PyKeyReport> {
+        let mut inner = self.engine.get().lock();
+        let (state, keys_max) = (self.lock(), keys_max / topic_ids.len().max(1));
+        topic_ids
+            .into_iter()
+            .filter_map(|id| state.subscription.key_report(&mut inner.edge.log, id, keys_max, now_ns))
+            .filter(|report| !report.partitions.is_empty())
+            .map(|report| (report.topic_id, report.partitions, report.until_ns, report.keys))
+            .collect()
+    }
+
+    fn coordinate(&self, allows_suspects: bool, reports: Vec<PyKeyReport>) {
+        let report =
+            |(topic_id, partitions, until_ns, keys)| KeyReport { topic_id, partitions, until_ns, keys };
+        let subscription = &mut self.lock().subscription;
+        subscription.allow_suspects(allows_suspects);
+        subscription.set_key_reports(reports.into_iter().map(report).collect());
+    }
+
+    #[getter]
+    fn has_suspects(&self) -> bool {
+        self.lock().subscription.has_suspects()
+    }
+
+    #[getter]
+    fn leased_until_ns(&self) -> i64 {
+        self.lock().subscription.leased_until_ns()
     }
 
     fn take_freed(&self) -> bool {

@@ -121,6 +121,12 @@ class Elsewhere(Protocol):
     def doubt(self, slots: Slots) -> None:
         """What their last leaders have said of some slots counts no more."""
 
+    def check_leases(self, done: Callable[[int], None]) -> None:
+        """Pass the end of the last lease at the other leaders to ``done``, once they respond."""
+
+    def coordinate(self) -> None:
+        """Update the local partitions with the state of the other leaders, before a pull."""
+
     def owed(self, consumer: int) -> tuple[int, int]:
         """Messages and bytes that a consumer has unsettled there."""
 
@@ -202,6 +208,8 @@ class Live:
         self._indebted: dict[_Turn, None] = {}
         # What consumers last said of records that they could not handle; a crash forgets it.
         self.reasons: Final[dict[Place, str]] = {}
+        # When each kind of dead-letter problem may be logged again.
+        self.muted_until_ns: Final[dict[str, int]] = {}
         # What pulls ask for and how long they wait, by their bodies: mostly the same again. Who acknowledges each message need not
         # be told from others.
         self.asked: Final[dict[bytes, tuple[Ask, float]]] = {}
@@ -278,6 +286,8 @@ class Live:
         if messages_max <= 0 or bytes_max <= 0:
             return None
         self._busy.add(self)
+        if self.parts is not None:
+            self.parts.coordinate()
         data = self.native.pull(
             ask.form, messages_max, bytes_max, ask.lease_ns, ask.consumer, now_ns
         )

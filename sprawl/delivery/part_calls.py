@@ -33,6 +33,26 @@ Position = tuple[tuple[_U64, Annotated[int, Meta(ge=0, lt=2**16)]], _I63, _I63]
 """Topic id and partition, the next offset, and the append time from which on where that is not found yet."""
 
 
+KeyReport = tuple[_U64, list[Annotated[int, Meta(ge=0, lt=2**16)]], _I63, list[tuple[_I63, _U64]]]
+"""Topic id, partitions, the time up to which it is complete, and (append time, hash) of unsettled keys."""
+
+
+class Directive(Struct, frozen=True, array_like=True):
+    """What a partition leader needs to know about the other leaders; see ``coordination.py``."""
+
+    allows_suspects: bool = True
+    wanted_topics: list[_U64] = []
+    reports: list[KeyReport] = []
+
+
+class Withheld(Struct, frozen=True, array_like=True):
+    """What a partition leader is withholding, and the key reports that it was asked for."""
+
+    has_suspects: bool = False
+    fenced_topics: list[_U64] = []
+    reports: list[KeyReport] = []
+
+
 class Address(Struct, frozen=True, array_like=True):
     """Which part is asked: that with these slots, a bit each. With ``wants_shares`` it tells what each consumer has."""
 
@@ -40,6 +60,7 @@ class Address(Struct, frozen=True, array_like=True):
     revision: _U32
     slots: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
     wants_shares: bool = False
+    directive: Directive | None = None
 
 
 class _Question(Struct, array_like=True, forbid_unknown_fields=True):
@@ -108,6 +129,7 @@ class Answer(Struct, array_like=True):
 
     ``due_in_ns``: until a lease or a wait is over there, None: never. ``shares``: consumers with their messages and bytes.
     ``rest``: the number by which more of ``data`` is asked for, 0: it is whole.
+    ``leased_for_ns``: time until the last lease ends, in response to ``Show``.
     """
 
     due_in_ns: int | None = None
@@ -120,6 +142,8 @@ class Answer(Struct, array_like=True):
     rest: int = 0
     outcome: list[str] = []
     standings: Standings | None = None
+    withheld: Withheld | None = None
+    leased_for_ns: int = 0
 
 
 encode: Final = msgspec.msgpack.Encoder().encode

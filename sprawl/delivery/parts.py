@@ -12,11 +12,13 @@ from dataclasses import replace
 from typing import Any, Final, Protocol
 
 from sprawl.clock import SECOND_NS
+from sprawl.delivery.coordination import ROUNDS_TO_RELEASE, Coordination
 from sprawl.delivery.live import NEVER_NS, Ask, Given, Live, led_elsewhere
 from sprawl.delivery.part_calls import (
     Address,
     Answer,
     Bury,
+    Directive,
     Judge,
     Look,
     Position,
@@ -84,6 +86,7 @@ class Parts:
         # lost. By node and that number: who has got it, and is yet to send it.
         self._unsent: Final[dict[str | None, dict[int, int]]] = {}
         self._turn = 0
+        self._coordination: Final = Coordination(live.native, reach.node_id, now_ns)
 
     @property
     def may_have(self) -> bool:
@@ -100,6 +103,10 @@ class Parts:
     @property
     def _elsewhere(self) -> Slots:
         return int.from_bytes(self._live.native.slots_elsewhere, "little")
+
+    def coordinate(self) -> None:
+        """Update the local partitions with the state of the other leaders, before a pull."""
+        self._coordination.update_local()
 
     def owed(self, consumer: int) -> tuple[int, int]:
         """Messages and bytes that a consumer has unsettled at the parts."""
@@ -120,12 +127,17 @@ class Parts:
             self._marked |= slots
             if node_id in self._shares:
                 self._reach.spawn(self._tell(node_id, Look()))
-        if due:
+        # What one leader withholds can be released by an ack or a timeout at another.
+        unpolled = self._elsewhere & ~self._marked if self._coordination.is_active else 0
+        self._marked |= unpolled
+        if due or unpolled:
             # Who is woken may come back here.
             live.wake()
 
     def doubt(self, slots: Slots) -> None:
         """Slots have other leaders, which may give again what the last ones had settled and not committed."""
+        if slots & (self._elsewhere | slots_of(self._live.native.slots)):
+            self._coordination.invalidate()
         if moved := slots & self._elsewhere:
             self._marked |= moved
             self._live.wake()
@@ -145,8 +157,10 @@ class Parts:
         """
         loop = asyncio.get_running_loop()
         began_s = loop.time()
+        rounds = 0
         while True:
-            if asks_all:
+            rounds += 1
+            if asks_all or self._coordination.is_active:
                 self._marked |= self._elsewhere
             given, is_reading, failure = await self._round(ask)
             waited_s = loop.time() - began_s
@@ -156,6 +170,8 @@ class Parts:
                 continue
             if failure is not None and failure.code == Unavailable.default_code:
                 raise failure
+            if failure is None and rounds < ROUNDS_TO_RELEASE and self._coordination.is_active:
+                continue
             if failure is None or not asks_all:
                 return None
             if waited_s >= LEADER_WORD_S:
@@ -167,6 +183,7 @@ class Parts:
         live = self._live
         marked = self._marked if self.may_have else 0
         leaders = self._reach.leaders(self._elsewhere).items()
+        self._coordination.retain({node_id for node_id, _ in leaders})
         order: deque[tuple[str | None, Slots]] = deque(one for one in leaders if one[1] & marked)
         # Without slots: what this node serves.
         order.appendleft((None, 0))
@@ -313,7 +330,8 @@ class Parts:
                 is_begun = True
 
         try:
-            await self._at_all(slots_of({slot for slot, _ in sought}), seek_at, PART_WAIT_S)
+            with self._coordination.seeking():
+                await self._at_all(slots_of({slot for slot, _ in sought}), seek_at, PART_WAIT_S)
         except Unavailable as error:
             if is_begun:
                 raise _unknown(error) from error
@@ -337,6 +355,27 @@ class Parts:
         for told in by_node.values():
             found.join(told)
         return found
+
+    def check_leases(self, done: Callable[[int], None]) -> None:
+        """Ask the other leaders when their last lease ends, and pass that time to ``done``.
+
+        The time is 0 if there is no lease, and at least the current time if a leader is unreachable.
+        """
+        ends = [0]
+
+        async def check_at(node_id: str | None, led: Slots) -> None:
+            answer = await self._ask(node_id, led, Show())
+            if answer.leased_for_ns:
+                ends.append(self._now_ns() + answer.leased_for_ns)
+
+        async def check() -> None:
+            try:
+                await self._at_all(self._elsewhere, check_at, LEADER_WORD_S)
+            except (Unavailable, Timeout):
+                ends.append(self._now_ns())
+            done(max(ends))
+
+        self._reach.spawn(check())
 
     # --- Questions. ---
 
@@ -384,7 +423,12 @@ class Parts:
         self, node_id: str | None, slots: Slots, question: Question, *, wants_shares: bool = False
     ) -> Answer:
         """Asks a part, and takes in how it is."""
-        address = self._address(slots, wants_shares=wants_shares or node_id in self._shares)
+        coordination = self._coordination
+        directive = coordination.directive(node_id) if isinstance(question, Take) else None
+        generation = coordination.generation
+        address = self._address(
+            slots, directive, wants_shares=wants_shares or node_id in self._shares
+        )
         # Its answer is of all that it serves.
         led = slots | self._reach.leaders(self._elsewhere).get(node_id, 0)
         try:
@@ -392,6 +436,8 @@ class Parts:
         except (SprawlError, asyncio.CancelledError):
             self._note_due(node_id, _AGAIN_NS, led)
             raise
+        if directive is not None:
+            coordination.observe(node_id, answer.withheld, generation)
         unsent = self._unsent.get(node_id, {})
         stalled = [unsent.get(number, number) for number in answer.stalled]
         if address.wants_shares:
@@ -423,9 +469,11 @@ class Parts:
         self._due[node_id] = min(at_ns, before_ns), slots | before
         self._live.touch_busy()
 
-    def _address(self, slots: Slots, *, wants_shares: bool = False) -> Address:
+    def _address(
+        self, slots: Slots, directive: Directive | None = None, *, wants_shares: bool = False
+    ) -> Address:
         bits = slot_bits(slots).rstrip(b"\0")
-        return Address(self._live.number, self._live.revision, bits, wants_shares)
+        return Address(self._live.number, self._live.revision, bits, wants_shares, directive)
 
 
 def _less(ask: Ask, credit: tuple[int, int], taken: Sequence[Given]) -> Ask:

@@ -13,11 +13,13 @@ from typing import Any, Final, Protocol
 
 from sprawl._native import SlotSet
 from sprawl.clock import SECOND_NS
+from sprawl.delivery.coordination import follow_directive, report_withheld
 from sprawl.delivery.live import NEVER_NS, Ask, Live, led_elsewhere
 from sprawl.delivery.part_calls import (
     Address,
     Answer,
     Bury,
+    Directive,
     Judge,
     Question,
     Rest,
@@ -288,7 +290,10 @@ class Spread:
         delivery, native = self._delivery, live.native
         match question:
             case Take():
+                directive = address.directive or Directive()
+                follow_directive(native, directive)
                 await self._take(live, question, answer)
+                answer.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
             case Judge(verb, ack_ids, seconds, reason):
                 answer.outcome, written = delivery.judge_here(live, verb, ack_ids, seconds, reason)
                 answer.has_more = native.take_freed()
@@ -304,6 +309,7 @@ class Spread:
                 await self._edge.bury(live)
             case Show():
                 answer.standings = await standings_of(live)
+                answer.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
             case _:
                 live.expire()
                 answer.has_more = True

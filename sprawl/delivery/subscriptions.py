@@ -9,7 +9,7 @@ import asyncio
 import logging
 import secrets
 from bisect import bisect_left, insort
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush, merge
 from itertools import islice, takewhile
@@ -22,6 +22,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import place_of
 from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.idle import IdleExpiry
 from sprawl.delivery.live import NEVER_NS, Ask, Live, Watcher, led_elsewhere, new_native
 from sprawl.delivery.losses import Losses
 from sprawl.delivery.part_calls import Form, Judge, Verb
@@ -143,8 +144,7 @@ class Subscriptions:
         # When leases and waits are over, and of whom: a heap, and the same as a set.
         self._due: Final[list[tuple[int, int]]] = []
         self._awaited: Final[set[tuple[int, int]]] = set()
-        # Those that end when they are idle; whoever was looked at last is last.
-        self._ending: OrderedDict[Live, None] = OrderedDict()
+        self._idle: Final = IdleExpiry(engine)
         # What was counted since the start, and how much there is, by the names that metrics have.
         self.counters: Final = dict.fromkeys((*_COUNTED, "subscription_disconnects"), 0)
         self._delivered: Counter[int] = Counter()
@@ -620,10 +620,11 @@ class Subscriptions:
         and Timeout, and what came of their messages is there only then.
         """
         live = self.get(name)
+        reason = reason[:REASON_LENGTH_MAX]
         outcome, written = self.judge_here(live, verb, ack_ids, seconds, reason)
         if live.parts is None or ELSEWHERE not in outcome:
             return outcome, written
-        verdict = Judge(verb, list(ack_ids), seconds, reason[:REASON_LENGTH_MAX])
+        verdict = Judge(verb, list(ack_ids), seconds, reason)
         return outcome, cast("Parts", live.parts).judge_soon(verdict, outcome, written)
 
     def judge_here(
@@ -770,7 +771,7 @@ class Subscriptions:
             native.rest()
         is_unused = unused_ns >= SECOND_NS and live not in self._busy
         if is_unused and not (native.has_page or native.has_early or native.dead(1)):
-            if native.due_ns == NEVER_NS:
+            if native.due_ns == NEVER_NS and not native.has_suspects:
                 # Of what a seek or retention took nobody needs to know why it was given up.
                 live.reasons.clear()
             self._await_due(live)
@@ -830,19 +831,10 @@ class Subscriptions:
                 yield
 
     def _end_idle(self, now_ns: int) -> None:
-        for live in tuple(islice(self._ending, IDLE_LOOKS_MAX // _TICKS_PER_S)):
-            self._ending.move_to_end(live)
-            if self._is_idle(live, now_ns):
-                idle_s = live.config.idle_expiry_s
-                _log.info("subscription %s was idle for %g s: deleted", live.name, idle_s)
-                self.delete(live.name)
-
-    def _is_idle(self, live: Live, now_ns: int) -> bool:
-        """Whether nobody used it for so long, of time in which this node ran: no jump of a clock counts."""
-        expiry_ns = int(live.config.idle_expiry_s * SECOND_NS)
-        if expiry_ns <= 0 or live.consumers_count or now_ns < live.touched_ns + expiry_ns:
-            return False
-        return self._engine.kept_until(live.touched_ns, live.touched_ns + expiry_ns) <= now_ns
+        for live in self._idle.expired(now_ns, IDLE_LOOKS_MAX // _TICKS_PER_S):
+            idle_s = live.config.idle_expiry_s
+            _log.info("subscription %s was idle for %g s: deleted", live.name, idle_s)
+            self.delete(live.name)
 
     def _keep(self, live: Live) -> None:
         """Looks after a subscription, or a part of one, from now on."""
@@ -865,7 +857,7 @@ class Subscriptions:
         insort(self._names, live.name)
         self._named.update(live.config.topics)
         if live.config.idle_expiry_s:
-            self._ending[live] = None
+            self._idle.add(live)
         self._give_parts(live)
 
     def _let_go(self, live: Live) -> None:
@@ -882,7 +874,7 @@ class Subscriptions:
         self._count(live)
         self._in_flight -= live.in_flight_count
         self._pass_over(live)
-        self._ending.pop(live, None)
+        self._idle.discard(live)
         self.undivided.pop(live, None)
 
     def _live(self, number: int, name: str, config: SubscriptionConfig, revision: int = 0) -> Live:

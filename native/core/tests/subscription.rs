@@ -4,6 +4,9 @@
 //! partition is forgotten by the lines in which they stand. What is dead is listed until it is buried. Where the subscription
 //! holds retention, that takes what is settled and nothing else.
 
+#[path = "subscription/queue_model.rs"]
+mod queue_model;
+
 use proptest::prelude::*;
 use sprawl_core::cursor::Entry;
 use sprawl_core::delivery::ack_id::{AckId, AckKeys, ACK_ID_LEN};
@@ -220,7 +223,7 @@ impl Desk {
     fn lapse(&mut self) {
         for (place, _) in self.ends.iter().filter(|(_, end_ns)| **end_ns <= self.now_ns) {
             let (_, fate) = self.records.get_mut(place).unwrap();
-            if *fate == Fate::Free {
+            if matches!(fate, Fate::Free | Fate::Waiting { .. }) {
                 *fate = Fate::Settled;
             }
         }
@@ -497,7 +500,10 @@ impl Desk {
                 assert!(self.subscription.due_ns() > self.now_ns);
             }
             Op::Delete { topic } => _ = self.log.delete_topic(NAMES[topic].as_bytes(), self.now_ns),
-            Op::Undelete { topic } => _ = self.log.undelete_topic(NAMES[topic].as_bytes()),
+            Op::Undelete { topic } => {
+                _ = self.log.undelete_topic(NAMES[topic].as_bytes());
+                self.adopt();
+            }
             Op::Restart => {
                 let states = self.subscription.states();
                 self.subscription.let_go(&mut self.log);

@@ -40,6 +40,7 @@ from sprawl.edge.strict import (
 from sprawl.errors import InvalidRequest, NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     ATTEMPTS_MAX,
+    COLD_BODY_BYTES_MAX,
     HEARTBEAT_S,
     LEASE_S_MAX,
     OFFSET_MAX,
@@ -51,7 +52,6 @@ from sprawl.limits import (
     PUSH_URL_LENGTH_MAX,
     READ_BYTES_MAX,
     READ_WAIT_S_MAX,
-    REASON_LENGTH_MAX,
     RECORD_HEADERS_COUNT_MAX,
     RETRY_STEPS_MAX,
     SUBSCRIPTION_FROM_LENGTH_MAX,
@@ -105,6 +105,8 @@ CONFIG: Final = Object(
 """The configuration of a subscription as a request gives it."""
 
 _ACK_IDS: Final = Array(Text(_ACK_ID_LENGTH_MAX), PULL_MESSAGES_MAX)
+# A long reason is truncated later. Rejecting it would leave the message leased.
+_REASON: Final = Text(COLD_BODY_BYTES_MAX)
 
 PULL: Final = Object(
     {
@@ -143,12 +145,12 @@ VERDICTS: Final[dict[Verb, Object]] = {
         {
             "ack_ids": _ACK_IDS,
             "delay_s": Number(0, LEASE_S_MAX),
-            "reason": Text(REASON_LENGTH_MAX),
+            "reason": _REASON,
             "untried": Boolean(),
         }
     ),
     "extend": Object({"ack_ids": _ACK_IDS, "lease_s": Number(0.1, LEASE_S_MAX)}),
-    "term": Object({"ack_ids": _ACK_IDS, "reason": Text(REASON_LENGTH_MAX)}),
+    "term": Object({"ack_ids": _ACK_IDS, "reason": _REASON}),
 }
 """What a consumer says of messages."""
 

@@ -4,6 +4,10 @@
 //! a later life of the node goes on from. Invariants: a record below `next` that is not open is settled; of a key only the
 //! oldest open record is not held; at most `in_flight_max` records are open and not held. Drawn in `docs/design/delivery.md`.
 
+mod gates;
+
+pub(crate) use gates::Timeout;
+
 use super::{leases, leb};
 use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -43,6 +47,10 @@ enum Status {
     InFlight { until_ns: i64, consumer: u32 },
     /// To be given from then on.
     Waiting { until_ns: i64 },
+    /// Waits for older records of its key in other partitions.
+    Fenced,
+    /// Waits to make its last attempt in isolation.
+    Suspect,
     /// To be stored elsewhere.
     Dead(Cause),
 }
@@ -52,7 +60,7 @@ impl Status {
     fn until_ns(self) -> i64 {
         match self {
             Self::InFlight { until_ns, .. } | Self::Waiting { until_ns } => until_ns,
-            Self::Ready | Self::Dead(_) => i64::MAX,
+            Self::Ready | Self::Fenced | Self::Suspect | Self::Dead(_) => i64::MAX,
         }
     }
 }
@@ -88,6 +96,32 @@ struct Open {
     /// Bytes it took when it was last given.
     size: u32,
     status: Status,
+    append_ns: i64,
+    /// When its TTL ends; [`i64::MAX`] if it has none or this is not known yet.
+    expiry_ns: i64,
+    /// Position of its last delivery among all deliveries of the subscription.
+    sequence: u64,
+    /// Whether it no longer has to wait for other partitions.
+    is_in_order: bool,
+    /// Whether it already got its last attempt back after a timeout.
+    is_refunded: bool,
+}
+
+impl Open {
+    fn new(key: u64, attempts: Attempts, status: Status, append_ns: i64) -> Self {
+        Self {
+            key,
+            later: 0,
+            attempts,
+            size: 0,
+            status,
+            append_ns,
+            expiry_ns: i64::MAX,
+            sequence: 0,
+            is_in_order: false,
+            is_refunded: false,
+        }
+    }
 }
 
 /// The newest open record of a key that is remembered, and how many of the key are held.
@@ -131,7 +165,7 @@ impl Known {
             Status::Dead(cause) => return Self::Dead(attempts, cause),
             Status::InFlight { until_ns, .. } => (true, until_ns),
             Status::Waiting { until_ns } => (false, until_ns),
-            Status::Ready => (false, 0),
+            Status::Ready | Status::Fenced | Status::Suspect => (false, 0),
         };
         Self::Open { attempts, is_in_flight, until_ns }
     }
@@ -224,6 +258,11 @@ pub struct Progress {
     again_count: usize,
     free_count: usize,
     dead_count: usize,
+    fenced_count: usize,
+    /// Append time of the batch that is being offered, and the latest such time.
+    batch_ns: i64,
+    scanned_ns: i64,
+    timeouts: Vec<Timeout>,
     /// How many of the open ones are in flight since an earlier life.
     inherited_count: usize,
     /// No lease or wait ends before this.
@@ -296,6 +335,10 @@ impl Progress {
             again_count: 0,
             free_count: 0,
             dead_count: 0,
+            fenced_count: 0,
+            batch_ns: 0,
+            scanned_ns: 0,
+            timeouts: Vec::new(),
             inherited_count: 0,
             due_ns: i64::MAX,
             released: Vec::new(),
@@ -461,7 +504,7 @@ impl Progress {
             Some(Known::Open { until_ns, .. }) if until_ns > now_ns => Status::Waiting { until_ns },
             _ => Status::Ready,
         };
-        let open = Open { key, later: 0, attempts, size: 0, status };
+        let open = Open::new(key, attempts, status, self.scanned_ns);
         if policy.by_key && key != 0 {
             if let Some(rest) = self.rests.get_mut(&key) {
                 rest.last = offset;
@@ -570,7 +613,7 @@ impl Progress {
         self.rest_count -= counted;
         // Where some were not found, `pass_again` says so once all was looked through.
         let is_last = rest.count == 0 && offset >= rest.last;
-        let open = Open { key, later: 0, attempts: Attempts::default(), size: 0, status: Status::Ready };
+        let open = Open::new(key, Attempts::default(), Status::Ready, self.batch_ns);
         if !self.hold_back(offset, open) {
             self.free_count -= 1;
             self.enter(offset, open);
@@ -635,6 +678,8 @@ impl Progress {
         match status {
             Status::Ready => _ = self.ready.insert(offset),
             Status::Dead(_) => self.dead_count += 1,
+            Status::Fenced => self.fenced_count += 1,
+            Status::Suspect => {}
             Status::InFlight { .. } | Status::Waiting { .. } => {
                 self.due_ns = self.due_ns.min(status.until_ns());
             }
@@ -698,8 +743,38 @@ impl Progress {
 
     /// Notes how many bytes a record took that was just given.
     pub fn weigh(&mut self, offset: u64, size: usize) {
+        self.record_delivery(offset, size, 0);
+    }
+
+    /// Like [`Progress::weigh`], and also stores the position of the delivery among all deliveries of the subscription.
+    pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64) {
         let open = self.open.get_mut(&offset).expect("a record that is given is open");
         open.size = u32::try_from(size).unwrap_or(u32::MAX);
+        (open.sequence, open.is_in_order) = (sequence, true);
+    }
+
+    /// Sets when the TTL of a record ends. No retry delay lasts longer, so an expired record does not block its key.
+    pub(crate) fn set_expiry(&mut self, offset: u64, expiry_ns: i64) {
+        let Some(open) = self.find(offset) else { return };
+        open.expiry_ns = expiry_ns;
+        if matches!(open.status, Status::Waiting { until_ns } if until_ns > expiry_ns) {
+            self.turn(offset, Status::Waiting { until_ns: expiry_ns });
+        }
+    }
+
+    /// Returns `true` if a restored record is still leased or dead. Expiry must not free its key yet.
+    pub(crate) fn outlives_ttl(&self, offset: u64) -> bool {
+        let known = self.resumed.named.get(&offset);
+        known.is_some_and(|known| known.lease_end_ns().is_some() || matches!(known, Known::Dead(..)))
+    }
+
+    /// Returns when the last lease ends, including leases from before a restart; 0 if there is none.
+    #[must_use]
+    pub fn leased_until_ns(&self) -> i64 {
+        let ends = self.named().into_iter().filter_map(|(_, known)| known.leased_until_ns());
+        ends.map(|until_ns| if until_ns == 0 { self.resumed.leased_until_ns } else { until_ns })
+            .max()
+            .unwrap_or(0)
     }
 
     /// Whose records are in flight no more and were not taken yet.
@@ -781,7 +856,8 @@ impl Progress {
             Status::Ready => _ = self.ready.remove(&offset),
             Status::Dead(_) => self.dead_count -= 1,
             Status::InFlight { .. } => self.release(open.status, open.size),
-            Status::Waiting { .. } => {}
+            Status::Fenced => self.fenced_count -= 1,
+            Status::Waiting { .. } | Status::Suspect => {}
         }
         if self.next < self.resumed.end {
             self.resumed.settle(offset, open.key);
@@ -893,6 +969,7 @@ impl Progress {
     }
 
     fn fail(&mut self, policy: &Policy, offset: u64, until_ns: i64, now_ns: i64) {
+        let until_ns = self.find(offset).map_or(until_ns, |open| until_ns.min(open.expiry_ns));
         let status = if self.attempts(offset).are_used_up(policy) {
             Status::Dead(Cause::Attempts)
         } else if until_ns <= now_ns {
@@ -915,13 +992,17 @@ impl Progress {
             return 0;
         }
         let mut over = Vec::new();
+        self.timeouts.clear();
         self.due_ns = i64::MAX;
         for (offset, open) in self.open.iter().chain(self.held.range(..self.keyed_from)) {
             match open.status {
                 Status::InFlight { until_ns, .. } | Status::Waiting { until_ns } if until_ns > now_ns => {
                     self.due_ns = self.due_ns.min(until_ns);
                 }
-                Status::InFlight { .. } => over.push((*offset, true)),
+                Status::InFlight { .. } => {
+                    over.push((*offset, true));
+                    self.timeouts.push(Timeout { offset: *offset, sequence: open.sequence });
+                }
                 Status::Waiting { .. } => over.push((*offset, false)),
                 _ => {}
             }

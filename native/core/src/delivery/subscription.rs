@@ -4,6 +4,11 @@
 //! that a later life goes on from. Invariants: a record is given only while the progress of its partition has it as ready; a
 //! partition in which something may be given stands in a line, so that no call goes through all of them.
 
+mod growth;
+mod isolation;
+
+pub use growth::KeyReport;
+
 use super::ack_id::{AckId, AckKeys, Refused};
 use super::line::Line;
 use super::progress::{Cause, Offer, Policy, Progress, Stale, Totals, SEEKS_MAX};
@@ -306,6 +311,8 @@ pub struct Subscription {
     holding: Option<Holding>,
     /// Whether something may be given that could not be when somebody last asked for this.
     has_freed: bool,
+    fences: growth::Fences,
+    isolation: isolation::Isolation,
 }
 
 impl Subscription {
@@ -342,6 +349,8 @@ impl Subscription {
             stalled: Vec::new(),
             holding: None,
             has_freed: false,
+            fences: growth::Fences::default(),
+            isolation: isolation::Isolation::default(),
         }
     }
 
@@ -595,6 +604,9 @@ impl Subscription {
             source.due_ns = source.progress.due_ns();
             self.due.push(Reverse((source.due_ns, at)));
         }
+        if source.progress.fenced_count() > 0 {
+            self.fences.add(source.topic_id);
+        }
         if source.progress.has_dead() {
             self.dead.push(at);
         }
@@ -607,6 +619,8 @@ impl Subscription {
 
     /// Fills all lines anew: partitions have other numbers, or went elsewhere.
     fn line_up(&mut self) {
+        self.fences.invalidate();
+        self.forget_ended_trial();
         self.cold.clear();
         self.due.clear();
         for line in [&mut self.news, &mut self.dead, &mut self.given, &mut self.settled] {
@@ -632,7 +646,7 @@ impl Subscription {
         // A start does this for each subscription, so it does not go through all topics for a name.
         let find = |name: &String| log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
         let named: Vec<u32> = self.patterns.iter().filter_map(find).collect();
-        for &topic in named.iter().chain(log.hidden()) {
+        for &topic in named.iter().chain(log.hidden()).chain(log.topics().restored()) {
             self.take_in(log, topic);
         }
     }
@@ -757,10 +771,12 @@ impl Subscription {
     /// Takes the partitions of a topic in; how many there were before.
     fn take_in(&mut self, log: &Log, topic: u32) -> usize {
         let entry = log.topics().get(topic);
-        let is_own = *entry.name == *self.dead_letter.as_bytes();
+        // A topic that an undelete renamed keeps its subscriptions, so that they can finish their backlog.
+        let names = [&*entry.name, crate::ids::original_name(&entry.name)];
+        let is_own = names.contains(&self.dead_letter.as_bytes());
         let matches = |pattern: &String| {
-            let is_named = pattern.as_bytes() == &*entry.name;
-            is_named || !is_own && pattern_matches(pattern.as_bytes(), &entry.name)
+            let pattern = pattern.as_bytes();
+            names.contains(&pattern) || !is_own && names.iter().any(|name| pattern_matches(pattern, name))
         };
         if !self.patterns.iter().any(matches) {
             return self.sources.len();
@@ -968,13 +984,22 @@ impl Subscription {
         self.expire(now_ns);
         self.warm_up(log);
         let mut looked = 0;
-        let count = self.news.len();
-        given.more = count > PULL_PARTITIONS_MAX;
-        for _ in 0..count.min(PULL_PARTITIONS_MAX) {
+        self.release_suspect(log);
+        if !self.fences.is_empty() && self.fences.is_check_due(now_ns) {
+            self.release_fenced(log, now_ns);
+        }
+        let mut visits = 0;
+        while self.news.len() > 0 || self.release_withheld(log, now_ns) {
+            if visits == PULL_PARTITIONS_MAX {
+                given.more = true;
+                break;
+            }
+            visits += 1;
             let Some(at) = self.news.pop() else { break };
             let source = &mut self.sources[at as usize];
             if log.is_deleted(source.topic, source.topic_id) {
                 // Brought back, it shows its records again.
+                self.cancel_trial_in(at);
                 continue;
             }
             let (floor, low) = (source.progress.floor(), log.part(source.part).low);
@@ -989,7 +1014,8 @@ impl Subscription {
             let source = &mut self.sources[at as usize];
             let has_news = source.progress.next() < log.part(source.part).visible;
             let is_behind = source.progress.again().is_some();
-            if !has_news && !is_behind && source.progress.first_ready(0).is_none() {
+            let has_fenced = source.progress.fenced_count() > 0;
+            if !has_news && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
                 continue;
             }
             let place = (source.topic_id, source.number);
@@ -999,6 +1025,8 @@ impl Subscription {
                 filter: &self.filter,
                 page: self.page.as_ref(),
                 show_topic: self.patterns.len() > 1 || has_pattern(&self.patterns),
+                fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
+                sequence: self.counts.given,
                 source,
                 log,
                 clock,
@@ -1052,6 +1080,11 @@ impl Subscription {
         let has_page = self.drop_page() && given.messages > 0;
         self.want = self.cold.front().filter(|_| !has_page).map(|(_, want)| *want);
         given
+    }
+
+    /// Makes records ready that were waiting for other partitions. Returns `true` if there were any.
+    fn release_withheld(&mut self, log: &mut Log, now_ns: i64) -> bool {
+        self.release_suspect(log) || !self.fences.is_empty() && self.release_fenced(log, now_ns)
     }
 
     /// Looks again at the first partition that waits for a colder tier when what it wanted is gone.
@@ -1113,7 +1146,11 @@ impl Subscription {
         }
         let was_full = progress.is_full(&self.policy);
         // A lease that is over may not have been ended yet.
-        self.counts.expired += progress.expire(&self.policy, now_ns) as u64;
+        if progress.due_ns() <= now_ns {
+            self.has_freed |= self.expire(now_ns);
+        }
+        self.has_freed |= self.has_suspects() || !self.fences.is_empty();
+        let progress = &mut self.sources[at as usize].progress;
         let AckId { offset, attempt, .. } = id;
         let done = match verdict {
             Verdict::Ack => {
@@ -1149,6 +1186,7 @@ impl Subscription {
     /// Ends leases and waits that are over; `true` when something is ready that was not.
     pub fn expire(&mut self, now_ns: i64) -> bool {
         let mut is_ready = false;
+        let mut timeouts = Vec::new();
         self.stalled.clear();
         while let Some(&Reverse((due_ns, at))) = self.due.peek().filter(|due| due.0 .0 <= now_ns) {
             self.due.pop();
@@ -1164,10 +1202,21 @@ impl Subscription {
                 self.stalled.extend(source.progress.released());
             }
             self.counts.expired += over as u64;
+            timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));
             is_ready |= source.progress.first_ready(0).is_some();
             self.changed(at, if over > 0 { Unwritten::Given } else { Unwritten::Nothing });
         }
+        if !timeouts.is_empty() {
+            self.collect_suspects(timeouts);
+            is_ready |= self.has_suspects();
+        }
         is_ready
+    }
+
+    /// Returns when the last lease ends; 0 if there is none. This visits every partition.
+    #[must_use]
+    pub fn leased_until_ns(&self) -> i64 {
+        self.sources.iter().map(|source| source.progress.leased_until_ns()).max().unwrap_or(0)
     }
 
     /// Takes who had leases that [`Subscription::expire`] ended last in partitions that were full, once for each.
@@ -1392,8 +1441,9 @@ fn standing(log: &Log, source: &Source, is_held: bool) -> Standing {
         backlog,
         is_counted: progress.is_counted(),
         in_flight: source.in_flight + (inherited + ahead) as u64,
-        waiting: (progress.unsettled_count() - dead - inherited) as u64 - source.in_flight,
-        held: progress.held_count(),
+        waiting: (progress.unsettled_count() - dead - inherited - progress.fenced_count()) as u64
+            - source.in_flight,
+        held: progress.held_count() + progress.fenced_count() as u64,
         dead: dead as u64,
         bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
         oldest_ns: 0,
@@ -1465,6 +1515,10 @@ struct Visit<'a> {
     filter: &'a Filter,
     page: Option<&'a Arc<Page>>,
     show_topic: bool,
+    /// Append time from which keyed records wait for other partitions.
+    fence_from_ns: i64,
+    /// Deliveries that the subscription has made so far.
+    sequence: u64,
     source: &'a mut Source,
     log: &'a Log,
     clock: &'a mut Clock,
@@ -1634,6 +1688,7 @@ impl Visit<'_> {
                 return false;
             }
             self.looked += ENVELOPE_LEN + batch.bytes.len();
+            self.source.progress.begin_batch(batch.envelope.append_ns);
             let given_s = self.given_s(&batch);
             let mut scratch = Vec::new();
             let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
@@ -1672,8 +1727,7 @@ impl Visit<'_> {
                 return;
             }
             if self.is_over(batch, given_s, &record) {
-                self.source.progress.settle(offset);
-                self.unwritten = self.unwritten.max(Unwritten::Given);
+                self.lose(offset);
             } else {
                 self.give(batch, &record, offset);
             }
@@ -1746,6 +1800,7 @@ impl Visit<'_> {
         }
         self.looked += ENVELOPE_LEN + batch.bytes.len();
         self.pass(batch.base, false);
+        self.source.progress.begin_batch(batch.envelope.append_ns);
         let mut scratch = Vec::new();
         let from = self.source.progress.next();
         let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
@@ -1763,13 +1818,18 @@ impl Visit<'_> {
                 return false;
             }
             let key = record.key.map_or(0, |key| xxh3_64(key).max(1));
-            if self.is_over(batch, given_s, &record) || !self.filter.takes(&record) {
+            let is_expired = self.is_over(batch, given_s, &record);
+            if is_expired && !self.source.progress.outlives_ttl(offset) || !self.filter.takes(&record) {
                 self.source.progress.skip(offset, key);
                 continue;
             }
             let offer = self.source.progress.offer(self.policy, offset, key, self.now_ns);
             if offer == Offer::Ready && !self.policy.drops_oldest {
                 self.give(batch, &record, offset);
+            } else if is_expired {
+                self.source.progress.set_expiry(offset, self.now_ns);
+            } else if offer == Offer::Kept {
+                self.note_expiry(batch, &record, offset);
             }
             while let Some(oldest) = self.source.progress.drop_oldest(self.policy) {
                 self.drop(oldest, oldest + 1, 1);
@@ -1792,7 +1852,23 @@ impl Visit<'_> {
         (1..=self.now_ns).contains(&given_s.map_or(0, expiry_ns))
     }
 
+    /// Passes the end of a record's TTL, if it has one, to the partition's progress.
+    fn note_expiry(&mut self, batch: &Batch<'_>, record: &RecordRef<'_>, offset: u64) {
+        let envelope = &batch.envelope;
+        if envelope.expiry_ns != 0 {
+            let topic_ttl_s = self.log.topic_ttl_s(self.source.topic, envelope.append_ns);
+            let end_ns = expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
+            self.source.progress.set_expiry(offset, if end_ns > self.now_ns { end_ns } else { i64::MAX });
+        }
+    }
+
+    /// Delivers a ready record, unless it has to wait for other partitions.
     fn give(&mut self, batch: &Batch<'_>, record: &RecordRef<'_>, offset: u64) {
+        let may_have_moved = self.policy.by_key && batch.envelope.append_ns >= self.fence_from_ns;
+        if may_have_moved && self.source.progress.fence(offset) {
+            return;
+        }
+        self.note_expiry(batch, record, offset);
         let source = &mut *self.source;
         let before = self.out.len();
         let attempts = source.progress.deliver(offset, self.until_ns, self.ask.consumer);
@@ -1836,7 +1912,8 @@ impl Visit<'_> {
             Form::WsJson => encode::write_frame(self.out, 1, write),
             Form::Binary | Form::WsBinary => unreachable!("a subscription has no binary form"),
         }
-        source.progress.weigh(offset, self.out.len() - before);
+        self.sequence += 1;
+        source.progress.record_delivery(offset, self.out.len() - before, self.sequence);
         self.given.messages += 1;
     }
 }

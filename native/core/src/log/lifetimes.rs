@@ -307,6 +307,28 @@ impl Log {
         changes.push((since_ns, new_ttl_s));
     }
 
+    /// Records that a topic gains partitions now, as an entry in its TTL history that repeats the current TTL.
+    ///
+    /// The history is persisted and replicated with the topic, and versions that do not know such entries read them correctly.
+    pub(super) fn record_growth(&mut self, topic: u32, ttl_s: u64, now_ns: i64) {
+        self.seal(now_ns);
+        self.last_ns = self.last_ns.max(now_ns) + 1;
+        let changes = self.lifetimes.changes.entry(topic).or_insert_with(|| Vec::from([(i64::MIN, ttl_s)]));
+        // Subscriptions need only the first and the latest growth.
+        if let Some(second) = (1..changes.len()).filter(|at| changes[at - 1].1 == changes[*at].1).nth(1) {
+            changes.remove(second);
+        }
+        if changes.len() < TOPIC_LIFETIMES_MAX {
+            changes.push((self.last_ns, ttl_s));
+        }
+    }
+
+    /// Returns the append times at which a topic first and last gained partitions, in ascending order.
+    pub(crate) fn growth_times(&self, topic: u32) -> impl DoubleEndedIterator<Item = i64> + '_ {
+        let changes = self.lifetimes.changes.get(&topic).map_or(&[][..], Vec::as_slice);
+        changes.windows(2).filter(|pair| pair[0].1 == pair[1].1).map(|pair| pair[1].0)
+    }
+
     /// Takes note of a batch that was stored.
     pub(super) fn schedule(&mut self, handle: u32, base: u64, expiry_ns: i64) {
         if expiry_ns != 0 {

@@ -584,6 +584,7 @@ impl Log {
             self.change_ttl(index, old.ttl_s, config.ttl_s);
         }
         if config.partitions > old.partitions {
+            self.record_growth(index, config.ttl_s, now_ns);
             self.widen(index, config.partitions);
             self.born.push(index);
         }

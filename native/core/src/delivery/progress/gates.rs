@@ -1,0 +1,107 @@
+//! Withholds records that this partition could deliver, but that must wait for other partitions.
+//!
+//! The subscription decides when a record is released; see its `growth` and `isolation` modules. None of this state is
+//! persisted: a withheld record is saved as ready.
+
+use super::{Cause, Policy, Progress, Status};
+
+/// A lease that timed out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeout {
+    pub offset: u64,
+    /// Position of the delivery among all deliveries of the subscription; 0 if a previous leader made it.
+    pub sequence: u64,
+}
+
+impl Progress {
+    /// Sets the append time of the records that are offered next.
+    pub(crate) fn begin_batch(&mut self, append_ns: i64) {
+        self.batch_ns = append_ns;
+        self.scanned_ns = self.scanned_ns.max(append_ns);
+    }
+
+    /// Returns an append time before which [`Progress::unsettled_keys`] is complete. `end` is the partition's end offset.
+    pub(crate) fn keys_known_until_ns(&self, end: u64, now_ns: i64) -> i64 {
+        if self.free_count > 0 {
+            // The next record of some key has yet to be found in the log.
+            0
+        } else if self.next < end {
+            self.scanned_ns
+        } else {
+            now_ns
+        }
+    }
+
+    /// Returns the append time and key hash of the oldest unsettled record of each key.
+    pub(crate) fn unsettled_keys(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
+        self.open.values().filter(|open| open.key != 0).map(|open| (open.append_ns, open.key))
+    }
+
+    /// Withholds a ready record until [`Progress::unfence`] releases it. Returns `false` if the record need not wait.
+    pub(crate) fn fence(&mut self, offset: u64) -> bool {
+        let open = &self.open[&offset];
+        let must_wait = open.key != 0 && !open.is_in_order;
+        if must_wait {
+            self.ready.remove(&offset);
+            self.turn(offset, Status::Fenced);
+        }
+        must_wait
+    }
+
+    /// Releases the fenced records whose key hash and append time pass `is_in_order`. Returns `true` if there were any.
+    pub(crate) fn unfence(&mut self, is_in_order: impl Fn(u64, i64) -> bool) -> bool {
+        let before = self.fenced_count;
+        for (offset, open) in &mut self.open {
+            if open.status == Status::Fenced && is_in_order(open.key, open.append_ns) {
+                (open.status, open.is_in_order) = (Status::Ready, true);
+                self.ready.insert(*offset);
+                self.fenced_count -= 1;
+            }
+        }
+        self.fenced_count < before
+    }
+
+    pub(crate) fn fenced_count(&self) -> usize {
+        self.fenced_count
+    }
+
+    /// Takes the leases that the last call of [`Progress::expire`] ended.
+    pub(crate) fn take_timeouts(&mut self) -> Vec<Timeout> {
+        std::mem::take(&mut self.timeouts)
+    }
+
+    /// Withholds a record whose lease just timed out if it has exactly one attempt left, and returns `true` if so.
+    ///
+    /// If an older delivery timed out too (`is_behind_timeout`), the record gets its last attempt back, but only once.
+    pub(crate) fn suspect(&mut self, policy: &Policy, offset: u64, is_behind_timeout: bool) -> bool {
+        let Some(open) = self.open.get_mut(&offset).filter(|_| policy.attempts_max > 1) else { return false };
+        match open.status {
+            Status::Ready if open.attempts.count() == policy.attempts_max - 1 => {
+                _ = self.ready.remove(&offset)
+            }
+            Status::Dead(Cause::Attempts) if is_behind_timeout && !open.is_refunded => {
+                open.is_refunded = true;
+                open.attempts.untried += 1;
+                self.dead_count -= 1;
+            }
+            _ => return false,
+        }
+        open.status = Status::Suspect;
+        true
+    }
+
+    /// Makes a suspect record ready. Returns `false` if it was settled in the meantime.
+    pub(crate) fn release_suspect(&mut self, offset: u64) -> bool {
+        let is_suspect = self.open.get(&offset).is_some_and(|open| open.status == Status::Suspect);
+        if is_suspect {
+            self.turn(offset, Status::Ready);
+        }
+        is_suspect
+    }
+
+    pub(crate) fn is_ready_or_in_flight(&self, offset: u64) -> bool {
+        self.open
+            .get(&offset)
+            .is_some_and(|open| matches!(open.status, Status::Ready | Status::InFlight { .. }))
+    }
+}

@@ -1,0 +1,169 @@
+//! Preserves per-key order when a topic gains partitions, which moves keys between them.
+//!
+//! A keyed record appended after a topic grew is *fenced* until no partition has an older unsettled record of its key. Only
+//! records appended before the *cutoff*, shortly after the latest growth, can hold others back. Once they are settled, the
+//! topic is delivered without further checks. Records wait only for strictly older ones, so there is no deadlock.
+
+use super::Subscription;
+use crate::log::{seconds, Log};
+use std::collections::{BTreeSet, HashMap};
+
+/// Seconds for which producers may keep using the previous partition count. The Python client caches it for 30.
+const STALE_ROUTING_S: u64 = 40;
+/// Interval at which fences are checked while pulls are filled by other records.
+const CHECK_INTERVAL_NS: i64 = 100_000_000;
+
+/// The unsettled keys in the partitions of a topic that one node serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyReport {
+    /// Id of the topic.
+    pub topic_id: u64,
+    /// Numbers of the partitions that are covered.
+    pub partitions: Vec<u16>,
+    /// `keys` is complete for records appended before this time.
+    pub until_ns: i64,
+    /// Append time and key hash of the oldest unsettled record of each key and partition.
+    pub keys: Vec<(i64, u64)>,
+}
+
+#[derive(Default)]
+pub(super) struct Fences {
+    /// Ids of the topics that may have fenced records.
+    waiting: BTreeSet<u64>,
+    /// By topic id, a cutoff before which all keyed records are known to be settled.
+    drained: HashMap<u64, i64>,
+    /// Reports from other nodes by topic id.
+    remote: HashMap<u64, Vec<KeyReport>>,
+    next_check_ns: i64,
+}
+
+fn cutoff_ns(log: &Log, topic: u32) -> Option<i64> {
+    log.growth_times(topic).next_back().map(|last_ns| last_ns.saturating_add(seconds(STALE_ROUTING_S)))
+}
+
+impl Fences {
+    /// Returns the append time from which keyed records of a topic must be fenced; [`i64::MAX`] if none.
+    pub(super) fn start_ns(&self, log: &Log, topic: u32, topic_id: u64) -> i64 {
+        let is_needed = |_: &i64| self.drained.get(&topic_id).copied() != cutoff_ns(log, topic);
+        log.growth_times(topic).next().filter(is_needed).unwrap_or(i64::MAX)
+    }
+
+    pub(super) fn add(&mut self, topic_id: u64) {
+        self.waiting.insert(topic_id);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn is_check_due(&self, now_ns: i64) -> bool {
+        now_ns >= self.next_check_ns
+    }
+
+    /// Discards what is known to be settled, because a seek may have reopened it.
+    pub(super) fn invalidate(&mut self) {
+        self.drained.clear();
+        self.remote.clear();
+    }
+}
+
+impl Subscription {
+    /// Returns the ids of the topics for which this node needs key reports.
+    pub fn fenced_topics(&self) -> impl Iterator<Item = u64> + '_ {
+        self.fences.waiting.iter().copied()
+    }
+
+    /// Replaces the key reports from other nodes.
+    pub fn set_key_reports(&mut self, reports: Vec<KeyReport>) {
+        self.fences.remote.clear();
+        for report in reports {
+            self.fences.remote.entry(report.topic_id).or_default().push(report);
+        }
+    }
+
+    /// Reports the oldest `keys_max` unsettled keys of a topic. Returns `None` unless the topic is known to have grown.
+    pub fn key_report(
+        &self,
+        log: &mut Log,
+        topic_id: u64,
+        keys_max: usize,
+        now_ns: i64,
+    ) -> Option<KeyReport> {
+        let topic = log.topics().find_id(topic_id)?;
+        let mut until_ns = cutoff_ns(log, topic)?;
+        // Later appends on this node cannot have an earlier time.
+        let now_ns = log.advance(now_ns);
+        let (mut partitions, mut keys) = (Vec::new(), Vec::new());
+        for at in self.sources_of(log, topic) {
+            let source = &self.sources[at as usize];
+            partitions.push(source.number);
+            until_ns = until_ns.min(source.progress.keys_known_until_ns(log.part(source.part).end, now_ns));
+            keys.extend(source.progress.unsettled_keys());
+        }
+        if keys.len() > keys_max {
+            let (_, (first_omitted_ns, _), _) = keys.select_nth_unstable(keys_max);
+            until_ns = until_ns.min(*first_omitted_ns);
+        }
+        keys.retain(|(append_ns, _)| *append_ns < until_ns);
+        Some(KeyReport { topic_id, partitions, until_ns, keys })
+    }
+
+    /// Makes fenced records ready whose predecessors are settled. Returns `true` if there were any.
+    pub(super) fn release_fenced(&mut self, log: &mut Log, now_ns: i64) -> bool {
+        self.fences.next_check_ns = now_ns.saturating_add(CHECK_INTERVAL_NS);
+        let mut has_released = false;
+        for topic_id in std::mem::take(&mut self.fences.waiting) {
+            let topic = log.topics().find_id(topic_id).filter(|topic| !log.is_deleted(*topic, topic_id));
+            let Some(topic) = topic else { continue };
+            let (until_ns, oldest) = self.oldest_unsettled(log, topic, now_ns);
+            let is_in_order = |key, append_ns| {
+                append_ns <= until_ns && oldest.get(&key).is_none_or(|oldest_ns| append_ns <= *oldest_ns)
+            };
+            for at in self.sources_of(log, topic) {
+                let progress = &mut self.sources[at as usize].progress;
+                if progress.fenced_count() > 0 && progress.unfence(is_in_order) {
+                    self.news.push(at);
+                    has_released = true;
+                }
+                if progress.fenced_count() > 0 {
+                    self.fences.add(topic_id);
+                }
+            }
+        }
+        has_released
+    }
+
+    /// Merges the reports of all nodes. Returns the append time up to which records can be checked, and the append time of the
+    /// oldest unsettled record of each key.
+    fn oldest_unsettled(&mut self, log: &mut Log, topic: u32, now_ns: i64) -> (i64, HashMap<u64, i64>) {
+        let mut oldest = HashMap::new();
+        let Some(cutoff_ns) = cutoff_ns(log, topic) else { return (i64::MAX, oldest) };
+        let topic_id = log.topics().get(topic).id;
+        let local = self.key_report(log, topic_id, usize::MAX, now_ns);
+        let (mut covered, mut until_ns) = (BTreeSet::<u16>::new(), cutoff_ns);
+        for report in local.iter().chain(self.fences.remote.get(&topic_id).into_iter().flatten()) {
+            covered.extend(&report.partitions);
+            until_ns = until_ns.min(report.until_ns);
+            for &(append_ns, key) in &report.keys {
+                let oldest_ns = oldest.entry(key).or_insert(append_ns);
+                *oldest_ns = append_ns.min(*oldest_ns);
+            }
+        }
+        let parts = log.topics().get(topic).parts.as_slice();
+        if !parts.iter().all(|part| covered.contains(&log.part(*part).number)) {
+            return (i64::MIN, oldest);
+        }
+        if until_ns < cutoff_ns {
+            return (until_ns, oldest);
+        }
+        if oldest.is_empty() {
+            self.fences.drained.insert(topic_id, cutoff_ns);
+        }
+        (i64::MAX, oldest)
+    }
+
+    /// Returns the indexes of the partitions of a topic that this node serves.
+    fn sources_of(&self, log: &Log, topic: u32) -> Vec<u32> {
+        log.topics().get(topic).parts.as_slice().iter().filter_map(|part| self.at(log, *part)).collect()
+    }
+}

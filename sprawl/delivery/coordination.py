@@ -1,0 +1,117 @@
+"""Apply the delivery rules that span partitions when different nodes lead them.
+
+Two rules do: key order after a topic grows, and delivering suspects one at a time (both in
+docs/design/delivery.md). The subscription's owner sends a ``Directive`` with each pull from a
+partition leader and gets ``Withheld`` back. Missing or outdated reports only delay messages.
+"""
+
+from collections.abc import Callable, Iterator
+from collections.abc import Set as AbstractSet
+from contextlib import contextmanager
+from typing import Final
+
+from msgspec.structs import replace
+
+from sprawl._native import Subscription
+from sprawl.delivery.part_calls import Directive, KeyReport, Withheld
+
+ROUNDS_TO_RELEASE: Final = 3
+"""Rounds of pulls that a withheld message needs: find it, collect the reports, deliver it."""
+
+_REPORTED_KEYS_MAX: Final = 4_096
+_NOTHING_TO_DO: Final = Directive(allows_suspects=False)
+
+
+def follow_directive(native: Subscription, directive: Directive) -> None:
+    """Apply the owner's directive to the partitions that this node leads."""
+    native.coordinate(directive.allows_suspects, directive.reports)
+
+
+def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int) -> Withheld | None:
+    """Build a partition leader's response; None if it has nothing to report."""
+    if not (wanted_topics or native.has_suspects or native.fenced_topics):
+        return None
+    reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns)
+    return Withheld(native.has_suspects, native.fenced_topics, reports)
+
+
+class Coordination:
+    """The owner's view of what the partition leaders of one subscription are withholding."""
+
+    def __init__(self, native: Subscription, node_id: str, now_ns: Callable[[], int]) -> None:
+        self._native: Final = native
+        self._node_id: Final = node_id
+        self._now_ns: Final = now_ns
+        self._remote: dict[str | None, Withheld] = {}
+        self._suspects_node: str | None = None
+        self._seeks_count = 0
+        self.generation = 0
+        """Increases whenever reports that were requested earlier become invalid."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a message is withheld, so that the other leaders have to be polled."""
+        native = self._native
+        return native.has_elsewhere and bool(
+            self._remote or native.has_suspects or native.fenced_topics
+        )
+
+    def update_local(self) -> None:
+        """Apply the directive for this node's own partitions."""
+        if self._native.has_elsewhere:
+            follow_directive(self._native, self.directive(self._node_id))
+        else:
+            self._remote.clear()
+            self._native.coordinate(True, ())
+
+    def directive(self, node_id: str | None) -> Directive:
+        """Build the directive for the next pull from a node."""
+        if not self.is_active:
+            return _NOTHING_TO_DO
+        local = Withheld(self._native.has_suspects, self._native.fenced_topics)
+        nodes = {**self._remote, self._node_id: local}
+        candidates = [node for node, withheld in nodes.items() if withheld.has_suspects]
+        if self._suspects_node not in candidates:
+            self._suspects_node = next(iter(candidates), None)
+        own = nodes.pop(node_id, Withheld())
+        wanted = {topic for other in nodes.values() for topic in other.fenced_topics}
+        reports = self._reports_for(node_id, own.fenced_topics)
+        return Directive(node_id == self._suspects_node, sorted(wanted), reports)
+
+    def _reports_for(self, node_id: str | None, topics: list[int]) -> list[KeyReport]:
+        if not topics or self._seeks_count:
+            return []
+        others = (withheld for node, withheld in self._remote.items() if node != node_id)
+        reports = [report for withheld in others for report in withheld.reports]
+        if node_id != self._node_id:
+            reports += self._native.key_reports(topics, _REPORTED_KEYS_MAX, self._now_ns())
+        return reports
+
+    def observe(self, node_id: str | None, withheld: Withheld | None, generation: int) -> None:
+        """Store a node's response to a directive that was built in ``generation``."""
+        if withheld is None or node_id == self._node_id:
+            self._remote.pop(node_id, None)
+        elif generation == self.generation:
+            self._remote[node_id] = withheld
+        else:
+            self._remote[node_id] = replace(withheld, reports=[])
+
+    def retain(self, leaders: AbstractSet[str | None]) -> None:
+        """Forget the nodes that no longer lead a partition of the subscription."""
+        for node_id in self._remote.keys() - leaders:
+            del self._remote[node_id]
+
+    def invalidate(self) -> None:
+        """Discard all key reports, because settled messages may have become unsettled again."""
+        self.generation += 1
+        self._remote = {node: replace(one, reports=[]) for node, one in self._remote.items()}
+
+    @contextmanager
+    def seeking(self) -> Iterator[None]:
+        """Suppress key reports while a seek has reached only some of the leaders."""
+        self._seeks_count += 1
+        try:
+            yield
+        finally:
+            self._seeks_count -= 1
+            self.invalidate()

@@ -1,0 +1,150 @@
+"""Key order after growth, crash isolation and idle expiry when three nodes lead the partitions."""
+
+import asyncio
+import json
+import random
+
+import pytest
+
+from sprawl._native import partition_of_key, slot_of
+from tests.unit.delivery.parted_log import PartedLog, messages_of, texts
+
+# The subscription's owner is node a.
+LEADERS = "bcab"
+KEYS = [f"k{number:02}" for number in range(12)]
+LEASE_S = 30
+
+
+@pytest.fixture
+async def log(monkeypatch):
+    cluster = PartedLog({slot_of("jobs", number): name for number, name in enumerate(LEADERS)})
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", cluster.time)
+    await cluster.start()
+    yield cluster
+    await cluster.stop()
+
+
+def leader(log, partition):
+    return log.nodes[log.leads[slot_of("jobs", partition)]]
+
+
+async def resize(log, partitions):
+    leader(log, 0).engine.topic_put("jobs", {"partitions": partitions})
+    await log.rest()
+
+
+async def publish(log, suffix, keys=KEYS):
+    count = len(log.head.engine.topic_get("jobs")["partitions"])
+    for key in keys:
+        body = json.dumps({"key": key, "payload": f"{key}/{suffix}"}).encode()
+        engine = leader(log, partition_of_key(key.encode(), count)).engine
+        assert b'"offset"' in engine.publish_json("jobs", body, log.now_ns)[0]
+    await log.rest()
+
+
+async def grow_with_messages_in_flight(log, before=1, after=4):
+    await resize(log, before)
+    await log.subscribe("jobs", order="key")
+    await publish(log, 1)
+    first = await log.pull()
+    assert len(first) == len(KEYS)
+    await resize(log, after)
+    await publish(log, 2)
+    return first
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 4), (2, 3), (3, 4)])
+async def test_each_key_waits_only_for_its_own_predecessor(log, before, after):
+    first = await grow_with_messages_in_flight(log, before, after)
+    assert not await log.pull()
+    assert (await log.done(log.head.all.standings(log.head.all.get("work")))).held == len(KEYS)
+    for message in first:
+        await log.ack(message)
+        assert texts(await log.pull()) == [f"{message['key']}/2"]
+
+
+async def test_an_ack_at_one_leader_wakes_a_consumer_waiting_for_another(log):
+    for message in await grow_with_messages_in_flight(log):
+        waiting = await log.waiting()
+        await log.ack(message)
+        assert texts(messages_of(await log.done(waiting))) == [f"{message['key']}/2"]
+
+
+@pytest.mark.parametrize("failed", ["b", "c"])
+async def test_order_survives_a_failover(log, failed):
+    first = await grow_with_messages_in_flight(log)
+    assert not await log.pull()
+    await log.rest(2)
+    await log.fail_over(failed, "a")
+    assert not await log.pull()
+    await log.ack(*first)
+    second = []
+    while batch := await log.pull():
+        second += texts(batch)
+    assert sorted(second) == [f"{key}/2" for key in KEYS]
+
+
+async def test_a_backlog_over_several_resizes_is_ordered_also_after_a_seek(log):
+    for count in range(1, 5):
+        await resize(log, count)
+        await publish(log, count)
+    await log.rest(60)
+    await log.subscribe("jobs", order="key", max_in_flight=3)
+    rng = random.Random(1)
+    for _ in range(2):
+        acked, leased = dict.fromkeys(KEYS, 0), []
+        for _ in range(4 * len(KEYS)):
+            leased += await log.pull(rng.randint(1, 5))
+            assert all(one["payload"] == f"{one['key']}/{acked[one['key']] + 1}" for one in leased)
+            message = leased.pop(rng.randrange(len(leased)))
+            await log.ack(message)
+            acked[message["key"]] += 1
+        await log.done(log.head.all.seek("work", "earliest"))
+
+
+async def test_polling_stops_when_nothing_is_withheld(log):
+    await log.ack(*await grow_with_messages_in_flight(log))
+    while batch := await log.pull():
+        await log.ack(*batch)
+    waiting = await log.waiting()
+    for _ in range(3):
+        await log.rest(LEASE_S)
+    log.asked.clear()
+    await log.rest(LEASE_S)
+    assert not log.asked
+    waiting.cancel()
+
+
+@pytest.mark.parametrize("poison", [KEYS[:1], KEYS[5:6], KEYS[3:9:2]])
+async def test_only_messages_that_crash_a_batch_worker_run_out_of_attempts(log, poison):
+    await resize(log, 4)
+    await log.subscribe("jobs", max_attempts=3)
+    await publish(log, 1)
+    delivered, acked = [], []
+    while batch := await log.pull(wait_s=0.2):
+        keys = [message["key"] for message in batch]
+        delivered += keys
+        if set(keys) & set(poison):
+            await log.rest(LEASE_S + 1)
+        else:
+            await log.ack(*batch)
+            acked += keys
+    assert sorted(acked + poison) == KEYS
+    assert {delivered.count(key) for key in poison} == {3}
+
+
+@pytest.mark.parametrize("partition", [1, 2], ids=["remote", "local"])
+@pytest.mark.parametrize("acks", [False, True])
+async def test_idle_expiry_starts_when_the_last_lease_ends(log, partition, acks):
+    await resize(log, 4)
+    await publish(log, 1, [key for key in KEYS if partition_of_key(key.encode(), 4) == partition])
+    await log.subscribe("jobs", idle_expiry_s=2)
+    leased = await log.pull()
+    for _ in range(4):
+        await log.rest(5)
+    if acks:
+        await log.ack(*leased)
+    await log.rest(1 if acks else 10.5)
+    assert "work" in log.head.all
+    await log.rest(2)
+    assert "work" not in log.head.all
