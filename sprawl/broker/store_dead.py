@@ -7,26 +7,42 @@ by its idempotency key.
 
 import logging
 from collections.abc import Callable, Iterable
-from typing import Final, TypedDict
+from typing import Any, Final, TypedDict
 
 import orjson
 
 from sprawl._native import topic_id_text
+from sprawl.broker.dead_letter_path import DeadLetterPath
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_message import FoundMessage, find_message
+from sprawl.broker.make_away import make_away
 from sprawl.broker.publish_away import publish_away
 from sprawl.client.http import Connection
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.live import Live
-from sprawl.errors import REGISTRY, Expired, InvalidRequest, NotFound, TooLarge, Unavailable
+from sprawl.errors import (
+    REGISTRY,
+    Expired,
+    InvalidRequest,
+    NotFound,
+    SprawlError,
+    TooLarge,
+    Unavailable,
+)
 from sprawl.limits import RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
 
 _log: Final = logging.getLogger("sprawl.delivery")
+_LOG_INTERVAL_NS: Final = 60 * SECOND_NS
 
 
 Dead = tuple[int, int, int, int, bool]
 """A record that was given up: topic id, partition, offset, attempts, and whether a consumer said so."""
+
+
+_Letter = tuple[str, bytes | None, bytes, list[tuple[bytes, bytes]]]
+"""Topic, key, payload and headers."""
 
 
 class _About(TypedDict):
@@ -51,7 +67,6 @@ async def store_dead(
     stays dead, with a line that says why. Raises Unavailable when a record lies on a disk that cannot
     be read now, or the topic takes nothing now.
     """
-    is_refused = False
     for topic_id, partition, offset, attempts, is_terminated in dead:
         if live.native.is_ahead(topic_id, partition, offset):
             # Another node leads its slot, and it is on its way here.
@@ -67,12 +82,26 @@ async def store_dead(
             # A subscription to its own dead letters: this one lies where it belongs.
             _bury(live, (topic_id, partition, offset))
             continue
+        path = DeadLetterPath.of(found)
+        if not path.may_continue_to(live.config.dead_letter):
+            if _should_log(live, "loop", now_ns):
+                _log.warning(
+                    "subscription %s leaves message %s in topic %s: "
+                    "forwarding it to %s would continue a dead-letter loop",
+                    live.name,
+                    origin,
+                    found.stored["topic"],
+                    live.config.dead_letter,
+                )
+            _bury(live, (topic_id, partition, offset))
+            continue
         letter = (
             live.config.dead_letter,
             _bytes(found.stored["key"]),
             found.stored["payload"],
             _headers(
                 found,
+                path,
                 cause="terminated" if is_terminated else "max_attempts",
                 reason=live.reasons.get((topic_id, partition, offset), ""),
                 attempts=attempts,
@@ -81,17 +110,14 @@ async def store_dead(
         )
         about = _About(
             content_type=found.stored["content_type"],
-            idempotency_key=_letter_id(live, origin),
+            idempotency_key=_letter_id(live, path.dedup_id(origin)),
             now_ns=now_ns,
         )
-        if engine.leads_topic(live.config.dead_letter):
-            answer, mark = engine.publish_record(*letter, **about)
-            receipt = orjson.loads(answer)
-        else:
-            try:
-                receipt, mark = await publish_away(engine, connect(), *letter, **about), 0
-            except (InvalidRequest, TooLarge) as error:
-                receipt, mark = {"code": error.code, "detail": error.detail}, 0
+        receipt, mark = await _publish(engine, connect, letter, about)
+        if receipt.get("code") == "topic_not_found":
+            # Automatic creation is off. That setting is for publishers; this topic is configured.
+            await _create_topic(engine, connect, live.config.dead_letter)
+            receipt, mark = await _publish(engine, connect, letter, about)
         # A restart may know less of the attempts: the letter that is there already tells it better.
         is_stored = "code" not in receipt or receipt["code"] == "idempotency_conflict"
         if not is_stored and REGISTRY[receipt["code"]].retryable:
@@ -99,7 +125,7 @@ async def store_dead(
                 f"topic {live.config.dead_letter} takes no letters now: {receipt['detail']}"
             )
         if not is_stored:
-            if not is_refused:
+            if _should_log(live, "rejected", now_ns):
                 # One line tells of all; what is wrong with this one need not be with the next.
                 _log.error(
                     "dead letter %s of subscription %s is not stored in %s: %s",
@@ -108,10 +134,41 @@ async def store_dead(
                     live.config.dead_letter,
                     receipt.get("detail"),
                 )
-            is_refused = True
             continue
         await disk.synced(mark)
         _bury(live, (topic_id, partition, offset))
+
+
+async def _publish(
+    engine: Engine, connect: Callable[[], Connection], letter: _Letter, about: _About
+) -> tuple[dict[str, Any], int]:
+    """Publish a dead letter; return the receipt or problem, and the local commit mark to wait for."""
+    if engine.leads_topic(letter[0]):
+        answer, mark = engine.publish_record(*letter, **about)
+        return orjson.loads(answer), mark
+    try:
+        return await publish_away(engine, connect(), *letter, **about), 0
+    except (InvalidRequest, TooLarge) as error:
+        return {"code": error.code, "detail": error.detail}, 0
+
+
+async def _create_topic(engine: Engine, connect: Callable[[], Connection], name: str) -> None:
+    """Create a dead-letter topic with default settings. Raises Unavailable."""
+    if not engine.leads_topic(name):
+        await make_away(engine, connect(), name)
+        return
+    try:
+        engine.topic_put(name, {})
+    except SprawlError as error:
+        raise Unavailable(f"cannot create dead-letter topic {name}: {error.detail}") from error
+
+
+def _should_log(live: Live, event: str, now_ns: int) -> bool:
+    """Limit each kind of log line to one per minute and subscription."""
+    if now_ns < live.muted_until_ns.get(event, 0):
+        return False
+    live.muted_until_ns[event] = now_ns + _LOG_INTERVAL_NS
+    return True
 
 
 def _bury(live: Live, place: Place) -> None:
@@ -122,7 +179,13 @@ def _bury(live: Live, place: Place) -> None:
 
 
 def _headers(
-    found: FoundMessage, *, cause: str, reason: str, attempts: int, subscription: str
+    found: FoundMessage,
+    path: DeadLetterPath,
+    *,
+    cause: str,
+    reason: str,
+    attempts: int,
+    subscription: str,
 ) -> list[tuple[bytes, bytes]]:
     """The message's own headers, then why it is here and where it comes from.
 
@@ -135,6 +198,7 @@ def _headers(
         (b"dead-letter-origin", found.message_id.encode()),
         (b"dead-letter-topic", found.stored["topic"].encode()),
         (b"dead-letter-subscription", subscription.encode()),
+        *path.headers(),
     ]
     own: list[tuple[bytes, bytes]] = []
     room = RECORD_HEADERS_BYTES_MAX - sum(len(name) + len(value) for name, value in why)

@@ -1,0 +1,210 @@
+"""Queue features in combination, on a real node that does not create topics automatically."""
+
+import subprocess
+import sys
+
+import httpx
+import pytest
+
+from sprawl.broker.dead_letter_path import HOPS_MAX
+from sprawl.client.sync import Client
+from sprawl.limits import REASON_LENGTH_MAX
+from tests.contract.tier_calls import WAIT_S, ask, post, publish_lines, put, read, until
+from tests.faults.node import NodeProcess
+
+KEYS = list("abcdefgh")
+WORKER = """
+import os, signal, sys
+from sprawl.client.sync import Client
+
+url, name = sys.argv[1:]
+with Client(url) as client, client.subscription(name) as jobs:
+    for job in jobs:
+        with job:
+            if job.key == b"a":
+                if name == "killed":
+                    os.kill(os.getpid(), signal.SIGKILL)
+                raise ValueError("poison")
+"""
+
+
+class Queue:
+    """A subscription, by default on a new topic with the same name."""
+
+    def __init__(self, node, name, **config):
+        self.node, self.name, self.path = node, name, f"/v1/subscriptions/{name}"
+        if "topics" not in config:
+            put(node, name)
+        body = {"topics": [name], "from": "earliest", **config}
+        httpx.put(node.url + self.path, json=body, timeout=WAIT_S).raise_for_status()
+
+    def publish(self, payload, keys="a", **fields):
+        publish_lines(
+            self.node, self.name, [{"key": k, "payload": payload, **fields} for k in keys]
+        )
+
+    def pull(self, **body):
+        return post(self.node, f"{self.path}:pull", body).raise_for_status().json()["messages"]
+
+    def respond(self, verb, messages, **body):
+        body["ack_ids"] = [message["ack_id"] for message in messages]
+        assert post(self.node, f"{self.path}:{verb}", body).json() == {
+            "results": ["ok"] * len(messages)
+        }
+
+    def stat(self, name):
+        return ask(self.node, self.path)[name]
+
+    def dead_letters(self):
+        until("dead letters are stored", lambda: not self.stat("dead"))
+        return read(self.node, self.stat("config")["dead_letter"]).json().get("messages", [])
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("queues")
+    with NodeProcess(
+        folder / "data", folder / "log", {"SPRAWL_AUTO_CREATE_TOPICS": "false"}
+    ) as node:
+        node.start()
+        yield node
+
+
+def payloads(messages):
+    return [message["payload"] for message in messages]
+
+
+@pytest.mark.parametrize("crash", ["raises", pytest.param("killed", marks=pytest.mark.long)])
+def test_only_the_message_that_crashes_the_worker_is_dead_lettered(broker, crash):
+    queue = Queue(broker, crash, max_attempts=3, lease_s=1, retry=[0])
+    queue.publish("job", "abcdef")
+    for _ in range(3):
+        command = [sys.executable, "-c", WORKER, broker.url, crash]
+        worker = subprocess.run(command, capture_output=True, timeout=WAIT_S, check=False)
+        assert worker.returncode == -9 or b"ValueError: poison" in worker.stderr
+    until("the poison message is dead", lambda: queue.stat("dead_letters"))
+    while queue.stat("backlog"):
+        queue.respond("ack", queue.pull(wait_s=10, lease_s=60))
+    (letter,) = queue.dead_letters()
+    assert (letter["key"], letter["headers"]["dead-letter-attempts"]) == ("a", "3")
+
+
+@pytest.mark.parametrize("verb", ["term", "nack"])
+def test_a_long_reason_is_truncated(broker, verb):
+    queue = Queue(broker, verb, max_attempts=1)
+    queue.publish("job")
+    reason = "Traceback:\n" + "🙂" * 20_000
+    queue.respond(verb, queue.pull(), reason=reason)
+    (letter,) = queue.dead_letters()
+    assert letter["headers"]["dead-letter-reason"] == reason[:REASON_LENGTH_MAX]
+
+
+def check_missing_dead_letter_topic(node, name, **config):
+    queue = Queue(node, name, **config)
+    queue.publish("first")
+    queue.publish("second")
+    queue.respond("term", queue.pull(wait_s=20))
+    assert payloads(queue.pull(wait_s=20)) == ["second"]
+    assert payloads(queue.dead_letters()) == ["first"]
+
+
+def test_a_missing_dead_letter_topic_is_created(broker):
+    check_missing_dead_letter_topic(broker, "default")
+    check_missing_dead_letter_topic(broker, "named", dead_letter="failures")
+
+
+def test_a_rejected_dead_letter_is_logged_once_and_stored_later(broker):
+    put(broker, "large.dead", max_message_bytes=10)
+    queue = Queue(broker, "large")
+    queue.publish("x" * 100)
+    queue.respond("term", queue.pull())
+    for _ in range(2):
+        # A seek first tries to store the dead letters. This one moves no partition.
+        post(broker, f"{queue.path}:seek", {"offsets": []}).raise_for_status()
+    put(broker, "large.dead", max_message_bytes=1_000)
+    assert len(queue.dead_letters()) == 1
+    assert broker.log.read_text().count("is not stored in large.dead") == 1
+
+
+@pytest.mark.parametrize("count", [2, pytest.param(5, marks=pytest.mark.long)])
+def test_overlapping_subscriptions_stop_forwarding_and_keep_the_message(broker, count):
+    put(broker, f"x{count}.in")
+    queues = [Queue(broker, f"x{count}.s{at}", topics=[f"x{count}.>"]) for at in range(count)]
+    publish_lines(broker, f"x{count}.in", [{"payload": "job"}])
+    for _ in range(20):
+        batches = [(queue, batch) for queue in queues if (batch := queue.pull())]
+        for queue, batch in batches:
+            queue.respond("term", batch)
+        letters = [queue.dead_letters() for queue in queues]
+        if not batches:
+            break
+    assert not batches
+    assert all(1 <= len(stored) <= count + 1 for stored in letters)
+
+
+def test_a_chain_of_dead_letter_topics_ends(broker):
+    queue = Queue(broker, "chain")
+    for hops in (HOPS_MAX - 1, HOPS_MAX):
+        path = ",".join(f"t{at}" for at in range(hops))
+        queue.publish(
+            str(hops),
+            [str(hops)],
+            headers={"dead-letter-path": path, "dead-letter-root": str(hops)},
+        )
+    queue.respond("term", queue.pull())
+    assert payloads(queue.dead_letters()) == [str(HOPS_MAX - 1)]
+
+
+def test_a_republished_dead_letter_is_dead_lettered_again(broker):
+    queue, headers = Queue(broker, "redrive"), {}
+    for count in range(1, 4):
+        queue.publish("job", headers=headers)
+        queue.respond("term", queue.pull())
+        letters = queue.dead_letters()
+        assert len(letters) == count
+        headers = letters[-1]["headers"]
+        assert "dead-letter-path" not in headers
+
+
+def test_an_expired_message_does_not_block_its_key_for_the_retry_delay(broker):
+    queue = Queue(broker, "ttl")
+    queue.publish("first", ttl_s=2)
+    first = queue.pull()
+    queue.publish("second")
+    queue.respond("nack", first, delay_s=600)
+    assert payloads(queue.pull(wait_s=20)) == ["second"]
+    assert (queue.stat("waiting"), queue.stat("lost")) == (0, 1)
+
+
+def test_order_holds_for_a_producer_that_learns_of_growth_late(broker):
+    queue = Queue(broker, "late")
+    with Client(broker.url) as client, client.producer() as producer:
+        for payload in (b"1", b"2"):
+            for key in KEYS:
+                producer.publish("late", payload, key=key.encode())
+            producer.flush()
+            put(broker, "late", partitions=4)
+    queue.publish("3", KEYS)
+    check_delivered_in_rounds(queue, "123")
+
+
+def check_delivered_in_rounds(queue, rounds):
+    for payload in rounds:
+        batch = []
+        while len(batch) < len(KEYS) and (more := queue.pull(wait_s=20)):
+            batch += more
+        assert payloads(batch + queue.pull()) == [payload] * len(KEYS)
+        queue.respond("ack", batch)
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_key_order_across_growth_survives_a_restart(start, end):
+    node = start()
+    queue = Queue(node, "jobs")
+    for count in (1, 3, 4):
+        put(node, "jobs", partitions=count, durability="disk")
+        queue.publish(str(count), KEYS)
+        assert payloads(queue.pull()) == (["1"] * len(KEYS) if count == 1 else [])
+    getattr(node, end)()
+    node.start()
+    check_delivered_in_rounds(queue, "134")
