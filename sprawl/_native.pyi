@@ -1528,6 +1528,30 @@ class Subscription:
     def go_to(self, positions: Sequence[tuple[tuple[int, int], int, int]]) -> None:
         """Seeks to these in the partitions that it serves."""
 
+    @property
+    def fenced_topics(self) -> list[int]:
+        """Ids of the grown topics with messages that wait for their key in other partitions."""
+
+    def key_reports(
+        self, topic_ids: Sequence[int], keys_max: int, now_ns: int
+    ) -> list[tuple[int, list[int], int, list[tuple[int, int]]]]:
+        """Report at most ``keys_max`` unsettled keys in the local partitions of grown topics."""
+
+    def coordinate(
+        self,
+        allows_suspects: bool,
+        reports: Sequence[tuple[int, list[int], int, list[tuple[int, int]]]],
+    ) -> None:
+        """Set whether this node may deliver suspects, and the key reports of the other nodes."""
+
+    @property
+    def has_suspects(self) -> bool:
+        """Whether a message waits to make its last attempt in isolation, or is making it."""
+
+    @property
+    def leased_until_ns(self) -> int:
+        """When the last lease ends; 0 if there is none. Visits every partition."""
+
     def take_freed(self) -> bool:
         """Whether verdicts since the last call let others be given something."""
 
