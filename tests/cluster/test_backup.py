@@ -1,6 +1,7 @@
 """``sprawlctl backup`` against real nodes."""
 
 import json
+import os
 import random
 import shutil
 import threading
@@ -24,6 +25,7 @@ from tests.cluster.conftest import (
 from tests.cluster.test_shares import _are_three, _check, _disk, _holders, _publish, _until_held_by
 from tests.faults.bucket import BUCKET, settings_of
 from tests.nginx import nginx_proxy
+from tests.unit.log.cloud import servers
 
 JOBS = [f"job-{number}" for number in range(10)]
 
@@ -274,13 +276,51 @@ def test_a_cluster_is_backed_up_under_load_and_restored_to_three_nodes(nodes, tm
 
 
 @pytest.mark.long
-def test_a_backup_includes_messages_that_the_node_has_pruned(nodes, tmp_path):
-    cluster, sent = _holders(nodes, 4), {}
+@pytest.mark.parametrize("has_cloud", [False, True])
+def test_a_backup_includes_messages_that_the_node_has_pruned(nodes, tmp_path, has_cloud):
+    objects = tmp_path / "objects"
+    settings = settings_of(objects) if has_cloud else {}
+    cluster, sent = _holders(nodes, 4, **settings), {}
     _publish(cluster[0], sent)
     until(_are_three(cluster, sent))
     assert _disk(cluster[3])["shed_bytes"] > 0
+    if has_cloud:
+        # The backup overlaps with the upload of the pruned messages.
+        sprawlctl("tier", "move", "t0", "--to", "cloud", "-n", cluster[0].url)
     create_backup(cluster[3], tmp_path / "backup")
     nodes.close()
-    restored = restore_and_start(nodes.make("restored"), tmp_path / "backup")
+    restored = nodes.make("restored", **settings)
+    restore_and_start(restored, tmp_path / "backup", *bucket_options(objects))
     _check(restored, sent)
-    assert (_disk(restored)["shed_bytes"], _disk(restored)["damaged_count"]) == (0, 0)
+    assert _disk(restored)["damaged_count"] == 0
+    if has_cloud:
+        until(lambda: ask(restored, "/v1/tiers")["tiers"][2]["state"] == "ok")
+    else:
+        assert _disk(restored)["shed_bytes"] == 0
+
+
+@pytest.mark.long
+@pytest.mark.needs("minio")
+def test_a_restore_drill_shares_an_s3_bucket_with_the_running_source(nodes, tmp_path_factory):
+    backup = tmp_path_factory.mktemp("backup")
+    with servers.minio(tmp_path_factory.mktemp("minio")) as place:
+        settings = {
+            "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
+            "MINIO_ENDPOINT": place.shown,
+            "MINIO_ACCESS_KEY": place.access_key,
+            "MINIO_SECRET_KEY": place.secret_key,
+        }
+        live, drill = nodes.start("live", **settings), nodes.make("drill", **settings)
+        texts = [os.urandom(400_000).hex() for _ in range(8)]
+        for text in texts:
+            store(live, "t", text)
+        move_to("cloud", live, "t")
+        create_backup(live, backup)
+        target = ("--path", drill.directory, "--bindPort", drill.bind_port)
+        sprawlctl("backup", "restore", backup, *target, env=os.environ | settings)
+        drill.start()
+        for node in (drill, live):
+            store(node, "t", node.name)
+            move_to("cloud", node, "t")
+        for node in (drill, live):
+            assert payloads(node, "t") == [*texts, node.name]
