@@ -16,6 +16,7 @@ def address_told(node: NodeProcess) -> str:
     return told
 
 
+@pytest.mark.long
 @pytest.mark.needs("namespaces")
 def test_hosts_without_a_way_outside_form_a_cluster(nodes: Nodes, tmp_path: Path) -> None:
     with Network(2) as network:
@@ -31,6 +32,7 @@ def test_hosts_without_a_way_outside_form_a_cluster(nodes: Nodes, tmp_path: Path
         assert ask(nodes.all[0], "/status")["cluster_members"] == ["one", "two"]
 
 
+@pytest.mark.long
 @pytest.mark.needs("namespaces")
 def test_without_a_secret_any_address_of_this_host_is_let_in_and_no_other_host(
     nodes: Nodes, tmp_path: Path
@@ -84,6 +86,7 @@ def test_nodes_that_listen_by_ipv6_tell_such_an_address(nodes: Nodes) -> None:
     until(lambda: ask(first, "/status")["cluster_members"] == ["one", "two"])
 
 
+@pytest.mark.long
 @pytest.mark.needs("small-mount")
 def test_a_name_that_has_no_address_any_more_ends_no_node(nodes: Nodes, tmp_path: Path) -> None:
     (hosts := tmp_path / "hosts").write_text("127.0.0.1 one.invalid")

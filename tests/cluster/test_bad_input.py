@@ -72,6 +72,7 @@ def test_nodes_whose_versions_do_not_meet_say_so(nodes: Nodes) -> None:
     assert publish(first, "t", "0").status_code == 201
 
 
+@pytest.mark.long
 def test_a_member_that_is_sent_to_another_cluster_stays(nodes: Nodes) -> None:
     first, other = nodes.start("one"), nodes.make("other")
     # It is its own seed, and so a cluster that others may join.
@@ -103,6 +104,7 @@ def test_clocks_that_differ_are_told_on_both_sides(nodes: Nodes) -> None:
     assert payloads(first, "t") == payloads(second, "t") == ["0"]
 
 
+@pytest.mark.long
 def test_a_member_that_comes_back_with_another_secret_says_so(nodes: Nodes) -> None:
     first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
     second, third = (nodes.start(n, first, SPRAWL_CLUSTER_SECRET="right") for n in ("two", "three"))
@@ -133,6 +135,7 @@ def sights(*nodes: NodeProcess) -> list[list[tuple[str, str, int, bool]]]:
 ALL_WELL = [[(name, "alive", 4_096, True) for name in ("one", "three", "two")]] * 3
 
 
+@pytest.mark.long
 def test_a_copy_beside_the_living_node_says_so_and_ends(nodes: Nodes, tmp_path: Path) -> None:
     first = nodes.start("one")
     trio = first, nodes.start("two", first), nodes.start("three", first)
@@ -162,6 +165,7 @@ def test_a_copy_beside_the_living_node_says_so_and_ends(nodes: Nodes, tmp_path: 
     assert payloads(first, "t") == [str(number) for number in range(published)]
 
 
+@pytest.mark.long
 def test_a_node_whose_gossip_is_lost_lives_as_long_as_it_has_links(nodes: Nodes) -> None:
     first, second = nodes.start("one"), nodes.make("two")
     second.program = "muted"

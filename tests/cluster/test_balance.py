@@ -4,12 +4,14 @@ import itertools
 import json
 
 import httpx
+import pytest
 
 from tests.cluster.conftest import Nodes, ask, payloads, publish, until
 from tests.cluster.test_replicas import replicas
 from tests.cluster.test_two_nodes import ctl
 
 
+@pytest.mark.long
 def test_busy_slots_get_other_leaders_while_messages_come(nodes: Nodes) -> None:
     first = nodes.make("one")
     three = [first, nodes.make("two", first), nodes.make("three", first)]

@@ -118,6 +118,7 @@ def test_a_pattern_has_the_topics_of_three_leaders_also_when_the_home_is_lost(no
     assert texts(pull(other, 5)) == list("45678")
 
 
+@pytest.mark.long
 def test_what_was_said_of_messages_holds_when_the_home_is_killed(nodes: Nodes) -> None:
     """Acks, attempts, dead letters and lifetimes, all by way of nodes that do not lead."""
     home, two, three = start(nodes).values()
@@ -164,6 +165,7 @@ def test_retention_leaves_the_next_home_what_is_not_settled(nodes: Nodes) -> Non
     assert payloads(other, "jobs")[-4:] == list("2345")
 
 
+@pytest.mark.long
 def test_a_dead_letter_of_any_content_type_reaches_a_topic_that_another_node_leads(
     nodes: Nodes,
 ) -> None:
@@ -201,6 +203,7 @@ def served_count(node: NodeProcess) -> int:
     return int(float(line.split()[-1]))
 
 
+@pytest.mark.long
 def test_each_leader_serves_the_subscriptions_of_its_slots_and_its_end_ends_no_others(
     nodes: Nodes,
 ) -> None:
@@ -233,6 +236,7 @@ def test_each_leader_serves_the_subscriptions_of_its_slots_and_its_end_ends_no_o
     assert served_count(other) + served_count(made["three"]) == 3
 
 
+@pytest.mark.long
 def test_consumers_keep_their_messages_while_each_node_stops_in_turn(nodes: Nodes) -> None:
     made = list(start(nodes).values())
     subscribe(made[0], "jobs", lease_s=600)
@@ -250,6 +254,7 @@ def test_consumers_keep_their_messages_while_each_node_stops_in_turn(nodes: Node
     assert ask(made[0], "/v1/subscriptions/work")["backlog"] == 0
 
 
+@pytest.mark.long
 def test_groups_lie_with_their_leaders_and_any_node_answers_for_them(nodes: Nodes) -> None:
     made = spread(nodes)
     home, other = made["one"], made["two"]
@@ -281,6 +286,7 @@ def test_groups_lie_with_their_leaders_and_any_node_answers_for_them(nodes: Node
     assert ask(other, "/consumer-groups")["count"] == 3
 
 
+@pytest.mark.long
 def test_an_upgrade_is_finished_once_all_can_and_keeps_earlier_versions_out(nodes: Nodes) -> None:
     home, other, old = start(nodes).values()
     assert old.stop() == 0

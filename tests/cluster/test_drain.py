@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from tests.cluster.conftest import Nodes, ask, payloads, publish, store, until
 from tests.cluster.test_delivery import start
 from tests.cluster.test_leaders import leaders
@@ -9,6 +11,7 @@ from tests.cluster.test_replicas import replicas
 from tests.cluster.test_two_nodes import ctl
 
 
+@pytest.mark.long
 def test_another_node_leads_after_the_leader_was_killed(nodes: Nodes) -> None:
     first = nodes.make("one")
     made = {"one": first, "two": nodes.make("two", first), "three": nodes.make("three", first)}
@@ -37,6 +40,7 @@ def test_another_node_leads_after_the_leader_was_killed(nodes: Nodes) -> None:
     assert payloads(made[leader], "t") == ["before", "after"]
 
 
+@pytest.mark.long
 def test_who_stops_tries_again_until_others_lead(nodes: Nodes) -> None:
     made = start(nodes, "hesitant")
     store(made["one"], "t", "before")

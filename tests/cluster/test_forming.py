@@ -215,6 +215,7 @@ def test_a_node_that_lost_its_disk_founds_no_second_cluster(nodes: Nodes) -> Non
     assert "a" in payloads(three[0], "t")
 
 
+@pytest.mark.long
 def test_a_seed_that_lost_its_disk_is_refused_at_another_address_too(nodes: Nodes) -> None:
     """As a pod: where the others knew it there is nobody, and their seed leads elsewhere now."""
     first = nodes.make("one", SPRAWL_ADVERTISE_ADDR="127.0.0.2")

@@ -6,6 +6,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from sprawl.cluster.gossip.seal import _HEAD, _LENGTH, PURPOSE, Boot, _nonce
@@ -145,6 +146,7 @@ def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int
     peer.close()
 
 
+@pytest.mark.long
 def test_whatever_one_node_is_sent_the_cluster_goes_on(nodes: Nodes) -> None:
     first = nodes.make("one", SPRAWL_CLUSTER_SECRET=SECRET)
     # Its memory is measured.

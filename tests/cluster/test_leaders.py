@@ -58,6 +58,7 @@ class Publisher:
         self.sent[topic].append(number)
 
 
+@pytest.mark.long
 def test_what_is_published_while_slots_move_is_there_once_and_in_order(
     three: list[NodeProcess],
 ) -> None:

@@ -176,6 +176,7 @@ def test_it_waits_and_does_not_vote_while_only_who_is_away_has_everything(
         until(lambda: payloads(node, "t") == published.sent)  # noqa: B023 # it has run before the next
 
 
+@pytest.mark.long
 def test_a_copy_that_waits_ends_when_the_node_is_back_with_its_right_disk(
     nodes: Nodes, tmp_path: Path
 ) -> None:

@@ -143,6 +143,7 @@ def test_both_stop_and_who_stopped_last_has_everything(pair: Pair, starts_first:
         assert payloads(node, "t") == ["0", "1", "2"]
 
 
+@pytest.mark.long
 def test_both_stop_at_once_and_one_of_them_goes_on_alone(pair: Pair) -> None:
     publish(pair[0], "t", "0")
     for node in pair:
@@ -308,6 +309,7 @@ def start_damaged(node: NodeProcess) -> None:
     assert "is damaged: this node gets all of it anew" in node.log.read_text()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damaged", [0, 1])
 def test_one_finds_its_log_damaged_and_the_other_one_goes_on_alone(
     pair: Pair, damaged: int

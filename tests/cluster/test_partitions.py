@@ -125,6 +125,7 @@ def three(nodes: Nodes) -> list[NodeProcess]:
     return made
 
 
+@pytest.mark.long
 def test_every_form_of_publishing_reaches_every_partition(three: list[NodeProcess]) -> None:
     made = httpx.put(
         f"{three[0].url}/v1/topics/{_TOPIC}", json={"partitions": _PARTITIONS}, timeout=_TIMEOUT_S

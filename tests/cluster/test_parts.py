@@ -6,6 +6,7 @@ from itertools import count, islice
 from typing import Any
 
 import httpx
+import pytest
 from websockets.sync.client import connect
 
 from sprawl._native import slot_of
@@ -101,6 +102,7 @@ def test_what_is_in_flight_and_settled_fails_over_with_its_partition(nodes: Node
     assert lying == {(slot_of(_TOPIC, at), at) for at in range(3)}
 
 
+@pytest.mark.long
 def test_credit_seeks_and_changes_hold_for_the_partitions_of_all_leaders(nodes: Nodes) -> None:
     made = _begin(nodes, lease_s=600, dead_letter="letters")
     head, other = made["one"], made["two"]

@@ -79,6 +79,7 @@ def stand_still(node: NodeProcess) -> None:
     node.signal(signal.SIGSTOP)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop, stand_still])
 def test_who_reads_through_another_node_sees_no_more_than_a_pause(
     nodes: Nodes, end: Callable[[NodeProcess], object]
@@ -148,6 +149,7 @@ def batches(node: NodeProcess, path: str, go_on: threading.Event) -> Iterator[di
             opened.send(grant(_SHORT_HEAD_BYTES + len(batch), rests=count == 20))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", [NodeProcess.kill, NodeProcess.stop])
 def test_a_binary_websocket_of_several_partitions_outlives_their_leader(
     nodes: Nodes, end: Callable[[NodeProcess], object]
@@ -201,6 +203,7 @@ def test_lines_that_come_through_another_node_outlive_a_leader_that_stops(nodes:
     assert payloads(other, "t") == [str(number) for number in range(40)]
 
 
+@pytest.mark.long
 def test_a_consumer_that_reads_nothing_is_disconnected_at_any_node(nodes: Nodes) -> None:
     made = start(nodes)
     home, other = made["one"], made["two"]

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import httpx
+import pytest
 
 from tests.cluster.conftest import Nodes, ask, publish, until
 from tests.cluster.test_replicas import replicas
@@ -35,6 +36,7 @@ def slowed(node: NodeProcess) -> Iterator[None]:
         holding.join()
 
 
+@pytest.mark.long
 def test_a_slow_replica_is_spared_and_the_others_share_the_reads(nodes: Nodes) -> None:
     first = nodes.start("one")
     publish(first, "t", "x")

@@ -93,6 +93,7 @@ def test_a_publish_is_answered_once_a_majority_has_it(three: list[NodeProcess]) 
         assert len(partition["replicas"]) == len(partition["isr"]) == 3
 
 
+@pytest.mark.long
 def test_quorum_is_answered_before_disks_and_survives_who_leads(three: list[NodeProcess]) -> None:
     # Whoever asks first gets more than that, until the cluster has agreed on it.
     first = publish(three[1], "t", "first", headers={"Sprawl-Durability": "quorum"})
@@ -143,6 +144,7 @@ def test_quorum_is_answered_before_disks_and_survives_who_leads(three: list[Node
             until(lambda: has(node, "t", ["before", "first"]))  # noqa: B023
 
 
+@pytest.mark.long
 def test_nothing_answered_at_quorum_goes_with_the_process_that_led(
     three: list[NodeProcess],
 ) -> None:
@@ -230,6 +232,7 @@ def test_whoever_leads_is_killed_again_and_again(three: list[NodeProcess]) -> No
         assert payloads(leader, "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_a_subscription_goes_on_where_it_was(three: list[NodeProcess]) -> None:
     first, second, _ = three
     made = {"topics": ["work"], "from": "earliest"}
@@ -314,6 +317,7 @@ def test_the_last_of_three_founds_a_cluster_of_its_own(three: list[NodeProcess])
         assert payloads(node, "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_a_leader_that_stops_in_order_is_missed_by_nobody(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     assert three[0].stop() == 0
@@ -324,6 +328,7 @@ def test_a_leader_that_stops_in_order_is_missed_by_nobody(three: list[NodeProces
     assert payloads(three[0], "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_a_leader_that_stood_still_gives_up_what_only_it_has(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     publisher.publish(three[1])
@@ -336,6 +341,7 @@ def test_a_leader_that_stood_still_gives_up_what_only_it_has(three: list[NodePro
         assert payloads(node, "t") == publisher.sent
 
 
+@pytest.mark.long
 def test_a_leader_without_power_is_given_up_by_nodes_that_start(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     first, *others = three
@@ -368,6 +374,7 @@ def test_a_follower_answers_who_takes_its_word(three: list[NodeProcess]) -> None
         first.signal(signal.SIGCONT)
 
 
+@pytest.mark.long
 def test_a_node_gets_from_disk_what_memory_let_go_of(nodes: Nodes) -> None:
     first = nodes.start("one")
     publisher = Publisher()
@@ -437,6 +444,7 @@ def test_a_log_older_than_its_retention_gets_replicas(nodes: Nodes) -> None:
     until(lambda: payloads(first, "t") == publisher.sent[-3:])
 
 
+@pytest.mark.long
 def test_a_restart_keeps_what_retention_kept(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     kept = {"retention": {"count": 3}}
@@ -477,6 +485,7 @@ def takes_part(nodes: list[NodeProcess], publisher: Publisher, node: NodeProcess
     until(lambda: payloads(node, "t")[-3:] == publisher.sent[-3:])
 
 
+@pytest.mark.long
 def test_a_replica_that_is_damaged_gets_everything_anew(three: list[NodeProcess]) -> None:
     publisher = Publisher()
     publish(three[0], "other", "here it is damaged")
@@ -500,6 +509,7 @@ def damage(node: NodeProcess) -> None:
         file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
 
 
+@pytest.mark.long
 def test_a_replica_that_meets_damage_gets_a_sound_log_once_it_can_be_spared(
     three: list[NodeProcess],
 ) -> None:
@@ -547,6 +557,7 @@ def outrun(three: list[NodeProcess], publisher: Publisher) -> NodeProcess:
     return leader
 
 
+@pytest.mark.long
 def test_a_replica_that_was_away_for_too_long_gets_everything_anew(
     three: list[NodeProcess],
 ) -> None:
@@ -557,6 +568,7 @@ def test_a_replica_that_was_away_for_too_long_gets_everything_anew(
     takes_part(three, publisher, third)
 
 
+@pytest.mark.long
 def test_a_replica_that_was_away_for_too_long_is_needed(three: list[NodeProcess]) -> None:
     publisher, third = Publisher(), three[2]
     leader = outrun(three, publisher)

@@ -26,6 +26,7 @@ def has_renewed(node: NodeProcess, since: int) -> bool:
     return "cluster secrets read again" in node.log.read_text()[since:]
 
 
+@pytest.mark.long
 def test_a_secret_is_replaced_without_a_failed_request(nodes: Nodes, tmp_path: Path) -> None:
     file, old = tmp_path / "secret", tmp_path / "old"
     file.write_text(OLD)

@@ -85,6 +85,7 @@ def _check(node: NodeProcess, sent: Sent) -> None:
     assert {topic: payloads(node, topic) for topic in sent} == sent
 
 
+@pytest.mark.long
 def test_old_messages_lie_on_three_of_five_disks_and_outlive_the_loss_of_three_nodes_in_turn(
     nodes: Nodes,
 ) -> None:

@@ -100,6 +100,7 @@ def test_groups_and_offsets_are_the_same_everywhere(pair: Pair) -> None:
         assert ask(node, "/offsets/grouped/g")["committed_offset"] == 7
 
 
+@pytest.mark.long
 def test_a_stream_on_one_node_brings_what_comes_on_the_other(pair: Pair) -> None:
     first, second = pair
     publish(first, "streamed", "0")

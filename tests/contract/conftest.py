@@ -79,9 +79,10 @@ def http(node: RunningNode) -> Iterator[httpx.Client]:
 
 
 @pytest.fixture
-def own_http(tmp_path: Path) -> Iterator[httpx.Client]:
+def own_http(tmp_path: Path, nursery: Nursery) -> Iterator[httpx.Client]:
     """To a node that nobody else uses: of what it counts nothing expires, moves or comes but by the test."""
     with NodeProcess(tmp_path / "own", tmp_path / "own.log") as node:
+        node.nursery = nursery
         node.start()
         with httpx.Client(base_url=node.url, timeout=60) as client:
             yield client

@@ -348,6 +348,7 @@ def test_retention_and_time_to_live_reach_into_the_cloud(start: Start, tmp_path:
     until("and count nowhere", lambda: sum(counts(node)) == 11)
 
 
+@pytest.mark.long
 def test_a_message_in_the_cloud_is_found_by_its_publishers_id(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-ids"))
     put(node, "a", dedup_window_s=1)
@@ -541,6 +542,7 @@ def test_a_store_that_is_away_for_a_while_is_taken_up_again(
         assert offsets(node, "a") == list(range(320))
 
 
+@pytest.mark.long
 @pytest.mark.needs("minio")
 def test_keys_that_are_wrong_later_leave_the_directory_as_it_was(
     start: Start, minio_place: StorePlace, tmp_path: Path
@@ -623,6 +625,7 @@ def test_no_bucket_is_made_for_a_start_that_its_directory_refuses(
     store.close()
 
 
+@pytest.mark.long
 def test_objects_of_another_log_are_left_alone(start: Start, tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/objects", "sprawl-foreign")
     node = start(**settings)
@@ -640,6 +643,7 @@ def test_objects_of_another_log_are_left_alone(start: Start, tmp_path: Path) -> 
     assert (content(tmp_path / "objects"), content(tmp_path / "data")) == (kept, local)
 
 
+@pytest.mark.long
 def test_a_bucket_without_the_messages_of_the_log_is_refused_and_nothing_is_touched(
     start: Start, tmp_path: Path
 ) -> None:
@@ -699,6 +703,7 @@ def test_a_bucket_that_vanishes_is_waited_for_and_not_made_anew(
     assert offsets(node, "b") == list(range(5))
 
 
+@pytest.mark.long
 @pytest.mark.needs("minio")
 def test_objects_of_another_log_that_are_met_late_degrade_the_tier(
     start: Start, minio_place: StorePlace
@@ -805,6 +810,7 @@ def test_a_cold_read_of_one_partition_takes_few_requests(start: Start, tmp_path:
     assert metric(node, "sprawl_cloud_requests_total") - before <= 3
 
 
+@pytest.mark.long
 def test_each_tier_tells_its_times_however_many_topics_there_are(
     start: Start, tmp_path: Path
 ) -> None:
@@ -879,6 +885,7 @@ def test_segments_that_nobody_can_read_any_more_are_removed(tmp_path: Path) -> N
         assert sum(counts(node)) == 11
 
 
+@pytest.mark.long
 def test_records_without_their_states_are_found_at_the_next_start(tmp_path: Path) -> None:
     settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-half")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "half-recorded") as node:

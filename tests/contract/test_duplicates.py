@@ -65,6 +65,7 @@ def test_a_killed_node_answers_a_retry_with_the_first_receipt(
     assert numbered(node, "n", 8).json()["code"] == "producer_fenced"
 
 
+@pytest.mark.long
 def test_what_went_to_the_cloud_is_known_after_a_kill(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", servers.new_bucket()))
     first = receipt(send(node, "a", b"x", Idempotency_Key="mine"))

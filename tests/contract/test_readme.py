@@ -247,6 +247,7 @@ def test_a_second_node_joins_and_answers_everything(
     assert place.run(TO_SECOND).stdout.startswith('{"id"')
 
 
+@pytest.mark.long
 @pytest.mark.needs("curl")
 def test_one_of_two_nodes_is_killed_and_the_other_one_says_what_can_be_done(
     place: Place, two: tuple[Running, Running]
@@ -270,6 +271,7 @@ def test_one_of_two_nodes_is_killed_and_the_other_one_says_what_can_be_done(
     second.until(lambda: place.run(TO_SECOND).stdout.startswith('{"id"') or None, "a receipt")
 
 
+@pytest.mark.long
 @pytest.mark.needs("curl")
 def test_a_message_passes_all_three_tiers(place: Place) -> None:
     """The block of the README with ages of 5 and 10 s, over a folder."""

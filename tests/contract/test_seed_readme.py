@@ -295,6 +295,7 @@ def served(tmp_path_factory: pytest.TempPathFactory, spelling: str) -> Iterator[
         place.close()
 
 
+@pytest.mark.long
 @pytest.mark.needs("minio", "curl")
 def test_all_tiers_go_on_with_what_the_disk_tier_holds(
     place: Place, spelling: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

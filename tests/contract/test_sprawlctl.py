@@ -200,6 +200,7 @@ def _json(done: "subprocess.CompletedProcess[str]") -> Any:
     return json.loads(done.stdout)
 
 
+@pytest.mark.long
 def test_subscriptions_from_their_making_to_their_end(url: str) -> None:
     create = ("subscription", "create", "work", "tasks.>", "--from", "earliest")
     made = _json(ctl(url, *create, "--retry=0", "--retry", "1m", "-H", "kind=x", "-o", "json"))
@@ -234,6 +235,7 @@ def test_subscriptions_from_their_making_to_their_end(url: str) -> None:
         assert ctl(url, *gone).returncode == 3
 
 
+@pytest.mark.long
 def test_dead_letters_are_shown_and_replayed_once(url: str) -> None:
     ctl(url, "subscription", "create", "billing", "orders", "--from", "earliest")
     assert _json(ctl(url, "dlq", "ls", "billing", "-o", "json")) == []
@@ -277,6 +279,7 @@ def test_bench_counts_and_loses_nothing(url: str, kind: str) -> None:
         assert 0 < row["latency_ms"]["p50"] <= row["latency_ms"]["max"]
 
 
+@pytest.mark.long
 def test_tiers_are_shown_and_topics_moved(url: str) -> None:
     assert ctl(url, "publish", "-t", "moved", "-c", "3", "-i", "0").returncode == 0
     done = ctl(url, "tier", "move", "moved", "--to", "disk", "-o", "json")

@@ -143,8 +143,8 @@ def test_what_was_given_back_waits_its_time_over_a_kill_and_a_change(start: Star
     _publish(node, ("", "soon"), ("", "late"), ("", "by the schedule"))
     soon, late, scheduled = _pull(node, "work")
     assert _say(node, "nack", "work", [late], delay_s=3600) == ["ok"]
-    assert _say(node, "nack", "work", [soon], delay_s=3) == ["ok"]
     given_back = time.monotonic()
+    assert _say(node, "nack", "work", [soon], delay_s=3) == ["ok"]
     config = {"topics": ["jobs"], "order": "none", "retry": [3600]}
     assert _call(node, "PUT", "work?replace=true", config).status_code == 200
     (again,) = _pull(node, "work")

@@ -58,6 +58,7 @@ def messages(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
     return found
 
 
+@pytest.mark.long
 def test_what_was_moved_is_served_and_the_rest_is_a_gap(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:

@@ -481,6 +481,7 @@ def test_a_fast_publisher_does_not_pass_the_bound(start: Start) -> None:
     assert stored() < 1
 
 
+@pytest.mark.long
 def test_a_fast_publisher_does_not_pass_the_bound_while_the_oldest_are_dropped(
     start: Start,
 ) -> None:
@@ -528,6 +529,7 @@ def follow(url: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.long
 def test_the_script_ends_with_2_where_there_is_no_tier_to_move_to(start: Start) -> None:
     ran = follow(start(SPRAWL_STORAGE_DISK_ENABLED="false").url)
     assert (ran.returncode, "no tier to move to" in ran.stderr) == (2, True), ran.stderr
@@ -538,6 +540,7 @@ def test_the_script_ends_with_1_where_no_node_answers() -> None:
     assert (ran.returncode, "no healthy node" in ran.stderr) == (1, True), ran.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("age_s", ["2", "3600"])
 def test_the_script_sees_messages_move_to_disk(start: Start, age_s: str) -> None:
     ran = follow(start(SPRAWL_STORAGE_MEMORY_TO_DISK_AGE=age_s).url)

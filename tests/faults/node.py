@@ -304,7 +304,10 @@ class NodeProcess:
 
     def _can_be_forked(self) -> bool:
         # Other variables may be for the loader or the interpreter; the libraries of macOS do not outlive a fork.
-        is_plain = all(name.startswith("SPRAWL_") for name in self.settings) and not self.run_by
+        is_plain = (
+            all(name.startswith(("SPRAWL_", "MINIO_")) for name in self.settings)
+            and not self.run_by
+        )
         is_ours = self.program in _FORKED and self.root == _ROOT
         return is_plain and is_ours and sys.platform == "linux"
 

@@ -33,18 +33,14 @@ def per_form(test: int, short: int, long: int) -> int:
     return {"test": test, "short": short, "long": long}[FORM]
 
 
-def note_result(
-    row: str, title: str, seed: int | None, figures: Mapping[str, object], options: str = ""
-) -> None:
-    """Writes what a row of the matrix counted, where ``SPRAWL_FAULTS_RESULTS`` names a folder; without a seed it is of all rows that ``options`` of make leave."""
+def note_result(row: str, title: str, seed: int, figures: Mapping[str, object]) -> None:
+    """Write a fault row's measurements to the directory in ``SPRAWL_FAULTS_RESULTS``, if set."""
     folder = os.environ.get("SPRAWL_FAULTS_RESULTS")
     if not folder:
         return
     day = datetime.datetime.now(datetime.UTC).date().isoformat()
-    command = f"SPRAWL_FAULTS={FORM} make faults{options}"
-    if seed is not None:
-        rows = f"T='-m \"fault and {row.partition('-')[0]}\"'"
-        command = f"SPRAWL_FAULTS={FORM} SPRAWL_FAULTS_SEED={seed} make faults {rows}"
+    rows = f"T='-m \"fault and {row.partition('-')[0]}\"'"
+    command = f"SPRAWL_FAULTS={FORM} SPRAWL_FAULTS_SEED={seed} make faults {rows}"
     result = {
         "row": f"fault-{row}",
         "title": title,

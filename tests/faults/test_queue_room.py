@@ -58,6 +58,7 @@ def _used_bytes(client: httpx.Client) -> int:
     return used
 
 
+@pytest.mark.long
 def test_a_queue_takes_no_room_for_what_is_settled_and_goes_on_after_kill_9(scene: Scene) -> None:
     scene.node.start()
     fault, used = Kill9(scene.history), list[int]()

@@ -64,6 +64,7 @@ def _has_settled(consumers: Consumers, end: int) -> bool:
     return consumers.settled() >= end
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", ["spread", "restless"][: per_form(1, 1, 2)])
 def test_subscriptions_of_all_leaders_lose_nothing_by_kill_9(cluster: Cluster) -> None:
     is_calm = cluster.program == "spread"

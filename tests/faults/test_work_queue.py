@@ -26,6 +26,7 @@ RUN_S: Final = 1_800
 TOPIC: Final = "faults-0"
 
 
+@pytest.mark.long
 def test_a_shared_queue_keeps_order_and_loses_nothing_by_kill_9(scene: Scene) -> None:
     scene.node.start()
     url = scene.node.url

@@ -8,6 +8,8 @@ import random
 import statistics
 from collections.abc import Mapping
 
+import pytest
+
 from sprawl.clock import SECOND_NS, ManualClock, SystemClock
 from sprawl.limits import BALANCE_LOOK_S
 from sprawl.predictor.predictor import WORK_MODULE
@@ -55,6 +57,7 @@ async def _live(worker: Worker | None = None) -> tuple[float, float]:
     return statistics.fmean(excesses), most
 
 
+@pytest.mark.long
 async def test_with_forecasts_there_is_less_imbalance_than_without() -> None:
     worker = Worker(
         [WORK_MODULE],

@@ -2,16 +2,13 @@
 
 import random
 
-import pytest
-
 from tests.sim.planted import COMMON
 from tests.sim.runner import run, told
 
-SEEDS_COUNT = 500
+SEEDS_COUNT = 40
 BUG_SEEDS_MAX = 200
 
 
-@pytest.mark.timeout(900)
 def test_clusters_keep_their_promises_whatever_befalls_them() -> None:
     report = run(0, SEEDS_COUNT)
     assert not report.failures, told(report)

@@ -379,6 +379,7 @@ def test_sockets_that_take_credit_and_do_not_read_cost_a_budget(
         check_growth(node, before, 10 * STALLED_BYTES_MAX)
 
 
+@pytest.mark.long
 def test_a_client_that_takes_no_farewell_is_dropped(node: RunningNode, topic: str) -> None:
     """Connection: close with answers that nobody reads: the node does not wait for ever."""
     with Wire(node.port, receive_bytes=TINY) as wire:

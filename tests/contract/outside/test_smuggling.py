@@ -226,6 +226,7 @@ def test_a_flood_of_headers_is_431_and_takes_no_memory(
     grows_at_most(node, before, 2 * MIB)
 
 
+@pytest.mark.long
 def test_ten_thousand_pipelined_requests_are_answered_in_order(node: RunningNode) -> None:
     """Publishes, reads and requests of the application in turn: their answers keep their places."""
     kinds = (

@@ -97,6 +97,7 @@ def stall(number: int, cause: str, *, holds: bool = False) -> Stall:
     return Stall(warned_s, None, early)
 
 
+@pytest.mark.long
 def test_a_stall_is_told_ten_minutes_before_messages_are_lost() -> None:
     stalls = [stall(number, CAUSES[number % len(CAUSES)]) for number in range(100)]
     lost = [(one.warned_s, one.lost_s) for one in stalls if one.lost_s is not None]

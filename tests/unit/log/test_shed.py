@@ -36,6 +36,7 @@ def _store(directory: Path) -> LogStore:
     return LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock(), is_volatile=True)
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(_ENVELOPES, st.integers(1, 40), st.integers(1, 100_000), st.data())
 def test_what_is_not_shed_has_its_bytes_under_its_positions(

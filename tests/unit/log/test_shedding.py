@@ -268,6 +268,7 @@ async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(
     assert task.cancelled()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 async def test_three_full_copies_remain_while_holders_change_and_each_hears_of_it_late(
     holders: Holders, monkeypatch: pytest.MonkeyPatch, seed: int

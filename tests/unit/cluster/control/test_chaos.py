@@ -172,6 +172,7 @@ def test_nothing_agreed_on_is_lost_and_all_agree(tmp_path: Path, seed: int) -> N
     _run(tmp_path, seed)
 
 
+@pytest.mark.long
 def test_a_kill_at_any_call_of_the_disk_loses_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

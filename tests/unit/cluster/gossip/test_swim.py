@@ -87,6 +87,7 @@ def test_all_know_all_within_10_s_at_30_percent_loss(seed: int) -> None:
     assert network.now_ns - begin_ns <= 10e9
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "pace"), [(2, LAN), (3, LAN), (5, LAN), (10, LAN), (5, LOCAL)])
 def test_a_death_is_known_to_all_within_5_s(count: int, pace: Pace) -> None:
     found = []

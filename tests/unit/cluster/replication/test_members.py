@@ -351,6 +351,7 @@ def test_who_loses_its_log_before_it_is_a_replica_does_not_become_one_by_its_wor
     assert world.copies()["d"] > 0
 
 
+@pytest.mark.long
 def test_who_never_gets_all_of_a_slot_is_asked_less_and_less(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -399,6 +400,7 @@ def test_who_is_to_come_counts_before_it_is_a_replica(
     assert (topic, "Y") in world.answered
 
 
+@pytest.mark.long
 def test_what_a_second_lost_node_led_gets_leaders_while_slots_of_the_first_have_none(
     wide_world: Changing,
 ) -> None:
@@ -459,6 +461,7 @@ def test_others_lead_what_a_node_led_whose_disk_takes_nothing(world: Changing) -
     world.check_kept(heir)
 
 
+@pytest.mark.long
 def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -486,6 +489,7 @@ def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
     assert (hit, "X") not in world.answered
 
 
+@pytest.mark.long
 def test_a_new_home_gets_other_replicas_where_it_cannot_commit_what_it_found(
     wide_world: Changing,
 ) -> None:
@@ -514,6 +518,7 @@ def test_a_new_home_gets_other_replicas_where_it_cannot_commit_what_it_found(
     world.check_kept(home)
 
 
+@pytest.mark.long
 def test_a_node_comes_though_some_slots_have_lost_their_majority_for_good(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
