@@ -214,6 +214,9 @@ class _Exchange:
         names = {name.lower() for name, _ in headers}
         may_have_body = status >= 200 and status not in (204, 304)
         self._has_body = self._has_body and may_have_body
+        if not is_last:
+            # nginx holds a stream back until its buffer is full unless told otherwise.
+            headers.append((b"X-Accel-Buffering", b"no"))
         if may_have_body and b"content-length" not in names:
             if is_last:
                 headers.append((b"Content-Length", b"%d" % len(body)))
@@ -222,9 +225,6 @@ class _Exchange:
             else:
                 self._is_chunked = True
                 headers.append((b"Transfer-Encoding", b"chunked"))
-        if not is_last:
-            # nginx holds a stream back until its buffer is full unless told otherwise.
-            headers.append((b"X-Accel-Buffering", b"no"))
         if self._asks_to_close:
             headers.append((b"Connection", b"close"))
         elif self._request.http_version == "1.0":

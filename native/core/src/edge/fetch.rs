@@ -59,7 +59,7 @@ fn number(name: &str, value: &str, max: u64) -> Result<u64, Problem> {
 }
 
 fn boolean(name: &str, value: &str) -> Result<bool, Problem> {
-    match value {
+    match &*value.to_ascii_lowercase() {
         "true" | "1" | "" => Ok(true),
         "false" | "0" => Ok(false),
         _ => Err(bad(name, value, "true or false")),
@@ -79,6 +79,7 @@ pub fn from(value: &str, now_ns: i64) -> Result<From, Problem> {
             Start::Offset(number("from", &value[7..], i64::MAX.unsigned_abs())?)
         }
         _ if value.starts_with("time:") => {
+            let wants = "a valid date (time:2026-01-31) or time with a zone (time:2026-01-31T08:00:00Z)";
             Start::Time(parse_rfc3339(&value[5..]).ok_or_else(|| bad("from", value, wants))?)
         }
         _ if value.starts_with("cursor:") => return Ok(From::Cursor(cursor::decode(&value[7..])?)),
@@ -317,7 +318,11 @@ fn leave_out_before(log: &mut Log, place: &mut Place, ns: i64) {
 }
 
 fn seconds(value: &str) -> Result<i64, Problem> {
-    let wants = || bad("wait", value, &format!("seconds from 0 to {FETCH_WAIT_S_MAX}"));
+    let wants =
+        || bad("wait", value, &format!("seconds from 0 to {FETCH_WAIT_S_MAX}, such as 30, 500ms or 2m"));
+    if let Some(ns) = parse_duration(value) {
+        return (ns <= i64::from(FETCH_WAIT_S_MAX) * 1_000_000_000).then_some(ns).ok_or_else(wants);
+    }
     let seconds: f64 = value.parse().map_err(|_| wants())?;
     if !(0.0..=f64::from(FETCH_WAIT_S_MAX)).contains(&seconds) {
         return Err(wants());

@@ -285,6 +285,7 @@ impl Edge {
         let connection = if waiting.is_chunked { waiting.connection } else { response::Connection::Close };
         response::begin(out, 200, self.clock.date(exchange.now_ns), content_type, connection);
         out.extend_from_slice(b"Cache-Control: no-store\r\n");
+        out.extend_from_slice(response::NO_PROXY_BUFFERING);
         response::header(out, "Sprawl-Cursor", waiting.reader.cursor().as_bytes());
         if waiting.is_chunked {
             response::begin_chunks(out);

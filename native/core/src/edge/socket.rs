@@ -9,6 +9,7 @@ use super::encode::{read_label, write_frame};
 use super::lasting::{Place, HELD_BYTES_MAX};
 use crate::credit::{Allowance, CREDIT_MAX};
 use crate::http::response::{write_problem, Refusal};
+use crate::json::strip_bom;
 use crate::limits::WRITE_BUFFER_BYTES_MAX;
 use crate::problem::{Code, Outcome, Problem};
 use serde_json::{json, Value};
@@ -341,7 +342,7 @@ fn grant_of(kind: u8, mut text: Vec<u8>) -> Option<(Option<u64>, Option<u64>)> {
         inflater.decompress_vec(&text, &mut unpacked, flate2::FlushDecompress::Sync).ok()?;
         text = unpacked;
     }
-    let command: Value = serde_json::from_slice(&text).ok()?;
+    let command: Value = serde_json::from_slice(strip_bom(&text)).ok()?;
     let command = command.as_object().filter(|command| command.len() == 1)?;
     let kinds = command.get("credit")?.as_object().filter(|kinds| !kinds.is_empty())?;
     let mut granted = (None, None);

@@ -22,6 +22,8 @@ impl Scalar<'_> {
             Self::Text(text) if text.len() > 64 => format!("a string of {} bytes", text.len()),
             Self::Text(text) => format!("{text:?}"),
             Self::Natural(number) => number.to_string(),
+            // Keep the ".0" of 600.0: it is the reason that an integer field rejects the value.
+            Self::Number(number) if *number >= 0.0 => format!("{number:?}"),
             Self::Number(number) => number.to_string(),
             Self::Null => "null".to_owned(),
             Self::Other(kind) => (*kind).to_owned(),
