@@ -24,7 +24,7 @@ from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.edge.origin import check_origin
-from sprawl.edge.query import flag, integer
+from sprawl.edge.query import duration_s, flag, integer
 from sprawl.edge.seam import Body
 from sprawl.edge.strict import (
     Array,
@@ -268,7 +268,7 @@ def stream(call: Call) -> Response:
     asked = {
         "max": integer(call.query, "max", PULL_MESSAGES, 1, PULL_MESSAGES_MAX),
         "max_bytes": integer(call.query, "max_bytes", PULL_BYTES, 1, READ_BYTES_MAX),
-        "lease_s": integer(call.query, "lease_s", 0, 1, LEASE_S_MAX) or None,
+        "lease_s": duration_s(call.query, "lease_s", 1, LEASE_S_MAX),
     }
     return _stream(call, form, asked)
 
