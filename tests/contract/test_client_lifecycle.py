@@ -285,3 +285,27 @@ def test_unknown_outcome_survives_pickling():
     error = errors.Unavailable("no leader")
     error.may_be_done = True
     assert pickle.loads(pickle.dumps(error)).outcome == "unknown"
+
+
+@pytest.mark.long
+def test_prefetched_messages_survive_a_killed_worker(program):
+    assert not program.run("""
+        client = sync.Client(URL)
+        client.subscriptions().put(
+            T, topics=[T], max_attempts=3, retry=[0], lease_s=2, dead_letter=T + "-dead"
+        )
+        client.publish_batch(T, ["poison", *"abcde"])
+        def work():
+            with client.subscription(T) as jobs:
+                for message in jobs:
+                    if message.text == "poison":
+                        os._exit(1)
+                    message.ack()
+        while client.subscriptions().get(T).backlog:
+            worker = multiprocessing.get_context("fork").Process(target=work, daemon=True)
+            worker.start()
+            while worker.is_alive() and client.subscriptions().get(T).backlog:
+                worker.join(0.05)
+        dead = [m.text for m in client.read(T + "-dead", follow=False)]
+        assert dead == ["poison"], dead
+    """)
