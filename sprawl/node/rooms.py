@@ -79,6 +79,11 @@ class Serving(Protocol):
 class Durable(Protocol):
     """The disk tier, as far as the root needs it."""
 
+    is_replica: bool
+
+    async def seal_until_now(self) -> int:
+        """Seal everything appended so far, and return the end of the sealed log."""
+
     async def tick(self) -> None:
         """What is due once a second."""
 
