@@ -20,7 +20,7 @@ from threading import Event, Timer
 
 from bench.failover import Node, until
 from bench.fourth import check_count, copies, keep_busy
-from sprawl.cluster.shares import shares_of
+from sprawl.cluster.history_placement import shares_of
 
 NODES = 10
 # The balancer begins later.

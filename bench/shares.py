@@ -27,7 +27,7 @@ from bench.failover import PATIENT_S, Node, ask, slots, until
 from bench.fourth import copies as holders_of
 from bench.fourth import is_held
 from sprawl._native import slot_of
-from sprawl.cluster.shares import shares_of
+from sprawl.cluster.history_placement import shares_of
 from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
 from sprawl.log.store import DATA_NAME
 

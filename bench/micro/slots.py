@@ -12,7 +12,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.membership.quorum import missing_quorum
 from sprawl.cluster.replication.places import Places
 from sprawl.cluster.replication.seats import ring_seats, wanted_seats
-from sprawl.cluster.sight import ClusterSight
+from sprawl.cluster.view import ClusterView
 
 
 def operations(names: tuple[str, ...]) -> dict[str, Callable[[], object]]:
@@ -21,7 +21,7 @@ def operations(names: tuple[str, ...]) -> dict[str, Callable[[], object]]:
     entries = [(0, 1, [*map(names.index, seats)], 0b111) for seats in wanted_seats(names, me)]
     table = SlotTable(names, entries, 1)
     state = ClusterState(me, table=table, leader_id=me, voters=frozenset(names[:3]))
-    sight = ClusterSight(members=(), leader_id=me, table=table)
+    sight = ClusterView(members=(), leader_id=me, table=table)
 
     def place() -> object:
         ring_seats.cache_clear()

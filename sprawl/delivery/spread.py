@@ -57,7 +57,7 @@ Read = Callable[[Iterable[int], Sequence[bytes]], Awaitable[list[Kept]]]
 
 
 class Leaders(Protocol):
-    """The other nodes; ``sprawl.cluster.leaders.Leaders``."""
+    """The other nodes; ``sprawl.cluster.subscription_rpc.SubscriptionRpc``."""
 
     @property
     def node_id(self) -> str:

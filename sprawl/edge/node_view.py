@@ -8,7 +8,7 @@ from typing import Literal, Protocol
 
 from msgspec import Struct
 
-from sprawl.cluster.sight import ClusterSight
+from sprawl.cluster.view import ClusterView
 from sprawl.metrics.registry import SystemSample
 
 NodeState = Literal["starting", "ready", "draining"]
@@ -63,7 +63,7 @@ class NodeView(Protocol):
         """Where the node is in its life."""
 
     @property
-    def cluster(self) -> ClusterSight:
+    def cluster(self) -> ClusterView:
         """The cluster, as this node knows it now."""
 
     @property

@@ -41,7 +41,7 @@ Envelopes = tuple[bytes, int]
 
 
 class Lenders(Protocol):
-    """The other members; ``sprawl.cluster.shares.Shares``. Questions raise SprawlError while one does not answer."""
+    """The other members; ``sprawl.cluster.history_placement.HistoryPlacement``. Questions raise SprawlError while one does not answer."""
 
     def lenders(self) -> Mapping[str, Slots]:
         """All of them with their shares. Raises Unavailable while it is not known who they are."""

@@ -37,7 +37,7 @@ _log: Final = logging.getLogger("sprawl.log")
 
 
 class Holders(Protocol):
-    """The nodes that hold the log; ``sprawl.cluster.shares.Shares``."""
+    """The nodes that hold the log; ``sprawl.cluster.history_placement.HistoryPlacement``."""
 
     @property
     def share(self) -> Share | None:

@@ -25,7 +25,7 @@ from sprawl.node.succession import Succession
 
 if TYPE_CHECKING:
     # Loaded with the cluster, which a node alone does without.
-    from sprawl.cluster.shares import Shares
+    from sprawl.cluster.history_placement import HistoryPlacement
 
 # Cluster id and history, each of 32 hex digits.
 _CLAIM: Final = re.compile(rb"[0-9a-f]{64}")
@@ -235,7 +235,7 @@ class HeldLog:
         is_behind = any(synced <= first for *_, synced, _ in self.replicas.stands([slot]))
         return await self._disk.lend_stream(slot, first, end, is_behind=is_behind)
 
-    async def shed(self, shares: "Shares") -> None:
+    async def shed(self, shares: "HistoryPlacement") -> None:
         """Has it keep its share, and read the rest of others, until it is cancelled."""
         self._disk.borrowing.lenders = self._disk.shedding.holders = shares
         self._disk.backups.catch_up = shares.catch_up

@@ -40,7 +40,7 @@ from sprawl.settings.table import TABLE
 if TYPE_CHECKING:
     from sprawl._native import Engine
     from sprawl.cluster.membership import Cluster
-    from sprawl.cluster.moves import Moves
+    from sprawl.cluster.tiering_rpc import TieringRpc
     from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
     from sprawl.edge.seam import Listener as Listening
@@ -545,7 +545,7 @@ class _Joining:
         _log.warning("cluster secrets read again: %d instead of %d", len(secrets), len(before))
 
     @property
-    def moves(self) -> "Moves | None":
+    def moves(self) -> "TieringRpc | None":
         """What the cloud tier needs of other nodes; None where there are none."""
         if self._cluster is None:
             if not self.is_alone:
@@ -704,7 +704,7 @@ def _cloud_tier(
     cluster_id: str,
     engine: "Engine",
     disk: "DiskTier",
-    others: Callable[[], "Moves | None"],
+    others: Callable[[], "TieringRpc | None"],
     *,
     may_join: bool,
 ) -> "CloudTier":

@@ -9,7 +9,7 @@ import logging
 from typing import Final
 
 from sprawl.clock import SECOND_NS, Clock
-from sprawl.cluster.sight import ClusterSight, MemberSight
+from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.edge.node_view import ClockState, NodeState
 from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.registry import SystemSample
@@ -54,9 +54,9 @@ class LiveView:
         self.cluster = self.alone(leads=True)
         self._told_term = 0
 
-    def alone(self, *, leads: bool) -> ClusterSight:
+    def alone(self, *, leads: bool) -> ClusterView:
         """The cluster of this node alone, or, when it does not lead, that of a node without one."""
-        member = MemberSight(
+        member = MemberView(
             node_id=self.node_id,
             host=self.address,
             port=self.bind_port,
@@ -65,12 +65,12 @@ class LiveView:
             is_voter=leads,
         )
         if not leads:
-            return ClusterSight(members=(member,), leader_id=None)
-        return ClusterSight(
+            return ClusterView(members=(member,), leader_id=None)
+        return ClusterView(
             members=(member,), leader_id=self.node_id, cluster_id=self._cluster_id, term=1
         )
 
-    def show_cluster(self, sight: ClusterSight) -> None:
+    def show_cluster(self, sight: ClusterView) -> None:
         """Takes a newer one."""
         self.cluster = sight
         self.tell_leader()

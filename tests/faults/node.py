@@ -132,7 +132,7 @@ _PROGRAMS: Final = {
         (
             "import time; from sprawl.clock import SystemClock; "
             "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000); "
-            "from sprawl.cluster.membership import lookout; lookout.CLOCK_STEP_S_MAX = 1e9; "
+            "from sprawl.cluster.membership import peer_monitor; peer_monitor.CLOCK_STEP_S_MAX = 1e9; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -41,7 +41,7 @@ from sprawl.cluster.links.handshake import Acceptor, Dialer
 from sprawl.cluster.links.hello import Refusal
 from sprawl.cluster.links.hello import refusal as link_refusal
 from sprawl.cluster.links.seal import Sealer as RecordSealer
-from sprawl.cluster.membership import introduction
+from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication.gifts import encode_gifts
 from sprawl.cluster.replication.stands import Stand, encode_stands
@@ -183,9 +183,9 @@ def _others() -> dict[str, Mapping[str, bytes]]:
         9.5, 12.5, 80_000_000, 40.0, 3, 10, 20, 1, 1_700_000_000_000_000_000,
         slots=(load.SlotLoad(7, 1.5, 3.0),), is_in_sync=True, is_stuck=True,
     )  # fmt: skip
-    question = introduction.Question(introduction.VERSION, MEMBER, is_member=True)
-    answer = introduction.Answer(
-        introduction.VERSION, "c1", ("10.0.0.1:7946",), members=(MEMBER,), voters=("node-a",)
+    question = join_protocol.Question(join_protocol.VERSION, MEMBER, is_member=True)
+    answer = join_protocol.Answer(
+        join_protocol.VERSION, "c1", ("10.0.0.1:7946",), members=(MEMBER,), voters=("node-a",)
     )
     record = [1, [[7, 1, [[b"cover:7", b"\x01"], [b"gone", None]]]]]
     client = struct.pack("<BBHQ", 1, 0, 4_711, 3) + b"10.0.0.9"
@@ -195,12 +195,12 @@ def _others() -> dict[str, Mapping[str, bytes]]:
         "load": {"stuck-2": load.encode(structs.replace(stuck, lacks_store=True))},
         "rates": {"busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots))},
         "question": {
-            "was-a-member-2": introduction.encode(question),
-            "replaces": introduction.encode(structs.replace(question, replaces=7)),
+            "was-a-member-2": join_protocol.encode(question),
+            "replaces": join_protocol.encode(structs.replace(question, replaces=7)),
         },
         "answer": {
-            "known-2": introduction.encode(answer),
-            "may-resync": introduction.encode(structs.replace(answer, may_resync=True)),
+            "known-2": join_protocol.encode(answer),
+            "may-resync": join_protocol.encode(structs.replace(answer, may_resync=True)),
         },
         "stands": {"two": encode_stands([Stand(7, 3, 2, 9), Stand(8, 3, 0, 0, is_doubtful=True)])},
         "gifts": {"two": encode_gifts("node-b", [(7, 3), (4_095, 9)])},

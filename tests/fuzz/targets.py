@@ -26,6 +26,7 @@ from sprawl.cluster.control.wire import decode_frame, encode_frame, to_engine
 from sprawl.cluster.gossip import LAN, Member, Swim
 from sprawl.cluster.gossip.messages import Datagram, News, decoded, decoded_state
 from sprawl.cluster.gossip.seal import Boot, Drop, Opener, Sealer, fault_of
+from sprawl.cluster.history_placement import HistoryPlacement
 from sprawl.cluster.links import Identity
 from sprawl.cluster.links.connection import _error_of
 from sprawl.cluster.links.handshake import (
@@ -43,13 +44,12 @@ from sprawl.cluster.links.hello import Greeting
 from sprawl.cluster.links.link import Link
 from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.load import load_of
-from sprawl.cluster.membership.introduction import answer_of, question_of
-from sprawl.cluster.moves import Moves
+from sprawl.cluster.membership.join_protocol import answer_of, question_of
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.copying import Database, Entries, answer
 from sprawl.cluster.replication.gifts import decode_gifts
 from sprawl.cluster.replication.stands import decode_stands
-from sprawl.cluster.shares import Shares
+from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery import part_calls
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
 from sprawl.limits import (
@@ -337,7 +337,7 @@ def cloud(data: bytes) -> bool:
     """A question about moves to the cloud."""
     table = SlotTable.single("node-a", 1)
     state = ClusterState("node-a", "c1", table=table)
-    moves = Moves("node-a", _Links(), lambda: state, _Log())  # type: ignore[arg-type]
+    moves = TieringRpc("node-a", _Links(), lambda: state, _Log())  # type: ignore[arg-type]
     return _is_read(lambda body: _ends(moves._answer("node-a", body)), SprawlError, data)
 
 
@@ -365,8 +365,8 @@ _OF_TWO: Final = ClusterState(
 )
 
 
-def _shares(links: object = None) -> Shares:
-    return Shares(
+def _shares(links: object = None) -> HistoryPlacement:
+    return HistoryPlacement(
         "node-a",
         links,  # type: ignore[arg-type]
         lambda: _OF_TWO,

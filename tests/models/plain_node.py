@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from sprawl._native import Page
-from sprawl.cluster.sight import ClusterSight, MemberSight
+from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.edge.node_view import ClockState
 from sprawl.edge.seam import UpgradeHandler
 from sprawl.log.reads import Want
@@ -54,17 +54,17 @@ class PlainView:
     sample_interval_s: float = 1.0
     log_payloads: bool = False
     sample: SystemSample = SAMPLE
-    sight: ClusterSight | None = None
+    sight: ClusterView | None = None
     clock_ns: int = START_NS + 12_075_200_000_000
     wall_ns: int = START_NS + 12_075_200_000_000
 
     @property
-    def cluster(self) -> ClusterSight:
+    def cluster(self) -> ClusterView:
         """That of the node alone, unless a test gave another."""
-        member = MemberSight(
+        member = MemberView(
             node_id=self.node_id, host=self.address, port=self.bind_port, http_port=self.http_port
         )
-        return self.sight or ClusterSight(members=(member,), leader_id=self.node_id)
+        return self.sight or ClusterView(members=(member,), leader_id=self.node_id)
 
     def now_ns(self) -> int:
         return self.clock_ns

@@ -23,7 +23,7 @@ import orjson
 from sprawl._native import SegmentManifest, cut_log
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.cluster.links import Channel
-from sprawl.cluster.moves import Moves
+from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import (
     ConnectionFailed,
     ObjectExists,
@@ -425,7 +425,7 @@ class Cloud:
         ownership.location = (shelf.store.path.parent.name, "boot")  # type: ignore[misc]
         ownership.member_locations.add(ownership.location)
         ownership.set_fence = _never_fenced  # type: ignore[method-assign]
-        moves = Moves(host.name, cast("Links", self._links), lambda: host.state, tier)
+        moves = TieringRpc(host.name, cast("Links", self._links), lambda: host.state, tier)
         self._loop.create_task(_live(tier, host.world.rng)).add_done_callback(
             lambda task: task.result()
         )

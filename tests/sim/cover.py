@@ -32,8 +32,8 @@ CORES: Final = {
     "cluster/gossip": (
         "member",
         "messages",
-        "news",
-        "pace",
+        "broadcast_queue",
+        "timing",
         "probes",
         "reports",
         "roster",

@@ -1,7 +1,7 @@
 """The subscriptions of a simulated node: the product's own, on the virtual clock.
 
 In: the slots that it leads, requests of consumers, progress of its log. Out: messages, answers. Real are ``Succession``,
-``Subscriptions``, ``Leaders`` and all below them, down to the compiled subscription. What is here takes the place of the listener, of the
+``Subscriptions``, ``SubscriptionRpc`` and all below them, down to the compiled subscription. What is here takes the place of the listener, of the
 endpoints and of the disk tier's reads; no rule of subscriptions is here. Source: docs/design/subscription-slots.md.
 """
 
@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from sprawl._native import Page, SlotTable, Subscription
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.leaders import Leaders
 from sprawl.cluster.links import Links
+from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.delivery import ack_keys, subscriptions
 from sprawl.delivery.earlier import take_up_all
 from sprawl.delivery.groups import Groups
@@ -83,7 +83,7 @@ class Delivery:
         self.succession.older = lambda: consumers.older
         self.succession.older_than_parts = lambda: consumers.older_than_parts
         self.calls: Final = Calls(host, self._loop, self._spawn)
-        self._leaders: Final = Leaders(
+        self._leaders: Final = SubscriptionRpc(
             host.name, cast("Links", self.calls), lambda _, work: self._spawn(work)
         )
         self._leaders.serve(self.succession.reach(self._leaders))

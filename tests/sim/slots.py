@@ -12,7 +12,7 @@ from typing import Any, Final
 import xxhash
 
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
-from sprawl.cluster import moves
+from sprawl.cluster import tiering_rpc
 from sprawl.cluster.control import consensus, machine
 from sprawl.cluster.replication import replicator, seats
 from sprawl.limits import SLOTS_COUNT
@@ -146,7 +146,7 @@ def _wanted_seats(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]
 
 def few() -> None:
     """From now on this process has 64 slots; call it before anything of a cluster is made."""
-    for module in (machine, replicator, held_log, moves, succession):
+    for module in (machine, replicator, held_log, tiering_rpc, succession):
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
     succession._ALL = frozenset(range(COUNT))
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]

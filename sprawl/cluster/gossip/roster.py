@@ -13,11 +13,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.gossip.broadcast_queue import News
 from sprawl.cluster.gossip.member import Address, Member, State
 from sprawl.cluster.gossip.messages import Update
-from sprawl.cluster.gossip.news import News
-from sprawl.cluster.gossip.pace import Pace
 from sprawl.cluster.gossip.suspicion import Health, Suspicion
+from sprawl.cluster.gossip.timing import Pace
 from sprawl.limits import (
     GOSSIP_INCARNATION_JUMP_MAX,
     GOSSIP_INCARNATION_MAX,

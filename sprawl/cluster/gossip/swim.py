@@ -29,11 +29,11 @@ from sprawl.cluster.gossip.messages import (
     room_beside,
     size_of,
 )
-from sprawl.cluster.gossip.pace import Pace
 from sprawl.cluster.gossip.probes import Probe, Pull, Relay
 from sprawl.cluster.gossip.reports import Reports, fanout_count
 from sprawl.cluster.gossip.roster import Roster
 from sprawl.cluster.gossip.suspicion import Health
+from sprawl.cluster.gossip.timing import Pace
 from sprawl.limits import (
     GOSSIP_CONFIRMERS_COUNT,
     GOSSIP_PULLS_MAX,

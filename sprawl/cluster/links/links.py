@@ -21,7 +21,7 @@ from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, Draw, refused
 from sprawl.cluster.links.hello import NONCE_BYTES, VERSION_MIN, Hello, Identity, Refusal
-from sprawl.cluster.links.told import Told
+from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.errors import (
     Closed,
     ConnectionFailed,
@@ -118,7 +118,7 @@ class Links:
         self._strangers: dict[Connection, None] = {}
         # Connections of others that we answered, by node: while there is one we open none.
         self._answered: dict[str, Connection] = {}
-        self._told = Told()
+        self._throttle = LogThrottle()
         self._looking: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._version_min = VERSION_MIN
@@ -541,7 +541,7 @@ class Links:
         if self._is_stopped or reason in {"duplicate", "no_cluster_yet"}:
             return
         # Not by the detail: what garbage is told varies with the garbage.
-        if self._told.is_news(f"{error.code} {reason}", host, self._loop.time()):
+        if self._throttle.should_log(f"{error.code} {reason}", host, self._loop.time()):
             level = logging.WARNING if isinstance(error, LinkRefused | LinkBroken) else logging.INFO
             _log.log(level, "No link with %s: %s", host, error.detail)
 

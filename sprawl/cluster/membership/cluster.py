@@ -1,7 +1,7 @@
 """The cluster as one node has it: its links, gossip, agreement and forwarding.
 
 In: the sockets of the cluster port, seeds, the engine and the listener of the edge. Out: the slot
-table for the engine, streams for requests that others answer, ``ClusterSight`` for answers.
+table for the engine, streams for requests that others answer, ``ClusterView`` for answers.
 Invariants: the engine routes by what was agreed on, and by nothing before this node has a cluster;
 whatever asks to be a member has proved a secret. Source: docs/design/cluster.md.
 """
@@ -45,12 +45,15 @@ from sprawl.cluster.control.machine import Outcome, lost_disk
 from sprawl.cluster.forward import Forwarding, Latencies
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as Heard
+from sprawl.cluster.history_placement import HistoryPlacement, ShedLog, is_about_shares
 from sprawl.cluster.links import Channel, Identity, Links
-from sprawl.cluster.links.told import Told
+from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.load import QUESTION, Load
 from sprawl.cluster.load import encode as encode_load
-from sprawl.cluster.membership.forming import Forming, JoinBy, Refuse, Serve
-from sprawl.cluster.membership.introduction import (
+from sprawl.cluster.membership.bootstrap import Forming, JoinBy, Refuse, Serve
+from sprawl.cluster.membership.cert_reload import renew
+from sprawl.cluster.membership.join_errors import Obstacles
+from sprawl.cluster.membership.join_protocol import (
     VERSION,
     Answer,
     Question,
@@ -58,9 +61,7 @@ from sprawl.cluster.membership.introduction import (
     encode,
     question_of,
 )
-from sprawl.cluster.membership.knocking import Knocking
-from sprawl.cluster.membership.lookout import Lookout
-from sprawl.cluster.membership.obstacles import Obstacles
+from sprawl.cluster.membership.peer_monitor import Lookout
 from sprawl.cluster.membership.quorum import (
     is_cut_off,
     left_without,
@@ -70,14 +71,13 @@ from sprawl.cluster.membership.quorum import (
     unreached,
 )
 from sprawl.cluster.membership.readiness import wait_for_replicas
-from sprawl.cluster.membership.renewal import renew
 from sprawl.cluster.membership.resync import Witnesses, obstacle, refusal
-from sprawl.cluster.moves import Cloud, Moves
+from sprawl.cluster.membership.seed_probe import Knocking
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import HeldLog, Replication
 from sprawl.cluster.replication.apart import decode_apart, encode_apart, relays
-from sprawl.cluster.shares import Shares, ShedLog, is_about_shares
-from sprawl.cluster.sight import ClusterSight, Liveness, MemberSight
+from sprawl.cluster.tiering_rpc import Cloud, TieringRpc
+from sprawl.cluster.view import ClusterView, Liveness, MemberView
 from sprawl.errors import (
     Conflict,
     ConnectionFailed,
@@ -162,7 +162,7 @@ class Serving(Protocol):
 class Log(HeldLog, ShedLog, Protocol):
     """The log of this node; ``sprawl.node.held_log.HeldLog``."""
 
-    async def shed(self, shares: Shares) -> None:
+    async def shed(self, shares: HistoryPlacement) -> None:
         """Has it keep its share, and read the rest of others, until it is cancelled."""
 
 
@@ -232,7 +232,7 @@ class Cluster:
         records: Callable[[], str],
         listed: Callable[[], tuple[int, list[str]]],
         load: Callable[[], Load],
-        show: Callable[[ClusterSight], None],
+        show: Callable[[ClusterView], None],
         failed: Callable[[SprawlError], None],
         log: Log | None = None,
         begin_log: Callable[[str], None],
@@ -276,8 +276,8 @@ class Cluster:
         self._forwarding: Forwarding | None = None
         self._replication: Replication | None = None
         self._balancing: Balancing | None = None
-        self._moves: Moves | None = None
-        self._shares: Shares | None = None
+        self._moves: TieringRpc | None = None
+        self._shares: HistoryPlacement | None = None
         self._latencies: Final = Latencies(place.node_id)
         self._lookout: Final = Lookout(
             place.node_id,
@@ -288,7 +288,7 @@ class Cluster:
             now_ns=now_ns,
         )
         self._obstacles: Final = Obstacles()
-        self._told: Final = Told()
+        self._throttle: Final = LogThrottle()
         self._is_serving = False
         self._has_served = asyncio.Event()
         self._is_founding = False
@@ -341,7 +341,7 @@ class Cluster:
         self._listener.use_forwarder(self._forwarding.open)
         self._links = self._new_links(self._forwarding)
         has_disk = self._log is not None and not self._log.is_volatile
-        self._moves = Moves(
+        self._moves = TieringRpc(
             self._me.node_id,
             self._links,
             lambda: self._state,
@@ -349,7 +349,7 @@ class Cluster:
             has_disk=has_disk,
             has_booted=lambda: self._has_booted,
         )
-        self._shares = Shares(
+        self._shares = HistoryPlacement(
             self._me.node_id,
             self._links,
             lambda: self._state,
@@ -520,7 +520,7 @@ class Cluster:
         return missing_voters(self._state, self._links.node_ids if self._links else ())
 
     @property
-    def moves(self) -> Moves:
+    def moves(self) -> TieringRpc:
         """What the cloud tier needs of the other nodes; raises Unavailable before there is a cluster."""
         if self._moves is None or not self._has_served.is_set():
             raise Unavailable("this node is in no cluster yet", retry_after_s=1)
@@ -1050,7 +1050,9 @@ class Cluster:
                 return
             await asyncio.sleep(_AGAIN_S)
             now_s = asyncio.get_running_loop().time()
-            if (missing := self._missing()) and self._told.is_news("missing", missing, now_s):
+            if (missing := self._missing()) and self._throttle.should_log(
+                "missing", missing, now_s
+            ):
                 _log.warning("Nobody leads the cluster: waiting for %s", missing)
 
     async def _suspect_silent(self) -> None:
@@ -1153,7 +1155,7 @@ class Cluster:
                     f"{_old_copy(self._place, start)}. Start it with that, or it gets the log anew once the others "
                     f"can do without it; {'; '.join(reasons)}"
                 )
-                if self._told.is_news("old", self._old, asyncio.get_running_loop().time()):
+                if self._throttle.should_log("old", self._old, asyncio.get_running_loop().time()):
                     # It ends with what is missing, so the log gets an error: text would be cut.
                     _log.warning("waiting: %s", Unavailable(self._old))
                 await asyncio.sleep(_AGAIN_S)
@@ -1330,12 +1332,12 @@ class Cluster:
         is_shown = self._has_booted and is_sound and is_left
         self._engine.shows_committed = is_shown and self._me.node_id in self._state.holders
 
-    def _sight(self, state: ClusterState, links: Links) -> ClusterSight:
+    def _sight(self, state: ClusterState, links: Links) -> ClusterView:
         heard = self._liveness()
         linked = {self._me.node_id, *links.node_ids}
-        return ClusterSight(
+        return ClusterView(
             members=tuple(
-                MemberSight(
+                MemberView(
                     node_id=node_id,
                     host=member.host,
                     port=member.port,

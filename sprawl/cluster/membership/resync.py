@@ -13,7 +13,7 @@ from typing import Any, Final
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.membership.introduction import VERSION, Answer, Question, answer_of, encode
+from sprawl.cluster.membership.join_protocol import VERSION, Answer, Question, answer_of, encode
 from sprawl.errors import SprawlError
 from sprawl.model import short_id
 

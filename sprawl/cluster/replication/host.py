@@ -27,11 +27,11 @@ from sprawl.cluster.control.commands import (
     SetFeatureLevel,
 )
 from sprawl.cluster.control.machine import Outcome
-from sprawl.cluster.leaders import Leaders
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.hello import VERSION_PARTS, VERSION_SLOTS
 from sprawl.cluster.replication.copying import Copy, Lent, answer, fill
 from sprawl.cluster.replication.replicator import Replicator, Want
+from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.errors import InvalidRequest, LinkBroken, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import (
     COPY_ANSWER_S,
@@ -77,7 +77,7 @@ class Succession(Protocol):
     older_than_parts: Callable[[], Sequence[str]]
     """The same in parts."""
 
-    def reach(self, leaders: Leaders) -> Callable[[bytes], Awaitable[bytes]]:
+    def reach(self, leaders: SubscriptionRpc) -> Callable[[bytes], Awaitable[bytes]]:
         """Names the other nodes; gives what answers them."""
 
     @property
@@ -255,7 +255,7 @@ class Replication:
         )
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
-        self._leaders: Final = Leaders(node_id, links, spawn)
+        self._leaders: Final = SubscriptionRpc(node_id, links, spawn)
         self._succeeding: asyncio.Task[None] | None = None
         self._copying: asyncio.Task[None] | None = None
         self._head_lsn = 0

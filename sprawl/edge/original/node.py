@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from sprawl._native import HashRing, slot_of
 from sprawl.broker.find_topic import all_topics, listed_topics
-from sprawl.cluster.sight import ClusterSight, SlotSight
+from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import go_duration, json_response, rfc3339
 from sprawl.edge.node_view import NodeView
@@ -128,7 +128,7 @@ async def dht(call: Call) -> Response:
     return json_response(members)
 
 
-def _nodes_of(topic: str, count: int, slots: Sequence[SlotSight]) -> list[str]:
+def _nodes_of(topic: str, count: int, slots: Sequence[SlotView]) -> list[str]:
     """Who holds any of so many partitions of a topic."""
     held = (slots[slot_of(topic, at)].replicas for at in range(count))
     return list(dict.fromkeys(chain.from_iterable(held)))
@@ -139,7 +139,7 @@ def _status_word(sample: SystemSample) -> str:
     return "warning" if highest > WARNING_PERCENT else "ok"
 
 
-def _is_critical(cluster: ClusterSight) -> bool:
+def _is_critical(cluster: ClusterView) -> bool:
     voters = [member for member in cluster.members if member.is_voter]
     return 2 * sum(voter.liveness == "alive" for voter in voters) < len(voters)
 

@@ -11,7 +11,7 @@ from msgspec import structs
 from starlette.responses import Response
 
 from sprawl.cluster.load import Load
-from sprawl.cluster.sight import ClusterSight
+from sprawl.cluster.view import ClusterView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response
 from sprawl.edge.peers import Peers
@@ -54,7 +54,7 @@ def _peers(call: Call) -> Peers:
     return call.context.peers
 
 
-def _members(cluster: ClusterSight, loads: Mapping[str, Load] | None) -> list[dict[str, object]]:
+def _members(cluster: ClusterView, loads: Mapping[str, Load] | None) -> list[dict[str, object]]:
     leads, replicas = cluster.slot_counts()
     members: list[dict[str, object]] = [
         {

@@ -12,7 +12,7 @@ from sprawl.broker.delete_topic import delete_topic, undelete_topic
 from sprawl.broker.engine import PartitionInfo, TierHeld, TiersHeld, TopicInfo, TopicSummary
 from sprawl.broker.find_topic import find_topic, topics_page
 from sprawl.broker.put_topic import DURABILITIES, put_topic
-from sprawl.cluster.sight import ClusterSight, SlotSight
+from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.query import flag, integer
@@ -93,7 +93,7 @@ async def undelete(call: Call) -> Response:
     return json_response(details)
 
 
-def _details(topic: TopicInfo, cluster: ClusterSight) -> dict[str, object]:
+def _details(topic: TopicInfo, cluster: ClusterView) -> dict[str, object]:
     partitions = topic["partitions"]
     slots = cluster.slots([partition["slot"] for partition in partitions])
     return {
@@ -107,7 +107,7 @@ def _details(topic: TopicInfo, cluster: ClusterSight) -> dict[str, object]:
     }
 
 
-def _partition(partition: PartitionInfo, slot: SlotSight) -> dict[str, object]:
+def _partition(partition: PartitionInfo, slot: SlotView) -> dict[str, object]:
     return {
         "partition": partition["partition"],
         "leader": slot.leader,

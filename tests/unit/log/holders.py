@@ -1,4 +1,4 @@
-"""Holders of one log in one process: real tiers and real ``Shares``, with calls in the place of links.
+"""Holders of one log in one process: real tiers and real ``HistoryPlacement``, with calls in the place of links.
 
 The log of ``a`` has its topics between each other, in three windows. The others got it as followers do, so that the same batches
 lie elsewhere there. Time, tables and rounds are in the hands of the test.
@@ -18,8 +18,8 @@ import pytest
 from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_SHEDDING, Member
+from sprawl.cluster.history_placement import HistoryPlacement, shares_of
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.shares import Shares, shares_of
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.borrowing import Asked, Envelopes
@@ -92,7 +92,7 @@ class Holder(House):
     """One of them, with what it knows of the cluster."""
 
     state: ClusterState
-    shares: Shares
+    shares: HistoryPlacement
     is_sound = True
 
     @property
@@ -199,13 +199,15 @@ class Holders:
         # Each is the only one that counts for what it appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
-        holder.shares = holder.tier.borrowing.lenders = holder.tier.shedding.holders = Shares(
-            name,
-            cast(Links, _Links(self, name)),
-            lambda: holder.state,
-            holder,
-            has_booted=lambda: True,
-            is_sound=lambda: holder.is_sound,
+        holder.shares = holder.tier.borrowing.lenders = holder.tier.shedding.holders = (
+            HistoryPlacement(
+                name,
+                cast(Links, _Links(self, name)),
+                lambda: holder.state,
+                holder,
+                has_booted=lambda: True,
+                is_sound=lambda: holder.is_sound,
+            )
         )
         return holder
 
@@ -265,7 +267,7 @@ async def holders(
     """A window takes several transactions, and nobody waits before asking again."""
     monkeypatch.setattr("sprawl.log.shed.SHED_STEP_BYTES", 30_000)
     monkeypatch.setattr("sprawl.log.borrowing.BORROW_AGAIN_S", 0)
-    monkeypatch.setattr("sprawl.cluster.shares.BORROW_AGAIN_S", 0)
+    monkeypatch.setattr("sprawl.cluster.history_placement.BORROW_AGAIN_S", 0)
     made = Holders(logs, tmp_path)
     yield made
     await made.stop()

@@ -296,7 +296,7 @@ async def test_three_full_copies_remain_while_holders_change_and_each_hears_of_i
         if rng.random() < 0.02:
             holders.silent = set(rng.sample(NAMES, rng.randrange(2)))
 
-    monkeypatch.setattr("sprawl.cluster.shares.shares_of", shares_of)
+    monkeypatch.setattr("sprawl.cluster.history_placement.shares_of", shares_of)
     holders.before = stir
     for step in range(30):
         if step % 3 == 0:

@@ -87,7 +87,7 @@ struct World {
     apart: BTreeSet<u16>,
 }
 
-/// The intervals of `sprawl/cluster/gossip/pace.py`, as far as there are such.
+/// The intervals of `sprawl/cluster/gossip/timing.py`, as far as there are such.
 fn config() -> Config {
     let often = |ms, members| {
         Some(PeriodicParams {

@@ -13,7 +13,7 @@ import pytest
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_PAIRS, Member
-from sprawl.cluster.moves import Moves
+from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.cloud import recorder
@@ -84,7 +84,7 @@ async def two(
     Below ``FEATURE_UPLOADS`` as their ``level`` the home moves all slots.
     """
     sides: list[Side] = []
-    known: dict[str, Moves] = {}
+    known: dict[str, TieringRpc] = {}
     table = agreed(home)
     for name in (ONE, TWO):
         directory = tmp_path / name
@@ -113,7 +113,7 @@ async def two(
     for side in sides:
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)
-        known[name] = Moves(name, side.node.links, partial(getattr, side, "state"), side.cloud)
+        known[name] = TieringRpc(name, side.node.links, partial(getattr, side, "state"), side.cloud)
         side.house.tier.keeping._is_lent = lambda: False
         take_duties(side, table)
     try:

@@ -13,7 +13,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.model import ALL_SLOTS, Slots, slots_of
 
 
-class Leaders:
+class SubscriptionRpc:
     """Made with the links; ``learn`` is told each table."""
 
     def __init__(

@@ -125,7 +125,7 @@ def _lacking(slots: Slots, words: Iterable[_Word], ends: Mapping[int, int]) -> S
     return slots
 
 
-class Shares:
+class HistoryPlacement:
     """Asks other nodes, and answers them; ``state`` is the newest that was agreed on.
 
     Until the node ``has_booted`` that may be the state of its last life. It ``is_sound`` while it takes part with a log of which no damage is known.

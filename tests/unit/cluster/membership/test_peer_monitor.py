@@ -1,7 +1,7 @@
 """Among whom the balancer may choose."""
 
 from sprawl.cluster.load import Load
-from sprawl.cluster.membership.lookout import Lookout
+from sprawl.cluster.membership.peer_monitor import Lookout
 from sprawl.cluster.rates import Rates, encode_rates
 
 IDLE = Load(0, 0, 0, 0, 0, 0, 0, 0, 0)

@@ -10,13 +10,13 @@ from typing import Final
 from sprawl.limits import LINK_TOLD_MAX, LINK_TOLD_S
 
 
-class Told:
+class LogThrottle:
     """Events with the time at which each was last written."""
 
     def __init__(self) -> None:
         self._at_s: Final[OrderedDict[tuple[str, str], float]] = OrderedDict()
 
-    def is_news(self, event: str, host: str, now_s: float) -> bool:
+    def should_log(self, event: str, host: str, now_s: float) -> bool:
         """Whether the event was not written for this host within ``LINK_TOLD_S``."""
         key = event, host
         if now_s - self._at_s.get(key, -LINK_TOLD_S) < LINK_TOLD_S:

@@ -7,7 +7,7 @@ logged of a seed that only starts a little later, and one line a minute of one t
 import logging
 from typing import Final
 
-from sprawl.cluster.links.told import Told
+from sprawl.cluster.links.log_throttle import LogThrottle
 
 _log: Final = logging.getLogger("sprawl.cluster")
 PATIENCE_S: Final = 3.0
@@ -20,7 +20,7 @@ class Obstacles:
     def __init__(self) -> None:
         self._since_s: Final[dict[str, float]] = {}
         self._reasons: Final[dict[str, str]] = {}
-        self._told: Final = Told()
+        self._throttle: Final = LogThrottle()
 
     def __str__(self) -> str:
         return "; ".join(f"seed {seed}: {why}" for seed, why in sorted(self._reasons.items()))
@@ -29,7 +29,7 @@ class Obstacles:
         """The seed was of no help this time."""
         self._reasons[seed] = why
         since_s = self._since_s.setdefault(seed, now_s)
-        if now_s - since_s >= PATIENCE_S and self._told.is_news(why, seed, now_s):
+        if now_s - since_s >= PATIENCE_S and self._throttle.should_log(why, seed, now_s):
             _log.warning(
                 "Seed %s has no cluster for this node yet: %s; it is asked again", seed, why
             )

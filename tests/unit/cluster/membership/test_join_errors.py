@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.cluster.membership.obstacles import PATIENCE_S, Obstacles
+from sprawl.cluster.membership.join_errors import PATIENCE_S, Obstacles
 from sprawl.limits import LINK_TOLD_S
 
 

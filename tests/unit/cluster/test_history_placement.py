@@ -10,7 +10,7 @@ import pytest
 
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_HOLDERS
-from sprawl.cluster.shares import Shares, is_about_shares, shares_of
+from sprawl.cluster.history_placement import HistoryPlacement, is_about_shares, shares_of
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import BORROW_BATCHES_MAX, SLOTS_COUNT
 from sprawl.model import ALL_SLOTS, Slots
@@ -23,7 +23,7 @@ SLOT = next(slot for slot in range(SLOTS_COUNT) if not (SHARES["a"] | SHARES["b"
 
 @dataclass
 class Node:
-    """What ``Shares`` knows of its node and its log, and its links to the others."""
+    """What ``HistoryPlacement`` knows of its node and its log, and its links to the others."""
 
     state: ClusterState
     others: Mapping[str, "Node"]
@@ -35,7 +35,7 @@ class Node:
     says: bytes | None = None
 
     def __post_init__(self) -> None:
-        self.shares = Shares(
+        self.shares = HistoryPlacement(
             self.state.node_id,
             cast(Any, self),
             lambda: self.state,
@@ -61,7 +61,7 @@ class Node:
 
 @pytest.fixture
 def five(monkeypatch: pytest.MonkeyPatch) -> dict[str, Node]:
-    monkeypatch.setattr("sprawl.cluster.shares.BORROW_AGAIN_S", 0)
+    monkeypatch.setattr("sprawl.cluster.history_placement.BORROW_AGAIN_S", 0)
     nodes: dict[str, Node] = {}
     nodes.update({name: Node(state_of(name, NAMES, 1), nodes) for name in NAMES})
     return nodes

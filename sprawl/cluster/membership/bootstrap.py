@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.membership.introduction import Answer
+from sprawl.cluster.membership.join_protocol import Answer
 from sprawl.limits import MEMBERS_COUNT_MAX
 
 _PAUSE_NS_MIN: Final = SECOND_NS // 10

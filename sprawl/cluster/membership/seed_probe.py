@@ -16,7 +16,7 @@ from typing import Final
 from sprawl import portable
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.introduction import VERSION, Question, answer_of, encode
+from sprawl.cluster.membership.join_protocol import VERSION, Question, answer_of, encode
 from sprawl.errors import SprawlError
 from sprawl.log.place import sync_folder
 

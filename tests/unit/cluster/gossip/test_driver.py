@@ -146,9 +146,9 @@ async def test_a_first_node_may_name_itself_as_its_seed(nodes: Nodes) -> None:
 async def test_who_is_alone_names_the_seed_that_died_and_not_itself(
     nodes: Nodes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.cluster.gossip.host._LOOK_UP_AGAIN_S", 0.02)
+    monkeypatch.setattr("sprawl.cluster.gossip.driver._LOOK_UP_AGAIN_S", 0.02)
     # Each may have missed the other one when it began.
-    monkeypatch.setattr("sprawl.cluster.gossip.complaints._PAUSE_NS", 0)
+    monkeypatch.setattr("sprawl.cluster.gossip.rejection_log._PAUSE_NS", 0)
     ports = free_ports(2)
     seeds = tuple(f"127.0.0.1:{port}" for port in ports)
     first, other = (nodes.start(f"n{at}", seeds, port=port) for at, port in enumerate(ports))

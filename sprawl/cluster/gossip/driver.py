@@ -14,10 +14,9 @@ from random import Random
 from typing import Any, Final
 
 from sprawl.clock import SECOND_NS, Clock
-from sprawl.cluster.gossip.complaints import REFUSED, REFUSES, Complaints
 from sprawl.cluster.gossip.member import Address, Member
 from sprawl.cluster.gossip.messages import Report, Update, decoded_state, encoded_state, is_host
-from sprawl.cluster.gossip.pace import LAN, LOCAL, Pace
+from sprawl.cluster.gossip.rejection_log import REFUSED, REFUSES, Complaints
 from sprawl.cluster.gossip.seal import (
     Boot,
     Drop,
@@ -29,6 +28,7 @@ from sprawl.cluster.gossip.seal import (
     refusal,
 )
 from sprawl.cluster.gossip.swim import Effects, Swim
+from sprawl.cluster.gossip.timing import LAN, LOCAL, Pace
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,

@@ -15,7 +15,7 @@ from msgspec import structs
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.links.told import Told
+from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.load import QUESTION, Load, load_of
 from sprawl.cluster.rates import Rates, decode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
@@ -54,7 +54,7 @@ class Lookout:
         self._is_log_stuck: Final = is_log_stuck
         self._lacks_store: Final = lacks_store
         self._now_ns: Final = now_ns
-        self._told: Final = Told()
+        self._throttle: Final = LogThrottle()
         # Whether others had better lead, whose clocks agree.
         self._is_clock_wrong = False
 
@@ -119,7 +119,7 @@ class Lookout:
         for node_id, load in others.items():
             ahead_s = load.clock_ahead_s
             differs = abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX
-            if differs and self._told.is_news("clock", node_id, now_s):
+            if differs and self._throttle.should_log("clock", node_id, now_s):
                 _log.warning(
                     "The clock of node %s is %.0f s %s that of this node: timestamps and lifetimes "
                     "go by the node that leads; set the wrong one right",

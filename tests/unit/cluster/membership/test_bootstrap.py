@@ -4,8 +4,8 @@ import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Member
-from sprawl.cluster.membership.forming import Decision, Forming, JoinBy, Refuse, Serve
-from sprawl.cluster.membership.introduction import VERSION, Answer
+from sprawl.cluster.membership.bootstrap import Decision, Forming, JoinBy, Refuse, Serve
+from sprawl.cluster.membership.join_protocol import VERSION, Answer
 
 SEEDS = ("a:1", "b:1", "c:1")
 FRESH = Answer(VERSION, seeds=SEEDS)

@@ -151,7 +151,7 @@ def _blind(why: str) -> Sight:
     return why, "", "", "", False
 
 
-class Moves:
+class TieringRpc:
     """Asks other nodes, and answers them; ``state`` is the newest that was agreed on.
 
     A node that ``has_disk`` may hold a log that goes to the cloud. Until it ``has_booted`` its state may be that of its last life.

@@ -1,6 +1,6 @@
 """The cluster as the answers of a node show it: one immutable value, swapped by reference.
 
-In: what was agreed on, and what gossip hears. Out: ``ClusterSight``. Invariant: it is there from the
+In: what was agreed on, and what gossip hears. Out: ``ClusterView``. Invariant: it is there from the
 start; until the node has a cluster it shows the node alone, without a leader unless it is one.
 """
 
@@ -18,7 +18,7 @@ Liveness = Literal["alive", "suspect", "dead", "left"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemberSight:
+class MemberView:
     """One member; ``state`` is agreed on, ``liveness`` what gossip believes."""
 
     node_id: str
@@ -31,7 +31,7 @@ class MemberSight:
     liveness: Liveness = "alive"
 
 
-class SlotSight(NamedTuple):
+class SlotView(NamedTuple):
     """Who holds a slot, by name, its leader among them; ``in_sync`` are those that live."""
 
     leader: str | None
@@ -41,13 +41,13 @@ class SlotSight(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterSight:
+class ClusterView:
     """All members in the order of their ids; ``leader_id`` leads the agreement, None: nobody does.
 
     ``table`` says who leads which slot; None while that is this node alone, or not known yet.
     """
 
-    members: tuple[MemberSight, ...]
+    members: tuple[MemberView, ...]
     leader_id: str | None
     cluster_id: str = ""
     term: int = 0
@@ -65,22 +65,22 @@ class ClusterSight:
         """Number of the slot table."""
         return 1 if self.table is None else self.table.table_epoch
 
-    def slots(self, numbers: Collection[int] = range(SLOTS_COUNT)) -> list[SlotSight]:
+    def slots(self, numbers: Collection[int] = range(SLOTS_COUNT)) -> list[SlotView]:
         """All slots, or those that are asked for, in this order."""
         if self.table is None:
             alone = tuple(self.node_ids) if self.leader_id else ()
-            return [SlotSight(self.leader_id, self.table_epoch, alone, alone)] * len(numbers)
+            return [SlotView(self.leader_id, self.table_epoch, alone, alone)] * len(numbers)
         names, asked = self.table.members, frozenset(numbers)
         # What was agreed on names a node until another one takes its place.
         gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}
-        held: dict[int, SlotSight] = {}
+        held: dict[int, SlotView] = {}
         # Equal slots at once: publishes wait meanwhile, and every client asks for all of them.
         for (leader, epoch, places, in_sync), equal in self.table.groups():
             if some := asked.intersection(equal):
                 replicas = tuple(names[at] for at in places)
                 synced = (name for bit, name in enumerate(replicas) if in_sync >> bit & 1)
                 living = tuple(name for name in synced if name not in gone)
-                slot = SlotSight(None if leader is None else names[leader], epoch, replicas, living)
+                slot = SlotView(None if leader is None else names[leader], epoch, replicas, living)
                 held |= dict.fromkeys(some, slot)
         return [held[number] for number in numbers]
 
