@@ -10,8 +10,8 @@ from bench.micro.boundary import ROUNDS
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.membership.quorum import missing_quorum
-from sprawl.cluster.replication.places import Places
-from sprawl.cluster.replication.seats import ring_seats, wanted_seats
+from sprawl.cluster.replication.local_assignments import Places
+from sprawl.cluster.replication.reassignment import ring_seats, wanted_seats
 from sprawl.cluster.view import ClusterView
 
 

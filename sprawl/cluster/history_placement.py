@@ -16,7 +16,7 @@ from msgspec import Meta
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_SHEDDING, Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.replication.seats import ring_seats
+from sprawl.cluster.replication.reassignment import ring_seats
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
     BORROW_AGAIN_S,

@@ -6,14 +6,14 @@ from typing import Final
 
 from sprawl.cli.node import main
 from sprawl.cluster.membership import cluster
-from sprawl.cluster.replication import host
+from sprawl.cluster.replication import driver
 from sprawl.limits import SLOTS_COUNT
 
 # Seconds from one move to the next, at least and at most.
 _EVERY_S: Final = (1, 3)
 
 
-class _Restless(host.Replication):
+class _Restless(driver.Replication):
     """Of the home: some slots go to some replica, slot 0 among them now and then."""
 
     async def run(self) -> None:
@@ -29,7 +29,7 @@ class _Restless(host.Replication):
                 self.move(range(first, SLOTS_COUNT), draw.choice(sorted(self._replicator.holders)))
 
 
-class _Spread(host.Replication):
+class _Spread(driver.Replication):
     """Of the first home: it gives a third of the slots to each of the two others, and keeps slot 0."""
 
     async def run(self) -> None:
@@ -46,9 +46,9 @@ class _Spread(host.Replication):
                 await asyncio.sleep(0.1)
 
 
-def run(replication: type[host.Replication]) -> int:
+def run(replication: type[driver.Replication]) -> int:
     """Runs a node whose slots are moved so."""
-    host.Replication = replication  # type: ignore[misc]
+    driver.Replication = replication  # type: ignore[misc]
     cluster.Replication = replication  # type: ignore[attr-defined,misc]
     return main()
 

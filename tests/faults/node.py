@@ -53,8 +53,8 @@ _PROGRAMS: Final = {
     "reluctant": [
         "-c",
         (
-            "import asyncio; from sprawl.cluster.replication import host, replicator; from sprawl.log import shedding; "
-            "host.FEATURE_SHEDDING = host.FEATURE_HOLDERS; replicator.REPLICA_STEP_TICKS = 1; "
+            "import asyncio; from sprawl.cluster.replication import driver, replicator; from sprawl.log import shedding; "
+            "driver.FEATURE_SHEDDING = driver.FEATURE_HOLDERS; replicator.REPLICA_STEP_TICKS = 1; "
             "from sprawl.log.cloud import host as cloud; cloud.COVERED_KEPT_S = 0; "
             "shedding.Shedding._refill_share = lambda *_: asyncio.sleep(0); "
             "from sprawl.cli.node import main; raise SystemExit(main())"

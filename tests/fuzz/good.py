@@ -15,8 +15,8 @@ from msgspec import structs
 
 from sprawl.cluster import load
 from sprawl.cluster.control.commands import encode_request
-from sprawl.cluster.control.machine import Machine
 from sprawl.cluster.control.snapshot import Snapshot, encode_snapshot
+from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.control.wire import encode_frame
 from sprawl.cluster.gossip import Member
 from sprawl.cluster.gossip.messages import (

@@ -19,9 +19,9 @@ from sprawl._hot.streams import Stream, Streams
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Join, encode_request
-from sprawl.cluster.control.machine import DEFECT, Machine
 from sprawl.cluster.control.snapshot import decode_snapshot
 from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state_machine import DEFECT, Machine
 from sprawl.cluster.control.wire import decode_frame, encode_frame, to_engine
 from sprawl.cluster.gossip import LAN, Member, Swim
 from sprawl.cluster.gossip.messages import Datagram, News, decoded, decoded_state
@@ -46,8 +46,8 @@ from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.load import load_of
 from sprawl.cluster.membership.join_protocol import answer_of, question_of
 from sprawl.cluster.rates import decode_rates
-from sprawl.cluster.replication.copying import Database, Entries, answer
 from sprawl.cluster.replication.gifts import decode_gifts
+from sprawl.cluster.replication.snapshot_rpc import Database, Entries, answer
 from sprawl.cluster.replication.stands import decode_stands
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery import part_calls

@@ -26,7 +26,7 @@ from sprawl.cluster.control.commands import (
     TakeLeadership,
     change_slots,
 )
-from sprawl.cluster.control.machine import Outcome
+from sprawl.cluster.control.state_machine import Outcome
 from tests.sim.host import member_of
 from tests.unit.cluster.gossip.network import MS
 

@@ -25,11 +25,11 @@ from sprawl.cluster.control.commands import (
     encode_request,
 )
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus
-from sprawl.cluster.control.machine import DEFECT, Outcome
 from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state_machine import DEFECT, Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
-from sprawl.cluster.replication.apart import decode_apart, encode_apart
+from sprawl.cluster.replication.connectivity import decode_apart, encode_apart
 from sprawl.cluster.replication.replicator import Want
 from sprawl.limits import REPLICA_RUNS_BYTES
 from tests.sim.cloud import Cloud

@@ -13,15 +13,15 @@ from typing import Any, Final
 from msgspec import structs
 
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.cluster.control import machine
+from sprawl.cluster.control import state_machine
 from sprawl.cluster.control.commands import SlotChange
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.engine import Engine
 from sprawl.cluster.control.journal import Journal
-from sprawl.cluster.control.machine import Machine, Outcome
+from sprawl.cluster.control.state_machine import Machine, Outcome
 from sprawl.cluster.control.wire import Canvass, Frame, VoteRequest
 from sprawl.cluster.replication.failover import Failover
-from sprawl.cluster.replication.places import Group
+from sprawl.cluster.replication.local_assignments import Group
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.stands import Stand
 from sprawl.delivery import records, spread, subscriptions
@@ -327,13 +327,13 @@ def _goes_on_unasked() -> None:
 
 def _removed_without_epoch() -> None:
     """Others lead what a removed node led, and it may not know."""
-    without = machine._without
+    without = state_machine._without
 
-    def unfenced(entry: machine.Entry, place: int) -> machine.Entry:
+    def unfenced(entry: state_machine.Entry, place: int) -> state_machine.Entry:
         leader, _, replicas, in_sync = without(entry, place)
         return leader, entry[1], replicas, in_sync
 
-    machine._without = unfenced
+    state_machine._without = unfenced
 
 
 def _moved_unverified() -> None:

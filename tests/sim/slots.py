@@ -13,8 +13,8 @@ import xxhash
 
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster import tiering_rpc
-from sprawl.cluster.control import consensus, machine
-from sprawl.cluster.replication import replicator, seats
+from sprawl.cluster.control import consensus, state_machine
+from sprawl.cluster.replication import reassignment, replicator
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node import held_log, succession
 
@@ -141,12 +141,12 @@ def _table(members: Sequence[str], entries: Sequence[Entry], table_epoch: int) -
 @cache
 def _wanted_seats(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
     """Those of the product, kept for each leader: here all of them are in one process."""
-    return seats.wanted_seats.__wrapped__(holders, leader)[:COUNT]
+    return reassignment.wanted_seats.__wrapped__(holders, leader)[:COUNT]
 
 
 def few() -> None:
     """From now on this process has 64 slots; call it before anything of a cluster is made."""
-    for module in (machine, replicator, held_log, tiering_rpc, succession):
+    for module in (state_machine, replicator, held_log, tiering_rpc, succession):
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
     succession._ALL = frozenset(range(COUNT))
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]

@@ -28,9 +28,9 @@ from sprawl.cluster.control.commands import (
     SigningKey,
 )
 from sprawl.cluster.control.engine import Timing
-from sprawl.cluster.control.machine import Outcome
+from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import Pace
-from sprawl.cluster.replication import apart, failover, replicator
+from sprawl.cluster.replication import connectivity, failover, replicator
 from sprawl.log.cloud import mover
 from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
@@ -184,8 +184,8 @@ class World(Net):
         replicator.REPLICA_COME_TICKS = 3  # type: ignore[attr-defined]
         replicator.REPLICA_TORN_TICKS = 7  # type: ignore[attr-defined]
         # A look takes longer than a new connection.
-        replicator.REPLICA_APART_TICKS = apart.REPLICA_APART_TICKS = 1  # type: ignore[attr-defined]
-        apart.REPLICA_LOST_TICKS = 3  # type: ignore[attr-defined]
+        replicator.REPLICA_APART_TICKS = connectivity.REPLICA_APART_TICKS = 1  # type: ignore[attr-defined]
+        connectivity.REPLICA_LOST_TICKS = 3  # type: ignore[attr-defined]
         self._values = count(1)
         self._is_healing = False
 

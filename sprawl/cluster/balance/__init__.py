@@ -6,7 +6,7 @@ cluster, above ``load``. Source: docs/design/leaders.md.
 """
 
 from sprawl.cluster.balance.balancer import Balancer
-from sprawl.cluster.balance.host import Balancing
+from sprawl.cluster.balance.driver import Balancing
 from sprawl.cluster.balance.meter import Meter
 from sprawl.cluster.balance.planning import Move, Plan
 

@@ -7,7 +7,7 @@ nobody waits for this room to route a message. Source: docs/design/control.md.
 
 from sprawl.cluster.control.commands import SlotPlan, change_slots
 from sprawl.cluster.control.control import Control, forget_cluster
-from sprawl.cluster.control.machine import Outcome
 from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state_machine import Outcome
 
 __all__ = ["ClusterState", "Control", "Outcome", "SlotPlan", "change_slots", "forget_cluster"]

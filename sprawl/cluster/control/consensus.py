@@ -21,9 +21,9 @@ from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.engine import Engine, Timing
 from sprawl.cluster.control.journal import Journal
-from sprawl.cluster.control.machine import Machine, Outcome, decode_state
 from sprawl.cluster.control.snapshot import load_snapshot
 from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state_machine import Machine, Outcome, decode_state
 from sprawl.cluster.control.wire import Propose, decode_frame, encode_frame
 from sprawl.errors import DiskFull, StartError
 from sprawl.limits import (

@@ -22,8 +22,8 @@ from sprawl.clock import Clock
 from sprawl.cluster.control.commands import KEY_BYTES, Command, Found, encode_request
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output
 from sprawl.cluster.control.engine import Timing
-from sprawl.cluster.control.machine import Outcome
 from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state_machine import Outcome
 from sprawl.errors import Closed, DiskFailed, SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     CONTROL_INBOX_MAX,

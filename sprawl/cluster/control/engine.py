@@ -17,7 +17,7 @@ from msgspec import Struct, structs
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.journal import Entry, Journal
-from sprawl.cluster.control.library import Guards, Poller, Snapshots, Transport, own_copy
+from sprawl.cluster.control.pysyncobj_adapters import Guards, Poller, Snapshots, Transport, own_copy
 from sprawl.cluster.control.snapshot import Snapshot
 from sprawl.cluster.control.wire import (
     MEMBERSHIP,

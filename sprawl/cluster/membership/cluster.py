@@ -41,7 +41,7 @@ from sprawl.cluster.control.commands import (
     SetFeatureLevel,
     SigningKey,
 )
-from sprawl.cluster.control.machine import Outcome, lost_disk
+from sprawl.cluster.control.state_machine import Outcome, lost_disk
 from sprawl.cluster.forward import Forwarding, Latencies
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as Heard
@@ -75,7 +75,7 @@ from sprawl.cluster.membership.resync import Witnesses, obstacle, refusal
 from sprawl.cluster.membership.seed_probe import Knocking
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication import HeldLog, Replication
-from sprawl.cluster.replication.apart import decode_apart, encode_apart, relays
+from sprawl.cluster.replication.connectivity import decode_apart, encode_apart, relays
 from sprawl.cluster.tiering_rpc import Cloud, TieringRpc
 from sprawl.cluster.view import ClusterView, Liveness, MemberView
 from sprawl.errors import (

@@ -5,10 +5,10 @@ agreement. Invariants: what was answered is on every later leader; an epoch has 
 docs/design/replication.md, Ongaro 2014.
 """
 
+from sprawl.cluster.replication.driver import HeldLog, Replication
 from sprawl.cluster.replication.failover import Failover, Vacancy
-from sprawl.cluster.replication.host import HeldLog, Replication
+from sprawl.cluster.replication.reassignment import counted, next_seats
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.seats import counted, next_seats
 from sprawl.cluster.replication.stands import Stand, decode_stands, encode_stands
 
 __all__ = [

@@ -22,11 +22,11 @@ from sprawl.cluster.control.commands import (
     change_slots,
 )
 from sprawl.cluster.links import Channel
-from sprawl.cluster.replication.apart import Apart
+from sprawl.cluster.replication.connectivity import Apart
 from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.gifts import decode_gifts, encode_gifts, is_gifts
-from sprawl.cluster.replication.places import Group, Places
-from sprawl.cluster.replication.seats import counted, next_seats, wanted_seats
+from sprawl.cluster.replication.local_assignments import Group, Places
+from sprawl.cluster.replication.reassignment import counted, next_seats, wanted_seats
 from sprawl.cluster.replication.stands import Stand, decode_stands, encode_stands, is_stands
 from sprawl.limits import (
     HOLDERS_COUNT_MAX,

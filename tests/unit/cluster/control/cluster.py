@@ -13,8 +13,8 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import SlotPlan, change_slots
 from sprawl.cluster.control.commands import Command, Found, Join, Member, SigningKey, encode_request
 from sprawl.cluster.control.consensus import Consensus
-from sprawl.cluster.control.machine import Outcome
 from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state_machine import Outcome
 
 STEP_NS = 10_000_000
 # Its replicas are who votes; tests change others.

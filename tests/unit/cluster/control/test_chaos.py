@@ -13,7 +13,7 @@ import pytest
 from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import Join, Leave, Look, SlotPlan, change_slots
 from sprawl.cluster.control.engine import Engine
-from sprawl.cluster.control.machine import Outcome
+from sprawl.cluster.control.state_machine import Outcome
 from tests.unit.cluster.control.cluster import Cluster, Killed, member
 
 NAMES = "abcde"

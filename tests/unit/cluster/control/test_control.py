@@ -12,7 +12,7 @@ from sprawl.clock import SystemClock
 from sprawl.cluster.control import ClusterState, Control, SlotPlan, change_slots, forget_cluster
 from sprawl.cluster.control.commands import Found, Join, Look, Mark, SetFeatureLevel
 from sprawl.cluster.control.engine import Timing
-from sprawl.cluster.control.machine import DEFECT, Machine, Outcome
+from sprawl.cluster.control.state_machine import DEFECT, Machine, Outcome
 from sprawl.errors import Closed, DiskFailed, SprawlError, StartError, Timeout, Unavailable
 from tests.unit.cluster.control.cluster import found, member, vote
 

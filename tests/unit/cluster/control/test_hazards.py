@@ -579,7 +579,7 @@ def test_every_message_of_the_library_has_a_frame() -> None:
 def test_what_is_replaced_in_the_library_is_there() -> None:
     """Fails when a new version of the library calls its parts by other names."""
     folder = Path(engine.__file__).parent
-    ours = "".join((folder / name).read_text() for name in ("engine.py", "library.py"))
+    ours = "".join((folder / name).read_text() for name in ("engine.py", "pysyncobj_adapters.py"))
     for name in set(re.findall(r"library\.(\w+)", ours)):
         assert re.search(rf"\b{name}\b", SOURCE), name
     for name in set(re.findall(r"_SyncObj(__\w+)", ours)):

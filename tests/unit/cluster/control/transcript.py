@@ -20,7 +20,7 @@ from sprawl.cluster.control.commands import (
     TakeLeadership,
     encode_request,
 )
-from sprawl.cluster.control.machine import Machine, State
+from sprawl.cluster.control.state_machine import Machine, State
 
 
 def transcript(seed: int, count: int) -> list[str]:

@@ -18,7 +18,7 @@ from sprawl.cluster.control.commands import (
     change_slots,
     encode_request,
 )
-from sprawl.cluster.control.machine import Machine
+from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.replication import Failover, Stand, Vacancy, counted, next_seats
 
 NAMES = ("a", "b", "c", "d", "e")

@@ -22,7 +22,7 @@ from sprawl.cluster.control.commands import (
     SigningKey,
     encode_request,
 )
-from sprawl.cluster.control.machine import Machine
+from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.replicator import Replicator, Want
 from sprawl.node.held_log import replay

@@ -18,9 +18,9 @@ from sprawl.cluster.control.commands import (
     Member,
     SetFeatureLevel,
 )
-from sprawl.cluster.control.machine import Outcome
+from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel
-from sprawl.cluster.replication import Replication, host
+from sprawl.cluster.replication import Replication, driver
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import HOLDERS_COUNT_MAX, REPLICA_RUNS_BYTES, SLOTS_COUNT
 from tests.unit.cluster.links.nodes import Node, spawn, until
@@ -66,7 +66,7 @@ def replication_of(node: Node, **members: object) -> Replication:
 
 
 async def test_who_answers_no_text_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host, "_INVITE_S", 0.01)
+    monkeypatch.setattr(driver, "_INVITE_S", 0.01)
     nodes = [await Node(name).start() for name in "abc"]
     home, *others = nodes
     asked: list[str] = []
@@ -94,8 +94,8 @@ async def test_who_answers_no_text_is_asked_again(monkeypatch: pytest.MonkeyPatc
 async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(host, "_INVITE_S", 0.01)
-    monkeypatch.setattr(host, "REPLICA_TICK_S", 0.01)
+    monkeypatch.setattr(driver, "_INVITE_S", 0.01)
+    monkeypatch.setattr(driver, "REPLICA_TICK_S", 0.01)
     nodes = [await Node(name).start() for name in "abd"]
     home, *others = nodes
     asked: dict[str, set[bytes]] = {"b": set(), "d": set()}
@@ -123,7 +123,7 @@ async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
     replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
     running = spawn("replication", replication.run())
     try:
-        await until(lambda: host._HOLD in asked["d"] or running.done())
+        await until(lambda: driver._HOLD in asked["d"] or running.done())
         assert not running.done()
         assert not asked["b"]
     finally:
@@ -166,16 +166,16 @@ async def test_a_spare_node_that_catches_up_lets_clients_go_first(
 async def test_who_cannot_get_a_copy_of_the_log_keeps_nobody_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(host, "_INVITE_S", 0.01)
+    monkeypatch.setattr(driver, "_INVITE_S", 0.01)
     nodes = [await Node(name).start() for name in "abcd"]
     home, *others = nodes
     held: set[str] = set()
 
     def answering(name: str) -> Callable[[str, bytes], bytes]:
         def answer(_: str, question: bytes) -> bytes:
-            if question == host._HOLD:
+            if question == driver._HOLD:
                 held.add(name)
-            return host._FAILED.encode() if name == "b" and question == host._PREPARE else b""
+            return driver._FAILED.encode() if name == "b" and question == driver._PREPARE else b""
 
         return answer
 
@@ -243,12 +243,12 @@ async def test_the_feature_level_rises_once_a_fourth_node_can_hold_slots_and_all
         # What the first one asks for is seen after the second.
         for _ in range(2):
             await replication._invite()
-        assert asked == [host._CAN_HOLD] * 2
+        assert asked == [driver._CAN_HOLD] * 2
         assert not agree.called
         await replication._invite()
         await until(lambda: agree.called)
         agree.assert_called_once_with(SetFeatureLevel(FEATURE_HOLDERS))
-        assert asked == [host._CAN_HOLD] * 3
+        assert asked == [driver._CAN_HOLD] * 3
         learn(FEATURE_HOLDERS, FEATURE_HOLDERS)
         assert replication._room() == range(1, HOLDERS_COUNT_MAX - 2)
     finally:
@@ -311,7 +311,7 @@ async def replica_and_home(new_copy: Mock) -> list[Node]:
 async def test_a_replica_keeps_its_log_where_the_leader_has_a_damaged_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(host, "_COPY_AGAIN_S", 0)
+    monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0)
     new_copy = Mock(side_effect=LogDamaged("the log of the other node is damaged, too"))
     nodes = await replica_and_home(new_copy)
     home = nodes[1]
@@ -335,7 +335,7 @@ async def test_a_replica_keeps_its_log_where_the_leader_has_a_damaged_one(
 async def test_who_is_refused_a_copy_tries_again_soon_each_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(host, "_COPY_AGAIN_S", 0.001)
+    monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0.001)
     new_copy = Mock(side_effect=Unavailable("a part of what is copied has changed or gone"))
     nodes = await replica_and_home(new_copy)
     home = nodes[1]
@@ -344,9 +344,9 @@ async def test_who_is_refused_a_copy_tries_again_soon_each_time(
         # Were each pause twice the one before it, the last one would take hours.
         async with asyncio.timeout(60):
             while new_copy.call_count < 25:
-                answer = await home.links.call("a", Channel.ACKS, host._RENEW, 60)
+                answer = await home.links.call("a", Channel.ACKS, driver._RENEW, 60)
                 # Who is told that it failed asks again after minutes.
-                assert answer.decode() != host._FAILED
+                assert answer.decode() != driver._FAILED
     finally:
         for node in nodes:
             await node.links.stop()

@@ -26,11 +26,11 @@ from sprawl.cluster.control.commands import (
     Join,
     SetFeatureLevel,
 )
-from sprawl.cluster.control.machine import Outcome
+from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.hello import VERSION_PARTS, VERSION_SLOTS
-from sprawl.cluster.replication.copying import Copy, Lent, answer, fill
 from sprawl.cluster.replication.replicator import Replicator, Want
+from sprawl.cluster.replication.snapshot_rpc import Copy, Lent, answer, fill
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.errors import InvalidRequest, LinkBroken, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import (

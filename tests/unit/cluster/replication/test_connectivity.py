@@ -1,6 +1,6 @@
 """Who has no link to whom, and what follows from it."""
 
-from sprawl.cluster.replication.apart import Apart, decode_apart, encode_apart, relays
+from sprawl.cluster.replication.connectivity import Apart, decode_apart, encode_apart, relays
 from sprawl.limits import GOSSIP_META_BYTES_MAX, REPLICA_APART_TICKS, REPLICA_LOST_TICKS
 
 ALL = frozenset("abcd")

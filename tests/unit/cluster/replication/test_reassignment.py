@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from sprawl.cluster.replication.seats import counted, wanted_seats
+from sprawl.cluster.replication.reassignment import counted, wanted_seats
 from sprawl.limits import SLOTS_COUNT
 
 

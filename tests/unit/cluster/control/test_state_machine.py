@@ -23,8 +23,8 @@ from sprawl.cluster.control.commands import (
     TakeLeadership,
     encode_request,
 )
-from sprawl.cluster.control.machine import DEFECT, Machine, Outcome, State, decode_state
 from sprawl.cluster.control.snapshot import decode_snapshot
+from sprawl.cluster.control.state_machine import DEFECT, Machine, Outcome, State, decode_state
 from sprawl.cluster.control.wire import ChangeCodec, decode_frame, encode_frame
 from tests.unit.cluster.control.cluster import found, member, vote
 from tests.unit.cluster.control.transcript import transcript
