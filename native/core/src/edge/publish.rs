@@ -120,7 +120,7 @@ impl Asked {
             match &*name {
                 "partition" => asked.options.partition = Some(partition(value.as_bytes())?),
                 "atomic" if matches!(&*value.to_ascii_lowercase(), "true" | "1" | "") => {
-                    asked.is_atomic = true
+                    asked.is_atomic = true;
                 }
                 "atomic" if matches!(&*value.to_ascii_lowercase(), "false" | "0") => {}
                 "durability" => asked.level = level(value.as_bytes(), offered)?,
