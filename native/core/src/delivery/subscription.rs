@@ -17,6 +17,7 @@ use super::scope::{Known, Scope};
 use crate::batch::{self, RecordRef};
 use crate::credit::Allowance;
 use crate::cursor;
+use crate::edge::divergence;
 use crate::disk::{has_slot, SlotBits};
 use crate::edge::encode::{self, Form, Origin};
 use crate::edge::encoded::Encoded;
@@ -683,8 +684,9 @@ impl Subscription {
     /// Goes on where a read was, in the partitions that its cursor names. In others all stays as it is.
     ///
     /// # Errors
-    /// `invalid_cursor` for one of another topic, `offset_out_of_range`; nothing was changed.
+    /// `invalid_cursor` for one of another topic, `cursor_diverged`, `offset_out_of_range`; nothing was changed.
     pub fn resume(&mut self, log: &mut Log, entries: &[cursor::Entry]) -> Result<(), Problem> {
+        divergence::check_in_memory(log, entries)?;
         let mut places = Vec::with_capacity(entries.len());
         for entry in entries {
             let is_there =
