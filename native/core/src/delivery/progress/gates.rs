@@ -77,7 +77,7 @@ impl Progress {
         let Some(open) = self.open.get_mut(&offset).filter(|_| policy.attempts_max > 1) else { return false };
         match open.status {
             Status::Ready if open.attempts.count() == policy.attempts_max - 1 => {
-                _ = self.ready.remove(&offset)
+                _ = self.ready.remove(&offset);
             }
             Status::Dead(Cause::Attempts) if is_behind_timeout && !open.is_refunded => {
                 open.is_refunded = true;
