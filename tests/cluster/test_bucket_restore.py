@@ -123,7 +123,17 @@ def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):
     until(lambda: payloads(node, "a") == ["z"])
     call(node, "PUT", "topics/a", retention={"count": 100})
     assert node.stop() == 0
-    assert payloads(start_restored(nodes, "restored", objects), "a") == ["z"]
+    node = start_restored(nodes, "restored", objects)
+    assert payloads(node, "a") == ["z"]
+
+    # When retention overtakes a subscription, only "z" and "v" count as lost, not the offset jump.
+    call(node, "PUT", "subscriptions/slow", topics=["a"], **{"from": "earliest"})
+    for payload in "vw":
+        assert publish(node, "a", payload).is_success
+    call(node, "PUT", "topics/a", retention={"count": 1})
+    until(lambda: payloads(node, "a") == ["w"])
+    call(node, "POST", "subscriptions/slow:pull", max=9)
+    assert ask(node, "/v1/subscriptions/slow")["lost"] == 2
 
 
 @pytest.mark.long

@@ -1006,8 +1006,10 @@ impl Subscription {
             }
             let (floor, low) = (source.progress.floor(), log.part(source.part).low);
             if floor < low {
-                let lost = source.progress.give_up(low);
-                if lost > 0 {
+                let jumped = log.jumped_offsets(source.part, source.progress.next(), low);
+                let passed = source.progress.give_up(low);
+                if passed > 0 {
+                    let lost = passed.saturating_sub(jumped);
                     widen(&mut self.gaps, (source.topic_id, source.number, "retention"), floor, low);
                     self.tally(at, Totals { lost, ..Totals::default() });
                     self.note(at, Unwritten::Given);
