@@ -241,7 +241,9 @@ def test_whatever_the_store_answers_nothing_leaves_the_disk_before_a_verified_co
     workload = scene.begin(readers=0, pace_s=_PACE_S)
     names = list(LIES) * _ROUNDS
     # What the janitor sees: the bucket as it was at first.
-    stale = Rule(broken.StaleAnswers(), "GET", r".*list-type=2.*prefix=sprawl.*", count=None)
+    # One response is replayed, so the rule must not match listings of other prefixes.
+    listing = r".*list-type=2.*prefix=sprawl(/|%2F)[0-9a-f]{32}(/|%2F)(&.*)?$"
+    stale = Rule(broken.StaleAnswers(), "GET", listing, count=None)
     with StoreBroken(scene.history, "stale list", stale).active(scene.proxy):
         for name in scene.draw.sample(names, len(names)):
             method, fault = LIES[name]
@@ -252,6 +254,7 @@ def test_whatever_the_store_answers_nothing_leaves_the_disk_before_a_verified_co
                 workload.wait_for(_ACKS)
                 scene.move(workload)
                 assert rule.hits, f"{name}: no request met it"
+    assert stale.hits
     figures = scene.judge(workload)
     note_result("M2", "object store that fails and lies during moves", scene.seed, figures)
 

@@ -419,7 +419,7 @@ class CloudTier:
             if is_there and await asyncio.to_thread(self._lacks, manifest, held):
                 raise StartError(
                     f"bucket {self.place.bucket} at {self.place.shown} has messages or acknowledgements that are not in this "
-                    f"log, which would remove them, the newest of {rfc3339(manifest.newest_ns)}: make the data directory "
+                    f"log, the newest of {rfc3339(manifest.newest_ns)}: make the data directory "
                     "out of the bucket, with sprawlctl tier restore"
                 )
             self._known_covers.add(cover)

@@ -33,6 +33,8 @@ PROBE_WAIT_S: Final = 6.0
 """Time that a running owner has to respond to a probe."""
 # An idle owner and a fenced cluster read the generation only this often.
 _RECHECK_S: Final = 30.0
+# The same for a cluster whose probe has had no response.
+_UNDECIDED_RECHECK_S: Final = 3.0
 
 
 class Coordinator(Protocol):
@@ -123,9 +125,8 @@ class Ownership:
 
     async def poll(self) -> None:
         """Detect a newer generation and respond to probes. The coordinator calls this regularly."""
-        is_undecided = not (self.is_owner or self.fence_reason)
         is_new_term = self._checked_epoch != self._coordinator.epoch
-        if is_undecided or is_new_term or _now_s() >= self._recheck_s:
+        if is_new_term or _now_s() >= self._recheck_s:
             await self.check()
         if self.fence_reason or self._latest is None:
             return
@@ -224,7 +225,8 @@ class Ownership:
             await self._advance({**self.disposable, **inherited}, epoch, is_first=True)
             self.is_owner = True
         self._coordinator.require_leading(epoch)
-        self._checked_epoch, self._recheck_s = epoch, _now_s() + _RECHECK_S
+        interval_s = _RECHECK_S if self.is_owner else _UNDECIDED_RECHECK_S
+        self._checked_epoch, self._recheck_s = epoch, _now_s() + interval_s
         self.set_fence("")
         return epoch
 
