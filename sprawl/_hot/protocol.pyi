@@ -1,4 +1,4 @@
-"""The asyncio protocol of the edge; see ``sprawl.edge.seam`` for what it keeps to."""
+"""The asyncio protocol of the edge; see ``sprawl.edge.interfaces`` for what it keeps to."""
 
 import asyncio
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing_extensions import disjoint_base
 
 from sprawl._native import Page
 from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.seam import Host, OpenStream, UpgradeHandler
+from sprawl.edge.interfaces import Host, OpenStream, UpgradeHandler
 from sprawl.log.reads import Want
 
 @disjoint_base

@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from sprawl.edge.heads import LAST_CHUNK, DateCache, chunk, head
-from sprawl.edge.seam import ColdRequest, Connection, Spawn
+from sprawl.edge.interfaces import ColdRequest, Connection, Spawn
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -23,7 +23,7 @@ Application = Callable[
 ]
 Clock = Callable[[], int]
 BODY: Final = "sprawl.body"
-"""Extension of the scope: the answer's ``seam.Body``."""
+"""Extension of the scope: the answer's ``interfaces.Body``."""
 
 _log: Final = logging.getLogger("sprawl.edge")
 

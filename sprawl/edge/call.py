@@ -11,19 +11,19 @@ from msgspec import Struct
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
+from sprawl.broker.await_offset import await_offset
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
-from sprawl.broker.reach import reach
-from sprawl.broker.subscribe import Subscriptions
+from sprawl.broker.legacy_subscriptions import Subscriptions
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.push.pushing import Pushing
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.delivery.subscriptions import Subscriptions as Delivery
+from sprawl.edge.interfaces import Body
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.peers import Peers, Upgrade
-from sprawl.edge.seam import Body
 from sprawl.metrics.cloud import cloud_counters, cloud_gauges
 from sprawl.metrics.disk import disk_counters, disk_gauges
 from sprawl.predictor.predictor import Predictor
@@ -131,7 +131,7 @@ class Call(Struct, frozen=True, kw_only=True):
 
     async def seek(self, subscription: str, start: str | Offsets) -> None:
         """Has a subscription go on elsewhere, at all nodes that serve it; raises as ``Subscriptions.seek``."""
-        elsewhere = await reach(
+        elsewhere = await await_offset(
             self.engine, lambda: self.context.delivery.seek(subscription, start)
         )
         if elsewhere is not None:

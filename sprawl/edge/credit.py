@@ -6,7 +6,7 @@ In: grants ``{"messages","bytes"}``. Out: a ``Credit`` that has them. Invariant:
 from typing import Final, cast
 
 from sprawl._native import Credit
-from sprawl.edge.strict import Integer, Object
+from sprawl.edge.validation import Integer, Object
 from sprawl.errors import InvalidRequest
 
 _AMOUNT: Final = Integer(0, (1 << 53) - 1)

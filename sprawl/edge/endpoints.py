@@ -9,9 +9,9 @@ contract tests are derived from this table.
 from collections.abc import Iterator
 from typing import Any, Final
 
-from sprawl.edge import later, openapi
+from sprawl.edge import not_implemented, openapi
 from sprawl.edge.endpoint import Endpoint, Parameter
-from sprawl.edge.original import (
+from sprawl.edge.legacy import (
     groups,
     metrics,
     node,
@@ -20,8 +20,8 @@ from sprawl.edge.original import (
     subscriptions,
     thresholds,
 )
-from sprawl.edge.original import messages as original_messages
-from sprawl.edge.original import topics as original_topics
+from sprawl.edge.legacy import messages as original_messages
+from sprawl.edge.legacy import topics as original_topics
 from sprawl.edge.problems import Shape
 from sprawl.edge.v1 import backup, cluster, messages, topics
 from sprawl.edge.v1 import node as v1_node
@@ -933,7 +933,7 @@ def _later() -> Iterator[Endpoint]:
                 name="_".join([method.lower(), *filter(None, words)]).replace("-", "_"),
                 summary="Not available in this version.",
                 answered="later",
-                handler=later.not_available,
+                handler=not_implemented.not_available,
                 errors=("not_available",),
                 shape=shape,
             )

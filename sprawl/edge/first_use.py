@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from starlette.responses import Response
 
-from sprawl.broker.publish_away import ask_leader
+from sprawl.broker.publish_remote import ask_leader
 from sprawl.client.http import Request
 from sprawl.edge.call import Call
 

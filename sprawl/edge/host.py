@@ -19,12 +19,12 @@ from sprawl.broker.engine import Engine
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.app import request_ids
 from sprawl.edge.asgi import AsgiHost
-from sprawl.edge.consumers import Consumers
 from sprawl.edge.heads import DateCache, head
+from sprawl.edge.interfaces import ColdRequest, Connection, Spawn, Watcher
+from sprawl.edge.loopback import Connect
 from sprawl.edge.origin import check_origin
-from sprawl.edge.own import Connect
 from sprawl.edge.problems import refusal
-from sprawl.edge.seam import ColdRequest, Connection, Spawn, Watcher
+from sprawl.edge.pull_fast_path import Consumers
 from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.topic_socket import TopicSocket
 from sprawl.edge.websocket import WebSocket, WebSocketApplication

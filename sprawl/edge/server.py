@@ -14,11 +14,11 @@ from functools import partial
 from socket import socket
 from typing import Final
 
+from sprawl.broker.create_remote_topic import create_remote_topic
+from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits, FindKey
 from sprawl.broker.engine import Engine
-from sprawl.broker.make_away import make_away
-from sprawl.broker.store_dead import store_dead
-from sprawl.broker.subscribe import Delivery, Subscriptions
+from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
@@ -30,13 +30,13 @@ from sprawl.edge.asgi import AsgiHost
 from sprawl.edge.call import Context, ListenerStats
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.host import ColdHost
+from sprawl.edge.interfaces import Listener, NewListener, Spawn
+from sprawl.edge.legacy.node import status_of
+from sprawl.edge.legacy.subscriptions import log_delivery
+from sprawl.edge.loopback import NOBODY, own_connections
 from sprawl.edge.node_view import NodeView
-from sprawl.edge.original.node import status_of
-from sprawl.edge.original.subscriptions import log_delivery
-from sprawl.edge.own import NOBODY, own_connections
 from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.reserve import Reserve
-from sprawl.edge.seam import Listener, NewListener, Spawn
 from sprawl.errors import Timeout, Unavailable
 from sprawl.limits import (
     DEAD_LETTERS_AT_ONCE,
@@ -181,7 +181,9 @@ class EdgeServer:
 
     async def bury(self, live: Live) -> None:
         """Stores as dead letters what a subscription has given up here until now. Raises Unavailable and Timeout."""
-        await self._store_dead(live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX)
+        await self._store_dead_letters(
+            live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
+        )
 
     def _port(self, *, is_health_port: bool) -> "_Port":
         context = Context(
@@ -257,23 +259,23 @@ class EdgeServer:
                 if not live.native.dead(1):
                     continue
                 try:
-                    await self._store_dead(live, DEAD_LETTERS_AT_ONCE)
+                    await self._store_dead_letters(live, DEAD_LETTERS_AT_ONCE)
                 except (Timeout, Unavailable) as error:
                     # It stays dead, and is looked at again.
                     _log.warning("dead letters of %s wait: %s", live.name, error.detail)
 
-    async def _store_dead(self, live: Live, count_max: int) -> None:
+    async def _store_dead_letters(self, live: Live, count_max: int) -> None:
         """Stores what a subscription has given up until now."""
         dead = live.native.dead(count_max)
         for first in range(0, len(dead), DEAD_LETTERS_AT_ONCE):
             some, now_ns = dead[first : first + DEAD_LETTERS_AT_ONCE], self._view.now_ns()
-            await store_dead(self._engine, self._disk, live, some, now_ns, self._connect)
+            await store_dead_letters(self._engine, self._disk, live, some, now_ns, self._connect)
             # Others have their turn.
             await asyncio.sleep(0)
 
     async def _make_topic(self, name: str) -> None:
         """Has a topic made by whoever leads its slot."""
-        await make_away(self._engine, self._connect(), name)
+        await create_remote_topic(self._engine, self._connect(), name)
 
     def _connect(self) -> Connection:
         return own_connections(self._ports[0].listener, self._view.node_id)(NOBODY)

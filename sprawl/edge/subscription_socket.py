@@ -20,9 +20,9 @@ from sprawl.delivery.live import STALLED
 from sprawl.delivery.part_calls import Verb
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.credit import grant
-from sprawl.edge.seam import Spawn
-from sprawl.edge.strict import parse
+from sprawl.edge.interfaces import Spawn
 from sprawl.edge.v1.subscriptions import VERDICTS, verdict_of
+from sprawl.edge.validation import parse
 from sprawl.edge.websocket import WebSocket
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
 from sprawl.limits import (

@@ -22,9 +22,9 @@ from sprawl._native import Credit
 from sprawl.broker.engine import Engine, Reader
 from sprawl.client.http import Connection, Request, Response
 from sprawl.edge.credit import grant
-from sprawl.edge.own import Connect
-from sprawl.edge.seam import Watcher
-from sprawl.edge.strict import parse
+from sprawl.edge.interfaces import Watcher
+from sprawl.edge.loopback import Connect
+from sprawl.edge.validation import parse
 from sprawl.edge.websocket import WebSocket
 from sprawl.errors import InvalidRequest, NotAvailable, SprawlError
 from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX

@@ -26,7 +26,7 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 from websockets.typing import ExtensionParameter, Subprotocol
 
-from sprawl.edge.seam import ColdRequest, Connection
+from sprawl.edge.interfaces import ColdRequest, Connection
 from sprawl.errors import InvalidRequest
 from sprawl.limits import INFLATED_RATIO_MAX, KIB, MIB, PAYLOAD_BYTES_MAX
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
 from sprawl._native import Engine, Replicas
-from sprawl.edge.seam import Listener
+from sprawl.edge.interfaces import Listener
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.backup_source import BackupSource

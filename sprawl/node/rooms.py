@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from sprawl.cluster.tiering_rpc import TieringRpc
     from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
-    from sprawl.edge.seam import Listener as Listening
+    from sprawl.edge.interfaces import Listener as Listening
     from sprawl.log.cloud.host import CloudTier
     from sprawl.log.tier import DiskTier
     from sprawl.node.first_contact import FirstContact

@@ -7,8 +7,8 @@ from typing import Any, Literal
 
 from sprawl._native import Page
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.edge.interfaces import UpgradeHandler
 from sprawl.edge.node_view import ClockState
-from sprawl.edge.seam import UpgradeHandler
 from sprawl.log.reads import Want
 from sprawl.metrics.registry import SystemSample
 

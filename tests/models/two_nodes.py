@@ -20,7 +20,7 @@ from sprawl.delivery.push.pushing import Pushing
 from sprawl.delivery.push.reach import Reach
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.edge import seam
+from sprawl.edge import interfaces
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.server import EdgeServer
 from sprawl.limits import SLOTS_COUNT
@@ -59,7 +59,7 @@ class Node:
         )
         self.engine.set_slots(table)
         self.tasks = Tasks(pytest.fail)
-        self.listener: seam.Listener
+        self.listener: interfaces.Listener
         self.forwarding: Forwarding
         self.link: Link
         self.sent: deque[bytes] = deque()
@@ -84,7 +84,7 @@ class Node:
         self.port: int = self.socket.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}"
 
-    def _connected(self, listener: seam.Listener) -> None:
+    def _connected(self, listener: interfaces.Listener) -> None:
         self.listener = listener
         self.forwarding = Forwarding(self.node_id, self._send, listener.factory, link_wait_s=0.05)
         listener.use_forwarder(self.forwarding.open)

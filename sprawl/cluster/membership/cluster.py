@@ -149,7 +149,7 @@ class Routing(Protocol):
 
 
 class Serving(Protocol):
-    """The listener of the edge; ``sprawl.edge.seam.Listener``."""
+    """The listener of the edge; ``sprawl.edge.interfaces.Listener``."""
 
     @property
     def factory(self) -> Callable[[], asyncio.BaseProtocol]:

@@ -13,7 +13,7 @@ from starlette.background import BackgroundTask
 from starlette.responses import Response, StreamingResponse
 
 from sprawl._native import topic_id_text
-from sprawl.broker.reach import reach
+from sprawl.broker.await_offset import await_offset
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.config import check_name, read_config
 from sprawl.delivery.live import STALLED, Ask, Given, Live
@@ -23,10 +23,10 @@ from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response, rfc3339_or_none
+from sprawl.edge.interfaces import Body
 from sprawl.edge.origin import check_origin
 from sprawl.edge.query import duration_s, flag, integer
-from sprawl.edge.seam import Body
-from sprawl.edge.strict import (
+from sprawl.edge.validation import (
     Array,
     Boolean,
     Choice,
@@ -169,7 +169,7 @@ async def put(call: Call) -> Response:
     if (answer := await answer_as_first(call)) is not None:
         return answer
     delivery = call.context.delivery
-    outcome = await reach(call.engine, lambda: delivery.put(name, config, replaces=replaces))
+    outcome = await await_offset(call.engine, lambda: delivery.put(name, config, replaces=replaces))
     call.context.pushing.follow(name)
     return await _settled_details(call, 201 if outcome == "created" else 200)
 

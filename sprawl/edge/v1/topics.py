@@ -16,7 +16,7 @@ from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.query import flag, integer
-from sprawl.edge.strict import Boolean, Choice, Integer, Object, read_object
+from sprawl.edge.validation import Boolean, Choice, Integer, Object, read_object
 from sprawl.limits import (
     DEDUP_WINDOW_S_MAX,
     PARTITIONS_MAX,

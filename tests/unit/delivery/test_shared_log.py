@@ -11,14 +11,14 @@ from typing import cast
 import pytest
 
 from sprawl._native import decode_envelopes, topic_id_text
+from sprawl.broker.await_offset import AHEAD, await_offset
+from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.reach import AHEAD, reach
-from sprawl.broker.store_dead import store_dead
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import subscription_of
 from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
 from sprawl.edge.call import Call
-from sprawl.edge.original.groups import at_most_ends, hear_of
+from sprawl.edge.legacy.groups import at_most_ends, hear_of
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import EARLY_KEPT_S
 from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, elsewhere
@@ -146,7 +146,7 @@ async def test_dead_records_of_a_deleted_topic_hold_up_nothing() -> None:
     assert len(dead) == 1
     assert leader.engine.topic_delete("jobs", log.now_ns)
     log.talk()
-    storing = store_dead(home.engine, DiskWaits(), live, dead, log.now_ns, pytest.fail)
+    storing = store_dead_letters(home.engine, DiskWaits(), live, dead, log.now_ns, pytest.fail)
     # It ends in its first step: the letters of all subscriptions are stored one after another.
     with pytest.raises(StopIteration):
         storing.send(None)
@@ -204,26 +204,26 @@ async def test_an_offset_is_reached_once_its_leader_tells_of_it(
     log.talk()
     leader.publish("jobs", "two", "three")
     reaching = asyncio.ensure_future(
-        reach(home.engine, lambda: home.all.seek("work", [("jobs", 0, 2)]))
+        await_offset(home.engine, lambda: home.all.seek("work", [("jobs", 0, 2)]))
     )
     await asyncio.sleep(0)
     log.talk()
     await reaching
     assert home.texts("work") == ["three"]
 
-    monkeypatch.setattr("sprawl.broker.reach.LEADER_WORD_S", 0)
+    monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0)
     for start in ("offset:4", [("jobs", 0, 4)]):
         with pytest.raises(InvalidRequest, match="above its end 3"):
-            await reach(home.engine, partial(home.all.seek, "work", start))
+            await await_offset(home.engine, partial(home.all.seek, "work", start))
     log.agree({JOBS: "b"})
     with pytest.raises(Unavailable, match="another node leads"):
-        await reach(home.engine, partial(home.all.seek, "work", [("jobs", 0, 4)]))
+        await await_offset(home.engine, partial(home.all.seek, "work", [("jobs", 0, 4)]))
 
 
 async def test_an_offset_that_nobody_gave_is_looked_for_a_few_times(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("sprawl.broker.reach.LEADER_WORD_S", 0.3)
+    monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0.3)
     home = SharedLog({JOBS: "b"}).nodes["a"]
     looks = 0
 
@@ -233,7 +233,7 @@ async def test_an_offset_that_nobody_gave_is_looked_for_a_few_times(
         raise InvalidRequest("it is ahead", code=AHEAD)
 
     with pytest.raises((InvalidRequest, Unavailable)):
-        await reach(home.engine, look)
+        await await_offset(home.engine, look)
     assert 1 < looks < 12
 
 
@@ -258,7 +258,7 @@ async def test_a_group_goes_on_where_it_was_once_that_is_known(
     home.all.seek(name, at_most_ends(call, [("jobs", 0, 2)]))
     assert home.texts(name) == ["three"]
 
-    monkeypatch.setattr("sprawl.broker.reach.LEADER_WORD_S", 0)
+    monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0)
     await hear_of(call, [("jobs", 0, 9)])
     home.all.seek(name, at_most_ends(call, [("jobs", 0, 9)]))
     leader.publish("jobs", "four")

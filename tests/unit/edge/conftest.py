@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._native import Engine
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.subscribe import Delivery, Subscriptions
+from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.push.pushing import Pushing
 from sprawl.delivery.push.reach import Reach

@@ -12,7 +12,7 @@ import pytest
 from sprawl._hot.protocol import Listener, NodeTime
 from sprawl._native import AckSeal, Engine, Reader, Subscription
 from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.seam import Host
+from sprawl.edge.interfaces import Host
 from sprawl.limits import READ_TOPICS_MAX
 
 NOW_NS: Final = 1_700_000_000 * 1_000_000_000

@@ -13,7 +13,7 @@ from sprawl import limits
 from sprawl._hot.protocol import Listener, NodeTime
 from sprawl._native import Engine
 from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.seam import ColdRequest, Connection
+from sprawl.edge.interfaces import ColdRequest, Connection
 from sprawl.edge.websocket import WebSocket
 
 PATH = "/v1/topics/echo/messages"

@@ -11,7 +11,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker.subscribe import IDLE_EXPIRY_S, Delivery
+from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S, Delivery
 from sprawl.broker.topic_name import check_topic_name, is_pattern
 from sprawl.delivery.config import check_name, read_config
 from sprawl.delivery.groups import is_shared, subscription_of
@@ -19,8 +19,8 @@ from sprawl.delivery.live import led_elsewhere
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response
-from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
-from sprawl.edge.original.groups import at_most_ends, check_group_name, hear_of
+from sprawl.edge.legacy.bodies import invalid_body, members_of, missing, text_member
+from sprawl.edge.legacy.groups import at_most_ends, check_group_name, hear_of
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 

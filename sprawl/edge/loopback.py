@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from sprawl.client.address import Address
 from sprawl.client.http import Connection
-from sprawl.edge.seam import Listener, Stream
+from sprawl.edge.interfaces import Listener, Stream
 from sprawl.errors import Unavailable
 
 Connect = Callable[[tuple[str, int]], Connection]

@@ -8,8 +8,8 @@ from starlette.responses import Response
 
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339
-from sprawl.edge.original.bodies import members_of
-from sprawl.edge.original.predictor import running
+from sprawl.edge.legacy.bodies import members_of
+from sprawl.edge.legacy.predictor import running
 
 
 def get(call: Call) -> Response:

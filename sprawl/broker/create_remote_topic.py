@@ -10,7 +10,7 @@ from urllib.parse import quote
 import orjson
 
 from sprawl.broker.engine import Engine
-from sprawl.broker.publish_away import ask_leader
+from sprawl.broker.publish_remote import ask_leader
 from sprawl.client.http import Connection, Request
 from sprawl.errors import Unavailable
 from sprawl.limits import PUBLISH_TIMEOUT_S
@@ -19,7 +19,7 @@ _JSON: Final = (("Content-Type", "application/json"),)
 _LOOK_S: Final = 0.01
 
 
-async def make_away(engine: Engine, connection: Connection, name: str) -> None:
+async def create_remote_topic(engine: Engine, connection: Connection, name: str) -> None:
     """Has a topic with defaults made by whoever leads its slot. Raises Unavailable when that cannot be, or is not seen in time."""
     target = f"/v1/topics/{quote(name, safe='')}"
     response = await ask_leader(connection, Request("PUT", target, _JSON, b"{}"), f"topic {name}")

@@ -10,8 +10,8 @@ import pytest
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
 from sprawl.delivery import subscriptions
-from sprawl.edge.consumers import Consumers
-from sprawl.edge.seam import ColdRequest, Connection
+from sprawl.edge.interfaces import ColdRequest, Connection
+from sprawl.edge.pull_fast_path import Consumers
 from sprawl.errors import SprawlError, Unavailable
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
 from tests.unit.delivery.test_delivery import Desk

@@ -12,9 +12,9 @@ from sprawl.broker.disk_waits import DiskWaits, leader_lost
 from sprawl.delivery.live import Ask, Given, Live
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.heads import DateCache, json_answer
-from sprawl.edge.seam import ColdRequest, Connection, Spawn
-from sprawl.edge.strict import read_object
+from sprawl.edge.interfaces import ColdRequest, Connection, Spawn
 from sprawl.edge.v1.subscriptions import PULL, PULL_BYTES, PULL_MESSAGES, pulled
+from sprawl.edge.validation import read_object
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import KNOWN_PULL_BYTES_MAX, KNOWN_PULLS_MAX
 

@@ -33,7 +33,7 @@ async def ask_leader(connection: Connection, request: Request, what: str) -> Res
         connection.close()
 
 
-async def publish_away(
+async def publish_remote(
     engine: Engine,
     connection: Connection,
     topic: str,

@@ -19,7 +19,7 @@ _FIRST_LOOK_S: Final = 0.01
 _T = TypeVar("_T")
 
 
-async def reach(engine: Engine, go: Callable[[], _T]) -> _T:
+async def await_offset(engine: Engine, go: Callable[[], _T]) -> _T:
     """What ``go`` gives. It changes nothing when it raises.
 
     Raises what it raises; Unavailable when a leader has not said yet what it has.

@@ -11,7 +11,7 @@ from sprawl.broker.tiers import compact, move_topic
 from sprawl.clock import SECOND_NS
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
-from sprawl.edge.original.bodies import members_of, missing, text_member
+from sprawl.edge.legacy.bodies import members_of, missing, text_member
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable, error_for
 from sprawl.limits import COMPACT_WAIT_S
 

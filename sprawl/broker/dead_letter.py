@@ -12,12 +12,12 @@ from typing import Any, Final, TypedDict
 import orjson
 
 from sprawl._native import topic_id_text
+from sprawl.broker.create_remote_topic import create_remote_topic
 from sprawl.broker.dead_letter_path import DeadLetterPath
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_message import FoundMessage, find_message
-from sprawl.broker.make_away import make_away
-from sprawl.broker.publish_away import publish_away
+from sprawl.broker.publish_remote import publish_remote
 from sprawl.client.http import Connection
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import Place
@@ -53,7 +53,7 @@ class _About(TypedDict):
     now_ns: int
 
 
-async def store_dead(
+async def store_dead_letters(
     engine: Engine,
     disk: DiskWaits,
     live: Live,
@@ -147,7 +147,7 @@ async def _publish(
         answer, mark = engine.publish_record(*letter, **about)
         return orjson.loads(answer), mark
     try:
-        return await publish_away(engine, connect(), *letter, **about), 0
+        return await publish_remote(engine, connect(), *letter, **about), 0
     except (InvalidRequest, TooLarge) as error:
         return {"code": error.code, "detail": error.detail}, 0
 
@@ -155,7 +155,7 @@ async def _publish(
 async def _create_topic(engine: Engine, connect: Callable[[], Connection], name: str) -> None:
     """Create a dead-letter topic with default settings. Raises Unavailable."""
     if not engine.leads_topic(name):
-        await make_away(engine, connect(), name)
+        await create_remote_topic(engine, connect(), name)
         return
     try:
         engine.topic_put(name, {})

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from sprawl.edge.call import Call
 from sprawl.edge.formats import go_duration, json_response, rfc3339
-from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
+from sprawl.edge.legacy.bodies import invalid_body, members_of, missing, text_member
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound
 from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.forecast import Forecast, Learnt

@@ -3,7 +3,7 @@
 In: bytes. Out: the members, or a refusal in the original's words.
 """
 
-from sprawl.edge.strict import parse
+from sprawl.edge.validation import parse
 from sprawl.errors import InvalidRequest, SprawlError, error_for
 
 

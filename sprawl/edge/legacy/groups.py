@@ -7,14 +7,14 @@ import contextlib
 
 from starlette.responses import Response
 
-from sprawl.broker.reach import AHEAD, reach
+from sprawl.broker.await_offset import AHEAD, await_offset
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response, rfc3339
-from sprawl.edge.original.bodies import invalid_body, members_of, missing, text_member
+from sprawl.edge.legacy.bodies import invalid_body, members_of, missing, text_member
 from sprawl.edge.query import integer
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
@@ -111,7 +111,7 @@ async def _commit(call: Call, place: Place, offset: int, generation: int) -> Com
         return _groups(call, place[0]).commit(place, offset, generation, _end(call, *place[1:]))
 
     try:
-        return await reach(call.engine, commit)
+        return await await_offset(call.engine, commit)
     except InvalidRequest as error:
         # 400 in the original's words.
         raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
@@ -136,7 +136,7 @@ async def hear_of(call: Call, offsets: Offsets) -> None:
                 raise InvalidRequest(f"offset {offset} lies ahead of the end", code=AHEAD)
 
     with contextlib.suppress(InvalidRequest):
-        await reach(call.engine, look)
+        await await_offset(call.engine, look)
 
 
 def at_most_ends(call: Call, offsets: Offsets) -> Offsets:
