@@ -20,12 +20,12 @@ from sprawl.clock import Clock, rfc3339
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.log.backup_protocol import PrunedRange, Started
 from sprawl.log.catalogue import Catalogue
+from sprawl.log.checkpoint import low_states
 from sprawl.log.cloud.layout import build_name, object_name, segment_name
-from sprawl.log.copied import LogCopy, take_copy
 from sprawl.log.journal import JOURNAL_NAME
-from sprawl.log.lasting import low_states
+from sprawl.log.pruning.state import Lack, Lacks, lack_name, lack_state, plan_step
 from sprawl.log.recovery import Found, damaged_bytes, find_log, unapplied_manifest_states
-from sprawl.log.shed import Lack, Lacks, lack_name, lack_state, plan_step
+from sprawl.log.snapshot.receive import LogCopy, take_copy
 from sprawl.log.starts import Starts
 from sprawl.log.store import Database, LogStore, counter_of
 

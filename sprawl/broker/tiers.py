@@ -11,7 +11,7 @@ from sprawl.broker.find_topic import find_topic
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
 from sprawl.log.backup_source import BackupSource
-from sprawl.log.figures import CloudFigures, DiskFigures
+from sprawl.log.stats import CloudFigures, DiskFigures
 from sprawl.log.windows import Found
 
 TIERS: Final = ("memory", "disk", "cloud")

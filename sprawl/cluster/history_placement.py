@@ -26,7 +26,7 @@ from sprawl.limits import (
     REPLICAS_WANTED_COUNT,
     SLOTS_COUNT,
 )
-from sprawl.log.borrowing import Asked, Envelopes
+from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import ALL_SLOTS, Absence, Share, Slots, slot_bits, slots_of
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from sprawl.log.shed import Batch
+from sprawl.log.pruning.state import Batch
 from sprawl.log.store import Database
 
 BACKUP_PATH: Final = "/v1/node/backup"

@@ -23,8 +23,8 @@ from sprawl.limits import (
     LOG_READ_BYTES_MAX,
     LOG_STRETCH_BYTES,
 )
-from sprawl.log.lasting import cleaned_state, end_states, slot_states
-from sprawl.log.shed import lack_name
+from sprawl.log.checkpoint import cleaned_state, end_states, slot_states
+from sprawl.log.pruning.state import lack_name
 from sprawl.log.store import (
     Absent,
     Cleaning,

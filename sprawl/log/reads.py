@@ -17,7 +17,7 @@ from sprawl._native import Page
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
 from sprawl.log.catalogue import ColdRange
-from sprawl.log.figures import DamagedRange
+from sprawl.log.stats import DamagedRange
 from sprawl.log.store import Absent, Damage, LogStore, Shed
 from sprawl.log.windows import IndexDamaged, Located, Windows
 

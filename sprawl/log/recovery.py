@@ -31,9 +31,8 @@ from sprawl.log.catalogue import (
     new_history,
     window_ends,
 )
-from sprawl.log.damages import Claim
-from sprawl.log.lasting import Engine as Lasting
-from sprawl.log.lasting import (
+from sprawl.log.checkpoint import Engine as Lasting
+from sprawl.log.checkpoint import (
     cleaned_state,
     cleaned_windows,
     cut_sequence,
@@ -45,6 +44,7 @@ from sprawl.log.lasting import (
     subscriptions_end,
     subscriptions_known,
 )
+from sprawl.log.corruption import Claim
 from sprawl.log.starts import Starts, ended_in_order, start_state
 from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, counter_of
 from sprawl.log.windows import Window, newest_in, window_of

@@ -19,9 +19,9 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
 from sprawl.log.block import build_block
 from sprawl.log.committer import Committer
-from sprawl.log.damages import Claim, Damages
-from sprawl.log.figures import DamagedRange
+from sprawl.log.corruption import Claim, Damages
 from sprawl.log.recovery import damaged_state, known_damage
+from sprawl.log.stats import DamagedRange
 from sprawl.log.store import Item, LogStore
 from sprawl.log.windows import IndexDamaged, Window, Windows, window_of
 

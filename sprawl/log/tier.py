@@ -31,10 +31,7 @@ from sprawl.limits import (
     TIME_NOTE_S,
     WINDOW_BYTES,
 )
-from sprawl.log.ahead import WriteAhead, open_journal
 from sprawl.log.backup_source import BackupSource
-from sprawl.log.borrowing import Borrowing, Envelopes
-from sprawl.log.borrowing import Engine as Borrowing_
 from sprawl.log.catalogue import (
     CLUSTER_STATE,
     COLD_STATE,
@@ -45,22 +42,7 @@ from sprawl.log.catalogue import (
     Learned,
     cloud_is_off,
 )
-from sprawl.log.committer import Commit, Committer
-from sprawl.log.copied import (
-    LogCopy,
-    forget_damaged,
-    has_damaged,
-    keep_damaged,
-    set_aside,
-    take_copy,
-)
-from sprawl.log.damages import Damages
-from sprawl.log.figures import DiskFigures
-from sprawl.log.journal import Engine as Committing
-from sprawl.log.journal import Journal
-from sprawl.log.keeping import Engine as Keeping_
-from sprawl.log.keeping import Keeping, Lost
-from sprawl.log.lasting import (
+from sprawl.log.checkpoint import (
     Changes,
     cut_sequence,
     low_states,
@@ -69,10 +51,20 @@ from sprawl.log.lasting import (
     subscription_records,
     subscriptions_known,
 )
-from sprawl.log.learning import learn
-from sprawl.log.lending import Lending
+from sprawl.log.committer import Commit, Committer
+from sprawl.log.corruption import Damages
+from sprawl.log.journal import Engine as Committing
+from sprawl.log.journal import Journal
+from sprawl.log.maintenance import Engine as Keeping_
+from sprawl.log.maintenance import Keeping, Lost
+from sprawl.log.manifest_apply import learn
 from sprawl.log.oldest import Engine as Showing
 from sprawl.log.oldest import OldestTimes
+from sprawl.log.pruning.pruner import Shedding
+from sprawl.log.pruning.remote_fetch import Borrowing, Envelopes
+from sprawl.log.pruning.remote_fetch import Engine as Borrowing_
+from sprawl.log.pruning.state import Lacks
+from sprawl.log.publisher_ids import find_sent
 from sprawl.log.reads import ColdWant, Parts, Want, read_page, read_parts
 from sprawl.log.recovery import (
     DAMAGED_STATE,
@@ -92,14 +84,22 @@ from sprawl.log.recovery import Engine as Restoring
 from sprawl.log.recovery import Found as FoundLog
 from sprawl.log.retention import ColdSpan
 from sprawl.log.scrub import Scrubber
-from sprawl.log.sent import find_sent
-from sprawl.log.shed import Lacks
-from sprawl.log.shedding import Shedding
+from sprawl.log.snapshot.receive import (
+    LogCopy,
+    forget_damaged,
+    has_damaged,
+    keep_damaged,
+    set_aside,
+    take_copy,
+)
+from sprawl.log.snapshot.send import Lending
 from sprawl.log.starts import Starts, start_state
+from sprawl.log.stats import DiskFigures
 from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, Shed, Stretch
 from sprawl.log.streams import read_stream
 from sprawl.log.times import Lapse, known_time, time_state
 from sprawl.log.windows import Found, IndexDamaged, Window, Windows, window_of
+from sprawl.log.write_ahead import WriteAhead, open_journal
 from sprawl.model import Absence, slots_of, start_of
 
 _log: Final = logging.getLogger("sprawl.log")

@@ -14,12 +14,12 @@ from sprawl.edge.interfaces import Listener
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.backup_source import BackupSource
-from sprawl.log.borrowing import Borrowing, Envelopes
-from sprawl.log.copied import LogCopy
-from sprawl.log.damages import Damages
-from sprawl.log.lending import Lending
-from sprawl.log.shed import Lacks
-from sprawl.log.shedding import Shedding
+from sprawl.log.corruption import Damages
+from sprawl.log.pruning.pruner import Shedding
+from sprawl.log.pruning.remote_fetch import Borrowing, Envelopes
+from sprawl.log.pruning.state import Lacks
+from sprawl.log.snapshot.receive import LogCopy
+from sprawl.log.snapshot.send import Lending
 from sprawl.model import Absence, Slots
 from sprawl.node.succession import Succession
 

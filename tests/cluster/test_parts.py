@@ -12,7 +12,7 @@ from websockets.sync.client import connect
 from sprawl._native import slot_of
 from sprawl.clock import SystemClock
 from sprawl.delivery.records import by_slot, progress_of
-from sprawl.log.lasting import subscriptions_known
+from sprawl.log.checkpoint import subscriptions_known
 from sprawl.log.store import LogStore
 from tests.cluster.conftest import Nodes, ask, publish, store, until
 from tests.cluster.test_delivery import NAMES, judge, pull, spread, subscribe, texts, topic_of

@@ -22,11 +22,11 @@ import pytest
 from sprawl._native import all_entries, topic_id_parse, window_header
 from sprawl.clock import SystemClock
 from sprawl.errors import ObjectNotFound
+from sprawl.log.checkpoint import low_states
 from sprawl.log.cleaning import Sparse, plan_cleaning
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.work import open_store
-from sprawl.log.lasting import low_states
 from sprawl.log.store import FORMAT, LogStore, counter
 from sprawl.log.windows import window_of
 from sprawl.node.directory import open_directory

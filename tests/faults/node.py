@@ -53,10 +53,10 @@ _PROGRAMS: Final = {
     "reluctant": [
         "-c",
         (
-            "import asyncio; from sprawl.cluster.replication import driver, replicator; from sprawl.log import shedding; "
+            "import asyncio; from sprawl.cluster.replication import driver, replicator; from sprawl.log.pruning import pruner; "
             "driver.FEATURE_SHEDDING = driver.FEATURE_HOLDERS; replicator.REPLICA_STEP_TICKS = 1; "
             "from sprawl.log.cloud import host as cloud; cloud.COVERED_KEPT_S = 0; "
-            "shedding.Shedding._refill_share = lambda *_: asyncio.sleep(0); "
+            "pruner.Shedding._refill_share = lambda *_: asyncio.sleep(0); "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

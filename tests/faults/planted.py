@@ -89,14 +89,14 @@ def _commit_halved() -> None:
 
     Two: a kill in the middle of a commit leaves one that nobody was answered for.
     """
-    from sprawl.log import ahead
+    from sprawl.log import write_ahead
 
-    relevant = ahead.relevant
+    relevant = write_ahead.relevant
 
     def halved(*args: Any) -> Any:
         return relevant(*args)[:-2]
 
-    ahead.relevant = halved
+    write_ahead.relevant = halved
 
 
 def _commit_skipped() -> None:
@@ -164,7 +164,7 @@ def _with_lmdb_options(**options: bool) -> None:
 
 def _sync_error_ignored() -> None:
     """A commit that failed is told durable, as if the next one would make up for it."""
-    from sprawl.log.ahead import WriteAhead
+    from sprawl.log.write_ahead import WriteAhead
 
     _ignore(WriteAhead, "put", errors.DiskFailed)
 

@@ -58,8 +58,8 @@ from sprawl.limits import (
     LINK_RECORD_BYTES_MAX,
     MEMBERS_COUNT_MAX,
 )
-from sprawl.log.borrowing import Asked, Envelopes
 from sprawl.log.cloud.grants import Grants
+from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import Absence, Share
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER

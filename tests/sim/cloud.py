@@ -36,6 +36,12 @@ from sprawl.errors import (
 )
 from sprawl.limits import LOWS_TAKEN_MAX
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE, Catalogue
+from sprawl.log.checkpoint import (
+    low_states,
+    states_of_window,
+    subscription_changes,
+    subscription_records,
+)
 from sprawl.log.cloud.building import SegmentWork
 from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
@@ -43,14 +49,8 @@ from sprawl.log.cloud.objects import Bytes, Deadline, ObjectInfo, Upload
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.cloud.work import ObjectWork
-from sprawl.log.keeping import Lost
-from sprawl.log.lasting import (
-    low_states,
-    states_of_window,
-    subscription_changes,
-    subscription_records,
-)
-from sprawl.log.learning import learn
+from sprawl.log.maintenance import Lost
+from sprawl.log.manifest_apply import learn
 from sprawl.log.store import LogStore
 from sprawl.log.windows import Window, Windows, window_of
 from sprawl.worker.frames import Body

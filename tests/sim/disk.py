@@ -9,7 +9,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sprawl._native import Engine, Lifespans, Page, build_window, decode_batches, seal_window
-from sprawl.log.lasting import subscription_records
+from sprawl.log.checkpoint import subscription_records
 from sprawl.log.reads import Want
 from tests.models.envelope import HEAD, REST
 

@@ -10,7 +10,7 @@ from sprawl.broker.store_report import TierReport, store_report
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.errors import NotAvailable
-from sprawl.log.figures import CloudFigures, DiskFigures
+from sprawl.log.stats import CloudFigures, DiskFigures
 from sprawl.metrics.registry import gauge
 
 

@@ -25,8 +25,8 @@ from sprawl.limits import (
     DISK_PAGE_BYTES,
 )
 from sprawl.log.cloud.cold_page import PageAsked, PageFound, Place
-from sprawl.log.figures import DamagedRange
 from sprawl.log.reads import ColdWant, Parts, Want
+from sprawl.log.stats import DamagedRange
 from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT
 from sprawl.worker.work import Answer

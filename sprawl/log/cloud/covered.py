@@ -16,8 +16,8 @@ from sprawl._native import last_entries
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged
 from sprawl.log.catalogue import Catalogue, ColdRange
+from sprawl.log.checkpoint import cut_sequence
 from sprawl.log.cloud.indexes import OWN_IDS_MAX
-from sprawl.log.lasting import cut_sequence
 from sprawl.log.retention import ColdSpan, Expiring, indexed_expiry
 from sprawl.log.store import LogStore, Shed
 from sprawl.log.windows import Window, Windows, newest_sequences

@@ -51,6 +51,7 @@ from sprawl.log.catalogue import (
     new_history,
     slot_records,
 )
+from sprawl.log.checkpoint import subscriptions_known
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
 from sprawl.log.cloud.cold import ColdReads, Run
@@ -76,10 +77,9 @@ from sprawl.log.cloud.recorder import Recorder, packed_states
 from sprawl.log.cloud.relief import Relief
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.cloud.sights import Sight
-from sprawl.log.figures import CloudFigures
-from sprawl.log.lasting import subscriptions_known
 from sprawl.log.reads import ColdWant, Parts, Want
 from sprawl.log.recovery import damaged_ranges
+from sprawl.log.stats import CloudFigures
 from sprawl.log.store import Damage, LogStore, Stretch
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
 from sprawl.model import short_id

@@ -18,9 +18,9 @@ from sprawl.log.catalogue import (
     Place,
     window_ends,
 )
+from sprawl.log.checkpoint import cut_sequence
 from sprawl.log.cloud.grants import Epochs, Sequences
 from sprawl.log.cloud.parts import Disk
-from sprawl.log.lasting import cut_sequence
 from sprawl.log.store import LogStore
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
 

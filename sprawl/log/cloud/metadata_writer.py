@@ -12,9 +12,9 @@ import msgspec
 from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue import Catalogue
+from sprawl.log.checkpoint import subscriptions_known
 from sprawl.log.cloud.metadata import MetadataSnapshot, encode_snapshot
 from sprawl.log.cloud.parts import Engine
-from sprawl.log.lasting import subscriptions_known
 from sprawl.log.store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")

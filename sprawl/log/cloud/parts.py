@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from sprawl.log.cloud.grants import Epochs, Sequences
-from sprawl.log.keeping import Lost
+from sprawl.log.maintenance import Lost
 from sprawl.log.retention import ColdSpan, Expiring
 from sprawl.log.windows import Window
 

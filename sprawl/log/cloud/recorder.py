@@ -34,6 +34,7 @@ from sprawl.log.catalogue import (
     slot_records,
     states_of_records,
 )
+from sprawl.log.checkpoint import subscriptions_known
 from sprawl.log.cloud import grace
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
@@ -55,9 +56,8 @@ from sprawl.log.cloud.ownership import Ownership
 from sprawl.log.cloud.parts import Disk, Engine, Others, Records, Stands
 from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.cloud.remote import RemoteStore
-from sprawl.log.lasting import subscriptions_known
 from sprawl.log.owner_record import OWNER_KEY
-from sprawl.log.sent import needless_sent
+from sprawl.log.publisher_ids import needless_sent
 from sprawl.log.store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")

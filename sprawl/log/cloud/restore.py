@@ -27,6 +27,7 @@ from sprawl.log.catalogue import (
     slot_records,
     states_of_records,
 )
+from sprawl.log.checkpoint import low_states, sequence_states, subscription_states, topic_states
 from sprawl.log.cloud.bucket import Bucket, build_of
 from sprawl.log.cloud.layout import (
     DATA_PREFIX,
@@ -38,7 +39,6 @@ from sprawl.log.cloud.layout import (
 )
 from sprawl.log.cloud.metadata import METADATA_KEY, MetadataSnapshot, decode_snapshot
 from sprawl.log.cloud.restore_topics import merge_topics
-from sprawl.log.lasting import low_states, sequence_states, subscription_states, topic_states
 from sprawl.log.recovery import RESTORED_STATE, damaged_state
 from sprawl.log.starts import start_state
 from sprawl.log.store import LogStore, counter

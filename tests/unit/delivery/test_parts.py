@@ -26,7 +26,7 @@ from sprawl.delivery.shelf import kept_in
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict, LinkBroken, Timeout, Unavailable
 from sprawl.limits import EARLY_KEPT_S, LEADER_WORD_S, PART_WAIT_S
-from sprawl.log.lasting import stale_progress
+from sprawl.log.checkpoint import stale_progress
 from sprawl.model import IN_PARTS_KEY, slot_bits, slots_of
 from tests.unit.delivery.parted_log import PartedLog, messages_of, texts
 from tests.unit.delivery.shared_log import NAMES, elsewhere

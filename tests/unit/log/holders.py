@@ -22,8 +22,8 @@ from sprawl.cluster.history_placement import HistoryPlacement, shares_of
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.borrowing import Asked, Envelopes
-from sprawl.log.shed import Batch, batches_of, plan_step
+from sprawl.log.pruning.remote_fetch import Asked, Envelopes
+from sprawl.log.pruning.state import Batch, batches_of, plan_step
 from sprawl.log.tier import DiskTier
 from sprawl.model import ALL_SLOTS, Absence, Slots
 from sprawl.node.held_log import HeldLog
@@ -265,8 +265,8 @@ async def holders(
     logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Holders]:
     """A window takes several transactions, and nobody waits before asking again."""
-    monkeypatch.setattr("sprawl.log.shed.SHED_STEP_BYTES", 30_000)
-    monkeypatch.setattr("sprawl.log.borrowing.BORROW_AGAIN_S", 0)
+    monkeypatch.setattr("sprawl.log.pruning.state.SHED_STEP_BYTES", 30_000)
+    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.BORROW_AGAIN_S", 0)
     monkeypatch.setattr("sprawl.cluster.history_placement.BORROW_AGAIN_S", 0)
     made = Holders(logs, tmp_path)
     yield made

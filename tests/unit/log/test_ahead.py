@@ -11,11 +11,11 @@ from sprawl._native import build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
-from sprawl.log.ahead import WriteAhead, open_journal
 from sprawl.log.journal import JOURNAL_NAME, Journal
 from sprawl.log.recovery import damaged_ranges, find_log
 from sprawl.log.starts import Starts, start_state
 from sprawl.log.store import Item, LogStore, counter
+from sprawl.log.write_ahead import WriteAhead, open_journal
 from tests.models.log import envelopes
 
 CRASHED = Starts(2, 1, was_clean=False)

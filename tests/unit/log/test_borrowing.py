@@ -9,8 +9,8 @@ import pytest
 from sprawl._native import Page, Replicas, slot_of
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue import ColdRange
+from sprawl.log.pruning.state import plan_step
 from sprawl.log.reads import ColdWant
-from sprawl.log.shed import plan_step
 from sprawl.model import Absence
 from tests.unit.log.holders import COUNT, KEPT, NAMES, SHED, Holder, Holders, keepers
 from tests.unit.log.test_copies import feed
@@ -149,7 +149,7 @@ async def test_nobody_is_lent_more_than_the_bound(
 ) -> None:
     c = holders["c"]
     first, *_ = c.batches(1 << SLOT)
-    monkeypatch.setattr("sprawl.log.borrowing.BORROW_BYTES_MAX", first.length)
+    monkeypatch.setattr("sprawl.log.pruning.remote_fetch.BORROW_BYTES_MAX", first.length)
     assert isinstance((await c.tier.borrowing.lend([(first.topic_id, 0, [0])]))[0], bytes)
     with pytest.raises(InvalidRequest, match="borrow_bytes_max"):
         await c.tier.borrowing.lend([(first.topic_id, 0, [0, 0])])

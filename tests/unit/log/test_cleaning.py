@@ -28,9 +28,9 @@ from sprawl._native import (
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, NotFound, SprawlError
 from sprawl.log import cleaning as cleaning_module
-from sprawl.log import keeping as keeping_module
+from sprawl.log import maintenance as keeping_module
+from sprawl.log.checkpoint import slot_states, states_of_window
 from sprawl.log.cleaning import Sparse, plan_cleaning
-from sprawl.log.lasting import slot_states, states_of_window
 from sprawl.log.reads import ColdWant, Want, read_parts
 from sprawl.log.recovery import damaged_ranges
 from sprawl.log.starts import Starts

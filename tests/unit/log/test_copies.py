@@ -11,10 +11,10 @@ from sprawl._native import Replicas
 from sprawl.clock import SystemClock
 from sprawl.cluster.replication import snapshot_rpc
 from sprawl.errors import LinkBroken, LogDamaged, Unavailable
-from sprawl.log import copied as copied_module
-from sprawl.log import lending as lending_module
-from sprawl.log.copied import LogCopy, set_aside, take_copy
-from sprawl.log.lasting import TOPIC_STATE, subscriptions_known
+from sprawl.log.checkpoint import TOPIC_STATE, subscriptions_known
+from sprawl.log.snapshot import receive as copied_module
+from sprawl.log.snapshot import send as lending_module
+from sprawl.log.snapshot.receive import LogCopy, set_aside, take_copy
 from sprawl.log.store import REPLICA_STATE
 from tests.unit.log.test_cleaning import SECOND, House
 from tests.unit.log.test_recovery import LOST_OFFSETS

@@ -12,10 +12,10 @@ import pytest
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.find_message import find_message
 from sprawl.errors import DiskFull, NotFound
-from sprawl.log import keeping as keeping_module
-from sprawl.log import sent as sent_module
+from sprawl.log import maintenance as keeping_module
+from sprawl.log import publisher_ids as sent_module
 from sprawl.log import windows as windows_module
-from sprawl.log.lasting import known_states
+from sprawl.log.checkpoint import known_states
 from sprawl.log.store import LogStore
 from tests.unit.log.test_cleaning import SECOND, House
 

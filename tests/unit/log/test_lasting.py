@@ -14,7 +14,7 @@ from sprawl.delivery.earlier import take_up_all
 from sprawl.delivery.records import ACK_KEYS_KEY, Records, by_slot
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
-from sprawl.log import lasting as lasting_module
+from sprawl.log import checkpoint as lasting_module
 from sprawl.log.store import FORMAT_IN_SLOTS, FORMAT_STATE, LogStore, counter
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_recovery import overwrite

@@ -12,7 +12,7 @@ from sprawl._native import CommitSignal, all_entries, build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
 from sprawl.log.committer import Commit, Committer
-from sprawl.log.damages import Damages
+from sprawl.log.corruption import Damages
 from sprawl.log.journal import Buffer
 from sprawl.log.scrub import Scrubber
 from sprawl.log.store import LogStore

@@ -12,8 +12,8 @@ from sprawl._native import cut_log, reshape_log
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_VALUE_BYTES_MAX
+from sprawl.log.pruning.state import Lack, Lacks, lack_state, plan_step, steps_of
 from sprawl.log.recovery import damaged_ranges
-from sprawl.log.shed import Lack, Lacks, lack_state, plan_step, steps_of
 from sprawl.log.store import LogStore, Shed, Stretch
 from sprawl.log.windows import Window
 from sprawl.model import slot_bits, slots_of
@@ -53,7 +53,7 @@ def test_what_is_not_shed_has_its_bytes_under_its_positions(
         _store(Path(folder)) as store,
         pytest.MonkeyPatch.context() as patch,
     ):
-        patch.setattr("sprawl.log.shed.SHED_STEP_BYTES", step_bytes)
+        patch.setattr("sprawl.log.pruning.state.SHED_STEP_BYTES", step_bytes)
         for at in range(0, len(parts), per_commit):
             store.put_commit(cut_log(lsns[at], parts[at : at + per_commit]))
         for _ in range(4):

@@ -13,10 +13,10 @@ import pytest
 from sprawl._native import slot_of
 from sprawl.cluster.control.commands import FEATURE_HOLDERS
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
-from sprawl.log.copied import take_copy
-from sprawl.log.keeping import Keeping
+from sprawl.log.maintenance import Keeping
+from sprawl.log.pruning.state import Lacks
 from sprawl.log.retention import indexed_expiry
-from sprawl.log.shed import Lacks
+from sprawl.log.snapshot.receive import take_copy
 from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, Shed, counter
 from sprawl.model import slots_of
 from tests.unit.log.holders import (
@@ -428,7 +428,7 @@ async def test_an_index_is_built_again_where_slots_count_as_shed_and_no_byte_is(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
-    monkeypatch.setattr("sprawl.log.shedding.plan_step", lambda *_: None)
+    monkeypatch.setattr("sprawl.log.pruning.pruner.plan_step", lambda *_: None)
     await a.round()
     assert a.shed_slots == SHED_SLOTS
     overwrite(a, "index", *next(a.tier.store.index_iter(bytes(8) + b"\1")), -1)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from sprawl import _native
-from sprawl.log.shed import Lack, lack_state
+from sprawl.log.pruning.state import Lack, lack_state
 from sprawl.log.store import cleaned_item
 from sprawl.log.windows import Window
 from sprawl.model import slot_bits, slots_of

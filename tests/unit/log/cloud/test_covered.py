@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import slot_of, topic_id_parse
-from sprawl.log import lending as lending_module
 from sprawl.log.catalogue import CLUSTER_STATE, COLD_STATE, COVER_STATE
 from sprawl.log.cloud.covered import CoveredWindows
 from sprawl.log.cloud.host import CloudTier, local_window
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow
 from sprawl.log.cloud.place import StorePlace
-from sprawl.log.copied import take_copy
-from sprawl.log.lending import Entry, Lending
 from sprawl.log.reads import ColdWant
 from sprawl.log.recovery import damaged_state
+from sprawl.log.snapshot import send as lending_module
+from sprawl.log.snapshot.receive import take_copy
+from sprawl.log.snapshot.send import Entry, Lending
 from sprawl.log.store import Cleaned, Damage, Database, counter
 from sprawl.log.windows import Window
 from sprawl.worker.host import Worker

@@ -20,7 +20,7 @@ from sprawl.log.cloud import recorder
 from sprawl.log.cloud.host import CloudTier, local_window
 from sprawl.log.cloud.mover import List, Listed
 from sprawl.log.cloud.place import StorePlace
-from sprawl.log.copied import take_copy
+from sprawl.log.snapshot.receive import take_copy
 from sprawl.worker.host import Worker
 from tests.unit.cluster.links.nodes import Node
 from tests.unit.log.cloud.test_host import _cloud_tier

@@ -11,13 +11,13 @@ from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE
+from sprawl.log.checkpoint import slot_states
 from sprawl.log.cloud.contact import put_history
 from sprawl.log.cloud.host import CloudTier, _Duty
 from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.cloud.sights import Sight
-from sprawl.log.lasting import slot_states
 from sprawl.log.recovery import DAMAGED_STATE, FLAWED_STATE, damaged_state
 from sprawl.log.windows import newest_sequences
 from sprawl.worker.host import Worker

@@ -22,7 +22,7 @@ from sprawl.log.cloud.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefi
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.recorder import Recorder
-from sprawl.log.copied import take_copy
+from sprawl.log.snapshot.receive import take_copy
 from sprawl.node.held_log import HeldLog
 from sprawl.worker.host import Worker
 from tests.unit.log.cloud.conftest import new_store

@@ -10,7 +10,7 @@ from typing import Final
 
 from sprawl.errors import LogDamaged
 from sprawl.limits import DAMAGED_KNOWN_MAX, DAMAGED_LISTED_MAX
-from sprawl.log.figures import DamagedRange
+from sprawl.log.stats import DamagedRange
 from sprawl.log.windows import Windows
 
 Claim = tuple[int, int, int, int]

@@ -18,7 +18,7 @@ from sprawl.log.catalogue import (
     removed_pieces,
     window_ends,
 )
-from sprawl.log.lasting import cut_sequence
+from sprawl.log.checkpoint import cut_sequence
 from sprawl.log.store import Item, LogStore
 from sprawl.log.windows import Window, newest_in, newest_sequences
 

@@ -17,11 +17,11 @@ from typing import Final, Protocol, TypeVar
 from sprawl._native import Lifespans, Page
 from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import BORROW_AGAIN_S, BORROW_BYTES_MAX, RETIRE_BATCHES_MAX
-from sprawl.log.damages import Damages
-from sprawl.log.figures import DamagedRange
+from sprawl.log.corruption import Damages
+from sprawl.log.pruning.state import Batch
 from sprawl.log.reads import ColdWant, FindCold, Parts, Want, page_of
 from sprawl.log.retention import Stored
-from sprawl.log.shed import Batch
+from sprawl.log.stats import DamagedRange
 from sprawl.log.store import Absent, Cleaned, LogStore, Shed
 from sprawl.log.windows import Located, Windows
 from sprawl.model import Absence, Slots, short_id

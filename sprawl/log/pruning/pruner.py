@@ -17,9 +17,9 @@ from typing import Final, Protocol
 from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
-from sprawl.log.borrowing import Borrowing, Look
 from sprawl.log.committer import Committer
-from sprawl.log.shed import (
+from sprawl.log.pruning.remote_fetch import Borrowing, Look
+from sprawl.log.pruning.state import (
     Lack,
     Lacks,
     batches_of,

@@ -18,7 +18,7 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import COPY_HOLD_S, COPY_PAGE_BYTES, COPY_REST_S
 from sprawl.log.catalogue import COVER_STATE
-from sprawl.log.lasting import TOPIC_STATE, is_of_subscriptions, subscriptions_end
+from sprawl.log.checkpoint import TOPIC_STATE, is_of_subscriptions, subscriptions_end
 from sprawl.log.store import CUT_STATE, Database, LogStore, cut_piece
 from sprawl.log.windows import Window, Windows
 

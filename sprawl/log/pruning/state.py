@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from sprawl._native import entries_of_slots, reshape_log
 from sprawl.errors import LogDamaged
 from sprawl.limits import SHED_STEP_BYTES, SLOTS_COUNT
-from sprawl.log.lasting import INTERNAL_ID_MAX
+from sprawl.log.checkpoint import INTERNAL_ID_MAX
 from sprawl.log.store import LogStore, Rewrite, Shed
 from sprawl.log.windows import Window
 from sprawl.model import Slots, slot_bits

@@ -31,10 +31,7 @@ from sprawl.limits import (
     RETIRE_RANGES_MAX,
     SENT_SHARE,
 )
-from sprawl.log.cleaning import Engine as Cleaning_
-from sprawl.log.cleaning import Sparse, SparseWindows, plan_cleaning
-from sprawl.log.committer import Committer
-from sprawl.log.lasting import (
+from sprawl.log.checkpoint import (
     cleaned_state,
     forgotten_states,
     known_states,
@@ -42,10 +39,13 @@ from sprawl.log.lasting import (
     states_of_topic,
     states_of_window,
 )
+from sprawl.log.cleaning import Engine as Cleaning_
+from sprawl.log.cleaning import Sparse, SparseWindows, plan_cleaning
+from sprawl.log.committer import Committer
+from sprawl.log.publisher_ids import excess_sent, sent_states
 from sprawl.log.recovery import FLAWED_STATE, log_end
 from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, look
 from sprawl.log.retention import Engine as Knowing
-from sprawl.log.sent import excess_sent, sent_states
 from sprawl.log.store import LogStore
 from sprawl.log.times import Lapse, time_state
 from sprawl.log.windows import IndexDamaged, Window, Windows
@@ -130,7 +130,7 @@ class Run(Protocol):
 
 
 class Refilled(Protocol):
-    """Who has shed batches back that a cleaning needs; ``sprawl.log.shedding.Shedding``."""
+    """Who has shed batches back that a cleaning needs; ``sprawl.log.pruning.pruner.Shedding``."""
 
     def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
         """Inside of it a window has all that is needed of some slots. Raises Unavailable, LogDamaged."""

@@ -1,0 +1,1 @@
+"""Snapshot transfer: copy a whole log from one node to another."""
