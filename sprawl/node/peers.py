@@ -7,6 +7,7 @@ for a name without an address. Invariant: without a secret, peers can only be on
 import os
 import socket
 import stat
+from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
@@ -19,7 +20,7 @@ import psutil
 from sprawl.errors import SettingsError, StartError
 from sprawl.limits import CLUSTER_SECRET_BYTES_MIN
 from sprawl.settings import Settings
-from sprawl.text import decode_file
+from sprawl.text import BYTE_ORDER_MARK, decode_file
 
 if TYPE_CHECKING:
     from sprawl.security import Certificates
@@ -51,7 +52,8 @@ def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
     lines = settings.cluster_secret.splitlines()
     if settings.cluster_secret_file:
         try:
-            text = decode_file(Path(settings.cluster_secret_file).read_bytes())
+            data = Path(settings.cluster_secret_file).read_bytes()
+            text = decode_file(data)
         except (OSError, UnicodeDecodeError) as error:
             raise StartError(
                 f"cannot read the cluster secret: {error}", code="directory_unreadable"
@@ -61,9 +63,22 @@ def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
                 f"{settings.cluster_secret_file} holds no cluster secret",
                 code="directory_unreadable",
             )
+        if data.startswith(BOM_UTF8) and text.splitlines()[0].strip():
+            # Earlier releases accept only the secret with its mark; see ``accepted_secrets``.
+            text = BYTE_ORDER_MARK + text
         lines += text.splitlines()
     secrets = dict.fromkeys(line.strip() for line in lines)
     return tuple(secret.encode() for secret in secrets if secret)
+
+
+def accepted_secrets(secrets: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """Return ``secrets``, followed by each of them with and without a UTF-8 byte order mark.
+
+    A node whose secret file has a mark signs with it, so that a rolling upgrade works. Its peers
+    may have the same secret from a source without one.
+    """
+    plain = [secret.removeprefix(BOM_UTF8).strip() or secret for secret in secrets]
+    return tuple(dict.fromkeys([*secrets, *plain, *(BOM_UTF8 + secret for secret in plain)]))
 
 
 def secret_warnings(settings: Settings) -> tuple[str, ...]:

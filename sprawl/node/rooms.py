@@ -31,7 +31,7 @@ from sprawl.metrics.registry import SystemSample, counter
 from sprawl.node.directory import Directory
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.object_store import object_store
-from sprawl.node.peers import cluster_certificates, cluster_secrets
+from sprawl.node.peers import accepted_secrets, cluster_certificates, cluster_secrets
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Settings
@@ -490,7 +490,7 @@ class _Joining:
                 seeds=self._seeds,
             ),
             sockets,
-            KeyRing(self._secrets),
+            KeyRing(accepted_secrets(self._secrets)),
             engine=self._engine,
             listener=self._listener,
             clock=view.clock,
@@ -541,7 +541,7 @@ class _Joining:
 
         before, self._secrets = self._secrets, secrets
         if self._cluster is not None:
-            self._cluster.use_ring(KeyRing(secrets))
+            self._cluster.use_ring(KeyRing(accepted_secrets(secrets)))
         _log.warning("cluster secrets read again: %d instead of %d", len(secrets), len(before))
 
     @property

@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.delivery.push.secret import read_secrets
 from sprawl.errors import SettingsError
-from sprawl.node.peers import cluster_secrets
+from sprawl.node.peers import accepted_secrets, cluster_secrets
 from sprawl.predictor.scaling import Scaling
 from sprawl.settings import TABLE, load, parse_flags
 
@@ -153,7 +153,15 @@ def test_a_settings_file_saved_on_windows(save):
 
 
 def test_a_cluster_secret_file_saved_on_windows(save):
-    assert cluster_secrets(read(f"-clusterSecretFile={save('old', 'new')}")) == (b"old", b"new")
+    secrets = cluster_secrets(read(f"-clusterSecretFile={save('old', 'new')}"))
+    assert [secret.decode("utf-8-sig") for secret in secrets] == ["old", "new"]
+    assert set(accepted_secrets(secrets)) == set(accepted_secrets((b"old", b"new")))
+
+
+def test_a_secret_file_with_a_utf8_mark_signs_as_in_earlier_releases(tmp_path):
+    (tmp_path / "secret").write_text("old\n", encoding="utf-8-sig")
+    secrets = cluster_secrets(read(f"-clusterSecretFile={tmp_path / 'secret'}"))
+    assert accepted_secrets(secrets) == (b"\xef\xbb\xbfold", b"old")
 
 
 def test_a_webhook_secret_file_saved_on_windows(save):
