@@ -32,7 +32,14 @@ from sprawl.cluster.links.hello import VERSION_PARTS, VERSION_SLOTS
 from sprawl.cluster.replication.replicator import Replicator, Want
 from sprawl.cluster.replication.snapshot_rpc import Copy, Lent, answer, fill
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
-from sprawl.errors import InvalidRequest, LinkBroken, LogDamaged, SprawlError, Unavailable
+from sprawl.errors import (
+    InvalidRequest,
+    LinkBroken,
+    LogDamaged,
+    NotAvailable,
+    SprawlError,
+    Unavailable,
+)
 from sprawl.limits import (
     COPY_ANSWER_S,
     COPY_MEND_S,
@@ -334,6 +341,24 @@ class Replication:
         await self._mend()
         await self._invite()
         self._begin_quorum()
+        await self._check_coordinator_replicates()
+
+    async def _check_coordinator_replicates(self) -> None:
+        """Stop delaying readiness if the coordinator will never make this node a replica.
+
+        A diskless node that accepted messages while it was alone runs without replication.
+        """
+        node_id, table = self._state.node_id, self._state.table
+        if self._held.is_replica or node_id in self.deferred_node_ids or table is None:
+            return
+        coordinator = table.leader_id(0)
+        if coordinator is None or coordinator == node_id or len(self._state.holders) > 1:
+            return
+        try:
+            await self._links.call(coordinator, Channel.ACKS, _CAN_HOLD, _ASK_TIMEOUT_S)
+        except SprawlError as error:
+            if error.code == NotAvailable.default_code:
+                self.deferred_node_ids.add(node_id)
 
     def learn(
         self,
