@@ -183,6 +183,7 @@ impl Log {
             let to = if goes { range.end } else { range.cut(low, held, &excess, is_newest) };
             let to = to.min(excess.end);
             self.counters.retired_records += self.pass_range(handle, range, to);
+            self.notify_if_trimmed(handle, low);
             if to < range.end {
                 if let Some(cold) = &mut self.parts[handle as usize].cold {
                     cold.held.begins(range.oldest_ns);

@@ -131,7 +131,21 @@ impl Log {
         let handles = self.topics.get(topic).parts.as_slice().to_vec();
         for handle in handles {
             self.seal_part(handle);
+            let low = self.part(handle).low;
             self.retire_part(handle, now_ns);
+            self.notify_if_trimmed(handle, low);
+        }
+    }
+
+    /// Notifies subscriptions if the log start offset has risen above `previous_low`. A removed record may have been
+    /// blocking later records of its key.
+    pub(super) fn notify_if_trimmed(&mut self, handle: u32, previous_low: u64) {
+        let part = &self.parts[handle as usize];
+        if previous_low < part.low && part.low < part.visible {
+            self.shown.push(handle);
+            if part.watchers > 0 && self.woken.last() != Some(&handle) {
+                self.woken.push(handle);
+            }
         }
     }
 

@@ -383,6 +383,7 @@ impl Log {
         self.parts[handle as usize].low = to;
         self.account(handle, span, live);
         self.note_low(handle);
+        self.notify_if_trimmed(handle, low);
         cooled + live
     }
 

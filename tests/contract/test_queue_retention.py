@@ -1,0 +1,28 @@
+"""A message that retention has removed does not block its key."""
+
+import pytest
+
+from tests.contract.test_queue_combinations import Queue, payloads
+from tests.contract.tier_calls import put, to_disk
+from tests.faults.node import NodeProcess
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("retention")
+    with NodeProcess(folder / "data", folder / "log", {}) as node:
+        node.start()
+        yield node
+
+
+@pytest.mark.parametrize("tier", ["memory", "disk"])
+def test_a_nacked_message_frees_its_key_when_retention_removes_it(broker, tier):
+    queue = Queue(broker, tier)
+    queue.publish("first")
+    queue.publish("second")
+    queue.respond("nack", queue.pull(), delay_s=600)
+    if tier == "disk":
+        to_disk(broker, tier)
+    assert queue.pull() == []
+    put(broker, tier, retention={"count": 1})
+    assert payloads(queue.pull(wait_s=20)) == ["second"]
