@@ -1,26 +1,22 @@
-"""Writes ``docs/reference`` from the tables that the node itself runs by; ``--check`` only says what is out of date.
-
-With it the figures in ``docs/guarantees.md``, from the newest results of the fault matrix.
-
-Settings come from ``sprawl.settings``, errors from ``sprawl.errors``, bounds with their reasons from the source of
-``sprawl.limits``, endpoints from ``sprawl.edge``.
-"""
+"""Generate ``docs/reference`` from the source. With ``--check``, only list outdated pages."""
 
 import ast
-import json
+import inspect
 import sys
-from collections.abc import Callable, Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
+import click
+
 from sprawl import errors, limits
+from sprawl.cli.ctl.app import root
 from sprawl.edge.endpoints import ENDPOINTS
+from sprawl.metrics.registry import COUNTERS, GAUGES, STAGES, SystemSample, families
 from sprawl.settings.table import IGNORED, TABLE
 
 ROOT = Path(__file__).resolve().parent.parent
 FOLDER = ROOT / "docs"
-RESULTS = ROOT / "perf" / "results"
-RUNS_BEGIN = "<!-- runs:begin (by `make docs` from perf/results) -->\n"
-RUNS_END = "<!-- runs:end -->"
 
 
 def table(heads: Iterable[str], rows: Iterable[Iterable[object]]) -> str:
@@ -70,8 +66,8 @@ def registry() -> str:
     )
     heads = ("Code", "HTTP status", "Title", "Retryable", "Outcome")
     return (
-        "# Errors\n\n`code` of every problem answer (RFC 9457). `outcome` `none`: certainly not stored; `unknown`: it"
-        f" may have been. No status: the code never leaves the process that raised it.\n\n{table(heads, rows)}\n"
+        "# Errors\n\nEvery error response (RFC 9457) has one of these codes. The outcome is `none` if nothing was\n"
+        f"stored, and `unknown` if it may have been. A code without a status is never sent over HTTP.\n\n{table(heads, rows)}\n"
     )
 
 
@@ -93,7 +89,7 @@ def bounds() -> str:
             at -= 1
         if reason:
             rows.append((code(name.lower()), f"{value:,}", " ".join(reason)))
-    return f"# Bounds\n\nEverything that could grow has a bound here.\n\n{table(('Name', 'Value', 'What it bounds'), rows)}\n"
+    return f"# Limits\n\nFixed limits and timeouts, from `sprawl/limits.py`.\n\n{table(('Name', 'Value', 'Meaning'), rows)}\n"
 
 
 def endpoints() -> str:
@@ -107,40 +103,61 @@ def endpoints() -> str:
         )
         for e in ENDPOINTS
     )
-    heads = ("Endpoint", "What it does", "Parameters", "Errors of its own", "Since")
+    heads = ("Endpoint", "Purpose", "Parameters", "Specific errors", "Since")
     return (
-        "# Endpoints\n\n`GET /openapi.json` of a node has the same table with its schemas."
+        "# Endpoints\n\n`GET /openapi.json` returns these endpoints with their schemas."
         f"\n\n{table(heads, rows)}\n"
     )
 
 
-def figure(value: int | dict[str, int]) -> str:
-    """A count, or several by name."""
-    if isinstance(value, dict):
-        return ", ".join(f"{count:,} {name}" for name, count in value.items())
-    return f"{value:,}"
+def commands(group: click.Group, parent: click.Context) -> Iterator[click.Context]:
+    """Yield a context for each visible command that can be run, depth first."""
+    for name, command in sorted(group.commands.items()):
+        if command.hidden:
+            continue
+        context = click.Context(command, info_name=name, parent=parent)
+        if not isinstance(command, click.Group) or command.invoke_without_command:
+            yield context
+        if isinstance(command, click.Group):
+            yield from commands(command, context)
 
 
-def guarantees() -> str:
-    """The page as it is, with the newest run of each row of the fault matrix."""
-    runs = [json.loads(path.read_bytes()) for path in RESULTS.glob("*-fault-*.json")]
-    newest = {run["row"]: run for run in sorted(runs, key=lambda run: run["date"])}
-    rows = (
-        (
-            run["row"].removeprefix("fault-"),
-            run["title"],
-            "; ".join(
-                f"{name.replace('_', ' ')}: {figure(n)}" for name, n in run["figures"].items()
-            ),
-            run["date"],
-            code(run["command"]),
-        )
-        for _, run in sorted(newest.items())
+def options(context: click.Context) -> list[tuple[str, str]]:
+    records = (parameter.get_help_record(context) for parameter in context.command.params)
+    return [(code(record[0]), record[1]) for record in records if record]
+
+
+def cli() -> str:
+    contexts = list(commands(root, click.Context(root, info_name="sprawlctl")))
+    counts = Counter(option for context in contexts for option in options(context))
+    common = [option for option, count in counts.items() if count > len(contexts) / 2]
+    heads = ("Option", "Meaning")
+    parts = ["# sprawlctl", "Most commands accept these options:", table(heads, common)]
+    for context in contexts:
+        usage = " ".join([context.command_path, *context.command.collect_usage_pieces(context)])
+        parts.append(f"## `{usage.replace(' [OPTIONS]', '')}`")
+        parts.append(inspect.cleandoc(context.command.help or "").replace("\b\n", ""))
+        if own := [option for option in options(context) if option not in common]:
+            parts.append(table(heads, own))
+    return "\n\n".join(parts) + "\n"
+
+
+def metrics() -> str:
+    stats = {
+        "counters": dict.fromkeys(COUNTERS, 0),
+        "gauges": dict.fromkeys(GAUGES, 0),
+        "histograms": dict.fromkeys(STAGES, ()),
+    }
+    sample = SystemSample(**dict.fromkeys(SystemSample.__struct_fields__, 0))
+    suffixes = {"counter": "_total", "info": "_info"}
+    rows = sorted(
+        (code(metric.name + suffixes.get(metric.kind, "")), metric.kind, metric.help)
+        for metric in (family.metric for family in families(stats, sample, {}, 0))
     )
-    before, _, rest = (FOLDER / "guarantees.md").read_text(encoding="utf-8").partition(RUNS_BEGIN)
-    _, _, after = rest.partition(RUNS_END)
-    runs_table = table(("Row", "What", "Counted", "Date", "Again by"), rows)
-    return f"{before}{RUNS_BEGIN}{runs_table}\n{RUNS_END}{after}"
+    return (
+        "# Metrics\n\n`GET /metrics` on the health port returns these metrics for one node."
+        f"\n\n{table(('Name', 'Type', 'Meaning'), rows)}\n"
+    )
 
 
 PAGES: dict[str, Callable[[], str]] = {
@@ -148,7 +165,8 @@ PAGES: dict[str, Callable[[], str]] = {
     "reference/errors.md": registry,
     "reference/limits.md": bounds,
     "reference/endpoints.md": endpoints,
-    "guarantees.md": guarantees,
+    "reference/cli.md": cli,
+    "reference/metrics.md": metrics,
 }
 
 stale = []

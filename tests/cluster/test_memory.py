@@ -128,7 +128,7 @@ def test_the_last_one_that_is_left_founds_a_cluster_with_its_messages(
     until(lambda: ask(three[0], "/store")["memory"]["messages"] == 1)
     for node in three:
         node.kill()
-    # As docs/operations.md says it where the others are lost for good.
+    # As docs/clustering.md says it where the others are lost for good.
     shutil.rmtree(three[0].directory / "raft")
     three[0].start()
     assert payloads(three[0], "t") == ["before"]

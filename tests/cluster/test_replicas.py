@@ -294,7 +294,7 @@ def test_who_is_needed_for_a_majority_is_not_removed(three: list[NodeProcess]) -
 
 @pytest.mark.long
 def test_the_last_of_three_founds_a_cluster_of_its_own(three: list[NodeProcess]) -> None:
-    """Two are lost for good: docs/operations.md says what to do."""
+    """Two are lost for good: docs/clustering.md says what to do."""
     publisher = Publisher()
     for node in three * 5:
         publisher.publish(node)

@@ -1,4 +1,4 @@
-"""The README on a real node: commands, the client snippet, the table of settings, links.
+"""Run the shell commands of the README and the concepts page, and the client snippet.
 
 ``COMMANDS`` holds each line of its shell blocks with a check, or with the reason why it is proven
 elsewhere. A line that is not there fails. Ports are substituted as ``typed`` says.
@@ -14,7 +14,6 @@ from pathlib import Path
 import httpx
 import pytest
 
-from sprawl.settings.table import TABLE
 from tests.contract.typed import ROOT, Place, Running, blocks_of, commands_of, with_needs
 
 pytestmark = pytest.mark.timeout(600)
@@ -56,40 +55,6 @@ def _defaults(place: Place) -> dict[str, str]:
 def _publish(place: Place, payload: str) -> None:
     url = f"{place.url(8080)}/v1/topics/my-topic/messages"
     assert httpx.post(url, content=payload, timeout=60).is_success
-
-
-def subscribes(place: Place, command: str) -> None:
-    made = json.loads(place.run(command).stdout)
-    assert (made["name"], made["config"]["topics"]) == ("my-work", ["my-topic"])
-
-
-def _subscribe(place: Place) -> str:
-    url = f"{place.url(8080)}/v1/subscriptions/my-work"
-    config = {"topics": ["my-topic"], "from": "earliest"}
-    assert httpx.put(url, json=config, timeout=60).is_success
-    return url
-
-
-def takes_a_message(place: Place, command: str) -> None:
-    _subscribe(place)
-    _publish(place, "work")
-    (message,) = json.loads(place.run(command).stdout)["messages"]
-    assert message["ack_id"] and message["payload"]
-
-
-def says_that_it_is_done(place: Place, command: str) -> None:
-    url = _subscribe(place)
-    _publish(place, "work")
-    (message,) = httpx.post(f"{url}:pull", json={"max": 1}, timeout=60).json()["messages"]
-    done = place.run(command.replace("ACK_ID", message["ack_id"]))
-    assert json.loads(done.stdout) == {"results": ["ok"]}
-
-
-def publishes_by_curl(place: Place, command: str) -> None:
-    receipt = json.loads(place.run(command).stdout)
-    assert receipt["durability"]["reached"] == "disk"
-    message = httpx.get(f"{place.url(8080)}/messages/{receipt['id']}", timeout=60).json()
-    assert (message["topic"], message["payload"]) == ("my-topic", "Hello, World!")
 
 
 def reads_from_the_first_message(place: Place, command: str) -> None:
@@ -147,23 +112,11 @@ BY_IMAGE = "scripts/image.sh builds and runs the image"
 
 COMMANDS: dict[str, Check | str] = {
     "make run": BY_MAKE_RUN,
-    "curl -d 'Hello, World!' http://localhost:8080/v1/topics/my-topic/messages": publishes_by_curl,
     FROM_FIRST: reads_from_the_first_message,
     "curl -N -H 'Accept: text/event-stream' http://localhost:8080/v1/topics/my-topic/messages": (
         streams_events
     ),
     ".venv/bin/sprawlctl subscribe -t my-topic --follow": follows_a_topic,
-    (
-        """curl -X PUT --json '{"topics":["my-topic"],"from":"earliest"}' """
-        "http://localhost:8080/v1/subscriptions/my-work"
-    ): subscribes,
-    (
-        """curl --json '{"max":1,"wait_s":5}' http://localhost:8080/v1/subscriptions/my-work:pull"""
-    ): takes_a_message,
-    (
-        """curl --json '{"ack_ids":["ACK_ID"]}' """
-        "http://localhost:8080/v1/subscriptions/my-work:ack"
-    ): says_that_it_is_done,
     SECOND: BY_PAIR,
     TO_SECOND: BY_PAIR,
     MEMBERS: BY_PAIR,
@@ -182,7 +135,7 @@ RUN = [command for command, check in COMMANDS.items() if not isinstance(check, s
 
 
 def test_every_command_of_the_readme_is_in_the_table() -> None:
-    assert sorted(commands_of(README)) == sorted(COMMANDS)
+    assert sorted(commands_of(README + (ROOT / "docs/concepts.md").read_text())) == sorted(COMMANDS)
 
 
 @pytest.fixture(scope="module")
@@ -335,19 +288,3 @@ def test_make_run_becomes_a_node_whose_closing_commands_work(place: Place) -> No
     ended = terminal.shown()
     assert "node stopped" in ended
     assert "***" not in ended
-
-
-def test_table_of_settings_has_their_names_and_defaults() -> None:
-    rows = re.findall(r"^\| (`.*?`) \| (\d+) \|", README, re.MULTILINE)
-    assert len(rows) == 4
-    by_name = {f"-{row.flag}": row for row in TABLE.values()}
-    by_name |= {variable: row for row in TABLE.values() for variable in row.variables}
-    for names, default in rows:
-        for name in re.findall(r"`(.+?)`", names):
-            assert str(by_name[name].default) == default, name
-
-
-def test_links_lead_to_files() -> None:
-    links = re.findall(r"\]\((?!https?:)([^)#]+)", README)
-    assert links
-    assert [link for link in links if not (ROOT / link).exists()] == []

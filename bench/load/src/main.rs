@@ -4,7 +4,7 @@
 //! answers; delivery loads (`pubsub.rs`) number every message, stamp it with the time it was *due* and check order,
 //! content and count at each reader; work-queue loads
 //! (`queue.rs`) take and acknowledge; holding loads (`hold.rs`) open connections and keep them while somebody else
-//! looks at memory. Each prints one JSON line. How to measure with it: docs/design/bench.md.
+//! looks at memory. Each prints one JSON line. How to measure with it: docs/performance.md.
 
 mod args;
 mod clock;
