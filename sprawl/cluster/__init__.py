@@ -1,7 +1,6 @@
-"""Nodes that are one: who is there, what all agree on, and the links between them.
+"""Clustering: membership, gossip, Raft, peer links, replication and request forwarding.
 
-In: what other nodes send to the cluster port, and what the broker has for them. Out: the same from
-this node, and snapshots of the cluster. Invariants: membership is a hint, only consensus decides;
-nothing evaluable is on any socket; a peer is known before it is listened to. Layer: below delivery
-and broker, above the log.
+Gossip is only a hint; Raft makes every decision. Peers authenticate before their messages are
+processed, and no message format can execute code. This package sits above the log and below
+delivery and the broker.
 """

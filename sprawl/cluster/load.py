@@ -1,7 +1,6 @@
-"""How a node is now, as it answers another one that asks.
+"""The load report that a node returns when a peer polls it.
 
-In: figures of a node. Out: ``Load``, and its bytes on a link. Invariant: later versions add members
-at the end, so each version reads what any other says.
+It is a msgpack array. Add new fields at the end, so that all versions can read each other.
 """
 
 from typing import Annotated, Final
@@ -12,28 +11,25 @@ from msgspec import Meta, Struct
 from sprawl.errors import LinkBroken
 from sprawl.limits import BALANCE_MESSAGE_BYTES, SLOTS_COUNT
 
-QUESTION: Final = b"load"
-"""Asks for it on the channel ``table``."""
+LOAD_REQUEST: Final = b"load"
+"""The body of a load request on the ``TABLE`` channel."""
 
 
 DELIVERY_WORK: Final = 0.5
-"""A delivery costs less than a publish, whose message is also stored and sent to the replicas."""
+"""The cost of a delivery relative to a publish, which also stores and replicates the message."""
 
 
 def work(messages: float, size: float) -> float:
-    """One figure for messages and their bytes, to compare by: in messages, or messages a second."""
+    """Combine a message count and a byte count (or their rates) into a cost in messages."""
     return messages + size / BALANCE_MESSAGE_BYTES
 
 
 Figure = Annotated[float, Meta(ge=-1e15, le=1e15)]
-"""A number that others count with: no infinity, and nothing that is none."""
+"""A float from a peer that is safe to compute with: bounded, and never NaN."""
 
 
 class SlotLoad(Struct, frozen=True, array_like=True):
-    """``work`` that is appended to one slot in a second; ``peak`` is the most of the next minutes.
-
-    0 where nothing is forecast.
-    """
+    """One slot's append ``work`` per second, and its forecast ``peak`` (0 without a forecast)."""
 
     slot: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
     work: Figure
@@ -41,14 +37,19 @@ class SlotLoad(Struct, frozen=True, array_like=True):
 
 
 class Load(Struct, frozen=True, array_like=True):
-    """Counts are since the start; memory is the process's, processor and disk are the machine's.
+    """A node's resource use, traffic and health.
 
-    ``clock_ahead_s`` is how far the node's time is ahead of that of whoever asked, ``round_trip_s`` how long
-    the answer took: both are found by who asked. ``is_in_sync``: it has all that is committed of what it holds, and goes on answering.
-    ``is_stuck``: its disk takes nothing, its log is about to be another one, or its clock is wrong, so it shall not lead.
-    ``lacks_store``: it gives its slots away, since others can use the object store and it cannot.
-    ``appended_per_s`` and ``appended_bytes_per_s`` are of all slots that the node leads. ``slots`` are the busiest of them: only earlier
-    versions send these, who asks takes them from ``Rates``.
+    Counters are totals since startup. Memory is per process; CPU and disk are per machine.
+
+    Attributes:
+        clock_ahead_s: How far the node's time is ahead of the requester's. The requester sets this
+            and ``round_trip_s``.
+        appended_per_s: Total for the slots that the node leads, as is ``appended_bytes_per_s``.
+        slots: The busiest of those slots. The requester fills this in from gossiped ``Rates``.
+        is_in_sync: The node has all committed data of its slots and keeps serving.
+        is_stuck: The node must not lead: its disk hangs, its log is about to be replaced, or its
+            clock is wrong.
+        lacks_store: The node gives up its slots because only its peers can use the object store.
     """
 
     uptime_s: Figure
@@ -74,14 +75,14 @@ class Load(Struct, frozen=True, array_like=True):
 _decoder: Final = msgspec.msgpack.Decoder(Load)
 
 
-def encode(load: Load) -> bytes:
-    """The bytes on the link."""
+def encode_load(load: Load) -> bytes:
+    """Encode a load report as msgpack."""
     return msgspec.msgpack.encode(load)
 
 
-def load_of(data: bytes) -> Load:
-    """Raises LinkBroken for what is none."""
+def decode_load(data: bytes) -> Load:
+    """Decode a load report. Raises LinkBroken if it is malformed."""
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken("a node told something else than its load") from error
+        raise LinkBroken("invalid load report from a peer") from error

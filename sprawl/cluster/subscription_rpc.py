@@ -1,7 +1,6 @@
-"""The leaders of slots, as the heads and parts of subscriptions reach each other.
+"""Carry requests between a subscription's owner and its shards at the slot leaders.
 
-In: the agreed slot table, links. Out: who leads what, and answers. Invariant: nothing is read here; what is asked is drawn in
-docs/design/subscription-parts.md.
+Bodies are opaque here; ``sprawl.delivery`` defines them.
 """
 
 import asyncio
@@ -14,7 +13,7 @@ from sprawl.model import ALL_SLOTS, Slots, slots_of
 
 
 class SubscriptionRpc:
-    """Made with the links; ``learn`` is told each table."""
+    """Tracks which node leads each slot, and sends subscription requests to those nodes."""
 
     def __init__(
         self,
@@ -28,29 +27,29 @@ class SubscriptionRpc:
         self._led: Mapping[str | None, Slots] = {None: ALL_SLOTS}
 
     def learn(self, table: SlotTable) -> bool:
-        """Goes by a table from now on; whether any slot has another leader by it."""
+        """Apply a new slot table. Return True if any slot's leader changed."""
         before, self._led = self._led, led_by(table)
         return self._led != before
 
     def led(self) -> Mapping[str | None, Slots]:
-        """The slots of each leader; None: those without one."""
+        """Map each leader to its slots. The key None has the leaderless slots."""
         return self._led
 
     def serve(self, answer: Callable[[bytes], Awaitable[bytes]]) -> None:
-        """Has others answered by this."""
+        """Register the handler for subscription requests from peers."""
         self._links.on_request(Channel.FORWARD, lambda _, body: answer(body))
 
     def call(self, node_id: str, body: bytes, timeout_s: float) -> Awaitable[bytes]:
-        """What another node answers; raises as ``Links.call``."""
+        """Send a request to a peer and return its response. Fails as ``Links.call`` does."""
         return self._links.call(node_id, Channel.FORWARD, body, timeout_s)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Does something beside the caller."""
+        """Run ``work`` as a background task."""
         return self._spawn("delivery.parts", work)
 
 
 def led_by(table: SlotTable) -> dict[str | None, Slots]:
-    """The slots of each leader of a table; None: those without one."""
+    """Map each leader in ``table`` to its slots. The key None has the leaderless slots."""
     led: dict[str | None, Slots] = {}
     for (leader, *_), slots in table.groups():
         node_id = None if leader is None else table.members[leader]

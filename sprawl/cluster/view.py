@@ -1,7 +1,7 @@
-"""The cluster as the answers of a node show it: one immutable value, swapped by reference.
+"""An immutable snapshot of the cluster, for API responses.
 
-In: what was agreed on, and what gossip hears. Out: ``ClusterView``. Invariant: it is there from the
-start; until the node has a cluster it shows the node alone, without a leader unless it is one.
+It combines Raft state with gossip liveness. Until the node has a cluster, the view lists only the
+node itself, with no leader unless it runs standalone.
 """
 
 from collections import Counter
@@ -19,7 +19,7 @@ Liveness = Literal["alive", "suspect", "dead", "left"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberView:
-    """One member; ``state`` is agreed on, ``liveness`` what gossip believes."""
+    """One cluster member. ``state`` comes from Raft and ``liveness`` from gossip."""
 
     node_id: str
     host: str
@@ -32,7 +32,10 @@ class MemberView:
 
 
 class SlotView(NamedTuple):
-    """Who holds a slot, by name, its leader among them; ``in_sync`` are those that live."""
+    """A slot's leader and replicas by node id.
+
+    ``replicas`` includes the leader, and ``in_sync`` excludes dead nodes.
+    """
 
     leader: str | None
     epoch: int
@@ -42,9 +45,9 @@ class SlotView(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterView:
-    """All members in the order of their ids; ``leader_id`` leads the agreement, None: nobody does.
+    """The members sorted by id, the Raft leader (None if there is none) and the slot table.
 
-    ``table`` says who leads which slot; None while that is this node alone, or not known yet.
+    ``table`` is None while the node is standalone or has not received a table.
     """
 
     members: tuple[MemberView, ...]
@@ -57,27 +60,27 @@ class ClusterView:
 
     @property
     def node_ids(self) -> list[str]:
-        """The ids of the members."""
         return [member.node_id for member in self.members]
 
     @property
     def table_epoch(self) -> int:
-        """Number of the slot table."""
+        """The version of the slot table."""
         return 1 if self.table is None else self.table.table_epoch
 
     def slots(self, numbers: Collection[int] = range(SLOTS_COUNT)) -> list[SlotView]:
-        """All slots, or those that are asked for, in this order."""
+        """Return a view of each slot in ``numbers``, in that order."""
         if self.table is None:
             alone = tuple(self.node_ids) if self.leader_id else ()
             return [SlotView(self.leader_id, self.table_epoch, alone, alone)] * len(numbers)
-        names, asked = self.table.members, frozenset(numbers)
-        # What was agreed on names a node until another one takes its place.
+        names, requested = self.table.members, frozenset(numbers)
+        # The table lists a dead replica until it is replaced.
         gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}
         held: dict[int, SlotView] = {}
-        # Equal slots at once: publishes wait meanwhile, and every client asks for all of them.
-        for (leader, epoch, places, in_sync), equal in self.table.groups():
-            if some := asked.intersection(equal):
-                replicas = tuple(names[at] for at in places)
+        # Handle identical slots together: this blocks the event loop, and every client requests all
+        # slots.
+        for (leader, epoch, indexes, in_sync), equal in self.table.groups():
+            if some := requested.intersection(equal):
+                replicas = tuple(names[at] for at in indexes)
                 synced = (name for bit, name in enumerate(replicas) if in_sync >> bit & 1)
                 living = tuple(name for name in synced if name not in gone)
                 slot = SlotView(None if leader is None else names[leader], epoch, replicas, living)
@@ -85,19 +88,19 @@ class ClusterView:
         return [held[number] for number in numbers]
 
     def slot_counts(self) -> tuple[Counter[str | None], Counter[str]]:
-        """How many slots each node leads (None: nobody does), and of how many it is a replica."""
+        """Count the slots that each node leads (key None: leaderless) and that each replicates."""
         leads, held = Counter[str | None](), Counter[str]()
         if self.table is None:
             leads[self.leader_id] = SLOTS_COUNT
             held.update(dict.fromkeys(self.node_ids if self.leader_id else (), SLOTS_COUNT))
             return leads, held
         names = self.table.members
-        for (leader, _, places, _), equal in self.table.groups():
+        for (leader, _, indexes, _), equal in self.table.groups():
             leads[None if leader is None else names[leader]] += len(equal)
-            for at in places:
+            for at in indexes:
                 held[names[at]] += len(equal)
         return leads, held
 
     def count(self, liveness: Liveness) -> int:
-        """How many members gossip believes to be so."""
+        """Return the number of members in the given gossip state."""
         return sum(member.liveness == liveness for member in self.members)

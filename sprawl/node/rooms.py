@@ -25,7 +25,6 @@ from sprawl.cluster.alone import has_joined, is_alone
 from sprawl.cluster.balance import Meter, Plan
 from sprawl.cluster.load import Load
 from sprawl.cluster.rates import Rates
-from sprawl.edge.peers import Peers
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.metrics.registry import SystemSample, counter
 from sprawl.node.directory import Directory
@@ -100,7 +99,7 @@ class Durable(Protocol):
         """Commits what is there and gives the files back; False when something was left."""
 
 
-class Clustering(Peers, Protocol):
+class Clustering(Protocol):
     """This node's part in its cluster, as far as the root and its answers need it."""
 
     @property
@@ -470,7 +469,7 @@ class _Joining:
 
     def new(self, sockets: Sequence[socket.socket]) -> Clustering:
         """The cluster, not started."""
-        from sprawl.cluster.membership import Cluster, Place
+        from sprawl.cluster.membership import Cluster, LocalNode
         from sprawl.security import KeyRing
 
         assert self._listener is not None, "the edge is there before the cluster"
@@ -478,7 +477,7 @@ class _Joining:
             self._tasks.start("predictor.slots", self._forecasts.run())
         settings, view = self._settings, self._view
         self._cluster = Cluster(
-            Place(
+            LocalNode(
                 directory=self._directory.path,
                 node_id=view.node_id,
                 boot_count=view.boot_counter,
@@ -486,7 +485,7 @@ class _Joining:
                 host=view.address,
                 port=view.bind_port,
                 http_port=view.http_port,
-                starts=self._directory,
+                boots=self._directory,
                 seeds=self._seeds,
             ),
             sockets,
@@ -495,14 +494,14 @@ class _Joining:
             listener=self._listener,
             clock=view.clock,
             spawn=self._tasks.start,
-            records=self._records,
-            listed=partial(listed_topics, self._engine),
+            describe_data=self._records,
+            list_topics=partial(listed_topics, self._engine),
             load=self._load,
-            show=view.show_cluster,
-            failed=self._tasks.fail,
+            on_view=view.show_cluster,
+            on_fatal=self._tasks.fail,
             log=self._held,
-            begin_log=self._begin_log,
-            start_again=self._tasks.start_again,
+            restart_with_log=self._begin_log,
+            restart=self._tasks.start_again,
             cloud=self._cloud,
             now_ns=view.now_ns,
             certificates=self._certificates,
@@ -549,9 +548,9 @@ class _Joining:
         """What the cloud tier needs of other nodes; None where there are none."""
         if self._cluster is None:
             if not self.is_alone:
-                raise Unavailable("this node is in no cluster yet", retry_after_s=1)
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
             return None
-        return self._cluster.moves
+        return self._cluster.tiering
 
     @property
     def missing_quorum(self) -> str | None:
@@ -561,13 +560,13 @@ class _Joining:
     @property
     def obstacle(self) -> str:
         """Why this node has no cluster yet."""
-        return "" if self._cluster is None else self._cluster.obstacle
+        return "" if self._cluster is None else self._cluster.not_ready_reason
 
     async def topics(self) -> tuple[int, Sequence[str]]:
         """Those of the cluster; of this node while it has none."""
         if self._cluster is None:
             return listed_topics(self._engine)
-        return await self._cluster.topics()
+        return await self._cluster.admin.topics()
 
     async def loads(self) -> Mapping[str, Load]:
         """What each member has to do."""
@@ -575,7 +574,7 @@ class _Joining:
             return {
                 self._view.node_id: structs.replace(self._load(), slots=self._meter.rates.slots)
             }
-        return await self._cluster.loads()
+        return await self._cluster.admin.loads()
 
     def _load(self) -> Load:
         stats, sample, rates = self._engine.stats(), self._view.system(), self._meter.rates
@@ -598,36 +597,36 @@ class _Joining:
     async def let_go(self) -> None:
         """Has memory of all other nodes let go of what it has now."""
         if self._cluster is not None:
-            await self._cluster.let_go()
+            await self._cluster.admin.evict_peers()
 
     async def finish_upgrade(self) -> bool:
         """Has more than three holders keep three copies from now on."""
-        return self._cluster is not None and await self._cluster.finish_upgrade()
+        return self._cluster is not None and await self._cluster.admin.finish_upgrade()
 
     def rebalance(self, *, is_dry: bool) -> Plan:
         """As the home: which slots would get another leader, or do."""
         if self._cluster is None:
             if not self.is_alone:
-                raise Unavailable("this node is in no cluster yet", retry_after_s=1)
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
             return Plan("this node is alone")
-        return self._cluster.rebalance(is_dry=is_dry)
+        return self._cluster.admin.rebalance(is_dry=is_dry)
 
     async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
         """Takes a member out for good."""
-        await self._joined(node_id).remove(node_id, is_forced=is_forced)
+        await self._joined(node_id).admin.remove(node_id, is_forced=is_forced)
 
     async def drain(self, node_id: str) -> None:
         """Has others lead what a member leads."""
-        await self._joined(node_id).drain(node_id)
+        await self._joined(node_id).admin.drain(node_id)
 
     def _joined(self, node_id: str) -> "Cluster":
         """The cluster, where a member may be another node."""
         if self._cluster is None:
             if not self.is_alone:
-                raise Unavailable("this node is in no cluster yet", retry_after_s=1)
+                raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
             if node_id == self._view.node_id:
                 raise Conflict(f"{node_id} is the only member", code="last_replica")
-            raise NotFound(f"{node_id} is no member", code="member_not_found")
+            raise NotFound(f"{node_id} is not a member", code="member_not_found")
         return self._cluster
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from sprawl.cli.node import main
-from sprawl.cluster.membership.cluster import Cluster
+from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.node import directory
 
 STEPS: Final[dict[str, tuple[object, str]]] = {
@@ -15,7 +15,7 @@ STEPS: Final[dict[str, tuple[object, str]]] = {
     "half set aside": (Path, "rename"),
     "set aside": (directory, "_set_aside"),
     "signed anew": (directory.Directory, "sign_start"),
-    "introduced": (Cluster, "_begin_anew"),
+    "introduced": (RaftGroup, "save_join_response"),
     "taken in": (directory.Directory, "note_taken_in"),
 }
 

@@ -152,7 +152,7 @@ def test_a_copy_beside_the_living_node_says_so_and_ends(nodes: Nodes, tmp_path: 
     )
     nodes.all.append(copy)
     copy.start("/health")
-    line = f"another node with the id one lives, at 127.0.0.1:{first.bind_port}"
+    line = f"another node with the id one is running at 127.0.0.1:{first.bind_port}"
     until(lambda: line in why_not_ready(copy))
     published = 0
     while copy.is_running():
@@ -175,7 +175,11 @@ def test_a_node_whose_gossip_is_lost_lives_as_long_as_it_has_links(nodes: Nodes)
     trio = first, second, third
     until(lambda: [[m[2:] for m in sight] for sight in sights(*trio)] == [[(4_096, True)] * 3] * 3)
     for node in (first, third):
-        until(lambda node=node: is_logged(node, "Node two answers no gossip, but has a link"))
+        until(
+            lambda node=node: is_logged(
+                node, "Node two is connected but does not respond to gossip"
+            )
+        )
     until(lambda: sights(first, third) == ALL_WELL[:2])
     assert publish(second, "t", "0").status_code == 201
     assert not is_logged(first, "others lead its slots")

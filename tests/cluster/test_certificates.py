@@ -17,7 +17,7 @@ def is_refused(node: NodeProcess, why: str) -> bool:
 def have_renewed(nodes: list[NodeProcess], count: int) -> bool:
     """Whether each has taken up other files so many times."""
     logs = [node.log.read_text() for node in nodes]
-    return all(log.count("cluster certificates read again") >= count for log in logs)
+    return all(log.count("cluster certificates reloaded") >= count for log in logs)
 
 
 def test_only_who_has_a_certificate_of_the_cluster_gets_in(nodes: Nodes, tmp_path: Path) -> None:

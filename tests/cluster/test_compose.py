@@ -150,7 +150,7 @@ def test_a_second_cluster_that_the_seed_founded_unseen_ends_once_it_is_found(
         assert publish(first, "t", "apart").status_code == 201
     signal_others(signal.SIGCONT)
     assert first.wait(60) == 1
-    assert "has founded a second one" in first.log.read_text()
+    assert "has bootstrapped a second cluster" in first.log.read_text()
 
     # It does not go on with that, though nobody calls.
     signal_others(signal.SIGSTOP)

@@ -46,7 +46,7 @@ def test_who_stops_tries_again_until_others_lead(nodes: Nodes) -> None:
     store(made["one"], "t", "before")
     assert leaders(made["two"]) == {"one"}
     assert made["one"].stop() == 0
-    assert "stops while it leads" not in made["one"].log.read_text()
+    assert "before leadership transfer completed" not in made["one"].log.read_text()
     until(lambda: leaders(made["two"]) <= {"two", "three"})
     assert "Node one is gone" not in made["two"].log.read_text() + made["three"].log.read_text()
     assert payloads(made["two"], "t") == ["before"]

@@ -215,7 +215,7 @@ def test_who_was_away_when_a_member_came_does_not_call_it_removed(nodes: Nodes) 
     for node in (third, fourth):
         node.start("/health")
     # It says so when nobody has taken it in again, and nobody has said that it is none.
-    until(lambda: "Nobody leads the cluster: waiting for" in fourth.log.read_text())
+    until(lambda: "The cluster has no leader: waiting for" in fourth.log.read_text())
     first.start("/health")
     second.start()
     until(fourth.is_ready)

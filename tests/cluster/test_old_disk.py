@@ -159,8 +159,8 @@ def test_it_waits_and_does_not_vote_while_only_who_is_away_has_everything(
     for _ in range(3):
         three.kill()
         three.spawn()
-        until(lambda: "nobody leads the cluster; missing: node one" in why_not_ready(three))
-        assert "is an old copy: start 2 of this node was with another one" in why_not_ready(three)
+        until(lambda: "the cluster has no leader; missing: node one" in why_not_ready(three))
+        assert "is an old copy: start 2 of this node used another directory" in why_not_ready(three)
     assert two.log.read_text().count("Became leader") == terms
     assert not list(three.directory.glob("old.*"))
     if comes == "the right disk":
@@ -197,7 +197,7 @@ def test_a_copy_that_waits_ends_when_the_node_is_back_with_its_right_disk(
     until(lambda: "is an old copy" in why_not_ready(copy))
     three.start()
     assert copy.wait(60) == 1
-    assert "another node with the id three lives" in copy.log.read_text()
+    assert "another node with the id three is running" in copy.log.read_text()
     assert not list(copy.directory.glob("old.*"))
     assert Publisher().publish(three)
 
@@ -254,7 +254,7 @@ def test_a_disk_from_before_its_node_was_removed_is_an_old_one(nodes: Nodes) -> 
     put_back(three, before)
     three.spawn()
     until_taken_in(made, three)
-    assert "is an old copy: start 1 of this node was with another one" in three.log.read_text()
+    assert "is an old copy: start 1 of this node used another directory" in three.log.read_text()
     one.kill()
     published.publish(two)
     assert payloads(three, "t") == published.sent

@@ -174,7 +174,7 @@ def test_one_is_killed_and_the_other_one_says_what_can_be_done(pair: Pair, lost:
     assert "1 of 2 voters of the cluster can be reached" in why
     assert f"node {killed.name} at {killed.address}:{killed.bind_port}" in why
     assert (
-        f"Start it again or, when it is lost for good, say on this host: sprawlctl cluster remove {killed.name} --force"
+        f"Restart it or, if it is permanently lost, run on this host: sprawlctl cluster remove {killed.name} --force"
         in why
     )
     assert payloads(left, "t") == ["0", "1", "2"]
@@ -335,7 +335,7 @@ def test_who_lost_its_log_does_not_go_on_alone(pair: Pair) -> None:
     # It has to have read what was agreed on before that.
     refused = until(lambda: (answer := remove(node, "two")).status_code != 503 and answer)
     assert refused.status_code == 409
-    assert "only two has everything: start that" in refused.json()["detail"]
+    assert "only two has all data: start that node" in refused.json()["detail"]
     sound.start("/health")
     until_both_hold(pair)
     # Who leads has just started, too.

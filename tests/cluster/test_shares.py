@@ -215,7 +215,7 @@ def test_a_leader_moves_what_it_has_shed_and_the_last_node_with_a_message_is_not
     _until_held_by(holders[:2])
     refused = post("/v1/cluster/members/n1:remove")
     assert (refused.status_code, refused.json()["code"]) == (409, "last_replica")
-    assert "no other holder that answers has all messages" in refused.json()["detail"]
+    assert "no other reachable storage node has all messages" in refused.json()["detail"]
     assert post("/v1/cluster/members/n1:remove?force=true").status_code == 409
     _check(home, kept)
     nodes.close()

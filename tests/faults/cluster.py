@@ -52,8 +52,8 @@ REFUSES_S: Final = 2
 RESUMES_S: Final = 5
 ASIDE: Final = "aside"
 _AGES: Final = ("SPRAWL_STORAGE_MEMORY_TO_DISK_AGE", "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE")
-_DEATHS: Final = ("gives no sign of life", "answers no gossip")
-_RETURN: Final = "answers gossip again"
+_DEATHS: Final = ("was declared dead", "is connected but does not respond to gossip")
+_RETURN: Final = "responds to gossip again"
 
 
 class Cluster:

@@ -162,7 +162,7 @@ _PROGRAMS: Final = {
     "lonely": [
         "-c",
         (
-            "from sprawl.cluster.membership import cluster; cluster._LONELY_S = 1; "
+            "from sprawl.cluster.membership import discovery; discovery._NO_PEERS_WARNING_S = 1; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -13,7 +13,7 @@ from sprawl.cli.node import main
 from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_SHEDDING
 from sprawl.cluster.links.hello import Hello
 from sprawl.cluster.load import Load
-from sprawl.cluster.membership import cluster
+from sprawl.cluster.membership import admin, local_node
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.stands import decode_stands, is_stands
 
@@ -39,14 +39,14 @@ def following() -> int:
     encode = Hello.encode
     Hello.__init__.__defaults__ = (False, (1, 4), 9)
     Hello.encode = lambda self: encode(self) + b"more"  # type: ignore[method-assign]
-    cluster.encode_load = _encode_more  # type: ignore[attr-defined]
+    admin.encode_load = _encode_more  # type: ignore[attr-defined]
     return main()
 
 
 def _set_feature_level(level: int) -> None:
-    said = cluster.FEATURE_SHEDDING  # type: ignore[attr-defined]
+    said = local_node.FEATURE_SHEDDING  # type: ignore[attr-defined]
     assert said == FEATURE_SHEDDING, "it is what a node says of itself"
-    cluster.FEATURE_SHEDDING = level  # type: ignore[attr-defined]
+    admin.FEATURE_SHEDDING = local_node.FEATURE_SHEDDING = level  # type: ignore[attr-defined]
 
 
 def _encode_more(load: Load) -> bytes:

@@ -183,8 +183,8 @@ def _others() -> dict[str, Mapping[str, bytes]]:
         9.5, 12.5, 80_000_000, 40.0, 3, 10, 20, 1, 1_700_000_000_000_000_000,
         slots=(load.SlotLoad(7, 1.5, 3.0),), is_in_sync=True, is_stuck=True,
     )  # fmt: skip
-    question = join_protocol.Question(join_protocol.VERSION, MEMBER, is_member=True)
-    answer = join_protocol.Answer(
+    question = join_protocol.JoinRequest(join_protocol.VERSION, MEMBER, is_member=True)
+    answer = join_protocol.JoinResponse(
         join_protocol.VERSION, "c1", ("10.0.0.1:7946",), members=(MEMBER,), voters=("node-a",)
     )
     record = [1, [[7, 1, [[b"cover:7", b"\x01"], [b"gone", None]]]]]
@@ -192,7 +192,7 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     records = [(1, client), (2, b"GET / HTTP/1.1\r\n\r\n"), (3, b"\0\1\0\0"), (4, bytes(8))]
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
-        "load": {"stuck-2": load.encode(structs.replace(stuck, lacks_store=True))},
+        "load": {"stuck-2": load.encode_load(structs.replace(stuck, lacks_store=True))},
         "rates": {"busy": encode_rates(Rates(12.5, 40.0, 900.0, 3.0, stuck.slots))},
         "question": {
             "was-a-member-2": join_protocol.encode(question),

@@ -43,8 +43,8 @@ from sprawl.cluster.links.handshake import _tag as tag
 from sprawl.cluster.links.hello import Greeting
 from sprawl.cluster.links.link import Link
 from sprawl.cluster.links.seal import Sealer as RecordSealer
-from sprawl.cluster.load import load_of
-from sprawl.cluster.membership.join_protocol import answer_of, question_of
+from sprawl.cluster.load import decode_load
+from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.gifts import decode_gifts
 from sprawl.cluster.replication.snapshot_rpc import Database, Entries, answer
@@ -447,10 +447,10 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "raft": raft,
     "command": command,
     "snapshot": snapshot,
-    "load": lambda data: _is_read(load_of, LinkBroken, data),
+    "load": lambda data: _is_read(decode_load, LinkBroken, data),
     "rates": lambda data: decode_rates(data) is not None,
-    "question": lambda data: _is_read(question_of, LinkBroken, data),
-    "answer": lambda data: _is_read(answer_of, LinkBroken, data),
+    "question": lambda data: _is_read(join_protocol.decode_request, LinkBroken, data),
+    "answer": lambda data: _is_read(join_protocol.decode_response, LinkBroken, data),
     "stands": lambda data: _is_read(decode_stands, ValueError, data),
     "gifts": lambda data: _is_read(decode_gifts, ValueError, data),
     "copy": copy,

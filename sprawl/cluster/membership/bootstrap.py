@@ -1,9 +1,9 @@
-"""How a node that is in no cluster, or alone in its own, comes to one.
+"""Decide from the seeds' responses whether to join a cluster or bootstrap one.
 
-In: answers of the seeds, the time. Out: by ``take``, which seeds to ask now, and in the end one
-decision. Invariants: nobody founds a cluster while a seed may have one, but the first of a list that
-all share, or of nodes that name each other, nor while one knows this node or has it as its seed; a node with records of its own never joins another cluster. No socket, clock or
-randomness. Source: docs/design/cluster.md.
+This state machine has no I/O, clock or randomness. While a seed might have a cluster, only one node
+may bootstrap: the first in a shared seed list, or the lowest id among nodes that list each other. A
+node does not bootstrap while an existing cluster expects it or uses it as a seed. A node with user
+data never joins another cluster.
 """
 
 from collections.abc import Sequence
@@ -13,57 +13,59 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.membership.join_protocol import Answer
+from sprawl.cluster.membership.join_protocol import JoinResponse
 from sprawl.limits import MEMBERS_COUNT_MAX
 
-_PAUSE_NS_MIN: Final = SECOND_NS // 10
-_PAUSE_NS_MAX: Final = SECOND_NS
-# A node with records waits so long for a word of the seeds, and for each that was reached and is slow.
-_PATIENCE_NS: Final = 2 * SECOND_NS
-# Whoever finds that it names only itself waits so long for members of a cluster that look for it: a try to reach it may take as long.
-_CALL_NS: Final = 5 * SECOND_NS
-# A majority of the list waits so long for the others.
+_BACKOFF_NS_MIN: Final = SECOND_NS // 10
+_BACKOFF_NS_MAX: Final = SECOND_NS
+# A node with user data waits this long for its seeds, and beyond that for requests in flight.
+_SEED_WAIT_NS: Final = 2 * SECOND_NS
+# A node that is its own only seed waits this long to be contacted by an existing cluster, because
+# one connection attempt can take that long.
+_CALLER_WAIT_NS: Final = 5 * SECOND_NS
+# Once a majority of the seeds is up, the first seed waits this long for the rest.
 _GRACE_NS: Final = SECOND_NS
 
 
 class Serve(Struct, frozen=True):
-    """Go on as the cluster that this node is, or found one."""
+    """Decision: resume this node's single-node cluster, or bootstrap a new one."""
 
 
-class JoinBy(Struct, frozen=True):
-    """Ask this seed to be taken into its cluster."""
-
-    seed: str
-
-
-class Refuse(Struct, frozen=True):
-    """There is a cluster at this seed, and this node has records that it would lose there."""
+class JoinVia(Struct, frozen=True):
+    """Decision: join the cluster of ``seed``."""
 
     seed: str
 
 
-Decision = Serve | JoinBy | Refuse
+class Abort(Struct, frozen=True):
+    """Decision: exit, because joining the cluster of ``seed`` would lose local data."""
+
+    seed: str
+
+
+Decision = Serve | JoinVia | Abort
 
 
 class _Seed(Struct):
-    ask_at_ns: int
-    pause_ns: int = _PAUSE_NS_MIN
-    is_asked: bool = False
+    query_at_ns: int
+    backoff_ns: int = _BACKOFF_NS_MIN
+    is_in_flight: bool = False
     is_self: bool = False
     is_caller: bool = False
     is_awaited: bool = False
-    answer: Answer | None = None
+    response: JoinResponse | None = None
 
     @property
-    def is_to_ask(self) -> bool:
-        return not (self.is_self or self.is_asked)
+    def needs_query(self) -> bool:
+        return not (self.is_self or self.is_in_flight)
 
 
 @dataclass(slots=True)
-class Forming:
-    """One search of the node ``me``; ``has_records``: topics, subscriptions or groups of this node are at stake.
+class Bootstrap:
+    """The state of node ``me``'s search for a cluster.
 
-    ``was_member``: it has a cluster, which is to take it in anew; it founds none.
+    ``has_records`` means that the node stores topics, subscriptions or groups. ``was_member`` means
+    that it is rejoining after a resync and must not bootstrap.
     """
 
     me: str
@@ -74,58 +76,61 @@ class Forming:
     _known: dict[str, _Seed] = field(init=False)
     _probers: set[str] = field(init=False, default_factory=set)
     _majority_ns: int | None = field(init=False, default=None)
-    _patience_ends_ns: int = field(init=False)
-    _calls_end_ns: int = field(init=False)
+    _seed_deadline_ns: int = field(init=False)
+    _caller_deadline_ns: int = field(init=False)
 
     def __post_init__(self) -> None:
-        self._calls_end_ns = self.now_ns + _CALL_NS
+        self._caller_deadline_ns = self.now_ns + _CALLER_WAIT_NS
         self._known = {seed: _Seed(self.now_ns) for seed in self.seeds}
-        self._patience_ends_ns = self.now_ns + _PATIENCE_NS
+        self._seed_deadline_ns = self.now_ns + _SEED_WAIT_NS
 
     @property
     def deadline_ns(self) -> int:
-        """When ``take`` has something new without another answer, at the latest."""
-        waiting = [seed.ask_at_ns for seed in self._known.values() if seed.is_to_ask]
+        """The latest time at which ``take`` must be called again if no response arrives."""
+        waiting = [seed.query_at_ns for seed in self._known.values() if seed.needs_query]
         if self.has_records:
-            waiting.append(self._patience_ends_ns)
+            waiting.append(self._seed_deadline_ns)
         if self._majority_ns is not None:
             waiting.append(self._majority_ns + _GRACE_NS)
         if not self._others():
-            waiting.append(self._calls_end_ns)
+            waiting.append(self._caller_deadline_ns)
         later = [at_ns for at_ns in waiting if at_ns > self.now_ns]
-        return min(later, default=self.now_ns + _PAUSE_NS_MAX)
+        return min(later, default=self.now_ns + _BACKOFF_NS_MAX)
 
-    def is_there(self, seed: str) -> bool:
-        """Whether a seed has answered, or is this node."""
-        return self._known[seed].is_self or self._known[seed].answer is not None
+    def is_reachable(self, seed: str) -> bool:
+        """Return True if the seed has responded or is this node."""
+        return self._known[seed].is_self or self._known[seed].response is not None
 
     @property
-    def names_others(self) -> bool:
-        """Whether a seed is another node, as far as that is known."""
+    def has_other_seeds(self) -> bool:
+        """Whether some seed is not known to be this node."""
         return bool(self._others())
 
     @property
-    def named(self) -> frozenset[str]:
-        """Ids of this node and of those that its seeds lead to, once all have answered; empty when one of them is this node.
+    def seed_group(self) -> frozenset[str]:
+        """The ids of this node and its seeds, for a node that is not in its own seed list.
 
-        By its own list such a node never founds a cluster.
+        Empty until all seeds have responded, or if one of them is this node. The lowest id
+        bootstraps once every node reports the same group.
         """
         if self.was_member:
             return frozenset()
         ids = {self.me}
         for seed in self._known.values():
-            if seed.is_self or seed.answer is None or not seed.answer.members:
+            if seed.is_self or seed.response is None or not seed.response.members:
                 return frozenset()
-            ids.add(seed.answer.members[0].node_id)
+            ids.add(seed.response.members[0].node_id)
         return frozenset(ids)
 
     @property
     def waiting_node_ids(self) -> set[str]:
         """The nodes that are expected to join if this node bootstraps the cluster."""
-        answers = [seed.answer for seed in self._others() if seed.answer is not None]
-        seeds = {member.node_id for answer in answers for member in answer.members}
+        responses = [seed.response for seed in self._others() if seed.response is not None]
+        seeds = {member.node_id for response in responses for member in response.members}
         # A node that has data of its own never joins.
-        standalone = {m.node_id for answer in answers if answer.has_records for m in answer.members}
+        standalone = {
+            m.node_id for response in responses if response.has_records for m in response.members
+        }
         return (seeds | self._probers) - standalone
 
     def probed_by(self, node_id: str) -> None:
@@ -133,111 +138,117 @@ class Forming:
         if len(self._probers) < MEMBERS_COUNT_MAX:
             self._probers.add(node_id)
 
-    def answered(self, seed: str, answer: Answer) -> None:
-        """What a seed said."""
-        if self._known[seed].is_caller and not answer.cluster_id:
+    def on_response(self, seed: str, response: JoinResponse) -> None:
+        """Record a seed's response and schedule the next query."""
+        if self._known[seed].is_caller and not response.cluster_id:
             del self._known[seed]
-            # It may only stop or start, and call again.
-            self._calls_end_ns = self.now_ns + _CALL_NS
+            # The caller may only be restarting, so wait for it again.
+            self._caller_deadline_ns = self.now_ns + _CALLER_WAIT_NS
             return
-        self._known[seed].answer = answer
-        self._ask_later(seed)
+        self._known[seed].response = response
+        self._schedule_query(seed)
 
-    def failed(self, seed: str) -> None:
-        """A seed said nothing, or nothing of use."""
+    def on_failure(self, seed: str) -> None:
+        """Record that a query failed or timed out."""
         if self._known[seed].is_caller and not self._known[seed].is_awaited:
-            # It calls again.
+            # The caller will retry.
             del self._known[seed]
             return
-        self.refused(seed)
+        self.on_rejected(seed)
 
-    def refused(self, seed: str) -> None:
-        """The cluster of a seed did not take this node in."""
-        self._known[seed].answer = None
-        self._ask_later(seed)
+    def on_rejected(self, seed: str) -> None:
+        """Record that a seed did not admit this node, and schedule a retry."""
+        self._known[seed].response = None
+        self._schedule_query(seed)
 
-    def is_self(self, seed: str) -> None:
-        """The seed is this node."""
+    def mark_self(self, seed: str) -> None:
+        """Record that a seed's address leads to this node."""
         self._known[seed].is_self = True
-        # Its name may lead here only now, for others as well.
-        self._calls_end_ns = self.now_ns + _CALL_NS
+        # The name may only now resolve to this node, for peers as well.
+        self._caller_deadline_ns = self.now_ns + _CALLER_WAIT_NS
 
-    def called(self, address: str, *, is_awaited: bool = False) -> None:
-        """A member of a cluster looks for this node here: it is as good as a seed while it is there.
+    def add_caller(self, address: str, *, is_awaited: bool = False) -> None:
+        """Treat a cluster member that contacted this node as a seed for as long as it responds.
 
-        With ``is_awaited`` also while it is not, until it says that it has no cluster: nothing else would tell of that one.
+        With ``is_awaited``, keep waiting for it until it reports that it has no cluster, because no
+        other seed leads to that cluster.
         """
         if len(self._known) < MEMBERS_COUNT_MAX:
             seed = self._known.setdefault(address, _Seed(self.now_ns, is_caller=True))
             seed.is_awaited |= is_awaited and seed.is_caller
 
     def tick(self, now_ns: int) -> None:
-        """The time is this now."""
+        """Advance the monotonic time."""
         self.now_ns = now_ns
 
     def take(self) -> tuple[list[str], Decision | None]:
-        """Seeds to ask now, each until it is told what came of it; and the decision, once there is one."""
+        """Return the seeds to query now, and the decision once there is one.
+
+        A seed is not returned again until the result of its query has been recorded.
+        """
         decision = self._decide()
         if decision is not None:
             return [], decision
         due = [
             name
             for name, seed in self._known.items()
-            if seed.is_to_ask and seed.ask_at_ns <= self.now_ns
+            if seed.needs_query and seed.query_at_ns <= self.now_ns
         ]
         for name in due:
-            self._known[name].is_asked = True
+            self._known[name].is_in_flight = True
         return due, None
 
     def _others(self) -> list[_Seed]:
         return [seed for seed in self._known.values() if not (seed.is_self or seed.is_caller)]
 
-    def _ask_later(self, name: str) -> None:
+    def _schedule_query(self, name: str) -> None:
         seed = self._known[name]
-        seed.is_asked = False
-        seed.ask_at_ns = self.now_ns + seed.pause_ns
-        seed.pause_ns = min(2 * seed.pause_ns, _PAUSE_NS_MAX)
+        seed.is_in_flight = False
+        seed.query_at_ns = self.now_ns + seed.backoff_ns
+        seed.backoff_ns = min(2 * seed.backoff_ns, _BACKOFF_NS_MAX)
 
     def _decide(self) -> Decision | None:
         for name, seed in self._known.items():
-            if seed.answer is not None and seed.answer.cluster_id:
+            if seed.response is not None and seed.response.cluster_id:
                 if self.has_records:
-                    return Refuse(name)
-                return JoinBy(name)
+                    return Abort(name)
+                return JoinVia(name)
         if any(seed.is_awaited for seed in self._known.values()):
             return None
         others = self._others()
-        has_heard_all = all(seed.answer is not None for seed in others)
+        all_responded = all(seed.response is not None for seed in others)
         if self.has_records:
-            is_any_slow = any(seed.is_asked for seed in others)
-            is_over = self.now_ns >= self._patience_ends_ns and not is_any_slow
-            return Serve() if has_heard_all or is_over else None
+            is_any_slow = any(seed.is_in_flight for seed in others)
+            is_over = self.now_ns >= self._seed_deadline_ns and not is_any_slow
+            return Serve() if all_responded or is_over else None
         if self.was_member or any(seed.is_caller for seed in self._known.values()):
-            # There is a cluster that knows this node.
+            # An existing cluster knows this node.
             return None
         if not others:
-            return Serve() if self.now_ns >= self._calls_end_ns else None
-        if any(seed.answer is not None and seed.answer.has_records for seed in others):
-            # It has a cluster in a moment.
+            return Serve() if self.now_ns >= self._caller_deadline_ns else None
+        if any(seed.response is not None and seed.response.has_records for seed in others):
+            # That seed is about to serve a cluster.
             return None
-        return Serve() if self._may_found(others) else None
+        return Serve() if self._may_bootstrap(others) else None
 
-    def _may_found(self, others: list[_Seed]) -> bool:
-        """Whether this node is the first of a list that the others have, too, and they wait for it.
+    def _may_bootstrap(self, others: list[_Seed]) -> bool:
+        """Return True if this node is first in a shared seed list and enough seeds wait for it.
 
-        Of nodes that leave themselves out of their lists, and name each other, the one with the first id is.
+        Among nodes that list each other but not themselves, the lowest id is first.
         """
-        if named := self.named:
-            answers = [seed.answer for seed in others if seed.answer is not None]
-            return self.me == min(named) and all(set(a.voters) == named for a in answers)
+        if seed_group := self.seed_group:
+            responses = [seed.response for seed in others if seed.response is not None]
+            return self.me == min(seed_group) and all(
+                set(a.voters) == seed_group for a in responses
+            )
         if not self._known[min(self.seeds)].is_self:
             return False
         own = set(self.seeds)
         agreed = [
             seed
             for seed in others
-            if seed.answer is not None
-            and (set(seed.answer.seeds) == own or self.me in seed.answer.voters)
+            if seed.response is not None
+            and (set(seed.response.seeds) == own or self.me in seed.response.voters)
         ]
         if len(agreed) == len(others):
             return True

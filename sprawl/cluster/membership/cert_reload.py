@@ -1,7 +1,6 @@
-"""Certificates of the links while the node runs: they expire, and whoever renews them only replaces files.
+"""Reload the links' TLS certificates when their files change, and warn before they expire.
 
-In: certificates, the clock. Out: new ones in use, and lines for the log. Invariant: files that cannot be used leave
-the certificates from before. Source: docs/design/links.md.
+If the new files are invalid, the previous certificates stay in use.
 """
 
 import asyncio
@@ -14,37 +13,40 @@ from sprawl.security import Certificates
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
-_LOOK_S: Final = 2.0
+_POLL_S: Final = 2.0
 _DAY_NS: Final = 86_400 * SECOND_NS
-_EXPIRED: Final = "%s expired at %s, and other nodes refuse it: replace it and tls.key, this node takes them up within seconds"
+_EXPIRED: Final = "%s expired at %s, and other nodes reject it: replace it and tls.key; this node reloads them within seconds"
 _EXPIRES: Final = (
-    "%s expires at %s: replace it and tls.key before, this node takes them up within seconds"
+    "%s expires at %s: replace it and tls.key before then; this node reloads them within seconds"
 )
 
 
-async def renew(certificates: Certificates, clock: Clock) -> None:
-    """Takes up new files within seconds, until it is cancelled."""
-    told = warned = ""
+async def watch_certificates(certificates: Certificates, clock: Clock) -> None:
+    """Poll the certificate files and load replacements. Run until cancelled."""
+    last_logged = warned = ""
     while True:
-        warned = _warn_of_end(certificates, clock.now_ns(), warned)
-        await asyncio.sleep(_LOOK_S)
+        warned = _warn_of_expiry(certificates, clock.now_ns(), warned)
+        await asyncio.sleep(_POLL_S)
         try:
             if certificates.renew():
-                _log.info("cluster certificates read again")
-            told = ""
+                _log.info("cluster certificates reloaded")
+            last_logged = ""
         except StartError as error:
-            if error.detail != told:
-                _log.error("%s; those from before stay", error.detail)
-            told = error.detail
+            if error.detail != last_logged:
+                _log.error("%s; keeping the previous certificates", error.detail)
+            last_logged = error.detail
 
 
-def _warn_of_end(certificates: Certificates, now_ns: int, told: str) -> str:
-    """Warns once a day of a certificate that has expired or will soon; ``told`` is what came of the last look."""
+def _warn_of_expiry(certificates: Certificates, now_ns: int, last_logged: str) -> str:
+    """Warn once a day about a certificate that has expired or soon will.
+
+    Return a key for the current warning; pass it as ``last_logged`` in the next call.
+    """
     if not certificates.is_near_end(now_ns):
         return ""
     end_ns = certificates.end_ns
     line = _EXPIRED if end_ns <= now_ns else _EXPIRES
-    found = f"{line} {end_ns} {now_ns // _DAY_NS}"
-    if found != told:
+    key = f"{line} {end_ns} {now_ns // _DAY_NS}"
+    if key != last_logged:
         _log.warning(line, certificates.chain, rfc3339(end_ns))
-    return found
+    return key

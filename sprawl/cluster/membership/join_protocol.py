@@ -1,8 +1,7 @@
-"""What a node asks another one before it is a member, and what it hears.
+"""Requests and responses on the ``JOIN`` channel, the only one open to non-members.
 
-In: msgpack of the channel ``join``. Out: ``Question`` and ``Answer``. Invariants: sizes are bounded
-before anything is kept; whoever asks has proved a secret of the cluster. Source:
-docs/design/cluster.md.
+Messages are msgpack arrays, so field order is part of the protocol. Decoding bounds every size.
+The link handshake has already verified that the sender knows a cluster secret.
 """
 
 from typing import Annotated, Final
@@ -10,24 +9,32 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
+from sprawl.cluster.addresses import Address
 from sprawl.cluster.control.commands import Count, Member, NodeId
-from sprawl.errors import LinkBroken
+from sprawl.cluster.links import Links
+from sprawl.errors import LinkBroken, SprawlError
 from sprawl.limits import GOSSIP_SEEDS_MAX, MEMBERS_COUNT_MAX, SETTING_BYTES_MAX
 
 VERSION: Final = 1
+QUERY_TIMEOUT_S: Final = 2.0
+JOIN_TIMEOUT_S: Final = 10.0
 
 _Version = Annotated[int, Meta(ge=VERSION, le=VERSION)]
 _Seed = Annotated[str, Meta(max_length=SETTING_BYTES_MAX)]
 
 
-class Question(Struct, frozen=True, array_like=True):
-    """Who asks; with ``joins`` it wants to be taken in, else to know what there is.
+class JoinRequest(Struct, frozen=True, array_like=True):
+    """Asks a node to describe its cluster or, with ``joins``, to admit the sender.
 
-    ``is_volatile``: it has no disk tier, so whatever it held may be gone. ``is_member``: it has been one, and only what is agreed on
-    by now says whether it still is; older versions answer by what they knew when they stopped. ``replaces``: the cluster knows it by this
-    start, which was with another disk; it asks whether it may be removed and taken in anew or, with ``joins``, to be.
-    ``is_knock``: it is in a cluster, and has who is asked as a seed; the answer names that one alone, with its cluster. ``has_met``: it has
-    once met a node of its own cluster at that seed, which is no slip of whoever named it.
+    Attributes:
+        member: The sender.
+        is_volatile: The sender has no disk tier, so it may have lost its data.
+        is_member: The sender is checking whether it was removed, and needs an up-to-date list.
+        replaces: The sender's registered boot counter, if that boot used another disk. The sender
+            asks whether it may rejoin as a new member or, with ``joins``, does so.
+        is_seed_probe: The sender has a cluster and is probing one of its seeds. The response
+            lists only the responder.
+        is_confirmed_seed: That seed once belonged to the sender's cluster, so it is not a typo.
     """
 
     version: _Version
@@ -36,16 +43,19 @@ class Question(Struct, frozen=True, array_like=True):
     is_volatile: bool = False
     is_member: bool = False
     replaces: Count = 0
-    is_knock: bool = False
-    has_met: bool = False
+    is_seed_probe: bool = False
+    is_confirmed_seed: bool = False
 
 
-class Answer(Struct, frozen=True, array_like=True):
-    """The cluster of who answers, empty while it serves none; then ``seeds`` are those it asks itself.
+class JoinResponse(Struct, frozen=True, array_like=True):
+    """Describes the responder's cluster.
 
-    Then it is the only one of ``members``, too, and ``voters`` are ``Forming.named``: older versions say neither.
-    ``has_records``: it serves in a moment, alone if nobody has a cluster for it. ``may_resync``: the others can do without the
-    start that who asked replaces; older versions never say so.
+    A responder without a cluster sends an empty ``cluster_id``, its own ``seeds``, itself as the
+    only member, and its ``Bootstrap.seed_group`` as ``voters``.
+
+    Attributes:
+        has_records: The responder has user data, and will soon serve alone if it finds no cluster.
+        may_resync: The cluster can do without the member in ``JoinRequest.replaces``.
     """
 
     version: _Version
@@ -56,32 +66,47 @@ class Answer(Struct, frozen=True, array_like=True):
     voters: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
     may_resync: bool = False
 
-    def known_start(self, node_id: str) -> int | None:
-        """The boot counter by which a node is known; None when it is no member."""
+    def boot_count_of(self, node_id: str) -> int | None:
+        """Return a node's registered boot counter, or None if it is not a member."""
         return next((known.boot_count for known in self.members if known.node_id == node_id), None)
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_questions: Final = msgspec.msgpack.Decoder(Question)
-_answers: Final = msgspec.msgpack.Decoder(Answer)
+_request_decoder: Final = msgspec.msgpack.Decoder(JoinRequest)
+_response_decoder: Final = msgspec.msgpack.Decoder(JoinResponse)
 
 
-def encode(said: Question | Answer) -> bytes:
-    """The bytes on the link."""
-    return _encoder.encode(said)
+def encode(message: JoinRequest | JoinResponse) -> bytes:
+    """Encode a message as msgpack."""
+    return _encoder.encode(message)
 
 
-def question_of(data: bytes) -> Question:
-    """Raises LinkBroken for what is no question of this version."""
+def decode_request(data: bytes) -> JoinRequest:
+    """Decode a request. Raises LinkBroken if it is malformed or has another version."""
     try:
-        return _questions.decode(data)
+        return _request_decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken("a node asked something that this version does not know") from error
+        raise LinkBroken("invalid or unsupported join request") from error
 
 
-def answer_of(data: bytes) -> Answer:
-    """Raises LinkBroken for what is no answer of this version."""
+def decode_response(data: bytes) -> JoinResponse:
+    """Decode a response. Raises LinkBroken if it is malformed or has another version."""
     try:
-        return _answers.decode(data)
+        return _response_decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken("a seed answered something that this version does not know") from error
+        raise LinkBroken("invalid or unsupported join response") from error
+
+
+async def send_request(
+    links: Links, address: Address, request: JoinRequest, timeout_s: float = QUERY_TIMEOUT_S
+) -> JoinResponse:
+    """Send a request on a one-shot connection and return the response. Raises SprawlError."""
+    return decode_response(await links.ask(address, encode(request), timeout_s))
+
+
+async def query_cluster(links: Links, address: Address, me: Member) -> JoinResponse | None:
+    """Ask the node at ``address`` to describe its cluster. Return None if the request fails."""
+    try:
+        return await send_request(links, address, JoinRequest(VERSION, me))
+    except SprawlError:
+        return None

@@ -1,8 +1,6 @@
-"""How the other nodes are, by what they answer over their links and report by gossip.
+"""Poll peers for their load, round-trip time and clock offset, and track which can lead slots.
 
-In: links, reports, the load of this node. Out: the load of each node that answers, with its round trip and how far its clock
-is ahead; who cannot lead; the rates of those that can. Invariant: who does not answer stays as able to lead as it was, and is
-given nothing. Source: docs/design/leaders.md.
+A peer that does not respond keeps its last ``stuck`` status and is given no new slots.
 """
 
 import asyncio
@@ -16,21 +14,25 @@ from msgspec import structs
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.log_throttle import LogThrottle
-from sprawl.cluster.load import QUESTION, Load, load_of
+from sprawl.cluster.load import LOAD_REQUEST, Load, decode_load
 from sprawl.cluster.rates import Rates, decode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
 from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_STEP_S_MAX
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
-# Who watches the load wants to see that a node hangs, not to hang with it.
+# Short, so that a hung peer shows up as missing instead of blocking the caller.
 _TIMEOUT_S: Final = 1.0
 
 
-class Lookout:
-    """That of one node; ``is_log_stuck()`` says whether its log takes nothing, ``reports()`` are those of gossip, ``now_ns`` is node time.
+class PeerMonitor:
+    """Collects the load of all nodes and reports this node's own.
 
-    ``lacks_store()`` says whether it gives its slots away, since it cannot use the object store.
+    Args:
+        reports: Returns each peer's latest gossip report.
+        is_log_stuck: Returns True if the local log accepts no writes.
+        lacks_store: Returns True if peers can use the object store and this node cannot.
+        now_ns: Returns node time.
     """
 
     def __init__(
@@ -44,54 +46,59 @@ class Lookout:
         now_ns: Callable[[], int],
     ) -> None:
         self.stuck: frozenset[str] = frozenset()
-        """Who cannot lead, as they said last: their disks take nothing, for example."""
+        """Nodes that last reported being unable to lead, for example because of a hung disk."""
         self.own_rates = Rates()
-        """What this node has measured last."""
+        """This node's latest measured rates."""
         self._me: Final = node_id
         self._reports: Final = reports
-        self._willing = frozenset({node_id})
+        self._available = frozenset({node_id})
         self._load: Final = load
         self._is_log_stuck: Final = is_log_stuck
         self._lacks_store: Final = lacks_store
         self._now_ns: Final = now_ns
         self._throttle: Final = LogThrottle()
-        # Whether others had better lead, whose clocks agree.
+        # True if this node's clock is far from that of most peers.
         self._is_clock_wrong = False
 
-    def own(self) -> Load:
-        """What this node answers."""
+    def local_load(self) -> Load:
+        """Return the load that this node reports to its peers."""
         is_stuck = self._is_log_stuck() or self._is_clock_wrong
         return structs.replace(self._load(), is_stuck=is_stuck, lacks_store=self._lacks_store())
 
-    async def ask(self, links: Links) -> dict[str, Load]:
-        """The load of this node, and of each that has a link and answers within a second."""
-        loads = {self._me: self.own()}
-        asked: dict[asyncio.Future[bytes], str] = {}
+    async def poll(self, links: Links) -> dict[str, Load]:
+        """Return the load of this node and of each connected peer that responds within a second."""
+        loads = {self._me: self.local_load()}
+        requests: dict[asyncio.Future[bytes], str] = {}
         began_ns = self._now_ns()
         for node_id in links.node_ids:
-            # One that is gone this moment, or takes nothing more, does not answer either.
+            # Skip a peer whose link has just closed or has no credit.
             with suppress(ConnectionFailed, Unavailable):
-                asked[links.call(node_id, Channel.TABLE, QUESTION, _TIMEOUT_S)] = node_id
-        left = set(asked)
+                requests[links.call(node_id, Channel.TABLE, LOAD_REQUEST, _TIMEOUT_S)] = node_id
+        pending = set(requests)
         try:
-            while left:
-                done, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
+            while pending:
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 trip_ns = self._now_ns() - began_ns
-                for answer in done:
+                for response in done:
                     with suppress(SprawlError):
-                        loads[asked[answer]] = _timed(load_of(answer.result()), began_ns, trip_ns)
+                        loads[requests[response]] = _with_timing(
+                            decode_load(response.result()), began_ns, trip_ns
+                        )
         finally:
-            for answer in left:
-                answer.cancel()
+            for response in pending:
+                response.cancel()
         for node_id, rates in self._rates().items():
             if node_id in loads:
                 loads[node_id] = structs.replace(loads[node_id], slots=rates.slots)
         return loads
 
-    def rates_of_able(self) -> dict[str, Rates]:
-        """Those of this node and of the others, without who cannot lead, lacks the object store or did not answer the last time."""
-        able = self._willing - self.stuck
-        return {name: rates for name, rates in self._rates().items() if name in able}
+    def eligible_rates(self) -> dict[str, Rates]:
+        """Return the rates of the nodes that may be given slots, including this one.
+
+        Exclude nodes that are stuck, cannot use the object store or missed the last poll.
+        """
+        eligible = self._available - self.stuck
+        return {name: rates for name, rates in self._rates().items() if name in eligible}
 
     def _rates(self) -> dict[str, Rates]:
         reported = ((node_id, decode_rates(body)) for node_id, body in self._reports().items())
@@ -99,14 +106,14 @@ class Lookout:
             self._me: self.own_rates
         }
 
-    def learn(self, loads: Mapping[str, Load]) -> bool:
-        """Takes what ``ask`` gave; says whether ``stuck`` has changed."""
+    def update(self, loads: Mapping[str, Load]) -> bool:
+        """Apply the result of ``poll``. Return True if ``stuck`` changed."""
         others = {node_id: load for node_id, load in loads.items() if node_id != self._me}
         self._warn_of_clocks(others)
-        # Once it leads, all would go on from its time.
+        # A leader with a wrong clock would impose its time on every replica.
         far_count = sum(abs(load.clock_ahead_s) > CLOCK_STEP_S_MAX for load in others.values())
         self._is_clock_wrong = len(others) > 1 and 2 * far_count > len(others)
-        self._willing = frozenset(name for name, load in loads.items() if not load.lacks_store)
+        self._available = frozenset(name for name, load in loads.items() if not load.lacks_store)
         before = self.stuck
         self.stuck = before.difference(loads).union(
             node_id for node_id, load in loads.items() if load.is_stuck
@@ -114,24 +121,24 @@ class Lookout:
         return self.stuck != before
 
     def _warn_of_clocks(self, others: Mapping[str, Load]) -> None:
-        """Says whose time differs: timestamps and lifetimes go by that of whoever leads."""
+        """Log peers with a skewed clock, because timestamps and TTLs follow the leader's."""
         now_s = asyncio.get_running_loop().time()
         for node_id, load in others.items():
             ahead_s = load.clock_ahead_s
             differs = abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX
             if differs and self._throttle.should_log("clock", node_id, now_s):
                 _log.warning(
-                    "The clock of node %s is %.0f s %s that of this node: timestamps and lifetimes "
-                    "go by the node that leads; set the wrong one right",
+                    "The clock of node %s is %.0f s %s that of this node: timestamps and TTLs "
+                    "follow the slot leader's clock; correct the wrong clock",
                     node_id,
                     abs(ahead_s),
                     "ahead of" if ahead_s > 0 else "behind",
                 )
 
 
-def _timed(load: Load, asked_ns: int, trip_ns: int) -> Load:
-    """With what only who asked can know."""
-    ahead_ns = load.node_time_ns - asked_ns - trip_ns // 2
+def _with_timing(load: Load, sent_ns: int, trip_ns: int) -> Load:
+    """Return ``load`` with the round-trip time and clock offset that the requester measured."""
+    ahead_ns = load.node_time_ns - sent_ns - trip_ns // 2
     return structs.replace(
         load,
         clock_ahead_s=round(ahead_ns / SECOND_NS, 3),

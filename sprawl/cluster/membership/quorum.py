@@ -1,7 +1,6 @@
-"""Whether a node may take publishes, and what it says when it may not.
+"""Pure quorum checks, with error text that names the missing nodes and the remedy.
 
-In: what was agreed on, who can be reached. Out: a sentence, or None; whether reads go on depends on the request
-and is added to it (``native/core/src/edge/publish.rs``). Invariant: it names who is missing and what can be done. Source: docs/design/cluster.md.
+The HTTP layer appends whether reads still work, which depends on the request.
 """
 
 from collections.abc import Collection, Mapping
@@ -10,103 +9,109 @@ from sprawl.cluster.control import ClusterState
 from sprawl.model import short_id
 
 
-def missing_quorum(state: ClusterState, reached: Collection[str]) -> str | None:
-    """Why publishes are refused while nobody leads the agreement; None when they are not.
+def missing_quorum(state: ClusterState, linked: Collection[str]) -> str | None:
+    """Explain why publishes must be rejected for lack of a quorum, or return None.
 
-    ``reached`` are the nodes to which there is a link.
+    ``linked`` lists the peers that this node is connected to.
     """
     if state.leader_id is not None:
-        return _missing_copy(state, reached)
+        return _missing_copy(state, linked)
     if state.voters <= {state.node_id} or state.node_id not in state.members:
         return None
-    is_holder = state.node_id in state.holders
+    is_storage_node = state.node_id in state.holders
     if len(state.voters) == 1:
-        # The second of two holds slots a moment before it votes.
-        return (missing_majority(state, reached) or None) if is_holder else None
-    if not is_holder:
-        # It only passes requests on, and these may wait for an election, if there can be one.
-        return missing_majority(state, reached) or None
-    there, count = len(state.voters & {state.node_id, *reached}), len(state.voters)
-    return missing_majority(state, reached) or (
-        f"{there} of {count} voters of the cluster are electing a leader; try again in a second"
+        # The second of two nodes becomes a replica shortly before it becomes a voter.
+        return (missing_majority(state, linked) or None) if is_storage_node else None
+    if not is_storage_node:
+        # A proxy node only forwards requests, and those can wait if an election is possible.
+        return missing_majority(state, linked) or None
+    reachable, count = len(state.voters & {state.node_id, *linked}), len(state.voters)
+    return missing_majority(state, linked) or (
+        f"{reachable} of {count} voters of the cluster are electing a leader; try again in a second"
     )
 
 
-def is_cut_off(state: ClusterState, unanswering: Collection[str]) -> bool:
-    """Whether neither a majority nor another node that leads hears this one, though it may hear them and know who leads.
+def is_isolated(state: ClusterState, unresponsive: Collection[str]) -> bool:
+    """Return True if neither a majority of voters nor a remote Raft leader responds to this node.
 
-    A link that has just ended says nothing until its node is ``unanswering``: it may be back at once, and an election has a moment.
+    This detects one-way partitions, in which the node still receives from the leader. A closed link
+    counts only once its peer is ``unresponsive``, because it may reconnect at once.
     """
-    if state.leader_id not in (None, state.node_id, *unanswering):
+    if state.leader_id not in (None, state.node_id, *unresponsive):
         return False
-    answering = state.voters.difference(unanswering)
-    return answering != state.voters and not _is_majority(answering, state.voters)
+    responsive = state.voters.difference(unresponsive)
+    return responsive != state.voters and not _is_majority(responsive, state.voters)
 
 
-def unreached(
-    lost: Collection[str], unheard_by: Collection[str], relays: Mapping[str, str]
+def unroutable_nodes(
+    disconnected: Collection[str], unresponsive: Collection[str], relays: Mapping[str, str]
 ) -> set[str]:
-    """To whom no request is passed on: who was ``lost``, or does not hear this node, unless its relay does.
+    """Return the disconnected or unresponsive nodes that have no responsive relay.
 
-    A link that carries nothing any more may last for seconds, and what is given to it would not be refused until then.
+    A dead link can stay open for seconds, and requests forwarded on it would hang that long.
     """
-    relayed = {node_id for node_id, relay in relays.items() if relay not in unheard_by}
-    return {*lost, *unheard_by} - relayed
+    relayed = {node_id for node_id, relay in relays.items() if relay not in unresponsive}
+    return {*disconnected, *unresponsive} - relayed
 
 
-def missing_majority(state: ClusterState, reached: Collection[str]) -> str:
-    """Why nobody can be elected, and what can be done; empty while somebody leads, or can be."""
-    missing = sorted(state.voters - {state.node_id, *reached})
+def missing_majority(state: ClusterState, linked: Collection[str]) -> str:
+    """Explain why no Raft leader can be elected, or return "" if there is or can be one."""
+    missing = sorted(state.voters - {state.node_id, *linked})
     count = len(state.voters)
     if state.leader_id is not None or count - len(missing) > count // 2:
         return ""
-    ways = "Start what is missing again"
+    advice = "Restart the missing nodes"
     if count == 2 and state.node_id in state.voters:
-        ways = (
-            f"Start it again or, when it is lost for good, say on this host: sprawlctl cluster remove "
+        advice = (
+            f"Restart it or, if it is permanently lost, run on this host: sprawlctl cluster remove "
             f"{missing[0]} --force -n http://localhost:{state.members[state.node_id].http_port}"
         )
     return (
         f"{count - len(missing)} of {count} voters of the cluster can be reached, a majority is "
-        f"{count // 2 + 1}; missing: {missing_voters(state, reached)}. {ways}"
+        f"{count // 2 + 1}; missing: {missing_voters(state, linked)}. {advice}"
     )
 
 
-def _missing_copy(state: ClusterState, reached: Collection[str]) -> str | None:
-    """The same where this node leads the agreement alone, and a second one is gone that holds everything since a moment ago."""
+def _missing_copy(state: ClusterState, linked: Collection[str]) -> str | None:
+    """Explain the outage of a sole voter whose second, not yet voting, storage node is down."""
     if state.voters != {state.node_id}:
         return None
     holders = state.holders
-    gone = holders - state.voters - {*reached}
+    gone = holders - state.voters - {*linked}
     if len(holders) != 2 or not gone:
         return None
     (node_id,) = gone
     return (
-        f"each message has to be on two nodes, and {_named(state, node_id)} cannot be reached. Start it again or, when it "
-        f"is lost for good: sprawlctl cluster remove {node_id}"
+        f"each message has to be on two nodes, and {_describe_node(state, node_id)} cannot be reached. "
+        f"Restart it or, if it is permanently lost, run: sprawlctl cluster remove {node_id}"
     )
 
 
-def left_without(state: ClusterState, gone: str, reached: Collection[str]) -> str:
-    """Why a member cannot leave: those that stay would have no majority for what has one now. Empty when it can."""
-    there = {state.node_id, *reached}
+def removal_blocker(state: ClusterState, gone: str, linked: Collection[str]) -> str:
+    """Explain why removing a member would cost Raft or a slot its majority, or return ""."""
+    reachable = {state.node_id, *linked}
     groups = {state.voters}
     if state.table is not None:
         names = state.table.members
         groups |= {
-            frozenset(names[at] for at in held) for (_, _, held, _), _ in state.table.groups()
+            frozenset(names[at] for at in replicas)
+            for (_, _, replicas, _), _ in state.table.groups()
         }
     missing: set[str] = set()
     for group in groups:
         rest = group - {gone}
-        if rest and _is_majority(group & there, group) and not _is_majority(rest & there, rest):
-            missing |= rest - there
+        if (
+            rest
+            and _is_majority(group & reachable, group)
+            and not _is_majority(rest & reachable, rest)
+        ):
+            missing |= rest - reachable
     if not missing:
         return ""
-    named = ", ".join(_named(state, node_id) for node_id in sorted(missing))
+    named = ", ".join(_describe_node(state, node_id) for node_id in sorted(missing))
     return (
-        f"{named} cannot be reached, and without {short_id(gone)} publishes would be refused until then: start what is "
-        f"missing again, or remove that first"
+        f"{named} cannot be reached, and without {short_id(gone)} publishes would be rejected: "
+        "restart or remove the missing nodes first"
     )
 
 
@@ -114,15 +119,15 @@ def _is_majority(some: Collection[str], group: Collection[str]) -> bool:
     return 2 * len(some) > len(group)
 
 
-def missing_voters(state: ClusterState, reached: Collection[str]) -> str:
-    """Without whom nobody can be elected, as far as this node knows; empty while somebody leads, or everybody is there."""
+def missing_voters(state: ClusterState, linked: Collection[str]) -> str:
+    """List the unreachable voters as text; return "" if there are none or there is a leader."""
     if state.leader_id is not None:
         return ""
-    missing = sorted(state.voters - {state.node_id, *reached})
-    return ", ".join(_named(state, node_id) for node_id in missing)
+    missing = sorted(state.voters - {state.node_id, *linked})
+    return ", ".join(_describe_node(state, node_id) for node_id in missing)
 
 
-def _named(state: ClusterState, node_id: str) -> str:
+def _describe_node(state: ClusterState, node_id: str) -> str:
     member = state.members.get(node_id)
     where = f" at {member.host}:{member.port}" if member else ""
     return f"node {short_id(node_id)}{where}"

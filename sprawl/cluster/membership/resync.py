@@ -1,31 +1,46 @@
-"""A member with an old disk: how it finds that out before it votes, and whether the others can do without it.
+"""Detect a stale data directory before the node votes, and rejoin with an empty one.
 
-In: what members know of its starts; what was agreed on, and who answers. Out: whose frames of the agreement it
-takes; sentences. Invariant: it is removed only while others lead and hold all that it was counted for, and have a
-majority without it. Source: docs/design/cluster.md, An old disk.
+A stale member is replaced only while other nodes lead and store all of its slots and have a
+majority without it.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Iterator
-from typing import Any, Final
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Final
 
+from sprawl.cluster.addresses import format_address, parse_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.membership.join_protocol import VERSION, Answer, Question, answer_of, encode
-from sprawl.errors import SprawlError
-from sprawl.model import short_id
+from sprawl.cluster.links.log_throttle import LogThrottle
+from sprawl.cluster.membership.interfaces import Spawn
+from sprawl.cluster.membership.join_errors import removed_error
+from sprawl.cluster.membership.join_protocol import (
+    JOIN_TIMEOUT_S,
+    QUERY_TIMEOUT_S,
+    VERSION,
+    JoinRequest,
+    JoinResponse,
+    decode_response,
+    encode,
+    send_request,
+)
+from sprawl.cluster.membership.local_node import LocalNode
+from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.errors import SprawlError, StartError, Unavailable
+from sprawl.model import short_id, start_of
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
-_ASK_TIMEOUT_S: Final = 2.0
+_RETRY_S: Final = 1.0
 
 
-class Witnesses:
-    """Members that were asked which start of this node they know, while its journal may be an old one.
+class BootCheck:
+    """Asks each peer for this node's last registered boot, to detect a stale Raft journal.
 
-    ``has_missed(start)`` says whether that was with another disk; then ``found`` gets it, and the answer.
+    ``has_missed(boot_count)`` returns True if that boot used another copy of the data directory.
+    ``on_missed`` then receives the boot counter and the peer's response.
     """
 
     def __init__(
@@ -33,80 +48,173 @@ class Witnesses:
         me: Member,
         links: Links,
         *,
-        spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
+        spawn: Spawn,
         has_missed: Callable[[int], bool],
-        found: Callable[[int, Answer], None],
+        on_missed: Callable[[int, JoinResponse], None],
     ) -> None:
         self._me: Final = me
         self._links: Final = links
         self._spawn: Final = spawn
         self._has_missed: Final = has_missed
-        self._found: Final = found
-        self._asked: Final[set[str]] = set()
-        self._content: Final[set[str]] = set()
+        self._on_missed: Final = on_missed
+        self._pending: Final[set[str]] = set()
+        self._verified: Final[set[str]] = set()
 
-    def ask(self, node_id: str) -> bool:
-        """Whether a member knows of nothing that this directory has missed; it is asked when it has not said so."""
-        if node_id in self._content:
+    def verify(self, node_id: str) -> bool:
+        """Return True if the peer knows no boot that we missed; otherwise start querying it."""
+        if node_id in self._verified:
             return True
-        if node_id not in self._asked:
-            self._asked.add(node_id)
-            self._spawn("cluster.witness", self._hear(node_id))
+        if node_id not in self._pending:
+            self._pending.add(node_id)
+            self._spawn("cluster.boot_check", self._query(node_id))
         return False
 
     def forget(self, node_id: str) -> None:
-        """What a member said holds as long as its link."""
-        self._content.discard(node_id)
+        """Discard a peer's confirmation, which is valid only as long as its link."""
+        self._verified.discard(node_id)
 
-    async def _hear(self, node_id: str) -> None:
-        question = encode(Question(VERSION, self._me))
+    async def _query(self, node_id: str) -> None:
+        request = encode(JoinRequest(VERSION, self._me))
         try:
-            data = await self._links.call(node_id, Channel.JOIN, question, _ASK_TIMEOUT_S)
-            answer = answer_of(data)
+            data = await self._links.call(node_id, Channel.JOIN, request, QUERY_TIMEOUT_S)
+            response = decode_response(data)
         except SprawlError as error:
-            # Its next frame has it asked again.
+            # The peer's next Raft message triggers a retry.
             _log.debug("node %s: %s", short_id(node_id), error.detail)
             return
         finally:
-            self._asked.remove(node_id)
-        start = answer.known_start(self._me.node_id)
-        if start is not None and self._has_missed(start):
-            self._found(start, answer)
+            self._pending.remove(node_id)
+        boot_count = response.boot_count_of(self._me.node_id)
+        if boot_count is not None and self._has_missed(boot_count):
+            self._on_missed(boot_count, response)
         else:
-            self._content.add(node_id)
+            self._verified.add(node_id)
 
 
-def refusal(state: ClusterState, old: str) -> str:
-    """Why the others cannot do without a member, however long it waits, and what can be done; empty when they may."""
-    if old in state.voters and len(state.voters) == 2:
-        (other,) = state.voters - {old}
+class Resync:
+    """Restarts a stale node with an empty directory once the cluster can do without its data."""
+
+    def __init__(
+        self,
+        node: LocalNode,
+        links: Links,
+        raft: RaftGroup,
+        *,
+        restart: Callable[[str], None],
+        on_fatal: Callable[[SprawlError], None],
+    ) -> None:
+        self.reason = ""
+        """Why the node is waiting, or "" if its directory is not known to be stale."""
+        self._node: Final = node
+        self._links: Final = links
+        self._raft: Final = raft
+        self._restart: Final = restart
+        self._on_fatal: Final = on_fatal
+        self._throttle: Final = LogThrottle()
+        self._boot_count = 0
+
+    def mark_stale(self, boot_count: int) -> None:
+        """Record and log that boot ``boot_count`` used another copy of the data directory."""
+        self._boot_count = boot_count
+        self.reason = self._describe()
+        _log.warning("%s", self.reason)
+
+    async def run(self, seeds: Sequence[str]) -> None:
+        """Ask ``seeds`` until one permits the resync; stop the node if one rules it out."""
+        try:
+            while True:
+                reasons = []
+                for seed in dict.fromkeys(seeds):
+                    if not (reason := await self._try_seed(seed)):
+                        return
+                    reasons.append(f"{seed}: {reason}")
+                self.reason = (
+                    f"{self._describe()}. Start the node with that directory, or it will resync "
+                    f"once the cluster can do without it; {'; '.join(reasons)}"
+                )
+                if self._throttle.should_log(
+                    "stale", self.reason, asyncio.get_running_loop().time()
+                ):
+                    # The logger truncates long strings but not errors, and the cause comes last.
+                    _log.warning("waiting: %s", Unavailable(self.reason))
+                await asyncio.sleep(_RETRY_S)
+        except StartError as error:
+            self._on_fatal(error)
+
+    async def _try_seed(self, seed: str) -> str:
+        """Restart the node and return "", or return why it must wait. Raises StartError."""
+        node = self._node
+        request = JoinRequest(VERSION, node.member, is_member=True, replaces=self._boot_count)
+        try:
+            response = await send_request(self._links, parse_address(seed), request, JOIN_TIMEOUT_S)
+        except SprawlError as error:
+            if error.code != "cannot_join":
+                return error.detail
+            detail = f"{self._describe()}, and only that one can be used: {error.detail}"
+            raise StartError(detail, code="cannot_join") from error
+        if not response.cluster_id or response.cluster_id != self._raft.state.cluster_id:
+            return "it is not serving this cluster"
+        known = response.boot_count_of(node.node_id)
+        if known is None:
+            raise removed_error(node.directory)
+        if known != self._boot_count and node.boots.may_have_told(known):
+            self._restart("the peer that reported a stale data directory was itself out of date")
+        elif known != self._boot_count:
+            self._boot_count = known
+            return "it knows a later start of this node"
+        elif response.may_resync:
+            voters = set(response.voters) - {node.node_id}
+            others = [
+                format_address(m.host, m.port) for m in response.members if m.node_id in voters
+            ]
+            backup = node.boots.note_old(self._boot_count, (seed, *others))
+            self._restart(f"to resync the log; the old one is moved to {backup}")
+        else:
+            return "it did not permit a resync"
+        return ""
+
+    def _describe(self) -> str:
         return (
-            f"node {short_id(other)} has no majority without it. When that disk is lost, say on the host of that node: "
-            f"sprawlctl cluster remove {old} --force, and start this one with an empty directory"
+            f"{self._node.directory} is an old copy: start {start_of(self._boot_count)} of this "
+            "node used another directory"
         )
-    if state.voters == {old} or any(not others for _, others in _held(state, old)):
+
+
+def permanent_blocker(state: ClusterState, node_id: str) -> str:
+    """Explain why a stale member cannot be replaced however long it waits, or return ""."""
+    if node_id in state.voters and len(state.voters) == 2:
+        (other,) = state.voters - {node_id}
+        return (
+            f"node {short_id(other)} has no majority without it. If that disk is lost, run on the "
+            f"host of that node: sprawlctl cluster remove {node_id} --force, and start this one "
+            "with an empty directory"
+        )
+    if state.voters == {node_id} or any(not others for _, others in _replica_sets(state, node_id)):
         return "no other node holds its messages"
     return ""
 
 
-def obstacle(state: ClusterState, old: str, sound: Collection[str]) -> str:
-    """Why they cannot do without it now; ``sound`` are those that answer, and have a log that takes part."""
-    held = list(_held(state, old))
-    # Of the two that are left of a slot both are needed.
-    if missing := {name for _, others in held for name in others}.difference(sound):
-        named = ", ".join(f"node {short_id(name)}" for name in sorted(missing))
-        return f"{named} must answer, with a sound log"
-    if any(leader in (None, old) for leader, _ in held):
-        return "others do not lead all of its slots yet"
+def temporary_blocker(state: ClusterState, node_id: str, healthy: Collection[str]) -> str:
+    """Explain why a stale member cannot be replaced yet, or return "".
+
+    ``healthy`` lists the nodes that respond and have a working, in-sync log.
+    """
+    replica_sets = list(_replica_sets(state, node_id))
+    # A slot needs both of its remaining replicas for a majority.
+    if missing := {name for _, others in replica_sets for name in others}.difference(healthy):
+        names = ", ".join(f"node {short_id(name)}" for name in sorted(missing))
+        return f"{names} must be reachable and in sync"
+    if any(leader in (None, node_id) for leader, _ in replica_sets):
+        return "some of its slots have not failed over yet"
     return ""
 
 
-def _held(state: ClusterState, node_id: str) -> Iterator[tuple[str | None, set[str]]]:
-    """The leader and the other replicas of each kind of slot of which a member is a replica."""
+def _replica_sets(state: ClusterState, node_id: str) -> Iterator[tuple[str | None, set[str]]]:
+    """Yield the leader and the other replicas for each group of slots that a node replicates."""
     if state.table is None:
         return
     names = state.table.members
-    for (leader, _, places, _), _ in state.table.groups():
-        replicas = {names[at] for at in places}
+    for (leader, _, indexes, _), _ in state.table.groups():
+        replicas = {names[index] for index in indexes}
         if node_id in replicas:
             yield None if leader is None else names[leader], replicas - {node_id}

@@ -10,7 +10,7 @@ from sprawl._native import Engine, SlotTable
 from sprawl.clock import SECOND_NS, ManualClock
 from sprawl.cluster.balance import Balancing, Meter
 from sprawl.cluster.balance.balancer import Balancer
-from sprawl.cluster.load import Load, SlotLoad, encode, load_of
+from sprawl.cluster.load import Load, SlotLoad, decode_load, encode_load
 from sprawl.cluster.rates import Rates
 from sprawl.errors import LinkBroken
 from sprawl.limits import SLOTS_COUNT
@@ -96,11 +96,11 @@ def test_deliveries_are_work_of_the_slot_of_their_subscription() -> None:
 
 def test_what_a_node_says_is_read_by_others_and_nothing_else_is() -> None:
     load = Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(4095, 10, 20),))
-    assert load_of(encode(load)) == load
+    assert decode_load(encode_load(load)) == load
     with pytest.raises(LinkBroken):
-        load_of(encode(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(4096, 10, 20),))))
+        decode_load(encode_load(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(4096, 10, 20),))))
     for odd in (math.nan, math.inf, 1e300):
         with pytest.raises(LinkBroken):
-            load_of(encode(Load(1, odd, 3, 4, 5, 6, 7, 8, 9)))
+            decode_load(encode_load(Load(1, odd, 3, 4, 5, 6, 7, 8, 9)))
         with pytest.raises(LinkBroken):
-            load_of(encode(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(1, odd),))))
+            decode_load(encode_load(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(1, odd),))))

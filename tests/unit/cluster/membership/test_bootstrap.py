@@ -1,37 +1,37 @@
-"""What a node does about its seeds: no socket, no clock."""
+"""The join-or-bootstrap decision, without sockets or a clock."""
 
 import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Member
-from sprawl.cluster.membership.bootstrap import Decision, Forming, JoinBy, Refuse, Serve
-from sprawl.cluster.membership.join_protocol import VERSION, Answer
+from sprawl.cluster.membership.bootstrap import Abort, Bootstrap, Decision, JoinVia, Serve
+from sprawl.cluster.membership.join_protocol import VERSION, JoinResponse
 
 SEEDS = ("a:1", "b:1", "c:1")
-FRESH = Answer(VERSION, seeds=SEEDS)
-SETTLED = Answer(VERSION, cluster_id="c" * 32)
+NO_CLUSTER = JoinResponse(VERSION, seeds=SEEDS)
+HAS_CLUSTER = JoinResponse(VERSION, cluster_id="c" * 32)
 
 
-def forming(*, has_records: bool = False, seeds: tuple[str, ...] = SEEDS) -> Forming:
-    return Forming("me", seeds, has_records, 0)
+def new_search(*, has_records: bool = False, seeds: tuple[str, ...] = SEEDS) -> Bootstrap:
+    return Bootstrap("me", seeds, has_records, 0)
 
 
-def decision(search: Forming) -> Decision | None:
+def decision(search: Bootstrap) -> Decision | None:
     return search.take()[1]
 
 
-def pass_time(search: Forming, seconds: float) -> None:
+def pass_time(search: Bootstrap, seconds: float) -> None:
     search.tick(search.now_ns + round(seconds * SECOND_NS))
 
 
-def test_each_seed_is_asked_again_and_again_and_once_at_a_time() -> None:
-    search = forming()
+def test_seeds_are_retried_with_backoff_and_one_query_in_flight() -> None:
+    search = new_search()
     assert search.take() == (list(SEEDS), None)
     pass_time(search, 60)
     assert search.take() == ([], None)
     asked_s = []
     for _ in range(200):
-        search.failed("b:1")
+        search.on_failure("b:1")
         search.tick(search.deadline_ns)
         asked_s.append(search.now_ns / SECOND_NS - 60)
         assert search.take() == (["b:1"], None)
@@ -39,106 +39,109 @@ def test_each_seed_is_asked_again_and_again_and_once_at_a_time() -> None:
     assert asked_s[-1] - asked_s[-2] == pytest.approx(1)
 
 
-def test_a_cluster_is_joined_whatever_else_is_known() -> None:
-    search = forming()
+def test_joining_takes_priority_over_bootstrapping() -> None:
+    search = new_search()
     search.take()
-    search.is_self("a:1")
-    search.answered("b:1", FRESH)
-    search.answered("c:1", SETTLED)
-    assert decision(search) == JoinBy("c:1")
-    search.failed("c:1")
+    search.mark_self("a:1")
+    search.on_response("b:1", NO_CLUSTER)
+    search.on_response("c:1", HAS_CLUSTER)
+    assert decision(search) == JoinVia("c:1")
+    search.on_failure("c:1")
     assert decision(search) is None
 
 
-def test_a_node_whose_only_seed_is_itself_founds_a_cluster() -> None:
-    search = forming(seeds=("a:1",))
+def test_node_whose_only_seed_is_itself_bootstraps() -> None:
+    search = new_search(seeds=("a:1",))
     assert decision(search) is None
-    search.is_self("a:1")
+    search.mark_self("a:1")
     assert decision(search) is None
-    # Until then a cluster that knows it would have called.
+    # An existing cluster would have contacted the node by this deadline.
     search.tick(search.deadline_ns)
     assert decision(search) == Serve()
 
 
-def test_whoever_is_known_to_a_cluster_founds_none() -> None:
-    search = forming(seeds=("a:1",))
-    search.is_self("a:1")
-    search.called("b:1")
+def test_node_expected_by_a_cluster_does_not_bootstrap() -> None:
+    search = new_search(seeds=("a:1",))
+    search.mark_self("a:1")
+    search.add_caller("b:1")
     assert search.take() == (["b:1"], None)
     pass_time(search, 60)
     assert decision(search) is None
-    search.answered("b:1", SETTLED)
-    assert decision(search) == JoinBy("b:1")
-    # It is to be removed first.
-    search.refused("b:1")
+    search.on_response("b:1", HAS_CLUSTER)
+    assert decision(search) == JoinVia("b:1")
+    # The cluster rejects the node until its old member is removed.
+    search.on_rejected("b:1")
     pass_time(search, 60)
     assert search.take() == (["b:1"], None)
-    search.answered("b:1", SETTLED)
-    assert decision(search) == JoinBy("b:1")
+    search.on_response("b:1", HAS_CLUSTER)
+    assert decision(search) == JoinVia("b:1")
 
 
 def test_the_wait_for_callers_begins_when_the_seed_leads_to_this_node() -> None:
-    search = forming(seeds=("a:1",))
+    search = new_search(seeds=("a:1",))
     pass_time(search, 60)
-    search.is_self("a:1")
+    search.mark_self("a:1")
     assert decision(search) is None
     search.tick(search.deadline_ns)
     assert decision(search) == Serve()
 
 
 @pytest.mark.parametrize("has_records", [False, True])
-def test_an_awaited_caller_counts_until_it_says_that_it_has_no_cluster(has_records: bool) -> None:
-    search = forming(has_records=has_records, seeds=("a:1",))
-    search.is_self("a:1")
-    search.called("b:1", is_awaited=True)
+def test_awaited_caller_blocks_bootstrap_until_it_reports_no_cluster(has_records: bool) -> None:
+    search = new_search(has_records=has_records, seeds=("a:1",))
+    search.mark_self("a:1")
+    search.add_caller("b:1", is_awaited=True)
     for _ in range(2):
         assert search.take() == (["b:1"], None)
-        search.failed("b:1")
+        search.on_failure("b:1")
         pass_time(search, 60)
-    search.answered("b:1", FRESH)
+    search.on_response("b:1", NO_CLUSTER)
     assert decision(search) == (Serve() if has_records else None)
     search.tick(search.deadline_ns)
     assert decision(search) == Serve()
 
 
-def test_a_cluster_that_is_gone_is_waited_for_no_more() -> None:
-    search = forming()
+def test_caller_that_disappears_no_longer_blocks_bootstrap() -> None:
+    search = new_search()
     search.take()
-    search.is_self("a:1")
+    search.mark_self("a:1")
     for seed in ("b:1", "c:1"):
-        search.answered(seed, FRESH)
-    for gone in (lambda: search.failed("10.0.0.2:1"), lambda: search.answered("10.0.0.2:1", FRESH)):
-        search.called("10.0.0.2:1")
+        search.on_response(seed, NO_CLUSTER)
+    for gone in (
+        lambda: search.on_failure("10.0.0.2:1"),
+        lambda: search.on_response("10.0.0.2:1", NO_CLUSTER),
+    ):
+        search.add_caller("10.0.0.2:1")
         assert search.take() == (["10.0.0.2:1"], None)
         gone()
         assert decision(search) == Serve()
 
 
 @pytest.mark.parametrize("own", SEEDS)
-def test_of_nodes_with_one_list_the_first_founds(own: str) -> None:
-    search = forming()
+def test_first_node_of_a_shared_seed_list_bootstraps(own: str) -> None:
+    search = new_search()
     search.take()
-    search.is_self(own)
+    search.mark_self(own)
     for seed in SEEDS:
         if seed != own:
             assert decision(search) is None
-            search.answered(seed, FRESH)
+            search.on_response(seed, NO_CLUSTER)
     assert decision(search) == (Serve() if own == "a:1" else None)
 
 
 def test_the_order_of_the_list_does_not_matter() -> None:
-    search = forming(seeds=("c:1", "a:1", "b:1"))
-    search.is_self("a:1")
+    search = new_search(seeds=("c:1", "a:1", "b:1"))
+    search.mark_self("a:1")
     for seed in ("b:1", "c:1"):
-        search.answered(seed, FRESH)
+        search.on_response(seed, NO_CLUSTER)
     assert decision(search) == Serve()
 
 
-def test_a_majority_founds_without_the_rest_after_a_second() -> None:
-    search = forming()
+def test_majority_bootstraps_without_the_rest_after_one_second() -> None:
+    search = new_search()
     search.take()
-    search.is_self("a:1")
-    search.answered("b:1", FRESH)
+    search.mark_self("a:1")
+    search.on_response("b:1", NO_CLUSTER)
     assert decision(search) is None
     pass_time(search, 0.9)
     assert decision(search) is None
@@ -146,77 +149,77 @@ def test_a_majority_founds_without_the_rest_after_a_second() -> None:
     assert decision(search) == Serve()
 
 
-def test_a_node_alone_never_founds_while_another_seed_is_silent() -> None:
-    search = forming()
-    search.is_self("a:1")
+def test_node_never_bootstraps_while_all_other_seeds_are_down() -> None:
+    search = new_search()
+    search.mark_self("a:1")
     for _ in range(1000):
         pass_time(search, 10)
         seeds, decided = search.take()
         assert decided is None
         for seed in seeds:
-            search.failed(seed)
+            search.on_failure(seed)
 
 
-def test_another_list_is_no_agreement() -> None:
-    search = forming()
-    search.is_self("a:1")
+def test_different_seed_lists_prevent_bootstrap() -> None:
+    search = new_search()
+    search.mark_self("a:1")
     for seed in ("b:1", "c:1"):
-        search.answered(seed, replace_seeds("b:1", "c:1"))
+        search.on_response(seed, replace_seeds("b:1", "c:1"))
     pass_time(search, 60)
     assert decision(search) is None
 
 
-def test_a_node_that_is_in_no_list_founds_nothing() -> None:
-    search = forming()
+def test_node_absent_from_every_seed_list_does_not_bootstrap() -> None:
+    search = new_search()
     for seed in SEEDS:
-        search.answered(seed, FRESH)
+        search.on_response(seed, NO_CLUSTER)
     pass_time(search, 60)
     assert decision(search) is None
 
 
-def test_whoever_has_records_is_waited_for() -> None:
-    search = forming()
-    search.is_self("a:1")
-    search.answered("b:1", FRESH)
-    search.answered("c:1", Answer(VERSION, seeds=SEEDS, has_records=True))
+def test_node_waits_for_a_seed_that_has_data() -> None:
+    search = new_search()
+    search.mark_self("a:1")
+    search.on_response("b:1", NO_CLUSTER)
+    search.on_response("c:1", JoinResponse(VERSION, seeds=SEEDS, has_records=True))
     pass_time(search, 60)
     assert decision(search) is None
-    search.answered("c:1", SETTLED)
-    assert decision(search) == JoinBy("c:1")
+    search.on_response("c:1", HAS_CLUSTER)
+    assert decision(search) == JoinVia("c:1")
 
 
-def test_a_node_with_records_refuses_another_cluster() -> None:
-    search = forming(has_records=True)
-    search.answered("b:1", SETTLED)
-    assert decision(search) == Refuse("b:1")
+def test_node_with_data_aborts_instead_of_joining() -> None:
+    search = new_search(has_records=True)
+    search.on_response("b:1", HAS_CLUSTER)
+    assert decision(search) == Abort("b:1")
 
 
-def test_a_node_with_records_serves_when_nobody_has_a_cluster() -> None:
-    search = forming(has_records=True, seeds=("b:1", "c:1"))
-    search.answered("b:1", FRESH)
+def test_node_with_data_serves_if_no_seed_has_a_cluster() -> None:
+    search = new_search(has_records=True, seeds=("b:1", "c:1"))
+    search.on_response("b:1", NO_CLUSTER)
     assert decision(search) is None
-    search.answered("c:1", FRESH)
+    search.on_response("c:1", NO_CLUSTER)
     assert decision(search) == Serve()
 
 
-def test_a_node_with_records_waits_two_seconds_for_silent_seeds() -> None:
-    search = forming(has_records=True)
+def test_node_with_data_waits_two_seconds_for_unreachable_seeds() -> None:
+    search = new_search(has_records=True)
     for _ in range(5):
         for seed in search.take()[0]:
-            search.failed(seed)
+            search.on_failure(seed)
         assert decision(search) is None
         search.tick(search.deadline_ns)
     assert search.now_ns == 2 * SECOND_NS
     assert decision(search) == Serve()
 
 
-def test_a_node_with_records_waits_longer_for_a_seed_that_is_asked() -> None:
-    search = forming(has_records=True, seeds=("b:1",))
+def test_node_with_data_waits_for_a_query_in_flight() -> None:
+    search = new_search(has_records=True, seeds=("b:1",))
     search.take()
     pass_time(search, 4)
     assert decision(search) is None
-    search.answered("b:1", SETTLED)
-    assert decision(search) == Refuse("b:1")
+    search.on_response("b:1", HAS_CLUSTER)
+    assert decision(search) == Abort("b:1")
 
 
 @pytest.mark.parametrize(
@@ -232,56 +235,57 @@ def test_a_node_with_records_waits_longer_for_a_seed_that_is_asked() -> None:
     ids=str,
 )
 @pytest.mark.parametrize("order", [1, -1])
-def test_one_of_those_who_name_each_other_founds_whether_it_names_itself_or_not(
-    lists: dict[str, str], order: int
-) -> None:
+def test_exactly_one_of_mutually_seeded_nodes_bootstraps(lists: dict[str, str], order: int) -> None:
     searches = {
-        name: Forming(name, seeds, has_records=False, now_ns=0) for name, seeds in lists.items()
+        name: Bootstrap(name, seeds, has_records=False, now_ns=0) for name, seeds in lists.items()
     }
-    founded = set[str]()
+    bootstrapped = set[str]()
     for _ in range(40):
         for name in list(lists)[::order]:
             search = searches[name]
             search.tick(search.now_ns + SECOND_NS // 10)
             seeds, decided = search.take()
-            if name not in founded and decided == Serve():
-                founded.add(name)
+            if name not in bootstrapped and decided == Serve():
+                bootstrapped.add(name)
             for seed in seeds:
                 if seed == name:
-                    search.is_self(seed)
+                    search.mark_self(seed)
                     continue
-                found = tuple(sorted(searches[seed].named))
+                group = tuple(sorted(searches[seed].seed_group))
                 me = Member(seed, "host", 1, 1, 1)
-                has = "c" * 32 if seed in founded else ""
-                search.answered(
-                    seed, Answer(VERSION, has, tuple(lists[seed]), members=(me,), voters=found)
+                has = "c" * 32 if seed in bootstrapped else ""
+                search.on_response(
+                    seed,
+                    JoinResponse(VERSION, has, tuple(lists[seed]), members=(me,), voters=group),
                 )
-    assert len(founded) == 1
-    assert all(isinstance(decision(searches[name]), JoinBy) for name in lists.keys() - founded)
+    assert len(bootstrapped) == 1
+    assert all(
+        isinstance(decision(searches[name]), JoinVia) for name in lists.keys() - bootstrapped
+    )
 
 
-def test_who_names_others_founds_nothing_while_one_of_them_names_more() -> None:
-    search = forming(seeds=("b:1",))
-    for found in ((), ("me", "b", "c")):
-        answer = Answer(
-            VERSION, seeds=("a:1", "c:1"), members=(Member("b", "host", 1, 1, 1),), voters=found
+def test_mismatched_seed_groups_prevent_bootstrap() -> None:
+    search = new_search(seeds=("b:1",))
+    for group in ((), ("me", "b", "c")):
+        response = JoinResponse(
+            VERSION, seeds=("a:1", "c:1"), members=(Member("b", "host", 1, 1, 1),), voters=group
         )
-        search.answered("b:1", answer)
+        search.on_response("b:1", response)
         pass_time(search, 60)
         assert decision(search) is None
 
 
-def replace_seeds(*seeds: str) -> Answer:
-    return Answer(VERSION, seeds=seeds)
+def replace_seeds(*seeds: str) -> JoinResponse:
+    return JoinResponse(VERSION, seeds=seeds)
 
 
-def test_who_was_a_member_founds_no_cluster() -> None:
-    search = Forming("me", SEEDS, has_records=False, now_ns=0, was_member=True)
+def test_former_member_does_not_bootstrap() -> None:
+    search = Bootstrap("me", SEEDS, has_records=False, now_ns=0, was_member=True)
     search.take()
-    search.is_self("a:1")
-    search.answered("b:1", FRESH)
-    search.answered("c:1", FRESH)
+    search.mark_self("a:1")
+    search.on_response("b:1", NO_CLUSTER)
+    search.on_response("c:1", NO_CLUSTER)
     pass_time(search, 60)
     assert decision(search) is None
-    search.answered("c:1", SETTLED)
-    assert decision(search) == JoinBy("c:1")
+    search.on_response("c:1", HAS_CLUSTER)
+    assert decision(search) == JoinVia("c:1")

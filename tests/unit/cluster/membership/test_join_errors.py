@@ -1,29 +1,29 @@
-"""What is said of seeds that are of no help."""
+"""Logging of seeds that cannot be joined."""
 
 import pytest
 
-from sprawl.cluster.membership.join_errors import PATIENCE_S, Obstacles
+from sprawl.cluster.membership.join_errors import GRACE_S, JoinErrors
 from sprawl.limits import LINK_TOLD_S
 
 
-def test_a_seed_that_starts_a_little_later_is_not_complained_of(
+def test_seed_that_starts_slightly_late_is_not_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    obstacles = Obstacles()
-    obstacles.met("a:1", "refused", 10.0)
-    obstacles.met("a:1", "refused", 10.0 + PATIENCE_S - 0.1)
+    errors = JoinErrors()
+    errors.record("a:1", "refused", 10.0)
+    errors.record("a:1", "refused", 10.0 + GRACE_S - 0.1)
     assert caplog.messages == []
-    assert str(obstacles) == "seed a:1: refused"
-    obstacles.clear()
-    assert str(obstacles) == ""
+    assert str(errors) == "seed a:1: refused"
+    errors.clear()
+    assert str(errors) == ""
 
 
-def test_a_seed_that_stays_away_is_one_line_a_minute(caplog: pytest.LogCaptureFixture) -> None:
-    obstacles = Obstacles()
-    for second in range(int(LINK_TOLD_S + PATIENCE_S)):
+def test_failing_seed_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+    errors = JoinErrors()
+    for second in range(int(LINK_TOLD_S + GRACE_S)):
         for seed in ("a:1", "b:1"):
-            obstacles.met(seed, "refused", float(second))
-    line = "has no cluster for this node yet: refused; it is asked again"
+            errors.record(seed, "refused", float(second))
+    line = "has no cluster for this node yet: refused; retrying"
     assert caplog.messages == [f"Seed a:1 {line}", f"Seed b:1 {line}"]
-    obstacles.met("a:1", "refused", LINK_TOLD_S + PATIENCE_S)
+    errors.record("a:1", "refused", LINK_TOLD_S + GRACE_S)
     assert len(caplog.messages) == 3

@@ -1,14 +1,14 @@
-"""Among whom the balancer may choose."""
+"""Which nodes the balancer may give slots to."""
 
 from sprawl.cluster.load import Load
-from sprawl.cluster.membership.peer_monitor import Lookout
+from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.rates import Rates, encode_rates
 
 IDLE = Load(0, 0, 0, 0, 0, 0, 0, 0, 0)
 
 
-def _lookout(node_id: str, *, lacks_store: bool) -> Lookout:
-    return Lookout(
+def _monitor(node_id: str, *, lacks_store: bool) -> PeerMonitor:
+    return PeerMonitor(
         node_id,
         load=lambda: IDLE,
         reports=lambda: dict.fromkeys("ab", encode_rates(Rates())),
@@ -18,9 +18,14 @@ def _lookout(node_id: str, *, lacks_store: bool) -> Lookout:
     )
 
 
-async def test_who_lacks_the_object_store_is_given_no_slots_until_it_has_it_again() -> None:
-    home = _lookout("a", lacks_store=False)
-    for lacks_store, able in ((True, {"a"}), (False, {"a", "b"})):
-        home.learn({"a": home.own(), "b": _lookout("b", lacks_store=lacks_store).own()})
-        assert home.rates_of_able().keys() == able
-        assert not home.stuck
+async def test_node_is_ineligible_while_it_cannot_use_the_object_store() -> None:
+    coordinator = _monitor("a", lacks_store=False)
+    for lacks_store, eligible in ((True, {"a"}), (False, {"a", "b"})):
+        coordinator.update(
+            {
+                "a": coordinator.local_load(),
+                "b": _monitor("b", lacks_store=lacks_store).local_load(),
+            }
+        )
+        assert coordinator.eligible_rates().keys() == eligible
+        assert not coordinator.stuck

@@ -1,10 +1,10 @@
-"""When the others can do without a member that has an old disk."""
+"""When a member with a stale data directory can be replaced."""
 
 import pytest
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.membership.resync import obstacle, refusal
+from sprawl.cluster.membership.resync import permanent_blocker, temporary_blocker
 from sprawl.limits import SLOTS_COUNT
 
 
@@ -13,28 +13,30 @@ def state(leader: int | None, replicas: list[int], voters: str = "abc") -> Clust
     return ClusterState("a", table=table, voters=frozenset(voters))
 
 
-def test_they_can_where_another_one_leads_and_all_other_replicas_are_sound() -> None:
-    assert refusal(state(0, [0, 1, 2]), "c") == ""
-    assert obstacle(state(0, [0, 1, 2]), "c", "ab") == ""
+def test_replaceable_if_another_node_leads_and_other_replicas_are_healthy() -> None:
+    assert permanent_blocker(state(0, [0, 1, 2]), "c") == ""
+    assert temporary_blocker(state(0, [0, 1, 2]), "c", "ab") == ""
 
 
-def test_who_holds_nothing_is_missed_by_nobody() -> None:
-    assert refusal(state(None, [0, 1], "ab"), "c") == ""
-    assert obstacle(state(None, [0, 1], "ab"), "c", "a") == ""
+def test_member_without_slots_is_replaceable() -> None:
+    assert permanent_blocker(state(None, [0, 1], "ab"), "c") == ""
+    assert temporary_blocker(state(None, [0, 1], "ab"), "c", "a") == ""
 
 
-def test_another_replica_that_is_not_sound_is_waited_for() -> None:
-    assert obstacle(state(0, [0, 1, 2]), "c", "ad") == "node b must answer, with a sound log"
+def test_resync_waits_for_an_unhealthy_replica() -> None:
+    assert (
+        temporary_blocker(state(0, [0, 1, 2]), "c", "ad") == "node b must be reachable and in sync"
+    )
 
 
 @pytest.mark.parametrize("leader", [None, 2])
-def test_another_leader_is_waited_for(leader: int | None) -> None:
-    assert "do not lead" in obstacle(state(leader, [0, 1, 2]), "c", "ab")
+def test_resync_waits_for_failover(leader: int | None) -> None:
+    assert "have not failed over" in temporary_blocker(state(leader, [0, 1, 2]), "c", "ab")
 
 
-def test_one_of_two_voters_is_told_how_the_other_one_goes_on() -> None:
-    assert "cluster remove c --force" in refusal(state(0, [0, 2], "ac"), "c")
+def test_two_voter_error_suggests_forced_removal() -> None:
+    assert "cluster remove c --force" in permanent_blocker(state(0, [0, 2], "ac"), "c")
 
 
-def test_the_only_replica_is_refused() -> None:
-    assert refusal(state(2, [2]), "c") == "no other node holds its messages"
+def test_sole_replica_cannot_be_replaced() -> None:
+    assert permanent_blocker(state(2, [2]), "c") == "no other node holds its messages"

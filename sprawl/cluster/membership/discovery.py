@@ -1,0 +1,198 @@
+"""Query the seeds, then join their cluster or bootstrap one. ``Bootstrap`` makes the decision."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from sprawl.clock import SECOND_NS, Clock
+from sprawl.cluster.addresses import parse_address
+from sprawl.cluster.links import Links
+from sprawl.cluster.membership.bootstrap import Abort, Bootstrap, Serve
+from sprawl.cluster.membership.interfaces import Log, Spawn
+from sprawl.cluster.membership.join_errors import JoinErrors, data_loss_message
+from sprawl.cluster.membership.join_protocol import (
+    JOIN_TIMEOUT_S,
+    VERSION,
+    JoinRequest,
+    JoinResponse,
+    send_request,
+)
+from sprawl.cluster.membership.local_node import LocalNode
+from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.errors import LinkRefused, SprawlError, StartError, Unavailable
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+CALLER_NAME: Final = "caller"
+"""Marker file with the address of a member that expects this node; later boots wait for it."""
+
+# A seed may first have to import its cluster modules.
+_SEED_TIMEOUT_S: Final = 5.0
+_NO_PEERS_WARNING_S: Final = 30.0
+
+
+class Discovery:
+    """Performs the network and disk I/O of the search for a cluster.
+
+    ``describe_data()`` describes the user data on this node, or returns "" if there is none.
+    """
+
+    def __init__(
+        self,
+        node: LocalNode,
+        links: Links,
+        raft: RaftGroup,
+        log: Log | None,
+        *,
+        clock: Clock,
+        spawn: Spawn,
+        describe_data: Callable[[], str],
+    ) -> None:
+        self.errors: Final = JoinErrors()
+        self._node: Final = node
+        self._links: Final = links
+        self._raft: Final = raft
+        self._log: Final = log
+        self._clock: Final = clock
+        self._spawn: Final = spawn
+        self._describe_data: Final = describe_data
+        self._bootstrap: Bootstrap | None = None
+        self._progress: Final = asyncio.Event()
+
+    @property
+    def is_running(self) -> bool:
+        return self._bootstrap is not None
+
+    @property
+    def has_other_seeds(self) -> bool:
+        """Whether discovery is running and some seed is not known to be this node."""
+        return self._bootstrap is not None and self._bootstrap.has_other_seeds
+
+    def add_caller(self, address: str, *, is_awaited: bool) -> None:
+        """Query a member that contacted this node as if it were a seed."""
+        assert self._bootstrap is not None, "discovery must be running"
+        self._bootstrap.add_caller(address, is_awaited=is_awaited)
+        self._progress.set()
+
+    def respond(self, node_id: str) -> JoinResponse:
+        """Build the response to a query from ``node_id`` while this node serves no cluster."""
+        group: tuple[str, ...] = ()
+        if self._bootstrap is not None:
+            self._bootstrap.probed_by(node_id)
+            group = tuple(sorted(self._bootstrap.seed_group))
+        has_data = bool(self._describe_data())
+        return JoinResponse(VERSION, "", self._node.seeds, has_data, (self._node.member,), group)
+
+    async def run(self) -> tuple[bool, set[str]]:
+        """Query the seeds until this node has a cluster, and open its Raft group.
+
+        Return whether it joined another node's cluster, and the nodes that must become replicas
+        before it reports ready. Raises StartError if joining would lose local data.
+        """
+        data = self._describe_data()
+        bootstrap = self._bootstrap = self._new_bootstrap(has_data=bool(data))
+        warning = asyncio.get_running_loop().call_later(_NO_PEERS_WARNING_S, _warn_no_peers)
+        try:
+            while True:
+                bootstrap.tick(self._clock.monotonic_ns())
+                seeds, decision = bootstrap.take()
+                if isinstance(decision, Serve):
+                    if not self._raft.is_open:
+                        await self._raft.open()
+                    return False, bootstrap.waiting_node_ids
+                if isinstance(decision, Abort):
+                    raise StartError(data_loss_message(data, decision.seed), code="cannot_join")
+                if decision is not None:
+                    if await self._join(decision.seed):
+                        return True, {self._node.node_id}
+                    bootstrap.on_rejected(decision.seed)
+                    continue
+                for seed in seeds:
+                    self._spawn("cluster.query_seed", self._query(bootstrap, seed))
+                self._progress.clear()
+                wait_ns = bootstrap.deadline_ns - self._clock.monotonic_ns()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(max(0, wait_ns) / SECOND_NS):
+                        await self._progress.wait()
+        finally:
+            self._bootstrap = None
+            warning.cancel()
+            self.errors.clear()
+
+    def _new_bootstrap(self, *, has_data: bool) -> Bootstrap:
+        node, now_ns = self._node, self._clock.monotonic_ns()
+        bootstrap = Bootstrap(node.node_id, node.seeds, has_data, now_ns, bool(node.boots.replaces))
+        marker = node.raft_directory / CALLER_NAME
+        if marker.exists() and (caller := marker.read_text()):
+            bootstrap.add_caller(caller, is_awaited=True)
+            _log.warning(
+                "Waiting for the cluster of %s, which expects this node; "
+                "if that cluster no longer exists, remove %s",
+                caller,
+                marker,
+            )
+        return bootstrap
+
+    async def _query(self, bootstrap: Bootstrap, seed: str) -> None:
+        request = JoinRequest(VERSION, self._node.member)
+        now_s = asyncio.get_running_loop().time()
+        try:
+            response = await send_request(
+                self._links, parse_address(seed), request, _SEED_TIMEOUT_S
+            )
+        except SprawlError as error:
+            if isinstance(error, LinkRefused) and error.members.get("reason") == "self":
+                bootstrap.tick(self._clock.monotonic_ns())
+                bootstrap.mark_self(seed)
+            else:
+                self.errors.record(seed, error.detail, now_s)
+                bootstrap.on_failure(seed)
+        else:
+            if not response.cluster_id and not response.has_records:
+                self.errors.record(seed, self._explain_wait(bootstrap, response.seeds), now_s)
+            bootstrap.tick(self._clock.monotonic_ns())
+            bootstrap.on_response(seed, response)
+        self._progress.set()
+
+    def _explain_wait(self, bootstrap: Bootstrap, seeds: Sequence[str]) -> str:
+        """Explain why a peer whose seed list is ``seeds`` has no cluster either."""
+        prefix = "it is also looking for a cluster"
+        if set(seeds) != set(self._node.seeds):
+            return f"{prefix}, with seeds {', '.join(seeds)}: give all nodes the same list"
+        if bootstrap.is_reachable(first := min(seeds)):
+            return f"{prefix}; a majority of the seeds must be running"
+        return f"{prefix}; start {first}, which bootstraps it"
+
+    async def _join(self, seed: str) -> bool:
+        """Ask a seed to admit this node. Return False if the request failed or was rejected.
+
+        Retrying is safe: members have no link to this node until it serves, so it gets no slots.
+        """
+        # An open group can only be a single-node cluster without user data.
+        await self._raft.close()
+        self._node.boots.tell_start()
+        request = JoinRequest(
+            VERSION,
+            self._node.member,
+            joins=True,
+            is_volatile=self._log is not None and self._log.is_volatile,
+            replaces=self._node.boots.replaces,
+        )
+        try:
+            response = await send_request(self._links, parse_address(seed), request, JOIN_TIMEOUT_S)
+            if not response.cluster_id:
+                raise Unavailable("it is stopping")
+        except SprawlError as error:
+            self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
+            return False
+        await asyncio.to_thread(self._raft.save_join_response, response)
+        self._node.boots.note_taken_in()
+        await self._raft.open()
+        _log.info("Admitted to cluster %s by %s", response.cluster_id, seed)
+        return True
+
+
+def _warn_no_peers() -> None:
+    _log.warning("Warning: No other nodes discovered after %d seconds", _NO_PEERS_WARNING_S)

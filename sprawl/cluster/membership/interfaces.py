@@ -1,0 +1,75 @@
+"""Interfaces through which membership uses the rest of the node."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from pathlib import Path
+from typing import Any, Protocol
+
+from sprawl._native import SlotTable
+from sprawl.cluster.history_placement import HistoryPlacement, ShedLog
+from sprawl.cluster.replication import HeldLog
+
+Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
+"""Starts a named background task."""
+
+
+class Routing(Protocol):
+    """The engine's routing and quorum settings."""
+
+    no_quorum: str | None
+    shows_committed: bool
+    is_replaceable: bool
+
+    def set_slots(self, table: SlotTable) -> None:
+        """Route all later requests by ``table``."""
+
+    def expect_answers(self, nodes: Sequence[tuple[str, int]]) -> None:
+        """Set the nodes that may serve replica reads, each with its expected latency in ns."""
+
+
+class Listener(Protocol):
+    """The HTTP listener, which both sends and serves forwarded requests."""
+
+    @property
+    def factory(self) -> Callable[[], asyncio.BaseProtocol]:
+        """The protocol factory for incoming connections."""
+
+    def use_forwarder(self, open_stream: Any) -> None:
+        """Set the function that opens a forwarding stream to another node."""
+
+
+class Log(HeldLog, ShedLog, Protocol):
+    """The local log, as replication and pruning use it."""
+
+    async def shed(self, placement: HistoryPlacement, /) -> None:
+        """Prune history that other nodes retain, and read it remotely. Run until cancelled."""
+
+
+class BootHistory(Protocol):
+    """The data directory's record of the boot counters that it announced to a cluster."""
+
+    def may_have_told(self, start: int) -> bool:
+        """Return True if boot ``start`` may have been announced from this directory."""
+
+    @property
+    def told_start(self) -> int:
+        """The latest boot counter that a cluster may know."""
+
+    def tell_start(self, known: int | None = None) -> None:
+        """Persist that this boot is about to be announced; ``known`` is the last registered one."""
+
+    def has_missed(self, start: int) -> bool:
+        """Return True if boot ``start`` used another disk, after this one's last confirmed boot."""
+
+    @property
+    def replaces(self) -> int:
+        """The boot counter of the member to replace after a stale disk was set aside, or 0."""
+
+    def note_old(self, start: int, seeds: Sequence[str]) -> Path:
+        """Mark the directory stale and return the path that the next boot moves its data to.
+
+        That boot asks ``seeds`` to admit it in place of boot ``start``.
+        """
+
+    def note_taken_in(self) -> None:
+        """Persist that the node has joined, which clears ``replaces``."""

@@ -1,0 +1,56 @@
+"""The identity and lifecycle state of the local node."""
+
+import asyncio
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+
+from sprawl.cluster.control.commands import FEATURE_SHEDDING, Member
+from sprawl.cluster.membership.interfaces import BootHistory
+
+
+class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
+    """This node's identity, addresses and seeds.
+
+    ``host`` is the advertised IP address, never a host name. ``cluster_id`` is used only if this
+    node bootstraps a cluster.
+    """
+
+    directory: Path
+    node_id: str
+    boot_count: int
+    cluster_id: str
+    host: str
+    port: int
+    http_port: int
+    boots: BootHistory
+    seeds: tuple[str, ...] = ()
+
+    @property
+    def raft_directory(self) -> Path:
+        """The directory of the Raft journal and the membership marker files."""
+        return self.directory / "raft"
+
+    @property
+    def member(self) -> Member:
+        """The member record that this node announces."""
+        return Member(
+            self.node_id,
+            self.host,
+            self.port,
+            self.http_port,
+            self.boot_count,
+            feature_level=FEATURE_SHEDDING,
+        )
+
+
+@dataclass(slots=True)
+class Lifecycle:
+    """Whether the node takes part in a cluster now, and whether it has since the process started.
+
+    Only ``Cluster`` changes this state.
+    """
+
+    is_serving: bool = False
+    has_served: asyncio.Event = field(default_factory=asyncio.Event)

@@ -1,0 +1,144 @@
+"""Keep a link to every member, and derive each member's liveness from gossip and links."""
+
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from sprawl.cluster.addresses import Address
+from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control.commands import Member
+from sprawl.cluster.gossip import Gossip
+from sprawl.cluster.gossip import Member as GossipMember
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.replication.connectivity import decode_apart
+from sprawl.cluster.view import Liveness, MemberView
+from sprawl.model import short_id
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+
+class Peers:
+    """The addresses and liveness of the cluster's members, as seen from node ``node_id``."""
+
+    def __init__(self, node_id: str, links: Links) -> None:
+        self._node_id: Final = node_id
+        self._links: Final = links
+        self._gossip: Gossip | None = None
+        self._members: frozenset[str] = frozenset()
+        self._removed: set[str] = set()
+        # Members that gossip last reported as dead or left.
+        self._down: Final[set[str]] = set()
+
+    @property
+    def gossip(self) -> Gossip | None:
+        """The gossip driver; None before ``attach`` and after ``detach``."""
+        return self._gossip
+
+    def attach(self, gossip: Gossip, members: Iterable[Member]) -> None:
+        """Start using ``gossip`` for liveness, and dial the initial members."""
+        self._gossip = gossip
+        self._links.on_request(Channel.PUSH_PULL, gossip.answer_state)
+        self._connect(members)
+
+    def detach(self) -> None:
+        """Stop gossip and close all links, so that peers treat this node as down."""
+        gossip, self._gossip = self._gossip, None
+        if gossip is not None:
+            gossip.stop()
+        self._links.join("")
+        for node_id in self._members:
+            self._links.forget(node_id)
+
+    def add_members(self, state: ClusterState) -> None:
+        """Dial the members in ``state`` without closing any link."""
+        self._connect(state.members.values())
+        self._members = self._members.union(state.members)
+
+    def set_members(self, state: ClusterState) -> None:
+        """Dial the members in ``state`` and close the links to removed nodes."""
+        self._connect(state.members.values())
+        # A removed Raft leader first transfers leadership, which may need its vote.
+        members, before = state.voters.union(state.members), self._members
+        self._members = members
+        self._removed = (self._removed | before) - members
+        for node_id in before - members:
+            self._links.forget(node_id)
+            self._down.discard(node_id)
+
+    def is_removed(self, node_id: str) -> bool:
+        """Return True if this process saw the node being removed and it has not rejoined."""
+        return node_id in self._removed
+
+    def on_gossip_change(self, member: GossipMember) -> None:
+        """Record and log a change in a member's gossip state."""
+        name = short_id(member.node_id)
+        if member.state == "dead":
+            is_linked = member.node_id in self._links.node_ids
+            problem = (
+                "is connected but does not respond to gossip: allow UDP on the cluster port"
+                if is_linked
+                else "was declared dead"
+            )
+            _log.info("Node %s %s", name, problem)
+            self._down.add(member.node_id)
+        elif member.state == "left":
+            self._down.add(member.node_id)
+        elif member.state == "alive" and member.node_id in self._down:
+            self._down.remove(member.node_id)
+            _log.info("Node %s responds to gossip again", name)
+
+    def liveness(self) -> dict[str, Liveness]:
+        """Return each member's gossip state, except that a connected member is never dead."""
+        known, linked = self._gossip_members(), self._links.node_ids
+        # Gossip drops a dead node after a day, but it remains a member.
+        forgotten = self._down.difference(linked, (m.node_id for m in known))
+        return {
+            **dict.fromkeys(forgotten, "dead"),
+            **{
+                m.node_id: "alive" if m.state == "dead" and m.node_id in linked else m.state
+                for m in known
+            },
+        }
+
+    def connectivity_reports(self) -> dict[str, frozenset[str] | None]:
+        """Map each live node to the peers it reports having no link to; None without a report."""
+        return {
+            m.node_id: decode_apart(m.meta) for m in self._gossip_members() if m.state == "alive"
+        }
+
+    def address(self, member: Member) -> Address:
+        """Return the member's gossip address if it is alive, or else its registered address."""
+        for known in self._gossip_members():
+            if known.node_id == member.node_id and known.state == "alive":
+                return known.address
+        return member.host, member.port
+
+    def is_alive_elsewhere(self, member: Member) -> bool:
+        """Return True if gossip knows a live node with the member's id at another address."""
+        return self.address(member) != (member.host, member.port)
+
+    def member_views(self, state: ClusterState) -> tuple[MemberView, ...]:
+        """Return the members in ``state`` with their current liveness, sorted by id."""
+        liveness = self.liveness()
+        linked = {self._node_id, *self._links.node_ids}
+        return tuple(
+            MemberView(
+                node_id=node_id,
+                host=member.host,
+                port=member.port,
+                http_port=member.http_port,
+                boot_count=member.boot_count,
+                is_voter=node_id in state.voters,
+                state=member.state,
+                liveness=liveness.get(node_id, "alive" if node_id in linked else "suspect"),
+            )
+            for node_id, member in sorted(state.members.items())
+        )
+
+    def _gossip_members(self) -> tuple[GossipMember, ...]:
+        return self._gossip.members() if self._gossip else ()
+
+    def _connect(self, members: Iterable[Member]) -> None:
+        for member in members:
+            if member.node_id != self._node_id:
+                self._links.connect(member.node_id, self.address(member))

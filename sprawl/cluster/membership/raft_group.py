@@ -1,0 +1,162 @@
+"""Open, bootstrap and replace this node's replica of the metadata Raft group."""
+
+import asyncio
+import os
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from msgspec import structs
+
+from sprawl import portable
+from sprawl.clock import Clock
+from sprawl.cluster.alone import JOIN_RESPONSE_NAME, is_alone
+from sprawl.cluster.control import ClusterState, Control, forget_cluster
+from sprawl.cluster.control.commands import SECRET_BYTES, Command, Found, SigningKey
+from sprawl.cluster.control.state_machine import Outcome
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.membership.interfaces import Log
+from sprawl.cluster.membership.join_protocol import JoinResponse, decode_response, encode
+from sprawl.cluster.membership.local_node import LocalNode
+from sprawl.errors import SprawlError, Unavailable
+from sprawl.limits import SLOTS_COUNT
+from sprawl.log.place import sync_folder
+
+
+def no_cluster_error() -> Unavailable:
+    """Return the retryable error for a request that arrives before the node has a cluster."""
+    return Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+
+
+class RaftGroup:
+    """Owns the local Raft replica, which is absent during discovery and replaced by a join."""
+
+    def __init__(
+        self,
+        node: LocalNode,
+        links: Links,
+        log: Log | None,
+        *,
+        clock: Clock,
+        rng: Random,
+        now_ns: Callable[[], int],
+        on_change: Callable[[ClusterState], None],
+        on_fatal: Callable[[SprawlError], None],
+    ) -> None:
+        self._node: Final = node
+        self._links: Final = links
+        self._log: Final = log
+        self._clock: Final = clock
+        self._rng: Final = rng
+        self._now_ns: Final = now_ns
+        self._on_change: Final = on_change
+        self._on_fatal: Final = on_fatal
+        self._control: Control | None = None
+        self._is_bootstrapping = False
+
+    @property
+    def is_open(self) -> bool:
+        return self._control is not None
+
+    @property
+    def control(self) -> Control:
+        """The open Raft replica. Raises Unavailable if there is none."""
+        if self._control is None:
+            raise no_cluster_error()
+        return self._control
+
+    @property
+    def state(self) -> ClusterState:
+        """The latest cluster state; empty while the group is not open."""
+        return self._control.state if self._control else ClusterState(self._node.node_id)
+
+    @property
+    def is_sole_member(self) -> bool:
+        return self.state.members.keys() == {self._node.node_id}
+
+    async def propose(self, command: Command) -> Outcome:
+        """Commit a command and return its outcome. Raises Unavailable or Timeout."""
+        return await self.control.propose(command)
+
+    async def open(self) -> None:
+        """Resume the cluster recorded in the data directory, or bootstrap one if there is none."""
+        joined = self.load_join_response()
+        voters = joined.voters if joined else ()
+        control = self._control = Control(
+            self._node.directory,
+            self._node.node_id,
+            clock=self._clock,
+            rng=Random(self._rng.random()),  # noqa: S311
+            send=lambda node_id, body: self._links.send(node_id, Channel.RAFT, body),
+            on_change=self._on_change,
+            on_failed=self._on_fatal,
+            founding=None if voters else self._bootstrap_command,
+            voters=voters,
+        )
+        try:
+            await control.start()
+        except BaseException:
+            self._control = None
+            if self._is_bootstrapping:
+                # No cluster was created, so the next start must run discovery again.
+                forget_cluster(self._node.directory)
+            raise
+        self._is_bootstrapping = False
+
+    async def close(self) -> None:
+        """Stop the Raft replica, if any, so that another can be opened."""
+        if self._control is not None:
+            await self._control.stop()
+            self._control = None
+
+    async def discard_if_renamed(self) -> bool:
+        """Delete a single-node cluster that ran under another node id. Return True if deleted.
+
+        No peer knows the old id, so the node can safely bootstrap again.
+        """
+        voters = self.state.voters
+        if not voters or self._node.node_id in voters or not is_alone(self._node.directory):
+            return False
+        await self.close()
+        await asyncio.to_thread(forget_cluster, self._node.directory)
+        self._node.boots.tell_start()
+        return True
+
+    def save_join_response(self, response: JoinResponse) -> None:
+        """Delete any single-node Raft state and durably record the joined cluster. Blocks."""
+        forget_cluster(self._node.directory)
+        folder = self._node.raft_directory
+        folder.mkdir(mode=0o700)
+        temporary = folder / f"{JOIN_RESPONSE_NAME}.new"
+        with temporary.open("wb") as file:
+            file.write(encode(response))
+            file.flush()
+            portable.fsync(file.fileno())
+        temporary.replace(folder / JOIN_RESPONSE_NAME)
+        sync_folder(folder)
+        sync_folder(self._node.directory)
+
+    def load_join_response(self) -> JoinResponse | None:
+        """Return the response that admitted this node, or None if it never joined a cluster."""
+        try:
+            return decode_response((self._node.raft_directory / JOIN_RESPONSE_NAME).read_bytes())
+        except FileNotFoundError:
+            return None
+
+    async def _bootstrap_command(self) -> Found:
+        """Build the Raft command that creates a cluster with this node as its only member."""
+        self._is_bootstrapping = True
+        key = SigningKey(1, os.urandom(SECRET_BYTES))
+        # An earlier boot may have created the Raft directory and died before it bootstrapped.
+        # Use that boot's counter; this boot then registers as its successor.
+        member = structs.replace(self._node.member, boot_count=self._node.boots.told_start)
+        return Found(self._node.cluster_id, member, key, await self._adopt_log())
+
+    async def _adopt_log(self) -> int:
+        """Take sole ownership of a log left by another cluster; return the first unused epoch."""
+        if self._log is None or not self._log.is_replica:
+            return 1
+        replicas = self._log.replicas
+        replicas.rest([(slot, 0) for slot in range(SLOTS_COUNT)], self._now_ns())
+        await self._log.inherit()
+        return 1 + max(last_epoch for _, _, last_epoch, *_ in replicas.stands())

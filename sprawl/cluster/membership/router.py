@@ -1,0 +1,117 @@
+"""Keep the engine's routes in step with the slot table and with peer connectivity."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from sprawl._native import SlotTable
+from sprawl.cluster.forward import Forwarding, Latencies
+from sprawl.cluster.links import Links
+from sprawl.cluster.load import Load
+from sprawl.cluster.membership.interfaces import Routing
+from sprawl.cluster.membership.peers import Peers
+from sprawl.cluster.membership.quorum import is_isolated, unroutable_nodes
+from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.cluster.replication.connectivity import encode_apart, relays
+
+
+class Router:
+    """Decides which nodes receive forwarded requests, directly or through a relay."""
+
+    def __init__(
+        self, engine: Routing, forwarding: Forwarding, links: Links, raft: RaftGroup, peers: Peers
+    ) -> None:
+        self.table_epoch = 0
+        """The epoch of the latest committed slot table, sent with each forwarding stream."""
+        self._engine: Final = engine
+        self._forwarding: Final = forwarding
+        self._links: Final = links
+        self._raft: Final = raft
+        self._peers: Final = peers
+        self._latencies: Final = Latencies(raft.state.node_id)
+        self._table: SlotTable | None = None
+        # Peers whose link closed and has not come back.
+        self._disconnected: Final[set[str]] = set()
+        # Peers that miss heartbeats; empty while this node has a quorum.
+        self._unresponsive: frozenset[str] = frozenset()
+        # Peers that are alive in gossip but have no link to this node.
+        self._partitioned: frozenset[str] = frozenset()
+
+    def set_table(self, table: SlotTable) -> None:
+        """Route by ``table``, treating the slots of unreachable leaders as leaderless.
+
+        Requests for those slots wait until there is a new leader or the link is back.
+        """
+        self._table = table
+        excluded = unroutable_nodes(self._disconnected, self._unresponsive, self._forwarding.relays)
+        indexes = {index for index, node_id in enumerate(table.members) if node_id in excluded}
+        if indexes:
+            groups = table.groups()
+            slots = [slot for (leader, *_), led in groups if leader in indexes for slot in led]
+            table = table.without_leaders(slots)
+        self._engine.set_slots(table)
+
+    def link_up(self, node_id: str) -> None:
+        """Restore the routes to a peer and send the requests that were waiting for it."""
+        if node_id in self._disconnected:
+            self._disconnected.remove(node_id)
+            self._refresh_if_leader(node_id)
+        self._forwarding.link_up(node_id)
+
+    def link_down(self, node_id: str) -> None:
+        """Remove the routes to a peer, then close its streams so that retries go elsewhere."""
+        self._disconnected.add(node_id)
+        self._refresh_if_leader(node_id)
+        self.update_read_routes()
+        self._forwarding.link_down(node_id)
+
+    def set_unresponsive(self, node_ids: frozenset[str]) -> None:
+        """Replace the set of peers that are excluded from routing for missing heartbeats."""
+        before, self._unresponsive = self._unresponsive, node_ids
+        if before != node_ids and self._table is not None:
+            self.set_table(self._table)
+
+    def set_partitioned(self, node_ids: frozenset[str]) -> None:
+        """Gossip that these live peers have no link to this node, and find relays to them."""
+        self._partitioned = node_ids
+        if (gossip := self._peers.gossip) is not None:
+            state = self._raft.state
+            gossip.set_meta(encode_apart(node_ids, state.voters, state.holders))
+        self.update_relays()
+
+    def update_relays(self) -> None:
+        """Route requests for partitioned peers through storage nodes that can reach them."""
+        state, before = self._raft.state, self._forwarding.relays
+        # Proxy nodes know no topics, so they cannot relay.
+        candidates = state.holders.intersection(self._links.node_ids) if self._partitioned else ()
+        found: Mapping[str, str] = {}
+        # Two nodes in a minority each assume that the other still reaches the rest, so relayed
+        # requests would only wait there for a link.
+        if candidates and not is_isolated(state, self._links.unanswering):
+            found = relays(self._partitioned, self._peers.connectivity_reports(), candidates)
+        self._forwarding.relays = found
+        # A change of relay matters too, because the old or new relay may be unresponsive.
+        for node_id in {node_id for node_id, _ in before.items() ^ found.items()}:
+            self._refresh_if_leader(node_id)
+
+    def update_latencies(self, loads: Mapping[str, Load]) -> None:
+        """Update the read routes from a new round of load reports."""
+        if (table := self._raft.state.table) is not None:
+            self._latencies.learn(loads, table)
+            self.update_read_routes()
+
+    def update_read_routes(self) -> None:
+        """Offer the engine the connected, non-draining nodes that can serve replica reads."""
+        members, linked = self._raft.state.members, self._links.node_ids
+        nodes = [
+            (node_id, latency_ns)
+            for node_id, latency_ns in self._latencies.expected.items()
+            if node_id in linked and node_id in members and members[node_id].state == "active"
+        ]
+        self._engine.expect_answers(nodes)
+
+    def _refresh_if_leader(self, node_id: str) -> None:
+        table = self._table
+        if table is not None and node_id in table.members:
+            index = table.member(node_id)
+            if any(leader == index for (leader, *_), _ in table.groups()):
+                self.set_table(table)
