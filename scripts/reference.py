@@ -73,6 +73,7 @@ def registry() -> str:
 
 def bounds() -> str:
     source = Path(limits.__file__).read_text(encoding="utf-8")
+    source = source[: source.index("# --- Disk tier")]
     lines = source.splitlines()
     rows = []
     for node in ast.parse(source).body:
@@ -89,7 +90,7 @@ def bounds() -> str:
             at -= 1
         if reason:
             rows.append((code(name.lower()), f"{value:,}", " ".join(reason)))
-    return f"# Limits\n\nFixed limits and timeouts, from `sprawl/limits.py`.\n\n{table(('Name', 'Value', 'Meaning'), rows)}\n"
+    return f"# Limits\n\nFixed limits of requests, topics and subscriptions. Internal ones are in `sprawl/limits.py`.\n\n{table(('Name', 'Value', 'Meaning'), rows)}\n"
 
 
 def endpoints() -> str:
@@ -124,7 +125,7 @@ def commands(group: click.Group, parent: click.Context) -> Iterator[click.Contex
 
 def options(context: click.Context) -> list[tuple[str, str]]:
     records = (parameter.get_help_record(context) for parameter in context.command.params)
-    return [(code(record[0]), record[1]) for record in records if record]
+    return [(code(record[0]), record[1]) for record in records if record and record[1]]
 
 
 def cli() -> str:

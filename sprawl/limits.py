@@ -1,9 +1,7 @@
-"""Every maximum of the node, with its unit and the reason for it.
+"""Fixed limits and timeouts of a node. Each name includes its unit.
 
-In: nothing. Out: integer constants whose names end in their unit. Invariant: the names in
-``SHARED`` hold the same numbers as ``native/core/src/limits.rs`` (a test parses that file). Every
-queue, cache, batch and retry is built from a name of this page; what happens at the bound stands
-beside it.
+The names in ``SHARED`` must equal those in ``native/core/src/limits.rs``; a test compares them.
+The comments before the disk tier section are published in ``docs/reference/limits.md``.
 """
 
 from typing import Final
@@ -12,7 +10,7 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 
-# --- Shared with the compiled code. ---
+# --- Requests and storage formats. ---
 
 # Bytes of one message's payload; more is 413 `too_large`.
 PAYLOAD_BYTES_MAX: Final = 10 * MIB
@@ -27,9 +25,9 @@ BATCH_RECORDS_MAX: Final = 10_000
 INFLATED_BYTES_MAX: Final = 64 * MIB
 # Inflated bytes per compressed byte.
 INFLATED_RATIO_MAX: Final = 100
-# Bytes to which all compressed batches of one body may inflate: nobody else is served meanwhile.
+# Total decompressed bytes of one request body. Decompression blocks the event loop.
 BODY_INFLATED_BYTES_MAX: Final = 128 * MIB
-# Lines of one body that came whole: each is answered with up to 250 bytes.
+# Lines of one buffered NDJSON body. Each line's result takes up to 250 bytes.
 LINES_COUNT_MAX: Final = 100_000
 # Bytes of a request head (request line and headers); more is 431 `head_too_large`.
 HEAD_BYTES_MAX: Final = 32 * KIB
@@ -51,7 +49,7 @@ IDEMPOTENCY_KEY_BYTES_MAX: Final = 255
 CONTENT_TYPE_BYTES_MAX: Final = 255
 # Partitions of one topic.
 PARTITIONS_MAX: Final = 1_024
-# The largest offset: what fits a signed number of 64 bits, as batches have it.
+# Largest offset. Batches store offsets as signed 64-bit integers.
 OFFSET_MAX: Final = (1 << 63) - 1
 # Partitions that one read, and so one cursor, covers; more is 400 `too_many_partitions`.
 READ_PARTITIONS_MAX: Final = 2_048
@@ -63,60 +61,56 @@ JSON_DEPTH_MAX: Final = 64
 SLOTS_COUNT: Final = 4096
 # Longest time to live or retention age in seconds (100 years): nanosecond sums stay inside 64 bits.
 TTL_S_MAX: Final = 100 * 366 * 86_400
-# Records that a subscription has open in one partition, but for those that wait for their key: its
-# progress names each of them and fits one record.
+# Unsettled messages per subscription and partition, excluding those held for key order. Their
+# progress must fit in one record.
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
-# Records of a partition that a subscription remembers while they wait for an earlier one of their key. Of a
-# key that has an eighth of them only the first are; without one, others behind them wait, too.
+# Messages per partition that a subscription tracks while they wait behind their key. A key with an
+# eighth of them is tracked as a range; otherwise the partition stalls at the limit.
 SUBSCRIPTION_HELD_MAX: Final = 65_536
-# Partitions with new records that are kept in a row for subscriptions; one that is further behind
-# looks at all its partitions.
+# Recent partition changes kept for subscriptions. One that lags further scans all its partitions.
 SHOWN_PARTITIONS_MAX: Final = 65_536
-# Partitions that one pull of a subscription looks at; then others have their turn.
+# Partitions that one pull scans before it yields to the event loop.
 PULL_PARTITIONS_MAX: Final = 4_096
-# Replicas of one slot: the factor is 3, the rest is room for a change of the set.
+# Replicas of one slot: three, plus spare entries for reassignment.
 REPLICAS_COUNT_MAX: Final = 7
 # Members of a cluster; an index of one fits 16 bits with room for "none".
 MEMBERS_COUNT_MAX: Final = 1_024
-# Seconds by which the time of two nodes may differ before both say so.
+# Clock skew between two nodes above which both log a warning.
 CLOCK_DIFFERENCE_S_MAX: Final = 5.0
 # Bytes of a node id as given; the slot table has one byte for its length.
 NODE_ID_BYTES_MAX: Final = 128
 # Tokens of a topic name or pattern: what fits `TOPIC_BYTES_MAX` when each is one byte.
 TOPIC_TOKENS_MAX: Final = 125
-# Routes that the cache of a node is made for; above it routes used least of late are looked up
-# anew.
+# Capacity of the route cache. The least recently used routes are evicted.
 ROUTES_COUNT_MAX: Final = 10_000
-# Messages and bytes of one plain answer to a read; a single larger message is still given alone.
+# Messages and bytes in one read response. A single larger message is returned alone.
 FETCH_MESSAGES_MAX: Final = 10_000
 FETCH_BYTES_MAX: Final = 16 * MIB
-# Bytes of batches that one pull looks at beyond what it gives; what is behind waits for the next
-# turn of the loop.
+# Bytes that a reader may scan and skip before it yields to the event loop.
 READ_LOOK_BYTES_MAX: Final = 256 * KIB
-# Gaps that one plain answer to a read tells; what is behind them waits for the next read.
+# Gaps reported in one read response.
 READ_GAPS_MAX: Final = 32
-# Seconds for which a plain read that does not wait looks for its first match; then it answers with
-# an empty page and a cursor that has moved.
+# Time that a non-waiting read scans for a match before it returns an empty page with an advanced
+# cursor.
 READ_LOOK_S_MAX: Final = 1
 # Seconds that a read may wait for its first message.
 FETCH_WAIT_S_MAX: Final = 300
 # Bytes of a request body that is not a publish (topics, subscriptions, administration).
 COLD_BODY_BYTES_MAX: Final = 1 * MIB
-# Bytes of incomplete requests that the node holds for all connections; what comes above it is 429.
+# Buffered bytes of incomplete requests on all connections; more is 429.
 BUFFERED_BYTES_MAX: Final = 64 * MIB
-# Bytes of requests that other nodes have not answered, of all connections; above it further ones with a body are 429.
+# Bytes of forwarded requests that await a response; further requests with a body get 429.
 FORWARDED_BYTES_MAX: Final = 128 * MIB
-# Bytes of answers of all connections that wait for the disk; above it publishes are 429, and a
-# connection that has such answers is asked for no more requests until they have left.
+# Bytes of responses that wait for fsync. Above it publishes get 429, and connections with waiting
+# responses are not read.
 HELD_ANSWERS_BYTES_MAX: Final = 64 * MIB
-# Client addresses whose rate of publishes is remembered. At the bound those go that have not used
-# theirs up, and when these are too few, all: each may then publish for another second's worth.
+# Client addresses tracked by the rate limiter. At the limit it evicts those under their rate or, if
+# they are too few, all of them.
 RATED_ADDRESSES_MAX: Final = 65_536
-# Bytes not taken yet of the answers of all connections that are above `WRITE_BUFFER_BYTES_MAX`; at
-# the bound a plain read is 503 `busy`.
+# Unsent bytes of all responses larger than `WRITE_BUFFER_BYTES_MAX`. At the limit a read gets 503
+# `busy`.
 UNSENT_BYTES_MAX: Final = 64 * MIB
-# Unsent bytes of one connection at which its requests are no longer read or answered and its
-# streams get nothing more.
+# Unsent bytes at which a connection's requests and streams are paused.
 WRITE_BUFFER_BYTES_MAX: Final = 256 * KIB
 # Bytes of one value on disk: the payload of 16 pages of 4 KiB.
 DISK_VALUE_BYTES_MAX: Final = 65_520
@@ -127,11 +121,9 @@ JOURNAL_RECORD_BYTES_MAX: Final = 64 * KIB
 WINDOW_BYTES_MAX: Final = 1 * GIB
 # Bytes of the state of one topic as `$sys.topics` holds it: it fits into one value of a snapshot.
 TOPIC_STATE_BYTES_MAX: Final = 60 * KIB
-# Lifetimes that a topic gave to messages it still keeps: its state has 16 bytes for each. One more
-# change of its `ttl_s` is refused.
+# TTL history entries of a topic, 16 bytes each. A further change of `ttl_s` is rejected.
 TOPIC_LIFETIMES_MAX: Final = 1024
-# Bytes of keys, values and texts after which a row group of a segment ends: what a cold read
-# fetches at least.
+# Target size of a Parquet row group, the smallest unit that a cloud read fetches.
 SEGMENT_GROUP_BYTES: Final = 4 * MIB
 # Rows of a row group of a segment.
 SEGMENT_GROUP_ROWS_MAX: Final = 65_536
@@ -141,36 +133,35 @@ SEGMENT_BYTES_MAX: Final = 64 * MIB
 SEGMENT_PARTITIONS_MAX: Final = 65_536
 # Segments of one window; a window that needs more cannot be moved.
 SEGMENT_PARTS_MAX: Final = 9_999
-# Spans of node time without a running node that are kept apart; above it neighbours become one, and
-# what was there before them is kept longer.
+# Downtime intervals tracked. Beyond this, adjacent ones merge, which keeps older data for longer.
 LAPSES_COUNT_MAX: Final = 64
 
-# How often a request is forwarded: to who knows the topic, to who leads the partition, and once more
-# when a table was old.
+# Hops of a forwarded request: to the topic's leader, to the partition's leader, and one for a stale
+# slot table.
 FORWARD_HOPS_MAX: Final = 3
-# Nanoseconds for which requests wait when the slot that they are about has lost its leader.
+# Time that a request waits for its slot to get a leader.
 LEADER_WAIT_NS: Final = 1_000_000_000
-# The same at most for reads that may wait for messages, and for streams: a machine that falls silent
-# is missed after seconds.
+# Time that a long poll or stream waits for a leader. Detecting a silent host takes several seconds.
 LEADER_PAUSE_NS: Final = 30_000_000_000
-# Seconds for which a request waits for an offset that another node may have given a moment ago.
+# Time that a request waits for an offset assigned by another leader to be replicated here.
 LEADER_WORD_S: Final = 1
-# Seconds for which a verdict or a seek waits for the leader of a partition, and between two tries.
+# Time that an ack, nack or seek waits for a partition leader, and the retry interval.
 PART_WAIT_S: Final = 3
 PART_AGAIN_S: Final = 0.05
-# Seconds in which that leader answers what has to be committed, and what has not; of these it waits so long for its disk.
+# Subscription shard RPC timeouts: with a commit, without one, and the part spent waiting for disk
+# reads.
 PART_TIMEOUT_S: Final = 20.0
 PART_TAKE_TIMEOUT_S: Final = 3.0
 PART_READ_S: Final = 0.25
-# Seconds after which it is asked again at the latest while it has something in flight, and while it has dead letters to store.
+# Polling intervals for a remote shard with messages in flight, and with pending dead letters.
 PART_LOOK_S: Final = 2.0
 PART_DEAD_S: Final = 0.25
-# Partitions that one question to it moves, and bytes of messages in one answer; more take several.
+# Partitions in one shard seek request, and message bytes in one shard response.
 PART_POSITIONS_MAX: Final = 8_192
 PART_ANSWER_BYTES_MAX: Final = 8 * MIB
-# Seconds after which the next leader of a subscription takes a topic for gone that this reads and that nobody told it of.
+# Time after which a new subscription owner treats a topic it has not heard of as deleted.
 EARLY_KEPT_S: Final = 60
-# Requests of one connection that other nodes have not answered; further ones wait.
+# Outstanding forwarded requests per connection; further ones wait.
 FORWARDED_REQUESTS_MAX: Final = 1_024
 
 SHARED: Final = (
@@ -240,45 +231,44 @@ SHARED: Final = (
 
 # --- Connections and requests. ---
 
-# Open client connections of the node; one more is answered 503 `busy` and closed.
+# Open client connections; one more gets 503 `busy` and is closed.
 CONNECTIONS_MAX: Final = 20_000
 # Open client connections of one address, so that one client cannot take them all; one more: 503 and
 # closed.
 CONNECTIONS_PER_ADDRESS_MAX: Final = 2_000
-# Connections above these two bounds that are kept until their request shows whether it is a probe's
-# `GET /status`, which is answered; for one more the oldest of the address with most gets its 503.
+# Extra connections accepted in case they are `GET /status` probes. At the limit, the oldest one of
+# the busiest address gets 503.
 RESERVE_CONNECTIONS_MAX: Final = 32
-# Seconds that such a connection has to ask and to take its answer.
+# Time that such an extra connection has to complete its request.
 RESERVE_TIMEOUT_S: Final = 2
-# Messages a second that one address or topic may be bounded to.
+# Highest configurable publish rate, in messages per second.
 PUBLISH_RATE_MAX: Final = 1_000_000_000
-# Open connections of the health port, counted apart: it answers when the node is full, or drains.
+# Connections to the health port, counted separately so that it responds under overload.
 HEALTH_CONNECTIONS_MAX: Final = 200
 # Connections waiting in the kernel to be accepted (the kernel cuts it to its own bound).
 LISTEN_BACKLOG_MAX: Final = 4_096
-# Bytes of a connection that the kernel has taken and not sent; above it they stay with the node, where
-# they count against `WRITE_BUFFER_BYTES_MAX`.
+# Unsent bytes per connection in the kernel. The rest counts against `WRITE_BUFFER_BYTES_MAX`.
 KERNEL_UNSENT_BYTES_MAX: Final = 128 * KIB
-# Unsent bytes at which reading and streaming go on.
+# Unsent bytes at which a paused connection resumes.
 WRITE_BUFFER_BYTES_RESUME: Final = 64 * KIB
-# Bytes of further requests held while an answer is open; at the bound the socket is not read.
+# Pipelined request bytes buffered while a response is pending; then the socket is not read.
 PENDING_INPUT_BYTES_MAX: Final = 64 * KIB
 # Bytes a stream takes from the log at once.
 STREAM_PULL_BYTES: Final = 64 * KIB
-# Seconds that an answer waits for the disk; then 504 `publish_timeout`, outcome unknown, and closed.
+# Time that a response waits for fsync; then 504 `publish_timeout` with an unknown outcome.
 PUBLISH_TIMEOUT_S: Final = 15
 # Seconds from the first byte of a request head to its last; then 408 and closed.
 HEAD_TIMEOUT_S: Final = 10
-# Seconds a client has to take the last answers of a connection that closes; then they are dropped.
+# Time that a client has to read the last responses of a closing connection.
 CLOSE_TIMEOUT_S: Final = 10
 # Seconds within which a body must grow by `BODY_PROGRESS_BYTES_MIN`, or end; then 408 and closed.
 BODY_IDLE_TIMEOUT_S: Final = 15
-# Bytes of a body that give it more time: one byte now and then does not hold a connection.
+# Body bytes that reset the idle timeout, so that a trickle cannot hold a connection.
 BODY_PROGRESS_BYTES_MIN: Final = 4 * KIB
-# Seconds within which a client must take `WRITE_PROGRESS_BYTES_MIN` of an answer that waits for it,
-# or its rest; then it is dropped. Streams are not: they only get nothing more.
+# Time in which a client must read `WRITE_PROGRESS_BYTES_MIN` of a response or be disconnected.
+# Streams are only paused.
 WRITE_STALL_TIMEOUT_S: Final = 10
-# Bytes of an answer that give its client more time.
+# Response bytes that reset the stall timeout.
 WRITE_PROGRESS_BYTES_MIN: Final = 64 * KIB
 # Seconds a read may ask to wait for its first message.
 READ_WAIT_S_MAX: Final = FETCH_WAIT_S_MAX
@@ -286,18 +276,18 @@ READ_WAIT_S_MAX: Final = FETCH_WAIT_S_MAX
 HEARTBEAT_S: Final = 15
 # Messages that one read may ask for.
 READ_LIMIT_MAX: Final = FETCH_MESSAGES_MAX
-# Bytes of messages in one answer; a single larger message is still delivered alone.
+# Message bytes in one response; a single larger message is returned alone.
 READ_BYTES_MAX: Final = FETCH_BYTES_MAX
 
 # --- Topics, subscriptions, duplicates. ---
 
 # Topics of the node, deleted ones within their grace time included; creating one more is 429.
 TOPICS_MAX: Final = 4_000_000
-# Topics in one page of a list that does not ask for more.
+# Default page size of a topic list.
 TOPICS_PAGE_DEFAULT: Final = 1_000
 # Topics in one page of `/v1/topics`.
 TOPICS_PAGE_MAX: Final = 1_000
-# Topics in one answer of the original's `/topics`; above it pages.
+# Topics in one page of the legacy `/topics`.
 TOPICS_ORIGINAL_PAGE_MAX: Final = 10_000
 # Topic names listed inside `/metrics`, `/store` and `/dht`; the count beside the list is the true
 # one.
@@ -306,23 +296,23 @@ TOPIC_NAMES_LISTED_MAX: Final = 1_000
 DEDUP_KEYS_MAX: Final = 1_000_000
 # Seconds for which a topic may have idempotency keys remembered.
 DEDUP_WINDOW_S_MAX: Final = 86_400
-# Seconds that a consumer waits for messages that lie on disk, whatever it asked for.
+# Time that a pull waits for a disk read, regardless of its `wait_s`.
 DISK_READ_S_MAX: Final = 30
-# Seconds for which a subscription keeps what was read from disk while nobody asks it for more.
+# Time that an idle subscription caches a page read from disk.
 PAGE_KEPT_S: Final = 5
-# Messages of one pull, ack ids of one verdict.
+# Messages in one pull, and ack ids in one ack or nack.
 PULL_MESSAGES_MAX: Final = 10_000
 # Seconds of a lease, of a step of the retry schedule and of the delay of a nack.
 LEASE_S_MAX: Final = 12 * 3_600
-# Seconds for which a key signs ack ids; it is known for as long again, which no lease outlasts that is not extended.
+# Rotation period of the ack id signing key. A key still verifies for one more period.
 ACK_KEY_TERM_S: Final = 30 * 86_400
-# Dead letters of one subscription that are stored one after another before others have their turn.
+# Dead letters that a subscription stores before it yields to the event loop.
 DEAD_LETTERS_AT_ONCE: Final = 100
-# Characters of the reason for which a consumer gives a message up.
+# Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
-# Commands of one WebSocket of a subscription that are done in one turn, and synced together; the rest follows.
+# WebSocket commands processed and fsynced as one group.
 COMMANDS_AT_ONCE_MAX: Final = 100
-# Bytes of these above which no further one joins them: each may name many messages.
+# Size at which a group of WebSocket commands is closed.
 COMMANDS_AT_ONCE_BYTES_MAX: Final = 16 * KIB
 # Steps of a retry schedule.
 RETRY_STEPS_MAX: Final = 32
@@ -336,66 +326,65 @@ GROUP_OFFSETS_MAX: Final = 1_000_000
 GROUP_MEMBERS_MAX: Final = 1_000
 # Characters of the name of a group.
 GROUP_NAME_LENGTH_MAX: Final = 249
-# Bytes of a request that makes a group, which its record in the log holds.
+# Bytes of a request that creates a consumer group.
 GROUP_METADATA_BYTES_MAX: Final = 16 * KIB
-# Paths of cold requests of which it is remembered who answers them.
+# Request paths whose handler is cached.
 KNOWN_PATHS_MAX: Final = 4_096
-# Bodies of pulls of one subscription of which it is remembered what they ask for, and their bytes.
+# Parsed pull bodies cached per subscription, and the largest cached body.
 KNOWN_PULLS_MAX: Final = 16
 KNOWN_PULL_BYTES_MAX: Final = 256
 # Subscriptions of the node; one more is 429.
 SUBSCRIPTIONS_MAX: Final = 100_000
-# Subscriptions with an idle expiry that are looked at in one second.
+# Subscriptions checked for idle expiry per second.
 IDLE_LOOKS_MAX: Final = 1_000
 # Characters of `from` of a subscription: enough for any cursor that fits a request head.
 SUBSCRIPTION_FROM_LENGTH_MAX: Final = 32 * KIB
 # Subscriptions in one page of a list.
 SUBSCRIPTIONS_PAGE_MAX: Final = 1_000
-# Partitions of a subscription of which one turn of the loop says how it stands.
+# Partitions whose subscription stats are computed in one event loop iteration.
 STANDINGS_AT_ONCE: Final = 1_000
-# Partitions that are shown of one subscription.
+# Partitions listed in a subscription's description.
 STANDINGS_LISTED_MAX: Final = 1_000
 # Topics that one subscription or group names.
 SUBSCRIPTION_TOPICS_MAX: Final = 1_000
-# Seconds before a subscription loses messages in which it is warned of that, and how far ahead a loss is foreseen.
+# Lead time of a retention loss warning, and the horizon of the loss forecast.
 LOSS_WARNING_S: Final = 1_800
 LOSS_FORESEEN_S: Final = 7 * 86_400
-# Seconds that a message waits before its subscription lags; below that it is merely busy.
+# Age of its oldest unsettled message at which a subscription counts as lagging.
 LOSS_LAG_S: Final = 5
-# Seconds for which it is remembered what bounds a topic that some subscription lags on.
+# Time for which the loss forecast caches a topic's retention settings.
 LOSS_CONFIG_S: Final = 60
-# Partitions that a look at lagging subscriptions passes over in one second, and how many of these the closer look at one costs.
+# Partitions that the loss forecast scans per second, and the weight of a lagging one.
 LOSS_LOOKS_MAX: Final = 1_024
 LOSS_LOOK_COST: Final = 32
-# Subscriptions that metrics name because they lose messages soon; those that lose them first.
+# Subscriptions named in the time-to-loss metric, most urgent first.
 LOSS_SHOWN_MAX: Final = 100
 
 # --- Push. ---
 
 # Subscriptions that are pushed; one more is 429.
 PUSH_SUBSCRIPTIONS_MAX: Final = 1_000
-# Messages of one subscription that are on their way to its endpoint at once, each on its connection.
+# Concurrent webhook requests per subscription, each on its own connection.
 PUSH_LANES_MAX: Final = 16
-# Such connections of all subscriptions together, beside the one that each may always have.
+# Webhook connections of the node, beyond the first of each subscription.
 PUSH_SPARE_LANES_MAX: Final = 1_000
-# Seconds that an endpoint may have to answer; a subscription that is changed waits for so long.
+# Longest webhook response timeout. Changing a subscription can wait this long.
 PUSH_ANSWER_S_MAX: Final = 300
-# Seconds to look a host up, and to be connected.
+# Timeout of DNS resolution and of connecting.
 PUSH_CONNECT_TIMEOUT_S: Final = 10.0
 # Seconds after which a connection is not used again: its host may have other addresses by then.
 PUSH_CONNECTION_S: Final = 60.0
 # Seconds without a message after which a connection is closed.
 PUSH_IDLE_S: Final = 15.0
-# Seconds that a message is the endpoint's beyond the time that its answer may take.
+# Time by which a pushed message's lease exceeds the response timeout.
 PUSH_LEASE_GRACE_S: Final = 15.0
-# Bytes of an answer that are read; the rest goes with its connection.
+# Webhook response bytes read before the connection is closed.
 PUSH_ANSWER_BYTES_MAX: Final = 64 * KIB
-# Failures in a row after which an endpoint is left alone, and seconds for which: doubled from the
-# first to the second.
+# Consecutive failures that open the circuit breaker, and the range of its exponential backoff.
 PUSH_FAILURES_MAX: Final = 5
 PUSH_PAUSE_S_MIN: Final = 1.0
 PUSH_PAUSE_S_MAX: Final = 60.0
-# Seconds that `Retry-After` of an endpoint may ask for; more counts as so many.
+# Cap on a webhook's `Retry-After`.
 PUSH_RETRY_AFTER_S_MAX: Final = 3_600.0
 # Characters of the URL of an endpoint, of the name of its secret, of one header; and how many headers.
 PUSH_URL_LENGTH_MAX: Final = 2_048
@@ -419,23 +408,21 @@ CHUNK_BYTES: Final = 1 * MIB
 LOG_MAP_BYTES_MIN: Final = 64 * GIB
 # Log bytes of one commit; what is above waits for the next one.
 COMMIT_BYTES_MAX: Final = 4 * MIB
-# Bytes of the journal: what a crash leaves for the next start to take up, and what the log is
-# written in when commits are small.
+# Size of the write-ahead journal, which takes small commits and is replayed after a crash.
 JOURNAL_BYTES: Final = 4 * MIB
-# Log bytes read in one transaction, so that it ends within a second on any disk worth the name.
+# Log bytes read in one transaction, so that it ends within about a second.
 LOG_READ_BYTES_MAX: Final = 64 * MIB
-# Log bytes handed over at once while the log is read from end to end.
+# Chunk size of a sequential log scan.
 LOG_STRETCH_BYTES: Final = 4 * MIB
-# Entries handed over at once while the index is read.
+# Entries per chunk of an index scan.
 INDEX_STRETCH_COUNT: Final = 256
 # Values deleted in one transaction, so that commits are not kept waiting.
 LOG_DELETES_MAX: Final = 256
-# Work for the committer beside the commits; one more is refused.
+# Queued maintenance jobs of the committer; one more is rejected.
 LOG_JOBS_MAX: Final = 256
 # Read transactions open at once.
 LOG_READERS_MAX: Final = 126
-# Seconds between two attempts to write to a full disk, and between two searches for readers that
-# were killed.
+# Retry interval on a full disk, and interval between checks for stale LMDB readers.
 DISK_FULL_RETRY_S: Final = 1.0
 READER_CHECK_INTERVAL_S: Final = 60.0
 # Seconds that a read waits while the log is opened again.
@@ -449,30 +436,29 @@ OBJECT_BYTES_MAX: Final = 512 * MIB
 OBJECT_KEY_BYTES_MAX: Final = 1_024
 # Objects in one page of a list (the bound of S3 itself).
 OBJECTS_PAGE_MAX: Final = 1_000
-# Bytes of an answer that is not an object: lists and error documents; more is no sound answer.
+# Bytes of a listing or error response from the object store.
 STORE_ANSWER_BYTES_MAX: Final = 16 * MIB
-# Bytes sent or taken between two looks at the deadline and the bandwidth.
+# Bytes transferred between checks of the deadline and the bandwidth limit.
 STORE_PIECE_BYTES: Final = 64 * KIB
 # Connections to the object store; a call above waits for one until its deadline.
 STORE_CONNECTIONS_MAX: Final = 8
 # Seconds without a byte from the object store after which one attempt is given up.
 STORE_IDLE_TIMEOUT_S: Final = 10.0
-# Seconds between two attempts of one call: doubled from the first to the second, with jitter.
+# Range of the exponential backoff, with jitter, between attempts.
 STORE_RETRY_S_MIN: Final = 0.05
 STORE_RETRY_S_MAX: Final = 2.0
-# Seconds that a call of a command may take which reads a bucket with no node, and the bytes of an
-# object that it holds at once.
+# Request timeout and read size of the offline `sprawlctl tier` commands.
 BUCKET_CALL_TIMEOUT_S: Final = 60.0
 BUCKET_PIECE_BYTES: Final = 8 * MIB
-# Bytes of a manifest that such a command reads; one of SEGMENT_PARTITIONS_MAX partitions has 5 MiB, and
-# one of millions of small records that are over in turns some bytes for each.
+# Largest manifest that those commands read. A full partition list takes 5 MiB, and interleaved TTLs
+# add a few bytes per record.
 MANIFEST_BYTES_MAX: Final = 64 * MIB
-# Faults of a bucket that a JSON answer lists; all of them are on stderr.
+# Faults listed in the JSON output of `tier verify`; stderr has all of them.
 FAULTS_SHOWN_MAX: Final = 1_000
-# Rows that a query over a bucket hands on at once.
+# Rows that `tier query` fetches at a time.
 QUERY_ROWS_COUNT: Final = 1_000
-# How far above the last covered sequence a slot goes on after a restore: what was not uploaded had
-# sequences, too, and no later build may have the name of an earlier one.
+# Sequences that a slot skips after a bucket restore, so that new objects never reuse the names of
+# lost uploads.
 LOST_SEQUENCES: Final = 1 << 24
 
 # --- Worker process. ---
@@ -481,7 +467,7 @@ LOST_SEQUENCES: Final = 1 << 24
 # cold reads.
 WORKER_THREADS_COUNT: Final = 6
 WORKER_BACKGROUND_MAX: Final = 4
-# Requests given to the worker and not answered; one more is 503 `busy`.
+# Outstanding worker requests; one more is 503 `busy`.
 WORKER_REQUESTS_MAX: Final = 256
 # Bytes of the bodies of those requests together; more is 503 `busy`.
 WORKER_REQUEST_BYTES_MAX: Final = 256 * MIB
@@ -490,103 +476,101 @@ WORKER_HEAD_BYTES_MAX: Final = 1 * MIB
 WORKER_BODY_BYTES_MAX: Final = OBJECT_BYTES_MAX
 # Bytes written to the worker at once.
 WORKER_PIECE_BYTES: Final = 256 * KIB
-# Seconds in which the worker has started, however busy the machine is; a start of the node waits for it.
+# Timeout of the worker's startup, for which the node's startup waits.
 WORKER_START_TIMEOUT_S: Final = 15.0
-# Seconds between the end of the worker and its next start: doubled from the first to the second,
-# and the first again once it has lived as long as the third.
+# Range of the restart backoff, and the uptime that resets it.
 WORKER_RESTART_S_MIN: Final = 0.1
 WORKER_RESTART_S_MAX: Final = 10.0
 WORKER_SOUND_S: Final = 60.0
-# Seconds after its deadline at which a request without an answer ends the worker: it hangs.
+# Time past a request's deadline at which the worker is killed as hung.
 WORKER_STUCK_S: Final = 10.0
 # Seconds that the worker has to end by itself; then it is killed.
 WORKER_STOP_S: Final = 5.0
 # Added to the niceness of the worker: the node comes first.
 WORKER_NICENESS: Final = 5
-# Seconds without an answer after which one that gets spare time alone gets more.
+# Response delay after which an idle-priority worker gets a higher priority.
 WORKER_PATIENCE_S: Final = 5.0
-# Seconds after which it gets spare time alone again.
+# Time after which that worker returns to idle priority.
 WORKER_HURRY_S: Final = 3_600.0
 
 # --- The load predictor. ---
 
-# Samples kept at each resolution: an hour of seconds, 22 days of minutes (of a load that repeats itself
-# by the week three weeks say which is the usual one), 90 days of quarters of an hour.
+# Samples kept at each resolution: an hour of seconds, 22 days of minutes (three weekly cycles) and
+# 90 days of quarter hours.
 PREDICTOR_SECONDS_COUNT: Final = 3_600
 PREDICTOR_MINUTES_COUNT: Final = 31_680
 PREDICTOR_QUARTERS_COUNT: Final = 8_640
-# Seconds between two writes of them: what a crash leaves out is a gap.
+# Interval between saves of the samples. A crash leaves a gap.
 PREDICTOR_KEEP_S: Final = 300
 # Steps of one minute that a forecast has.
 PREDICTOR_STEPS_COUNT: Final = 60
-# Points without which nothing is forecast, and those of minutes from which on seconds are left alone.
+# Samples needed for any forecast, and minute samples after which second samples are not used.
 PREDICTOR_POINTS_MIN: Final = 3
 PREDICTOR_MINUTES_MIN: Final = 12
-# Bytes of one model file; more is refused before it is read.
+# Bytes of one model file; more is rejected before it is read.
 PREDICTOR_MODEL_BYTES_MAX: Final = 4 * MIB
 # Seconds that training may take, and a forecast, in which the worker process may have to start.
 PREDICTOR_TRAIN_TIMEOUT_S: Final = 60.0
 PREDICTOR_FORECAST_TIMEOUT_S: Final = 30.0
-# Training rests so many times as long as it works, after some milliseconds each time: publishes go on.
+# Ratio of sleep to work during training, which leaves the CPU to publishes.
 PREDICTOR_REST_SHARE: Final = 20
 # Anomalies that are remembered; the oldest goes first.
 PREDICTOR_ANOMALIES_MAX: Final = 100
 # Topics whose rates are watched, the busiest ones; each takes up to 50 KB in a day.
 PREDICTOR_TOPICS_MAX: Final = 50
-# Batches that are looked at once a second to find them; of more the first stand for all.
+# Batches sampled per second to find the busiest topics.
 PREDICTOR_LOOKS_MAX: Final = 10_000
-# Seconds after which a model is trained anew, with what came since.
+# Interval between training runs.
 PREDICTOR_RETRAIN_S: Final = 900
 # Slots that are forecast, the busiest ones, and minutes of them that are remembered: 184 KB.
 PREDICTOR_SLOTS_MAX: Final = 64
 PREDICTOR_SLOT_MINUTES_COUNT: Final = 720
-# Messages a second that a slot has had at least in one of these minutes.
+# Messages per second that a slot must have reached to be forecast.
 PREDICTOR_SLOT_WORK_MIN: Final = 1_000
-# Minutes ahead that count: what balancing needs to be done in time.
+# Minutes of the forecast that the balancer uses.
 PREDICTOR_SLOT_STEPS_COUNT: Final = 2
 
-# --- The node's own life. ---
+# --- Node lifecycle. ---
 
 # Seconds a stopping node waits for what is in flight.
 DRAIN_TIMEOUT_S_DEFAULT: Final = 10
 DRAIN_TIMEOUT_S_MAX: Final = 3_600
-# Seconds to ask another process on this host who it is, when it holds a port that this node wants.
+# Timeout of identifying the local process that holds a required port.
 PORT_OWNER_TIMEOUT_S: Final = 2.0
-# Bytes of its answer that are read.
+# Bytes read of that process's response.
 PORT_OWNER_BYTES_MAX: Final = 64 * KIB
-# Bytes of a settings file and of node.json; more is refused before it is parsed.
+# Bytes of a settings file and of node.json; more is rejected before it is parsed.
 SETTINGS_FILE_BYTES_MAX: Final = 1 * MIB
 NODE_FILE_BYTES_MAX: Final = 64 * KIB
 # Bytes of one setting's value.
 SETTING_BYTES_MAX: Final = 16 * KIB
 # Seconds between two samples of the machine's load.
 SAMPLE_INTERVAL_S: Final = 1.0
-# Bytes that wait for clients or the disk, from which on a load leaves so much free memory behind that it is worth giving back.
+# Buffered bytes that count as a load peak, after which free heap is returned to the system.
 HEAP_LOAD_BYTES: Final = 8 * MIB
-# Looks, one a second, without such a load after which that is done: it may have paused.
+# Consecutive seconds below that level before the heap is trimmed.
 HEAP_CALM_COUNT: Final = 3
 
 # --- Node time. ---
 
-# Seconds by which the wall clock may differ from node time, and the time of two nodes; a larger step is reported, not
-# followed, and a larger difference of two nodes is a lapse.
+# Largest wall clock step that node time follows. A larger difference between nodes counts as
+# downtime.
 CLOCK_STEP_S_MAX: Final = 300
-# Seconds that a node may have been down; a wall clock that says more at a start is not believed.
+# Longest plausible downtime. A wall clock further ahead at startup is not trusted.
 DOWNTIME_S_MAX: Final = 366 * 86_400
-# Seconds for which a wall clock that was wrong must be right before it counts as right again.
+# Time for which a suspect wall clock must be correct to be trusted again.
 CLOCK_TRUST_S: Final = 5
-# Seconds between two notes of node time in an idle log: a crash makes removal later by as much.
+# Interval between time records in an idle log. A crash delays retention by up to this long.
 TIME_NOTE_S: Final = 600
 
 # --- Logs. ---
 
-# Characters of one value in a log line, and of the whole line; the rest is cut and the cut is
-# shown.
+# Characters of one logged value and of a whole line. Truncation is marked.
 LOG_VALUE_CHARS_MAX: Final = 256
 LOG_LINE_CHARS_MAX: Final = 4_096
-# Lines of one event a second; what is above is counted and told with its next line.
+# Lines per second per event. The next line reports how many were suppressed.
 LOG_LINES_PER_EVENT_S_MAX: Final = 20
-# Events whose rate is held apart; above it the rest share one budget.
+# Events with their own rate limit; further ones share one.
 LOG_EVENTS_MAX: Final = 1_024
 
 # Bytes of one window of the log; a quarter of the memory tier when that is less.
@@ -596,48 +580,47 @@ DISK_PAGE_BYTES: Final = MIB
 DISK_PAGE_BATCHES_MAX: Final = 4_096
 # Threads that read from disk and build index blocks.
 DISK_READERS_COUNT: Final = 2
-# Windows that one look for an idempotency key opens: each costs about one value of the index, and
-# readers of the disk come in between.
+# Windows searched per step of an idempotency key lookup; other disk reads run between steps.
 KEY_WINDOWS_COUNT: Final = 256
-# Index values put in one transaction when a window goes whose publishes are still known: 4 MiB.
+# Deduplication index values carried over per transaction when a window is deleted: 4 MiB.
 KNOWN_VALUES_PUT_MAX: Final = 64
-# Part of the disk tier's bound that may tell where messages in the cloud are by their publishers' ids; above it
-# the oldest are found by our ids alone.
+# The index of publisher-assigned ids in the cloud tier may use 1/N of the disk limit. Older
+# messages are then found only by Sprawl's ids.
 SENT_SHARE: Final = 10
-# States put in one transaction when a window goes, and low offsets taken at once.
+# Checkpoint entries written per transaction, and log start offsets collected per step.
 STATES_PUT_MAX: Final = 4_096
 LOWS_TAKEN_MAX: Final = 4_096
-# Partitions a second whose retention is looked up; ranges of one in the cloud that one look finds, and
-# batches and records of one on disk: these are weighed on the loop.
+# Retention work: partitions per second, then cloud ranges, disk batches and records per lookup.
+# These are evaluated on the event loop.
 RETIRE_PARTITIONS_MAX: Final = 256
 RETIRE_RANGES_MAX: Final = 1_024
 RETIRE_BATCHES_MAX: Final = 1_024
 RETIRE_RECORDS_MAX: Final = 4_096
-# Batches a second that are read to learn whether their lifetime is over, before a window goes.
+# Batches read per second to check their TTL before a window is deleted.
 CLEAN_LOOKS_MAX: Final = 2_048
-# A window is cleaned when what is needed of it is at most one part in so many of what it holds, and so
-# many bytes go; a run of batches that stay costs about so many bytes beside its own.
+# A window is cleaned when at most 1/N of it is live and the minimum is freed. Each run of live
+# batches has a fixed overhead.
 CLEANED_SHARE: Final = 4
 CLEANED_BYTES_MIN: Final = 4 * KIB
 CLEANED_RUN_BYTES: Final = 256
-# Partitions a second whose oldest message is looked up on disk, and in the cloud, where an earlier one
-# went; batches of one that a look weighs on the loop.
+# Lookups per second of a partition's oldest message on disk and in the cloud, and batches evaluated
+# per lookup.
 OLDEST_ON_DISK_MAX: Final = 64
 OLDEST_IN_CLOUD_MAX: Final = 8
 OLDEST_BATCHES_MAX: Final = 64
-# Seconds without such looks at a cloud tier that could not be read.
+# Pause of those lookups after a failed cloud read.
 OLDEST_PAUSE_S: Final = 10
-# Pieces of the log after which the next transaction of a cleaning begins where it can.
+# Log fragments after which cleaning starts a new transaction, where possible.
 CLEANED_PIECES_COUNT: Final = 64
-# Index values a second that are looked at to find such windows.
+# Index values scanned per second for windows to clean.
 CLEAN_VALUES_MAX: Final = 64
-# Used share of the disk tier's bound: a warning; all windows are looked at for what cleaning gives;
-# publishes are 507; those of topics that let their oldest go are 503 until these are dropped.
+# Disk usage at which the node warns, considers every window for cleaning, rejects publishes with
+# 507, and rejects `discard=old` publishes with 503 until old data is dropped.
 DISK_WARN_PERCENT: Final = 80
 DISK_CLEAN_PERCENT: Final = 90
 DISK_REFUSE_PERCENT: Final = 95
 DISK_DROP_PERCENT: Final = 97
-# Share of that bound that is kept free at most for what a forecast says.
+# Largest part of the disk limit that is freed ahead of forecast load.
 DISK_AHEAD_PERCENT: Final = 50
 # Used share of the map at which it is doubled, where no bound is set.
 MAP_GROW_PERCENT: Final = 80
@@ -646,7 +629,7 @@ SCRUB_BYTES_PER_S: Final = 8 * MIB
 SCRUB_PAUSE_S: Final = 3_600.0
 # Seconds after the start at which the first round begins.
 SCRUB_START_S: Final = 60.0
-# Seconds that a read waits for a damaged index to be built again.
+# Time that a read waits for a corrupt index to be rebuilt.
 MEND_TIMEOUT_S: Final = 20.0
 # Damaged ranges that are listed; all are counted.
 DAMAGED_LISTED_MAX: Final = 100
@@ -660,26 +643,30 @@ COMPACT_WAIT_S: Final = 30.0
 # Seconds between two tries of a step that failed; doubled each time.
 CLOUD_RETRY_S_MIN: Final = 1
 CLOUD_RETRY_S_MAX: Final = 60
-# Seconds for which a move may wait for a slot or a home that changes before the tier is degraded, and between two tries.
+# Time that an upload waits for a leader or coordinator change before the tier is degraded, and the
+# retry interval.
 CLOUD_PASSING_S: Final = 10
 CLOUD_PASSING_AGAIN_S: Final = 0.2
-# Windows of which a node tells the leaders of their slots at once that they are to move.
+# Windows in one request that asks slot leaders to upload early.
 CLOUD_HURRIED_WINDOWS_MAX: Final = 8
-# Seconds between two windows that a replica seals, while its disk needs room, to learn what others have moved.
+# Interval at which a replica that is short of disk space seals a window to apply other leaders'
+# uploads.
 CLOUD_LEARN_S: Final = 5
-# Seconds for which others must have used the bucket and a node not, before it gives them its slots; and between two questions.
+# Time for which only its peers must have reached the bucket before a node transfers its slots, and
+# the polling interval.
 CLOUD_ALONE_S: Final = 60
 CLOUD_ALONE_ASK_S: Final = 5
 # Times in a row that an object may read back different before the step counts as failed.
 CLOUD_DIFFERS_MAX: Final = 3
-# Seconds between two looks at what no manifest names, and the age at which it is removed.
+# Interval between scans for orphaned objects, and the grace period before deletion.
 JANITOR_INTERVAL_S: Final = 3_600
 JANITOR_OBJECT_AGE_S: Final = 86_400
-# Seconds after a node began to lead in which the one before may still have put an object.
+# Time after a leader change in which the previous leader may still complete an upload.
 JANITOR_LATE_S: Final = 300
-# Seconds for which a replica keeps what the cloud has for others that may lack it.
+# Time that a replica keeps uploaded data for lagging peers.
 COVERED_KEPT_S: Final = 600
-# Seconds between two looks at uploads in parts, and the age at which one that has not ended is aborted: both together are less than an hour.
+# Interval between scans for unfinished uploads, and the age at which one is aborted. Their sum is
+# under an hour.
 UPLOADS_INTERVAL_S: Final = 900
 UPLOAD_AGE_S: Final = 1_800
 # Bytes of one record of `$sys.manifest`, and of such records appended before the disk has them.
@@ -698,17 +685,17 @@ COLD_FETCHES_MAX: Final = 4
 COLD_TIMEOUT_S: Final = 10.0
 # Bytes a second that uploads take at most, unless it is set.
 CLOUD_UPLOAD_BYTES_PER_S: Final = 256 * MIB
-# Seconds that a start gives the object store to take a connection: one that is away must not keep
-# `/health` from answering within a second. One that took it has longer to refuse the start before anything is touched.
+# Object store timeouts at startup: for connecting, short enough that `/health` responds within a
+# second, and for the access check that can fail the start.
 CLOUD_REACH_TIMEOUT_S: Final = 0.6
 CLOUD_LOOK_TIMEOUT_S: Final = 2.0
-# Seconds for the first contact at a start, for building a window's segments, for one object; to the
-# last come those that its bytes take at the rate that a line has at least.
+# Timeouts of opening the bucket, of building a window's segments and of one object transfer. The
+# last is extended by the object's size at the minimum rate.
 CLOUD_OPEN_TIMEOUT_S: Final = 5.0
 CLOUD_BUILD_TIMEOUT_S: Final = 120.0
 CLOUD_OBJECT_TIMEOUT_S: Final = 10.0
 CLOUD_OBJECT_BYTES_PER_S: Final = 256 * KIB
-# Seconds in which another node appends what was moved of slots that it leads, or reads what is damaged here.
+# Timeout of a peer request to record an upload or to read data that is corrupt here.
 CLOUD_ASK_TIMEOUT_S: Final = 30.0
 
 # --- Links between nodes. ---
@@ -717,197 +704,196 @@ CLOUD_ASK_TIMEOUT_S: Final = 30.0
 HOST_BYTES_MAX: Final = 253
 # Bytes below which a start warns that a cluster's secret may be guessed.
 CLUSTER_SECRET_BYTES_MIN: Final = 16
-# Bytes of one message of a handshake, without its head: all that a stranger can make a node hold.
+# Body bytes of a handshake message, the most that an unauthenticated peer can make a node buffer.
 LINK_GREETING_BYTES_MAX: Final = 1_024
-# Connections that have not proved who they are; one more ends the oldest.
+# Unauthenticated connections; one more closes the oldest.
 LINK_STRANGERS_MAX: Final = 256
 # Seconds that a handshake may take, and the connection before it.
 LINK_HANDSHAKE_S: Final = 5.0
-# Bytes of what one sealed record holds, and so of one frame; larger bodies go in parts.
+# Plaintext bytes of one encrypted record, and so of one frame. Larger bodies are split.
 LINK_RECORD_BYTES_MAX: Final = MIB
-# Bytes of one part: what is urgent goes out between two of them.
+# Bytes of one part of a split body. Urgent frames are sent between parts.
 LINK_PART_BYTES: Final = 64 * KIB
 # Bytes of one body, in all its parts: a full request of a client with room for what goes with it.
 LINK_BODY_BYTES_MAX: Final = 24 * MIB
-# Records that one key seals: with records of 1 MiB a key sees 1 TiB, far below what AES-GCM bears.
+# Records encrypted per key: at most 1 TiB, well within the limit of AES-GCM.
 LINK_KEY_RECORDS_MAX: Final = 1_048_576
-# Bytes on their way to a peer or not yet dealt with there, for each channel; a larger body goes
-# alone. At the bound `send` is False.
+# Flow-control window per channel; a larger body is sent alone. At the limit `send` returns False.
 LINK_CREDIT_BYTES: Final = 4 * MIB
 # The same for replication and for forwarded requests.
 LINK_BULK_CREDIT_BYTES: Final = 16 * MIB
-# Requests of one peer that are open at once; one more is refused at the sender as `busy`.
+# Requests of one peer that are open at once; one more is rejected at the sender as `busy`.
 LINK_REQUESTS_MAX: Final = 4_096
 # Unsent bytes of a link at which only urgent frames are still handed to the socket.
 LINK_WRITE_BYTES_MAX: Final = 128 * KIB
 # Unsent bytes of a link, all in all, at which the peer counts as stalled and the link is closed.
 LINK_UNSENT_BYTES_MAX: Final = 96 * MIB
-# Seconds between two looks at a link; each asks for a sign of life.
+# Heartbeat interval of a peer connection.
 LINK_LOOK_S: Final = 0.4
-# Looks in a row without a byte after which the peer counts as dead. Looks, not seconds: a node that
-# was itself stopped does not blame the others.
+# Silent heartbeat intervals after which a peer is dead. Counting intervals rather than time keeps a
+# paused node from declaring its peers dead.
 LINK_SILENT_LOOKS_MAX: Final = 7
-# The same while there is reason to think that the peer is gone.
+# The same limit for a peer that is already suspected.
 LINK_DOUBTED_LOOKS_MAX: Final = 2
-# Looks in a row that may ask in vain before the peer counts as one that does not hear this node, whatever it sends:
-# 1.6 s after a cut at most, and a node without a majority has to refuse after 2 s.
+# Unanswered heartbeats that indicate a one-way partition. This takes at most 1.6 s, within the 2 s
+# in which a node without a quorum must reject publishes.
 LINK_UNANSWERED_LOOKS_MAX: Final = 3
 # Seconds between two tries to connect; doubled each time.
 LINK_RETRY_S_MIN: Final = 0.05
 LINK_RETRY_S_MAX: Final = 2.0
-# The longest pause after a link that was there, so that a process that ended is known to have.
+# Longest backoff after losing an established connection, so that a dead process is detected
+# quickly.
 LINK_LOST_RETRY_S_MAX: Final = 0.4
-# Seconds between two log lines of the same refusal and host, and how many of them are told apart.
+# Interval between log lines for one host and rejection reason, and the number of such pairs
+# tracked.
 LINK_TOLD_S: Final = 60
 LINK_TOLD_MAX: Final = 256
 
-# --- Slots that several nodes hold. ---
+# --- Replication. ---
 
 # Replicas of each slot, in a cluster that has so many nodes with a disk.
 REPLICAS_WANTED_COUNT: Final = 3
 # Weight of each member on the ring: all count as ordinary machines.
 RING_WEIGHT: Final = 128
-# Nodes that have all slots: the replicas of each are some of them. Each costs a leader one more copy of all that it takes.
+# Storage nodes. Each follows all slots, so a leader sends each one a copy of every message.
 HOLDERS_COUNT_MAX: Final = 16
-# Bytes of one message with envelopes, and how many of them a peer gets in one turn of the loop.
+# Bytes of one replication message, and messages sent to a peer per event loop iteration.
 REPLICA_RUNS_BYTES: Final = 256 * KIB
 REPLICA_RUNS_COUNT: Final = 4
-# Envelopes that a node may lack when it becomes a replica: until it has them it holds up answers.
+# Log entries by which a new replica may lag. It delays acknowledgements until it catches up.
 REPLICA_BEHIND_MAX: Final = 1_000
-# Seconds between two looks at what is to be said again, or changed.
+# Interval of the replication tick, the unit of the `_TICKS` limits.
 REPLICA_TICK_S: Final = 0.1
 
 # --- Balancing. ---
 
-# Bytes that are as much to do as one more message. Work is counted in messages a second.
+# Bytes that count as one extra message. Load is measured in messages per second.
 BALANCE_MESSAGE_BYTES: Final = KIB
-# What a leader has to do at least before others get some of it, a fifth of what one processor can.
+# Load at which a leader starts to transfer slots, about a fifth of one CPU.
 BALANCE_WORK_MIN: Final = 20_000
-# How much more than the mean a node may have to do before something is moved, and where that ends.
+# Excess over the mean load at which balancing starts, and at which it stops.
 BALANCE_EXCESS_BEGIN: Final = 0.15
 BALANCE_EXCESS_END: Final = 0.05
-# Percent of a processor from which on its node takes nothing from one that has more of it left.
+# CPU usage at which a node takes no slots from a less busy one.
 BALANCE_CPU_PERCENT_MAX: Final = 80
-# Seconds between two looks at what each node has to do.
+# Interval between load checks.
 BALANCE_LOOK_S: Final = 5.0
-# Seconds that a node has to have too much to do before the first step, and between two steps.
+# Duration of an imbalance before the first step, and the interval between steps.
 BALANCE_LASTS_S: Final = 20.0
 BALANCE_STEP_S: Final = 10.0
 # Seconds for which a slot stays where balancing has moved it.
 BALANCE_REST_S: Final = 120.0
-# Seconds for which steps follow the first one, or one that somebody asked for, however little there is to do: little work is never even.
+# Time for which balancing continues regardless of load once started. A light load never evens out.
 BALANCE_ASKED_S: Final = 300.0
 # Slots that one step moves; each takes no publishes for a moment.
 BALANCE_SLOTS_MAX: Final = 256
-# Busiest slots of which a node tells the others: with those that are forecast they fill one report.
+# Busiest slots in a load report. With the forecast slots they fill one datagram.
 LOAD_SLOTS_MAX: Final = 256
-# Looks after which a follower says where its slots end, as long as it gets nothing of them: soon after
-# a change, which the leader may learn later, then once a second.
+# Ticks between an idle follower's position reports: soon after a change, which the leader may learn
+# of later, then once a second.
 REPLICA_ASK_SOON_TICKS: Final = 3
 REPLICA_ASK_TICKS: Final = 10
-# Looks without a link after which a node that shall hold slots, and does not yet, is given up.
+# Ticks without a connection after which adding a storage node is abandoned.
 REPLICA_AWAY_TICKS: Final = 300
-# The same after which one that holds them is no replica any more, where others can take its place: a
-# minute, so that who starts again is not replaced.
+# Ticks without a connection after which a replica is replaced: a minute, to allow for restarts.
 REPLICA_GONE_TICKS: Final = 600
-# Looks without a link to a node that lives after which a node says so, and one that reaches all leads the agreement: longer than a new
-# connection takes.
+# Ticks without a connection to a live peer before a partial partition is reported and Raft
+# leadership moves to a fully connected node. Longer than a reconnect.
 REPLICA_APART_TICKS: Final = 5
-# The same after which others do the work of that node.
+# Ticks without a connection to a live peer after which other nodes take over its work.
 REPLICA_LOST_TICKS: Final = 15
-# Seconds for which a disk syncs nothing of what waits for it before other nodes lead what this one leads: publishing is to resume within five.
+# Time without fsync progress after which a leader gives up its slots. Publishing must resume within
+# 5 s.
 DISK_STUCK_S: Final = 2.5
-# Looks for which two holders have no link to one another before one node leads all: longer than it takes to know that one is gone.
+# Ticks for which two storage nodes are disconnected before one node takes all slots. Longer than
+# failure detection.
 REPLICA_TORN_TICKS: Final = 50
-# Looks for which a slot without a leader waits for replicas that do not answer, where most of the others may have lost what they had
-# in memory: those may still have it.
+# Ticks that an election waits for silent replicas when most others may have lost unsynced data.
 REPLICA_DOUBT_TICKS: Final = 50
-# Looks after which a node keeps slots that it was to give to a replica that does not get all of them.
+# Ticks after which a leadership transfer to a lagging replica is cancelled.
 REPLICA_GIVE_TICKS: Final = 5
-# Looks in which a node that is to count for slots has to get all of them; as long it waits for a leader of each slot before it counts anywhere.
+# Ticks that a new replica has to catch up, and that it waits for every slot to have a leader.
 REPLICA_COME_TICKS: Final = 50
-# Looks for which all slots stay with the home after it was last asked for that.
+# Ticks for which the coordinator keeps all slots after the last request to gather them.
 REPLICA_JOINT_TICKS: Final = 300
-# Slots of which one step changes the replicas, while each has enough of them: what is published to them takes a moment longer.
+# Fully replicated slots reassigned per step. Publishes to them are briefly delayed.
 REPLICA_STEP_SLOTS: Final = 1_024
-# Looks from any change of the slot table to the next of these steps, and half of those between two: each has all nodes work through that
-# table, and is to be seen by less than one publish in a hundred.
+# Ticks from a slot table change to the next reassignment step, and half the ticks between steps.
+# Every node rescans the table per step, which should delay under 1% of publishes.
 REPLICA_STEP_TICKS: Final = 50
-# The longest pause before a node that did not get all of some slots is to count for them again: an hour.
+# Longest backoff before a replica that failed to catch up is assigned again: an hour.
 REPLICA_REST_TICKS_MAX: Final = 36_000
-# Envelopes of which one read from disk for another node finds the places at once.
+# Log entries located per disk read for a follower.
 REPLICA_PLACES_MAX: Final = 1_024
-# Bytes of one answer with a part of the log as it lies on disk; one transaction at who copies it.
+# Bytes of one snapshot page, which the receiver writes in one transaction.
 COPY_PAGE_BYTES: Final = 2 * MIB
-# Seconds after a question of who copies it in which nothing of a log is dropped or cleaned.
+# Time after a snapshot request in which the log is not deleted or cleaned.
 COPY_HOLD_S: Final = 60
-# The same behind the last one: who copied it starts again, and asks for what came since.
+# The same hold after the last page, while the receiver restarts and catches up.
 COPY_REST_S: Final = 10
-# Seconds after which a replica that met damage in its log tries again to get a sound one.
+# Interval at which a replica with a corrupt log retries a snapshot transfer.
 COPY_MEND_S: Final = 3_600
-# Seconds in which a home answers such a question: it may have to wait for its disk, and for other replicas.
+# Timeout of a snapshot request. The coordinator may wait for its disk and for other replicas.
 COPY_ANSWER_S: Final = 30.0
-# Positions of a window that one transaction sheds or refills, but for its last envelope.
+# Log bytes pruned or refilled per transaction, rounded up to a whole entry.
 SHED_STEP_BYTES: Final = 2 * MIB
-# Seconds between two looks for windows to shed or refill, and after which one is tried again that could not be.
+# Interval between scans for windows to prune or refill, and the retry delay.
 SHED_LOOK_S: Final = 1.0
 SHED_AGAIN_S: Final = 5
-# Batches that one question asks another node for, and their bytes: those of such a step, or of a page. More are refused.
+# Batches and bytes in one remote fetch; a larger request is rejected.
 BORROW_BATCHES_MAX: Final = 65_536
 BORROW_BYTES_MAX: Final = 20 * MIB
-# Seconds in which it answers, else the next one is asked; and after which all are asked again, for a follower or about one that is behind.
+# Timeout of a remote fetch before the next peer is tried, and the delay before all are retried.
 BORROW_TIMEOUT_S: Final = 5.0
 BORROW_AGAIN_S: Final = 1.0
 
-# --- Requests that another node answers. ---
+# --- Request forwarding. ---
 
-# Bytes of one connection that may be on their way to another node and not taken there, each way;
-# behind them its client is not read, or its log.
+# Flow-control window of a forwarded connection, in each direction.
 FORWARD_WINDOW_BYTES: Final = 256 * KIB
-# Bytes of one frame of forwarded requests or answers; a turn of the loop with more makes several.
+# Bytes of one frame of forwarded requests or responses.
 FORWARD_FRAME_BYTES: Final = 512 * KIB
-# Requests that leave before their turn of the loop has ended, so that their leader works meanwhile.
+# Requests after which a frame is sent early, so that the leader can work in parallel.
 FORWARD_FRAME_RECORDS: Final = 32
-# Seconds that the answer to a forwarded publish may take beyond PUBLISH_TIMEOUT_S, at which its
-# leader gives up by itself.
+# Extra time beyond the leader's `PUBLISH_TIMEOUT_S` for a forwarded publish.
 FORWARD_SLACK_S: Final = 2
 # Seconds that requests wait for a link that is down; then they are 503 `no_leader`.
 FORWARD_LINK_WAIT_S: Final = 1.0
 
 # --- Gossip. ---
 
-# Bytes of one datagram: it fits the least usual path (1,500) with room for tunnels, so that none is cut.
+# Bytes of one datagram. It fits an MTU of 1,500 with tunnel headers, without fragmentation.
 GOSSIP_DATAGRAM_BYTES_MAX: Final = 1_400
 # Bytes of a member's metadata: one record fits beside any message.
 GOSSIP_META_BYTES_MAX: Final = 512
-# Bytes of a report: one fits in a datagram, whoever made it and whoever passes it on.
+# Bytes of a load report, which must fit in a datagram with any origin and relay id.
 GOSSIP_REPORT_BYTES_MAX: Final = 1_000
-# Seconds for which a report holds: until the next but one is due, so that one may be lost.
+# Validity of a load report: long enough to lose one.
 GOSSIP_REPORT_S: Final = 12.0
 # Datagrams of one sender by which one may be late; older ones count as replays.
 GOSSIP_REPLAY_WINDOW: Final = 1_024
 # Incarnations: the highest, and by how much one may be above the known one (136 years with one a second).
 GOSSIP_INCARNATION_MAX: Final = 1 << 62
 GOSSIP_INCARNATION_JUMP_MAX: Final = 1 << 32
-# Members named as those that suspect another.
+# Members listed as confirming a suspicion.
 GOSSIP_ACCUSERS_MAX: Final = 3
-# By how much a node that is slow itself stretches its probes.
+# Largest factor by which a slow node extends its probe timeouts.
 GOSSIP_STRETCH_MAX: Final = 5
 # Members that probe a suspect out of turn once they hear of it, in the mean.
 GOSSIP_CONFIRMERS_COUNT: Final = 8
-# Seeds of a node; more are refused.
+# Seeds of a node; more are rejected.
 GOSSIP_SEEDS_MAX: Final = 64
-# Probes for others and whole states under way; one more is not begun, and its asker asks somebody else.
+# Concurrent indirect probes and full state transfers. Further requests are dropped.
 GOSSIP_RELAYS_MAX: Final = 256
 GOSSIP_PULLS_MAX: Final = 128
-# Addresses about which log lines are held apart; above it the rest share one budget.
+# Addresses with their own log rate limit; further ones share one.
 GOSSIP_COMPLAINTS_MAX: Final = 256
-# Datagrams read from one socket before others have their turn.
+# Datagrams read from one socket per event loop iteration.
 GOSSIP_READS_MAX: Final = 64
-# Refusals sent a second; each is shorter than what it refuses.
+# Rejections sent per second. Each is shorter than the datagram it rejects.
 GOSSIP_REFUSALS_PER_S_MAX: Final = 20
 
-# --- What all nodes of a cluster agree on. ---
+# --- Metadata Raft group. ---
 
 # Members that vote: each commit waits for a majority of them. Others follow.
 CONTROL_VOTERS_MAX: Final = 5
@@ -915,8 +901,8 @@ CONTROL_VOTERS_MAX: Final = 5
 CONTROL_FRAME_BYTES_MAX: Final = 1 * MIB
 # Bytes of one command; all slots with three replicas each take a third of it.
 CONTROL_COMMAND_BYTES_MAX: Final = 256 * KIB
-# Bytes of commands after which a frame takes one more and ends: above the longest command, and so far
-# below the frame that it holds the smallest ones, too, which take twice their bytes.
+# Command bytes at which a frame is closed. Above the largest command, and low enough that small
+# commands, which double in size when encoded, still fit.
 CONTROL_BATCH_BYTES_MAX: Final = 288 * KIB
 # Bytes of a snapshot that one frame holds.
 CONTROL_PIECE_BYTES: Final = 256 * KIB
@@ -926,13 +912,13 @@ CONTROL_SNAPSHOT_BYTES_MAX: Final = 4 * MIB
 CONTROL_JOURNAL_BYTES_COMPACT: Final = 8 * MIB
 # Bytes of the journal above which commands wait until a snapshot has made it shorter.
 CONTROL_JOURNAL_BYTES_MAX: Final = 64 * MIB
-# Commands whose outcome is remembered, so that one that is sent again is not done again.
+# Command results kept to deduplicate retries.
 CONTROL_OUTCOMES_MAX: Final = 4_096
 # Commands of one node that wait for their outcome; one more is 503 `busy`.
 CONTROL_PROPOSALS_MAX: Final = 1_024
 # Frames that wait for the thread; one more is dropped, as a network may.
 CONTROL_INBOX_MAX: Final = 4_096
-# Seconds between two looks of the thread when nothing arrives.
+# Tick interval of the idle Raft thread.
 CONTROL_TICK_S: Final = 0.02
 # Seconds that a command may take unless its caller says otherwise: an election and a commit.
 CONTROL_TIMEOUT_S: Final = 5.0
