@@ -1,7 +1,13 @@
-"""The verbs of the node: one use case per file, over the engine.
+"""Broker operations, independent of the client protocol.
 
-In: names and values that the edge has read from a request, and the time. Out: plain dictionaries
-and dataclasses, or a ``SprawlError``. Invariants: no HTTP, no clock, no socket here; everything is
-synchronous, because the engine answers within microseconds. Layer: below ``edge``, above the
-engine, which is compiled.
+A protocol handler decodes a request, calls an operation here, and encodes the result or the
+``SprawlError``.
+
+- Topics: ``put_topic``, ``find_topic``, ``delete_topic``.
+- Messages: ``publish``, ``find_message``, ``dead_letter``.
+- Subscriptions: ``subscription_admin``, ``pull``, ``acks``, ``group_offsets``.
+- Storage: ``tiers``, ``store_report``.
+
+Publishing to and reading from a topic are implemented in Rust, behind ``engine.Engine``. HTTP
+requests for these two operations never enter Python; see ``publish``.
 """

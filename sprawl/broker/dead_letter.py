@@ -7,9 +7,7 @@ by its idempotency key.
 
 import logging
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypedDict
-
-import orjson
+from typing import Final
 
 from sprawl._native import topic_id_text
 from sprawl.broker.create_remote_topic import create_remote_topic
@@ -17,7 +15,7 @@ from sprawl.broker.dead_letter_path import DeadLetterPath
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.find_message import FoundMessage, find_message
-from sprawl.broker.publish_remote import publish_remote
+from sprawl.broker.publish import Record, publish
 from sprawl.client.http import Connection
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import Place
@@ -25,10 +23,8 @@ from sprawl.delivery.live import Live
 from sprawl.errors import (
     REGISTRY,
     Expired,
-    InvalidRequest,
     NotFound,
     SprawlError,
-    TooLarge,
     Unavailable,
 )
 from sprawl.limits import RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
@@ -39,18 +35,6 @@ _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
 
 Dead = tuple[int, int, int, int, bool]
 """A record that was given up: topic id, partition, offset, attempts, and whether a consumer said so."""
-
-
-_Letter = tuple[str, bytes | None, bytes, list[tuple[bytes, bytes]]]
-"""Topic, key, payload and headers."""
-
-
-class _About(TypedDict):
-    """What a letter is stored with, beside its content."""
-
-    content_type: str | None
-    idempotency_key: str
-    now_ns: int
 
 
 async def store_dead_letters(
@@ -95,7 +79,7 @@ async def store_dead_letters(
                 )
             _bury(live, (topic_id, partition, offset))
             continue
-        letter = (
+        letter = Record(
             live.config.dead_letter,
             _bytes(found.stored["key"]),
             found.stored["payload"],
@@ -107,17 +91,14 @@ async def store_dead_letters(
                 attempts=attempts,
                 subscription=live.name,
             ),
-        )
-        about = _About(
             content_type=found.stored["content_type"],
             idempotency_key=_letter_id(live, path.dedup_id(origin)),
-            now_ns=now_ns,
         )
-        receipt, mark = await _publish(engine, connect, letter, about)
+        receipt, mark = await publish(engine, connect, letter, now_ns)
         if receipt.get("code") == "topic_not_found":
             # Automatic creation is off. That setting is for publishers; this topic is configured.
             await _create_topic(engine, connect, live.config.dead_letter)
-            receipt, mark = await _publish(engine, connect, letter, about)
+            receipt, mark = await publish(engine, connect, letter, now_ns)
         # A restart may know less of the attempts: the letter that is there already tells it better.
         is_stored = "code" not in receipt or receipt["code"] == "idempotency_conflict"
         if not is_stored and REGISTRY[receipt["code"]].retryable:
@@ -137,19 +118,6 @@ async def store_dead_letters(
             continue
         await disk.synced(mark)
         _bury(live, (topic_id, partition, offset))
-
-
-async def _publish(
-    engine: Engine, connect: Callable[[], Connection], letter: _Letter, about: _About
-) -> tuple[dict[str, Any], int]:
-    """Publish a dead letter; return the receipt or problem, and the local commit mark to wait for."""
-    if engine.leads_topic(letter[0]):
-        answer, mark = engine.publish_record(*letter, **about)
-        return orjson.loads(answer), mark
-    try:
-        return await publish_remote(engine, connect(), *letter, **about), 0
-    except (InvalidRequest, TooLarge) as error:
-        return {"code": error.code, "detail": error.detail}, 0
 
 
 async def _create_topic(engine: Engine, connect: Callable[[], Connection], name: str) -> None:

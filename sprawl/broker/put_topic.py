@@ -6,13 +6,13 @@ topic has fewer than it may ask for where there are nodes for them.
 """
 
 from collections.abc import Mapping
-from typing import Final, Literal
+from typing import Literal
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 
-DURABILITIES: Final = ("default", "memory", "disk", "quorum", "quorum-disk", "cloud")
+Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]
 """The levels that there are; ``Engine.levels`` are those that this node offers."""
 
 

@@ -1,6 +1,6 @@
 """The ASGI application: the table of endpoints, routed.
 
-In: the table and a ``Context``. Out: a starlette router. Invariants: every refusal has the shape of
+In: the table and a ``Context``. Out: a starlette router. Invariants: every refusal has the error_format of
 its route; 404 and 405 (with ``Allow``) come from here; a mutating request of a foreign page and a
 destructive one from elsewhere are refused before their handler; HEAD works wherever GET does; on
 the original's routes a trailing slash is tolerated.
@@ -9,6 +9,7 @@ the original's routes a trailing slash is tolerated.
 import itertools
 import logging
 from collections.abc import Iterable, Iterator
+from functools import cache
 from typing import Final
 
 import orjson
@@ -24,7 +25,7 @@ from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.openapi import document
 from sprawl.edge.origin import SAFE_METHODS, check_local, check_origin
-from sprawl.edge.problems import Shape, refusal
+from sprawl.edge.problems import ErrorFormat, refusal
 from sprawl.errors import InternalError, InvalidRequest, NotFound, SprawlError, TooLarge
 from sprawl.limits import COLD_BODY_BYTES_MAX, KNOWN_PATHS_MAX
 
@@ -33,6 +34,7 @@ _KNOWN_PATH_LENGTH_MAX: Final = 256
 _JSON_TYPES: Final = ("application/json",)
 
 
+@cache
 def openapi_bytes(version: str) -> bytes:
     """The OpenAPI document of this version."""
     return orjson.dumps(document(ENDPOINTS, version), option=orjson.OPT_INDENT_2) + b"\n"
@@ -85,45 +87,45 @@ class Application:
     async def respond(self, methods: dict[str, Endpoint], request: Request) -> Response:
         """The answer of one path's endpoints."""
         request_id = next(self._ids)
-        shape: Shape = next(iter(methods.values())).shape
+        error_format: ErrorFormat = next(iter(methods.values())).error_format
         try:
             endpoint = _endpoint_for(methods, request.method)
-            shape = endpoint.shape
+            error_format = endpoint.error_format
             call = await _read(endpoint, request, self._context, request_id)
             assert endpoint.handler is not None
             answer = endpoint.handler(call)
             return answer if isinstance(answer, Response) else await answer
         except _MethodRefused as refused:
             error: SprawlError = refused.error
-            return self._refuse(error, shape, request, request_id, allow=refused.allow)
+            return self._refuse(error, error_format, request, request_id, allow=refused.allow)
         except SprawlError as raised:
-            return self._refuse(raised, shape, request, request_id)
+            return self._refuse(raised, error_format, request, request_id)
         except Exception:  # noqa: BLE001 - the border: a defect becomes a 500, logged
             _log.exception(
                 "request failed",
                 extra={"path": request.url.path, "request_id": request_id},
             )
             defect = InternalError("a defect of this node; its log has the details")
-            return self._refuse(defect, shape, request, request_id)
+            return self._refuse(defect, error_format, request, request_id)
 
     async def _unknown(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         path: str = scope["path"]
-        shape: Shape = "problem" if path.startswith("/v1") else "original"
+        error_format: ErrorFormat = "problem" if path.startswith("/v1") else "legacy"
         error = NotFound(f"nothing is at {path[:256]!r}")
-        response = self._refuse(error, shape, request, next(self._ids))
+        response = self._refuse(error, error_format, request, next(self._ids))
         await response(scope, receive, send)
 
     def _refuse(
         self,
         error: SprawlError,
-        shape: Shape,
+        error_format: ErrorFormat,
         request: Request,
         request_id: str,
         allow: str | None = None,
     ) -> Response:
         path = request.scope["raw_path"].decode("latin-1")[:1024]
-        return refusal(error, shape, instance=path, request_id=request_id, allow=allow)
+        return refusal(error, error_format, instance=path, request_id=request_id, allow=allow)
 
 
 def request_ids(node_id: str) -> Iterator[str]:
@@ -173,7 +175,7 @@ async def _read(endpoint: Endpoint, request: Request, context: Context, request_
     body = await request.body()
     if len(body) > COLD_BODY_BYTES_MAX:
         raise TooLarge(f"body of {len(body)} bytes exceeds {COLD_BODY_BYTES_MAX}")
-    if endpoint.shape == "problem" and endpoint.answered == "cold":
+    if endpoint.error_format == "problem" and endpoint.implementation == "python":
         _check_strict(endpoint, request, body)
     return Call(
         context=context,
@@ -186,7 +188,7 @@ async def _read(endpoint: Endpoint, request: Request, context: Context, request_
         body=body,
         peer=peer,
         request_id=request_id,
-        answer=request.scope.get("extensions", {}).get(BODY),
+        response_body=request.scope.get("extensions", {}).get(BODY),
     )
 
 

@@ -11,15 +11,15 @@ from msgspec import Struct
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
-from sprawl.broker.await_offset import await_offset
+from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.legacy_subscriptions import Subscriptions
+from sprawl.broker.pull import Pulls
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.push.pushing import Pushing
-from sprawl.delivery.subscriptions import Offsets
 from sprawl.delivery.subscriptions import Subscriptions as Delivery
 from sprawl.edge.interfaces import Body
 from sprawl.edge.node_view import NodeView
@@ -47,8 +47,10 @@ class Context:
     delivery: Delivery
     pushing: Pushing
     groups: Groups
+    pulls: Pulls
+    acks: Acks
+    openapi: Callable[[], bytes]
     disk: DiskWaits = field(default_factory=DiskWaits)
-    document: bytes = b"{}"
     listener_stats: Callable[[], ListenerStats] = ListenerStats
     is_health_port: bool = False
     tier: Disk | None = None
@@ -106,7 +108,7 @@ class Call(Struct, frozen=True, kw_only=True):
     body: bytes
     peer: str
     request_id: str
-    answer: Body | None = None
+    response_body: Body | None = None
 
     @property
     def engine(self) -> Engine:
@@ -118,31 +120,12 @@ class Call(Struct, frozen=True, kw_only=True):
         """The node."""
         return self.context.view
 
-    async def bury(self, subscription: str) -> None:
-        """Stores as dead letters what a subscription has given up until now: a seek settles all that is open.
-
-        Raises NotFound; Unavailable when nobody takes the letters now.
-        """
-        delivery = self.context.delivery
-        live = delivery.get(subscription)
-        if delivery.edge is not None:
-            await delivery.edge.bury(live)
-        await delivery.bury_elsewhere(live)
-
-    async def seek(self, subscription: str, start: str | Offsets) -> None:
-        """Has a subscription go on elsewhere, at all nodes that serve it; raises as ``Subscriptions.seek``."""
-        elsewhere = await await_offset(
-            self.engine, lambda: self.context.delivery.seek(subscription, start)
-        )
-        if elsewhere is not None:
-            await elsewhere
-
-    async def settled(self, *, is_patient: bool = False) -> None:
+    async def wait_durable(self) -> None:
         """Returns once everything that was done up to now is as durable as this node makes it.
 
         Raises Timeout when that took too long, unless it ``is_patient``.
         """
-        await self.context.disk.synced(self.engine.mark(), is_patient=is_patient)
+        await self.context.disk.synced(self.engine.mark())
 
 
 Handler = Callable[[Call], Response | Awaitable[Response]]

@@ -1,8 +1,4 @@
-"""One endpoint as data.
-
-In: nothing. Out: ``Endpoint`` and ``Parameter``. Invariant: what is said here is what routing
-checks, the OpenAPI document shows and the contract tests try.
-"""
+"""The row types of the endpoint table."""
 
 from dataclasses import dataclass, field
 from typing import Any, Literal
@@ -10,48 +6,50 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from sprawl.edge.call import Handler
-from sprawl.edge.problems import Shape
-
-Path = Literal["hot", "cold", "later"]
-"""Who answers: compiled code, a handler here, or nobody in this version (501)."""
+from sprawl.edge.problems import ErrorFormat
 
 
 class Parameter(Struct, frozen=True):
-    """A query parameter or header; ``schema`` is its JSON schema."""
+    """An optional query parameter or request header. ``type`` provides its OpenAPI schema."""
 
     name: str
-    schema: dict[str, Any]
+    type: Any
     description: str
     where: Literal["query", "header"] = "query"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
-    """One method on one path template.
+    """One HTTP method on one path template.
 
-    ``request`` and ``answers`` name schemas of ``schemas.SCHEMAS``; ``errors`` are codes of
-    ``errors.REGISTRY`` beyond those that every endpoint has. ``guard`` ``local``: answered to this
-    host only. ``ports``: ``both`` also on the health port.
+    Attributes:
+        implementation: ``python`` calls ``handler``. ``native`` requests are served by the Rust
+            edge and never reach the Python router. ``none`` responds with 501.
+        request: Type of the request body, or None if the endpoint takes no body.
+        responses: Type of the response body by status code. None means no body.
+        errors: Codes from ``errors.REGISTRY``, besides those that any endpoint can return.
+        guard: ``local`` restricts the endpoint to clients on the node's own host.
+        ports: ``both`` also serves the endpoint on the health port.
     """
 
     method: str
     path: str
     name: str
     summary: str
-    answered: Path
+    implementation: Literal["python", "native", "none"] = "python"
     handler: Handler | None = None
     parameters: tuple[Parameter, ...] = ()
-    request: str | None = None
+    request: Any = None
     request_types: tuple[str, ...] = ("application/json",)
-    answers: dict[int, str] = field(default_factory=dict)
-    answer_types: tuple[str, ...] = ("application/json",)
+    responses: dict[int, Any] = field(default_factory=dict)
+    response_types: tuple[str, ...] = ("application/json",)
     errors: tuple[str, ...] = ()
     since: str = "0.1.0"
-    shape: Shape = "problem"
+    error_format: ErrorFormat = "problem"
     guard: Literal["none", "local"] = "none"
     ports: Literal["main", "both"] = "main"
 
     @property
-    def is_original(self) -> bool:
-        """Whether this is a route of the original, an alias of a use case."""
-        return self.shape != "problem"
+    def is_legacy(self) -> bool:
+        """Whether the endpoint belongs to the legacy API rather than to ``/v1``."""
+        return self.error_format != "problem"

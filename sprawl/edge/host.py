@@ -14,8 +14,9 @@ from urllib.parse import unquote
 
 from starlette.responses import Response
 
-from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.acks import Acks
 from sprawl.broker.engine import Engine
+from sprawl.broker.pull import Pulls
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.app import request_ids
 from sprawl.edge.asgi import AsgiHost
@@ -24,7 +25,7 @@ from sprawl.edge.interfaces import ColdRequest, Connection, Spawn, Watcher
 from sprawl.edge.loopback import Connect
 from sprawl.edge.origin import check_origin
 from sprawl.edge.problems import refusal
-from sprawl.edge.pull_fast_path import Consumers
+from sprawl.edge.pull_fast_path import PullFastPath
 from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.topic_socket import TopicSocket
 from sprawl.edge.websocket import WebSocket, WebSocketApplication
@@ -47,7 +48,8 @@ class ColdHost:
         asgi: AsgiHost,
         engine: Engine,
         subscriptions: Subscriptions,
-        disk: DiskWaits,
+        pulls: Pulls,
+        acks: Acks,
         *,
         spawn: Spawn,
         node_id: str,
@@ -58,8 +60,8 @@ class ColdHost:
         self._asgi = asgi
         self._is_health_port = is_health_port
         self._engine = engine
-        self._subscriptions = subscriptions
-        self._disk = disk
+        self._pulls = pulls
+        self._acks = acks
         self._spawn = spawn
         self._now_ns = now_ns
         self._loop = loop
@@ -69,13 +71,13 @@ class ColdHost:
         self._connect: Connect | None = None
         self._sockets: set[WebSocket] = set()
         self._is_draining = False
-        self._consumers = Consumers(
+        self._fast_path = PullFastPath(
             subscriptions,
-            disk,
-            mark=engine.mark,
+            pulls,
+            acks,
             spawn=spawn,
-            refuse=partial(self._refuse, closes=False),
-            leave=asgi.request,
+            reject=partial(self._refuse, closes=False),
+            fallback=asgi.request,
             now_ns=now_ns,
             loop=loop,
         )
@@ -92,17 +94,17 @@ class ColdHost:
 
     def request(self, protocol: Connection, request: ColdRequest) -> None:
         """Answers what consumers ask all the time; all else is the application's."""
-        if self._is_health_port or not self._consumers.answer(protocol, request):
+        if self._is_health_port or not self._fast_path.handle(protocol, request):
             self._asgi.request(protocol, request)
 
     def disconnected(self, protocol: Connection) -> None:
         """Cancels what is done for this client."""
-        if not self._consumers.disconnected(protocol):
+        if not self._fast_path.disconnected(protocol):
             self._asgi.disconnected(protocol)
 
     def ended(self, protocol: Connection) -> None:
         """Ends what only waits for this client to be given something."""
-        if not self._consumers.disconnected(protocol):
+        if not self._fast_path.disconnected(protocol):
             self._asgi.ended(protocol)
 
     def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
@@ -192,13 +194,7 @@ class ColdHost:
         request: ColdRequest,  # noqa: ARG002 # what it asks for comes as credit
         headers: dict[str, str],  # noqa: ARG002
     ) -> WebSocketApplication:
-        return SubscriptionSocket(
-            self._subscriptions,
-            subscription,
-            mark=self._engine.mark,
-            disk=self._disk,
-            spawn=self._spawn,
-        )
+        return SubscriptionSocket(self._pulls, self._acks, subscription, spawn=self._spawn)
 
     def _refuse(
         self, protocol: Connection, request: ColdRequest, error: SprawlError, *, closes: bool = True

@@ -1,125 +1,128 @@
-"""The OpenAPI 3.1 document, from the table of endpoints.
-
-In: endpoints. Out: the document, built once with the application. Invariant: what this version does
-not have is in it, marked by its 501, so that a client can see it.
-"""
+"""Build the OpenAPI 3.1 document from the endpoint table. msgspec generates the schemas."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from http import HTTPStatus
-from typing import Any
+from typing import Annotated, Any
 
+import msgspec
 from starlette.responses import Response
 
 from sprawl.edge.call import Call
 from sprawl.edge.endpoint import Endpoint
-from sprawl.edge.schemas import SCHEMAS, TOPIC_NAME, ref
+from sprawl.edge.schemas import legacy, requests, responses
+from sprawl.edge.schemas.fields import JsonObject, TopicName
 from sprawl.errors import REGISTRY
 
-_TEMPLATE = re.compile(r"{(\w+)}")
+_PATH_PARAMETER = re.compile(r"{(\w+)}")
+_PathSegment = Annotated[str, msgspec.Meta(min_length=1)]
+_REQUESTS_BY_MEDIA_TYPE = {"application/vnd.sprawl.messages+json": requests.PublishBatch}
 
 
 def get(call: Call) -> Response:
-    """``GET /openapi.json``."""
-    return Response(call.context.document, media_type="application/json")
+    """Handle ``GET /openapi.json``."""
+    return Response(call.context.openapi(), media_type="application/json")
 
 
-def document(endpoints: Iterable[Endpoint], version: str) -> dict[str, Any]:
-    """The whole document as plain values."""
-    paths: dict[str, dict[str, Any]] = {}
+def document(endpoints: Sequence[Endpoint], version: str) -> JsonObject:
+    """Return the OpenAPI document, including the endpoints that are not implemented (501)."""
+    schemas = _Schemas()
+    paths: dict[str, JsonObject] = {}
     for endpoint in endpoints:
-        paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = _operation(endpoint)
+        paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = _operation(endpoint, schemas)
     return {
         "openapi": "3.1.0",
         "info": {
             "title": "Sprawl",
             "version": version,
-            "description": "A publish/subscribe node over plain HTTP.",
+            "description": "A publish/subscribe broker over plain HTTP.",
             "license": {"name": "MIT", "identifier": "MIT"},
         },
         "servers": [{"url": "/"}],
         "paths": paths,
-        "components": {"schemas": SCHEMAS},
+        "components": {"schemas": schemas.generate()},
     }
 
 
-def _operation(endpoint: Endpoint) -> dict[str, Any]:
-    operation: dict[str, Any] = {
+class _Schemas:
+    """Collects types so that msgspec can generate all their schemas in one pass."""
+
+    def __init__(self) -> None:
+        self._by_type: dict[Any, JsonObject] = {}
+
+    def of(self, model: Any) -> JsonObject:
+        """Return the schema of ``model``. It is empty until ``generate`` fills it in."""
+        return self._by_type.setdefault(model, {})
+
+    def generate(self) -> JsonObject:
+        """Fill in all schemas and return the named components that they refer to."""
+        schemas, components = msgspec.json.schema_components(
+            list(self._by_type), ref_template="#/components/schemas/{name}"
+        )
+        for placeholder, schema in zip(self._by_type.values(), schemas, strict=True):
+            placeholder.update(schema)
+        return components
+
+
+def _operation(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
+    operation: JsonObject = {
         "operationId": endpoint.name,
         "summary": endpoint.summary,
-        "tags": ["original" if endpoint.is_original else "v1"],
-        "parameters": [*_path_parameters(endpoint), *_other_parameters(endpoint)],
-        "responses": _responses(endpoint),
+        "tags": ["original" if endpoint.is_legacy else "v1"],
+        "parameters": _parameters(endpoint, schemas),
+        "responses": _responses(endpoint, schemas),
         "x-since": endpoint.since,
     }
-    if endpoint.answered == "later":
+    if endpoint.implementation == "none":
         operation["x-available"] = False
     if endpoint.request is not None:
-        schemas = {"application/json": endpoint.request, **_HOT_REQUESTS}
         operation["requestBody"] = {
-            "required": endpoint.request not in ("TopicConfig", "Pull"),
+            "required": endpoint.request not in (requests.TopicConfig, requests.Pull),
             "content": {
-                media: {"schema": ref(schemas.get(media, endpoint.request))}
+                media: {"schema": schemas.of(_REQUESTS_BY_MEDIA_TYPE.get(media, endpoint.request))}
                 for media in endpoint.request_types
             },
         }
     return operation
 
 
-_HOT_REQUESTS = {"application/vnd.sprawl.messages+json": "PublishBatch"}
-
-
-def _path_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
-    return [
+def _parameters(endpoint: Endpoint, schemas: _Schemas) -> list[JsonObject]:
+    in_path = [
         {
             "name": name,
             "in": "path",
             "required": True,
-            "schema": TOPIC_NAME if name == "topic" else {"type": "string", "minLength": 1},
+            "schema": schemas.of(TopicName if name == "topic" else _PathSegment),
         }
-        for name in _TEMPLATE.findall(endpoint.path)
+        for name in _PATH_PARAMETER.findall(endpoint.path)
     ]
-
-
-def _other_parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
-    return [
+    return in_path + [
         {
             "name": parameter.name,
             "in": parameter.where,
             "required": False,
             "description": parameter.description,
-            "schema": parameter.schema,
+            "schema": schemas.of(parameter.type),
         }
         for parameter in endpoint.parameters
     ]
 
 
-def _responses(endpoint: Endpoint) -> dict[str, Any]:
-    responses: dict[str, Any] = {}
-    if endpoint.answered != "later":
-        for status, schema in endpoint.answers.items():
-            responses[str(status)] = _answer(status, schema, endpoint.answer_types)
-    by_status: dict[int, list[str]] = {}
-    for code in endpoint.errors:
-        by_status.setdefault(REGISTRY[code].status, []).append(code)
-    for status, codes in sorted(by_status.items()):
-        responses[str(status)] = _error(", ".join(f"`{code}`" for code in codes), endpoint)
-    responses["default"] = _error("Any other refusal.", endpoint)
-    return responses
-
-
-def _answer(status: int, schema: str, types: Sequence[str]) -> dict[str, Any]:
-    described: dict[str, Any] = {"description": HTTPStatus(status).phrase}
-    if schema:
-        described["content"] = {
-            media: {"schema": ref(schema if media == "application/json" else "Text")}
-            for media in types
-        }
-    return described
-
-
-def _error(description: str, endpoint: Endpoint) -> dict[str, Any]:
-    media, schema = "application/problem+json", "Problem"
-    if endpoint.is_original:
-        media, schema = "application/json", "OriginalError"
-    return {"description": description, "content": {media: {"schema": ref(schema)}}}
+def _responses(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
+    by_status: JsonObject = {}
+    for status, model in endpoint.responses.items():
+        by_status[str(status)] = {"description": HTTPStatus(status).phrase}
+        if model is not None:
+            by_status[str(status)]["content"] = {
+                media: {"schema": schemas.of(model if media == "application/json" else str)}
+                for media in endpoint.response_types
+            }
+    if endpoint.is_legacy:
+        error = {"application/json": {"schema": schemas.of(legacy.OriginalError)}}
+    else:
+        error = {"application/problem+json": {"schema": schemas.of(responses.Problem)}}
+    for status in sorted({REGISTRY[code].status for code in endpoint.errors}):
+        codes = (f"`{code}`" for code in endpoint.errors if REGISTRY[code].status == status)
+        by_status[str(status)] = {"description": ", ".join(codes), "content": error}
+    by_status["default"] = {"description": "Any other error.", "content": error}
+    return by_status

@@ -1,4 +1,4 @@
-"""Refusals as answers: RFC 9457 under ``/v1``, the original's shape on its routes.
+"""Refusals as answers: RFC 9457 under ``/v1``, the original's error_format on its routes.
 
 In: a ``SprawlError`` and where it happened. Out: a response. Invariants: status, code, retryable
 and outcome are those of the registry; 429 and 503 carry ``Retry-After``; 405 carries ``Allow``.
@@ -11,14 +11,14 @@ from starlette.responses import Response
 
 from sprawl.errors import InternalError, SprawlError, Timeout, Unavailable
 
-Shape = Literal["problem", "original", "original-success", "success-original"]
+ErrorFormat = Literal["problem", "legacy", "legacy-error-first", "legacy-success-first"]
 """Who is answered: a v1 client, or one of the original (with its ``success`` member second or
 first)."""
 
 
 def refusal(
     error: SprawlError,
-    shape: Shape,
+    error_format: ErrorFormat,
     *,
     instance: str,
     request_id: str,
@@ -35,11 +35,11 @@ def refusal(
         retry_after_s = 1
     if retry_after_s is not None:
         headers["Retry-After"] = str(retry_after_s)
-    if shape == "problem":
+    if error_format == "problem":
         members = _problem(error, instance, request_id)
         media_type = "application/problem+json"
     else:
-        members = _original(error, shape, retry_after_s)
+        members = _original(error, error_format, retry_after_s)
         media_type = "application/json"
     body = orjson.dumps(members, default=str) + b"\n"
     return Response(body, error.status, headers, media_type)
@@ -64,12 +64,14 @@ def _problem(error: SprawlError, instance: str, request_id: str) -> dict[str, ob
     return members
 
 
-def _original(error: SprawlError, shape: Shape, retry_after_s: int | None) -> dict[str, object]:
+def _original(
+    error: SprawlError, error_format: ErrorFormat, retry_after_s: int | None
+) -> dict[str, object]:
     members: dict[str, object] = {}
-    if shape == "success-original":
+    if error_format == "legacy-success-first":
         members["success"] = False
     members["error"] = error.detail
-    if shape == "original-success":
+    if error_format == "legacy-error-first":
         members["success"] = False
     members |= {
         "code": error.code,

@@ -1,197 +1,142 @@
-"""Pulls and acks as consumers make them all the time, answered without a task.
+"""Serve plain JSON pull and ack requests without ASGI or a task.
 
-In: cold requests. Out: answers. Invariants: what is answered here is what ``v1.subscriptions`` would answer; whatever is
-unusual about a request is left to that, and nothing was changed then; nothing is given to a client that is gone.
+This module only decodes requests and writes responses; the operations are in ``sprawl.broker``.
+An unusual or invalid request is passed to the ASGI application before any state changes.
 """
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final, Self, cast
+from typing import Final
 
-from sprawl.broker.disk_waits import DiskWaits, leader_lost
+from sprawl.broker.acks import Acks
+from sprawl.broker.pending_pull import PendingPull, PullScheduler
+from sprawl.broker.pull import Pulls
 from sprawl.delivery.live import Ask, Given, Live
 from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.edge.consumer_requests import encode_pull_response, open_consumer
 from sprawl.edge.heads import DateCache, json_answer
 from sprawl.edge.interfaces import ColdRequest, Connection, Spawn
-from sprawl.edge.v1.subscriptions import PULL, PULL_BYTES, PULL_MESSAGES, pulled
-from sprawl.edge.validation import read_object
+from sprawl.edge.schemas.requests import Pull
+from sprawl.edge.validation import decode
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import KNOWN_PULL_BYTES_MAX, KNOWN_PULLS_MAX
 
-Refuse = Callable[[Connection, ColdRequest, SprawlError], None]
-"""Answers a request with a problem."""
 
-_ENDS_PER_S: Final = 100
-"""Pulls whose time is over are answered together, so often. Nearly all have an answer before: a timer each costs more than the rest
-of a pull."""
-
-
-class Consumers:
-    """Those who wait for messages, by their connections."""
+class PullFastPath:
+    """Handles the pull and ack requests of one port and tracks pending pulls by connection."""
 
     def __init__(
         self,
         subscriptions: Subscriptions,
-        disk: DiskWaits,
+        pulls: Pulls,
+        acks: Acks,
         *,
-        mark: Callable[[], int],
         spawn: Spawn,
-        refuse: Refuse,
-        leave: Callable[[Connection, ColdRequest], None],
+        reject: Callable[[Connection, ColdRequest, SprawlError], None],
+        fallback: Callable[[Connection, ColdRequest], None],
         now_ns: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """``leave``: answers a request by the application."""
+        """``reject`` writes an error response. ``fallback`` passes a request to the application."""
         self._subscriptions = subscriptions
-        self._leave = leave
-        self._disk = disk
-        self._mark = mark
+        self._pulls = pulls
+        self._acks = acks
+        self._fallback = fallback
         self._now_ns = now_ns
+        self._loop = loop
+        self._scheduler = PullScheduler(pulls, loop, spawn)
         self._dates = DateCache()
-        self._is_ending = False
-        # Those who wait until the same hundredth of a second.
-        self._due: dict[int, set[_Pull]] = {}
-        self.spawn: Final = spawn
-        self.refuse: Final = refuse
-        self.loop: Final = loop
-        self.waiting: Final[dict[Connection, _Pull]] = {}
+        self._is_finishing = False
+        self.reject: Final = reject
+        self.waiting: Final[dict[Connection, PendingPull]] = {}
 
-    def answer(self, connection: Connection, request: ColdRequest) -> bool:
-        """Answers now or later; False when somebody else has to."""
+    def handle(self, connection: Connection, request: ColdRequest) -> bool:
+        """Take responsibility for a request. Return False if the application must handle it."""
         call = request.consumer_call
-        # The end of an answer brings the next request at once: one inside the other they would fill the stack.
-        if call is None or self._is_ending:
+        # Finishing a response dispatches the next pipelined request synchronously. Handling that
+        # one here too would recurse without limit.
+        if call is None or self._is_finishing:
             return False
         name, verb = call
         if name not in self._subscriptions:
             return False
         if verb == "ack":
-            # Behind what came with it: mostly the next pull, and messages for it.
-            self.loop.call_soon(self.loop.call_soon, self._ack, connection, request, name)
+            # Run after the requests that arrived with it, usually the next pull and a publish.
+            self._loop.call_soon(self._loop.call_soon, self._ack, connection, request, name)
             return True
         return verb == "pull" and self._pull(connection, request, name)
 
     def disconnected(self, connection: Connection) -> bool:
-        """Gives nothing more to a client that is gone; False when it did not wait here."""
+        """Cancel the connection's pending pull and close it. Return False if it has none."""
         pull = self.waiting.pop(connection, None)
         if pull is not None:
-            pull.leave()
+            connection.close()
+            pull.cancel()
         return pull is not None
 
     def respond(self, connection: Connection, body: bytes) -> None:
-        """Ends a request with this answer."""
+        """Finish the connection's current request with a 200 response and a JSON body."""
         connection.write(json_answer(body, self._dates.at(self._now_ns())))
-        was_ending, self._is_ending = self._is_ending, True
+        was_finishing, self._is_finishing = self._is_finishing, True
         try:
             connection.finish(False)
         finally:
-            self._is_ending = was_ending
-
-    def due(self, until: float) -> "set[_Pull]":
-        """Where a pull stands to be told when its time is over."""
-        at = int(until * _ENDS_PER_S) + 1
-        due = self._due.get(at)
-        if due is None:
-            due = self._due[at] = set()
-            self.loop.call_at(at / _ENDS_PER_S, self._time_out, at)
-        return due
-
-    def _time_out(self, at: int) -> None:
-        for pull in tuple(self._due.pop(at)):
-            pull.time_out()
+            self._is_finishing = was_finishing
 
     def _ack(self, connection: Connection, request: ColdRequest, name: str) -> None:
-        def answer(outcome: bytes | SprawlError) -> None:
-            if isinstance(outcome, SprawlError):
-                self.refuse(connection, request, outcome)
+        def done(result: bytes | SprawlError) -> None:
+            if isinstance(result, SprawlError):
+                self.reject(connection, request, result)
             else:
-                self.respond(connection, outcome)
+                self.respond(connection, result)
 
         live = self._subscriptions.get(name) if name in self._subscriptions else None
-        if live is None or not self._settle(live, request.body, answer):
-            self._leave(connection, request)
-
-    def _settle(
-        self, live: Live, body: bytes, answer: Callable[[bytes | SprawlError], None]
-    ) -> bool:
-        """Settles what the ``body`` of an ack names, and once that lasts gives the body of its ``answer``, or why it may not last.
-
-        False when somebody else has to do it; nothing was settled then.
-        """
-        acked = self._subscriptions.ack(live, body)
-        if acked is None:
-            return False
-        outcome, written = acked
-        if written is None and not self._mark():
-            # Nothing to wait for.
-            answer(outcome)
-            return True
-
-        def last(is_kept: bool) -> None:
-            answer(outcome if is_kept else leader_lost())
-
-        def sync(written: "asyncio.Future[None]") -> None:
-            error = written.exception()
-            if isinstance(error, SprawlError):
-                answer(error)
-            else:
-                self._disk.when_synced(self._mark(), last)
-
-        if written is None:
-            self._disk.when_synced(self._mark(), last)
-        else:
-            written.add_done_callback(sync)
-        return True
+        if live is None or not self._acks.ack_json(live, request.body, done):
+            self._fallback(connection, request)
 
     def _pull(self, connection: Connection, request: ColdRequest, name: str) -> bool:
         live = self._subscriptions.get(name)
         if live.config.ack != "explicit":
-            # Something is to be done before messages leave, or once they have.
+            # The other ack modes need work before or after the response is written.
             return False
-        body, acks = _apart(request.body)
-        asked = live.asked.get(body) or self._read(live, body)
-        if asked is None:
+        body, acks = _split_acks(request.body)
+        decoded = live.asked.get(body) or self._decode(live, body)
+        if decoded is None:
             return False
-        ask, wait_s = asked
-        pull = _Pull(self, connection, request, live, ask, wait_s)
+        pull = _HttpPull(self, connection, request, self._scheduler, live, *decoded)
         if not acks:
-            pull.begin()
+            if pull.start():
+                self.waiting[connection] = pull
             return True
-        # Its client may go before they last.
+        # The client may disconnect before its acks are durable.
         self.waiting[connection] = pull
-        if self._settle(live, acks, pull.go_on):
+        if self._acks.ack_json(live, acks, pull.on_acked):
             return True
         del self.waiting[connection]
         return False
 
-    def _read(self, live: Live, body: bytes) -> tuple[Ask, float] | None:
-        """What a pull asks for, and how long it waits; None when the application has to say what is wrong with it."""
+    def _decode(self, live: Live, body: bytes) -> tuple[Ask, float] | None:
+        """Decode and cache a pull's limits and wait time. Return None to use the application."""
         try:
-            asked = cast("dict[str, Any]", read_object(body, PULL))
-            _, ask = self._subscriptions.ask(
-                live.name,
-                "json",
-                messages_max=asked.get("max", PULL_MESSAGES),
-                bytes_max=asked.get("max_bytes", PULL_BYTES),
-                lease_s=asked.get("lease_s"),
-            )
+            request = decode(body, Pull)
+            _, ask = open_consumer(self._pulls, live.name, request)
         except SprawlError:
             return None
-        if asked.get("ack_ids"):
-            # Written in a way in which they were not found.
+        if request.ack_ids:
+            # _split_acks missed them, for example because the field name contains an escape.
             return None
-        known = ask, asked.get("wait_s", 0)
+        decoded = ask, request.wait_s
         if len(body) <= KNOWN_PULL_BYTES_MAX:
             if len(live.asked) >= KNOWN_PULLS_MAX:
                 live.asked.clear()
-            live.asked[body] = known
-        return known
+            live.asked[body] = decoded
+        return decoded
 
 
-def _apart(body: bytes) -> tuple[bytes, bytes]:
-    """A pull without its ack ids, and those as the body of an ack; without any, as it is.
+def _split_acks(body: bytes) -> tuple[bytes, bytes]:
+    """Split a pull body into a cacheable body without ack ids and an ack body (empty if none).
 
-    What stands between the first brackets behind their name need not be ids: whoever reads the two finds that out.
+    The split is textual and unchecked. Both parts are validated when they are decoded.
     """
     at = body.find(b'"ack_ids"')
     if at < 0:
@@ -200,150 +145,43 @@ def _apart(body: bytes) -> tuple[bytes, bytes]:
     return body[:start] + body[end:], b'{"ack_ids":[%b]}' % body[start:end]
 
 
-class _Pull:
-    """One pull until it is answered: it stands in line itself, and is the outlet that its messages go to."""
+class _HttpPull(PendingPull):
+    """A pending pull that writes its result to an HTTP connection."""
 
-    __slots__ = (
-        "_acked",
-        "_connection",
-        "_consumers",
-        "_due",
-        "_is_in_line",
-        "_is_over",
-        "_live",
-        "_request",
-        "_task",
-        "_until",
-        "_wait_s",
-        "ask",
-    )
+    __slots__ = ("_ack_results", "_connection", "_path", "_request")
 
     def __init__(
         self,
-        consumers: Consumers,
+        path: PullFastPath,
         connection: Connection,
         request: ColdRequest,
+        scheduler: PullScheduler,
         live: Live,
         ask: Ask,
         wait_s: float,
     ) -> None:
-        self._consumers = consumers
+        PendingPull.__init__(self, scheduler, live, ask, wait_s, connection)
+        self._path = path
         self._connection = connection
         self._request = request
-        self._live = live
-        self._wait_s = wait_s
-        self._until = 0.0
-        self._acked = b""
-        self._due: set[_Pull] | None = None
-        self._is_in_line = False
-        self._is_over = False
-        self._task: asyncio.Task[None] | None = None
-        self.ask: Final = ask
+        self._ack_results = b""
 
-    @property
-    def outlet(self) -> Self:
-        return self
-
-    @property
-    def is_open(self) -> bool:
-        return not self._is_over and not self._connection.is_closing
-
-    def go_on(self, acked: bytes | SprawlError) -> None:
-        """Its acks last, with this answer, or may not."""
-        if self._is_over:
-            return
-        if isinstance(acked, SprawlError):
-            self._refuse(acked)
+    def on_acked(self, result: bytes | SprawlError) -> None:
+        """Start the pull once its acks are durable, or fail it with their error."""
+        if isinstance(result, SprawlError):
+            self.fail(result)
         else:
-            self._acked = b"," + acked[1:-2]
-            self.begin()
+            self._ack_results = b"," + result[1:-2]
+            self.start(has_acked=True)
 
-    def begin(self) -> None:
-        """Answers with what is there, or within its time."""
-        if not self.is_open:
-            # Its client went while its acks were synced: nobody would have the messages.
-            return
-        self._is_in_line = True
-        self._live.offer(self, waits=self._wait_s > 0)
-        if self._is_over:
-            return
-        if self._wait_s <= 0 and self._is_in_line:
-            self._live.leave(self)
-            self.give(None)
-            return
-        consumers = self._consumers
-        consumers.waiting[self._connection] = self
-        self._until = consumers.loop.time() + self._wait_s
-        self._due = consumers.due(self._until)
-        self._due.add(self)
+    def send(self, batch: Given | None) -> None:
+        self._path.waiting.pop(self._connection, None)
+        self._path.respond(self._connection, encode_pull_response(batch, self._ack_results))
 
-    def give(self, given: Given | None) -> None:
-        """Answers with these messages."""
-        self._end()
-        self._consumers.respond(self._connection, pulled(given, self._acked))
-
-    def set_result(self, has_turn: bool, /) -> None:
-        """Messages do not come by themselves any more."""
-        self._is_in_line = False
-        if not self._is_over:
-            self._consumers.loop.call_soon(self._look, has_turn)
-
-    def set_exception(self, error: SprawlError, /) -> None:
-        """None can come."""
-        self._is_in_line = False
-        self._consumers.loop.call_soon(self._refuse, error)
-
-    def leave(self) -> None:
-        """The client is gone, or cannot be told from one that is."""
-        self._end()
-        self._connection.close()
-        if self._task is not None:
-            self._task.cancel()
-        elif self._is_in_line:
-            self._live.leave(self)
-        else:
-            # It may have had its turn for what others can have.
-            self._live.wake()
-
-    def time_out(self) -> None:
-        """Answers with nothing, unless its task is about to."""
-        if self._is_in_line:
-            self._live.leave(self)
-            self.give(None)
-
-    def _end(self) -> None:
-        self._is_over = True
-        self._consumers.waiting.pop(self._connection, None)
-        if self._due is not None:
-            self._due.discard(self)
-
-    def _look(self, has_turn: bool) -> None:
-        if self._is_over:
-            return
-        if has_turn:
-            self._task = self._consumers.spawn("edge.pull", self._pull())
-        else:
-            self.give(None)
-
-    async def _pull(self) -> None:
-        left_s = self._until - self._consumers.loop.time()
-        try:
-            given = await self._live.pull(self.ask, left_s)
-        except SprawlError as error:
-            self._refuse(error)
-        else:
-            self.give(given)
-
-    def _refuse(self, error: SprawlError) -> None:
-        if self._is_over:
-            return
-        if self._acked:
-            # They have had their effect, which an error would hide; the next pull meets this one.
-            self.give(None)
-            return
-        self._end()
+    def send_error(self, error: SprawlError) -> None:
+        self._path.waiting.pop(self._connection, None)
         if isinstance(error, Unavailable) and self._connection.is_forwarded:
-            # Who forwarded it asks again, whoever can answer then.
+            # Closing makes the forwarding node retry at the subscription's current owner.
             self._connection.close()
         else:
-            self._consumers.refuse(self._connection, self._request, error)
+            self._path.reject(self._connection, self._request, error)

@@ -14,11 +14,13 @@ from functools import partial
 from socket import socket
 from typing import Final
 
+from sprawl.broker.acks import Acks
 from sprawl.broker.create_remote_topic import create_remote_topic
 from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits, FindKey
 from sprawl.broker.engine import Engine
 from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
+from sprawl.broker.pull import Pulls
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
@@ -103,6 +105,8 @@ class EdgeServer:
         self._ports: list[_Port] = []
         self._timers: list[asyncio.Task[None]] = []
         self._disk = DiskWaits(find_key)
+        self._pulls = Pulls(delivery, self._disk, engine.mark)
+        self._acks = Acks(delivery, self._disk, engine.mark)
         self._subscriptions = Subscriptions(
             engine, now_ns=view.now_ns, new_id=new_id, on_delivery=self._on_delivery
         )
@@ -194,7 +198,9 @@ class EdgeServer:
             pushing=self._pushing,
             groups=self._groups,
             disk=self._disk,
-            document=openapi_bytes(self._view.version),
+            pulls=self._pulls,
+            acks=self._acks,
+            openapi=partial(openapi_bytes, self._view.version),
             listener_stats=self.stats,
             is_health_port=is_health_port,
             tier=self._tier,
@@ -217,7 +223,8 @@ class EdgeServer:
             asgi,
             self._engine,
             self._delivery,
-            self._disk,
+            self._pulls,
+            self._acks,
             spawn=self._spawn,
             node_id=self._view.node_id,
             now_ns=self._view.now_ns,

@@ -2,27 +2,27 @@
 
 In: the client's messages ``{"credit":{"messages","bytes"}}`` and ``{"ack":{"ack_ids":[…]}}``, in the same way ``nack``,
 ``extend`` and ``term``. Out: one message per text frame, and ``{"results":[…]}`` or ``{"problem":…}`` in the order of the commands.
-Invariants: nothing is given without credit; results leave once they are as durable as this node makes anything, and commands
-that came meanwhile share the next sync; what a client that goes away did not settle is given to others when its leases end.
+Invariants: nothing is batch without credit; results leave once they are as durable as this node makes anything, and commands
+that came meanwhile share the next sync; what a client that goes away did not settle is batch to others when its leases end.
 """
 
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import orjson
 
 from sprawl._native import Credit
-from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.acks import Acks, Applied
+from sprawl.broker.pull import Pulls
 from sprawl.delivery.live import STALLED
-from sprawl.delivery.part_calls import Verb
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.edge.consumer_requests import ack_command
 from sprawl.edge.credit import grant
 from sprawl.edge.interfaces import Spawn
-from sprawl.edge.v1.subscriptions import VERDICTS, verdict_of
-from sprawl.edge.validation import parse
+from sprawl.edge.schemas.requests import ACK_REQUESTS
+from sprawl.edge.validation import convert, parse, unknown_field
 from sprawl.edge.websocket import WebSocket
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
 from sprawl.limits import (
@@ -32,40 +32,28 @@ from sprawl.limits import (
     PENDING_INPUT_BYTES_MAX,
 )
 
-_GIVE_BYTES_MAX: Final = 256 * 1024
-_GIVE_MESSAGES_MAX: Final = 1_000
+_BATCH_BYTES_MAX: Final = 256 * 1024
+_BATCH_MESSAGES_MAX: Final = 1_000
 _INTERNAL_ERROR: Final = 1011
 _SERVICE_RESTART: Final = 1012
 _TRY_AGAIN_LATER: Final = 1013
-
-_Judged = tuple[list[str], asyncio.Future[None] | None]
-"""What became of each message, and what is done once that was written."""
 
 
 class SubscriptionSocket:
     """One consumer on one connection: a task that gives, and one that settles."""
 
-    def __init__(
-        self,
-        subscriptions: Subscriptions,
-        name: str,
-        *,
-        mark: Callable[[], int],
-        disk: DiskWaits,
-        spawn: Spawn,
-    ) -> None:
+    def __init__(self, pulls: Pulls, acks: Acks, name: str, *, spawn: Spawn) -> None:
         """Raises NotFound when there is no such subscription."""
-        self._subscriptions = subscriptions
+        self._pulls = pulls
+        self._acks = acks
         self._name = name
-        self._live, self._ask = subscriptions.ask(
-            name, "ws-json", messages_max=_GIVE_MESSAGES_MAX, bytes_max=_GIVE_BYTES_MAX
+        self._live, self._ask = pulls.open(
+            name, "ws-json", messages_max=_BATCH_MESSAGES_MAX, bytes_max=_BATCH_BYTES_MAX
         )
-        self._mark = mark
-        self._disk = disk
         self._spawn = spawn
         self._credit = Credit()
         # Set while there is credit and the client takes what it is sent.
-        self._can_give = asyncio.Event()
+        self._can_deliver = asyncio.Event()
         # Commands that wait. At the bound of their bytes the client is not read, and what that read brought comes on top.
         self._commands: asyncio.Queue[bytes] = asyncio.Queue()
         self._commands_bytes = 0
@@ -79,11 +67,11 @@ class SubscriptionSocket:
         return self._socket
 
     def opened(self, socket: WebSocket) -> None:
-        """Begins; nothing is given before the first credit."""
+        """Begins; nothing is batch before the first credit."""
         self._socket = socket
         self._tasks = [
-            self._spawn("edge.give", self._run(self._give)),
-            self._spawn("edge.settle", self._run(self._settle)),
+            self._spawn("edge.give", self._run(self._deliver)),
+            self._spawn("edge.settle", self._run(self._process_commands)),
             # Without credit nobody else notices that the subscription is gone.
             self._spawn("edge.over", self._run(self._live.over)),
         ]
@@ -101,11 +89,11 @@ class SubscriptionSocket:
             f"binary message of {len(message)} bytes; commands are JSON in text messages",
             code="unsupported_media_type",
         )
-        self._answer("problem", error.problem)
+        self._send("problem", error.problem)
 
     def writable(self) -> None:
         """Goes on where the client's slowness stopped it."""
-        self._look()
+        self._update_flow()
 
     def ended(self) -> None:
         """Nothing can be sent any more."""
@@ -124,31 +112,28 @@ class SubscriptionSocket:
             # It was deleted.
             self.socket.close(_INTERNAL_ERROR, error.detail)
 
-    async def _give(self) -> None:
+    async def _deliver(self) -> None:
         self._live.connections[self._ask.consumer] = partial(
             self.socket.close, _TRY_AGAIN_LATER, STALLED
         )
-        while not self._subscriptions.is_draining:
-            await self._can_give.wait()
+        while not self._pulls.is_draining:
+            await self._can_deliver.wait()
             messages, size = self._credit.left()
             ask = replace(
                 self._ask,
-                messages_max=min(_GIVE_MESSAGES_MAX, messages),
-                bytes_max=min(_GIVE_BYTES_MAX, size),
+                messages_max=min(_BATCH_MESSAGES_MAX, messages),
+                bytes_max=min(_BATCH_BYTES_MAX, size),
             )
-            given = await self._live.pull(ask, HEARTBEAT_S)
-            if given is not None:
-                for gap in given.gaps:
-                    self._answer("gap", gap)
-                if self._live.config.ack == "none":
-                    await self._subscriptions.written(self._live)
-                    await self._disk.synced(self._mark(), is_patient=True)
-                self._credit.spend(given.messages, len(given.data))
-                self.socket.send_frames(given.data)
-                self._subscriptions.sent(self._live, ask)
-                self._look()
+            batch = await self._pulls.pull(self._live, ask, HEARTBEAT_S)
+            if batch is not None:
+                for gap in batch.gaps:
+                    self._send("gap", gap)
+                self._credit.spend(batch.messages, len(batch.data))
+                self.socket.send_frames(batch.data)
+                self._pulls.confirm_sent(self._live, ask)
+                self._update_flow()
 
-    async def _settle(self) -> None:
+    async def _process_commands(self) -> None:
         while True:
             messages = [await self._commands.get()]
             size = len(messages[0])
@@ -161,65 +146,50 @@ class SubscriptionSocket:
             if self._commands_bytes <= PENDING_INPUT_BYTES_MAX:
                 self.socket.choke(False)
             # What comes until these last is done together after them.
-            await self._act(messages)
+            await self._execute(messages)
 
-    async def _act(self, messages: list[bytes]) -> None:
+    async def _execute(self, messages: list[bytes]) -> None:
         """Does these commands in one turn, and answers them in their order once what they settled lasts."""
-        done = [self._do(message) for message in messages]
-        judged = [outcome for outcome in done if isinstance(outcome, tuple)]
-        # What this node settles in one turn is written at once; what other nodes do is of one command each.
-        lost: dict[asyncio.Future[None] | None, SprawlError] = {}
-        for written in dict.fromkeys(written for _, written in judged if written is not None):
-            try:
-                await asyncio.shield(written)
-            except SprawlError as error:
-                lost[written] = error
-        try:
-            await self._disk.synced(self._mark() if judged else 0)
-        except SprawlError as error:
-            lost = dict.fromkeys((written for _, written in judged), error)
-        for outcome in done:
-            answer = lost.get(outcome[1], outcome[0]) if isinstance(outcome, tuple) else outcome
-            if isinstance(answer, SprawlError):
-                self._answer("problem", answer.problem)
-            elif answer is not None:
-                self._answer("results", answer)
+        outcomes = [self._try_apply(message) for message in messages]
+        applied = [outcome for outcome in outcomes if isinstance(outcome, tuple)]
+        committed = iter(await self._acks.commit(applied))
+        for outcome in outcomes:
+            result = next(committed) if isinstance(outcome, tuple) else outcome
+            if isinstance(result, SprawlError):
+                self._send("problem", result.problem)
+            elif result is not None:
+                self._send("results", result)
 
-    def _do(self, message: bytes) -> _Judged | SprawlError | None:
+    def _try_apply(self, message: bytes) -> Applied | SprawlError | None:
         """What a verdict comes to, or what is wrong with a command; None: there is nothing to answer."""
         try:
-            return self._judge(message)
+            return self._apply(message)
         except SprawlError as error:
             return error
 
-    def _judge(self, message: bytes) -> _Judged | None:
+    def _apply(self, message: bytes) -> Applied | None:
         command = parse(message)
         if not isinstance(command, dict) or len(command) != 1:
             raise InvalidRequest(
-                f"a message must be an object with one member: credit, {', '.join(VERDICTS)}",
+                f"a message must be an object with one member: credit, {', '.join(ACK_REQUESTS)}",
                 code="invalid_member",
             )
         ((name, value),) = command.items()
         if name == "credit":
             grant(self._credit, value)
-            self._look()
+            self._update_flow()
             return None
-        if name not in VERDICTS:
-            raise InvalidRequest(
-                f"unknown member {name[:64]!r}; known are credit, {', '.join(VERDICTS)}",
-                code="invalid_member",
-                location="/" + name[:64].replace("~", "~0").replace("/", "~1"),
-            )
-        verb = cast("Verb", name)
-        members = cast("dict[str, Any]", VERDICTS[verb].read(value, f"/{name}"))
-        verdict = verdict_of(verb, members, self._live.config.lease_s, f"/{name}")
-        return self._subscriptions.judge_now(self._name, *verdict)
+        if name not in ACK_REQUESTS:
+            raise unknown_field(name[:64], ["credit", *ACK_REQUESTS])
+        request = convert(value, ACK_REQUESTS[name], f"/{name}")
+        lease_s = self._live.config.lease_s
+        return self._acks.apply(self._name, ack_command(request, lease_s, f"/{name}"))
 
-    def _look(self) -> None:
+    def _update_flow(self) -> None:
         if min(self._credit.left()) > 0 and not self.socket.is_paused:
-            self._can_give.set()
+            self._can_deliver.set()
         else:
-            self._can_give.clear()
+            self._can_deliver.clear()
 
-    def _answer(self, kind: str, members: object) -> None:
+    def _send(self, kind: str, members: object) -> None:
         self.socket.send_text(orjson.dumps({kind: members}, default=str))

@@ -1,205 +1,61 @@
-"""Strict reading of JSON bodies, from the same description that the OpenAPI document shows.
+"""Parse JSON request bodies and validate them against the types in ``schemas.requests``.
 
-In: bytes. Out: checked values. Invariants: unknown members are refused with their JSON pointer; a
-value outside its bounds is refused naming the bound and the value; what a field accepts is exactly
-what its schema says. Source: RFC 8259, RFC 6901.
+msgspec decides whether a value is valid. This module turns its errors into the API's: ``bad_json``,
+or ``invalid_member`` with the JSON pointer (RFC 6901) of the field, its constraint and its value.
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Mapping
-from typing import Any, Protocol
+from collections.abc import Iterator, Sized
+from typing import Annotated, Any, Final, TypeVar, cast, get_args, get_origin
 
+import msgspec
 import orjson
-from msgspec import Struct
+from msgspec import UnsetType, inspect, structs
 
 from sprawl.errors import InvalidRequest
 
+_T = TypeVar("_T")
 
-class Field(Protocol):
-    """One kind of value: how it reads, and its JSON schema."""
-
-    def read(self, value: object, pointer: str) -> object:
-        """The value, or InvalidRequest pointing at it."""
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema of what ``read`` accepts."""
-
-
-class Integer(Struct, frozen=True):
-    """A whole number between two bounds, both inclusive."""
-
-    minimum: int
-    maximum: int
-    is_nullable: bool = False
-
-    def read(self, value: object, pointer: str) -> object:
-        """The value when it is one, else InvalidRequest."""
-        if value is None and self.is_nullable:
-            return None
-        if not isinstance(value, int) or isinstance(value, bool):
-            raise _refuse(pointer, "an integer", value)
-        if not self.minimum <= value <= self.maximum:
-            raise _refuse(pointer, f"between {self.minimum} and {self.maximum}", value)
-        return value
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        kind: str | list[str] = ["integer", "null"] if self.is_nullable else "integer"
-        return {"type": kind, "minimum": self.minimum, "maximum": self.maximum}
+_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
+    inspect.NoneType: "null",
+    inspect.BoolType: "true or false",
+    inspect.IntType: "an integer between {0.ge} and {0.le}",
+    inspect.FloatType: "a number between {0.ge} and {0.le}",
+    inspect.StrType: "a string of at most {0.max_length} characters",
+    inspect.ListType: "an array of at most {0.max_length} items",
+    inspect.DictType: "an object of at most {0.max_length} fields",
+    inspect.StructType: "an object",
+}
 
 
-class Boolean(Struct, frozen=True):
-    """``true`` or ``false``."""
-
-    def read(self, value: object, pointer: str) -> object:
-        """The value when it is one, else InvalidRequest."""
-        if not isinstance(value, bool):
-            raise _refuse(pointer, "true or false", value)
-        return value
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        return {"type": "boolean"}
+def decode(body: bytes, model: type[_T]) -> _T:
+    """Decode a JSON body as ``model``. An empty body counts as ``{}``. Raises InvalidRequest."""
+    return convert(_parse_optional(body), model)
 
 
-class Choice(Struct, frozen=True):
-    """One of some strings."""
-
-    values: tuple[str, ...]
-
-    def read(self, value: object, pointer: str) -> object:
-        """The value when it is one, else InvalidRequest."""
-        if value not in self.values or not isinstance(value, str):
-            raise _refuse(pointer, f"one of {', '.join(self.values)}", value)
-        return value
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        return {"type": "string", "enum": list(self.values)}
+def decode_fields(body: bytes, model: type[msgspec.Struct]) -> dict[str, object]:
+    """Validate a body like ``decode``, but return only the fields it contains, exactly as sent."""
+    fields = _parse_optional(body)
+    convert(fields, model)
+    assert isinstance(fields, dict)
+    return fields
 
 
-class Number(Struct, frozen=True):
-    """A number between two bounds, both inclusive."""
-
-    minimum: float
-    maximum: float
-
-    def read(self, value: object, pointer: str) -> object:
-        """The value when it is one, else InvalidRequest."""
-        if not isinstance(value, int | float) or isinstance(value, bool):
-            raise _refuse(pointer, "a number", value)
-        if not self.minimum <= value <= self.maximum:
-            raise _refuse(pointer, f"between {self.minimum:g} and {self.maximum:g}", value)
-        return value
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        return {"type": "number", "minimum": self.minimum, "maximum": self.maximum}
-
-
-class Text(Struct, frozen=True):
-    """A string of some characters at most."""
-
-    length_max: int
-
-    def read(self, value: object, pointer: str) -> object:
-        """The value when it is one, else InvalidRequest."""
-        if not isinstance(value, str):
-            raise _refuse(pointer, "a string", value)
-        if len(value) > self.length_max:
-            raise _refuse(pointer, f"at most {self.length_max} characters long", value)
-        return value
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        return {"type": "string", "maxLength": self.length_max}
-
-
-class Array(Struct, frozen=True):
-    """An array of such values, of some items at most."""
-
-    items: Field
-    count_max: int
-
-    def read(self, value: object, pointer: str) -> object:
-        """The checked items when it is one, else InvalidRequest."""
-        if not isinstance(value, list):
-            raise _refuse(pointer, "an array", value)
-        if len(value) > self.count_max:
-            raise _refuse(pointer, f"of at most {self.count_max} items", len(value))
-        read = self.items.read
-        try:
-            return [read(item, pointer) for item in value]
-        except InvalidRequest:
-            # Only a refusal needs to know which one it is about.
-            return [read(item, f"{pointer}/{at}") for at, item in enumerate(value)]
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        return {"type": "array", "items": self.items.schema(), "maxItems": self.count_max}
-
-
-class Table(Struct, frozen=True):
-    """An object whose members may have any name, with such values."""
-
-    values: Field
-    count_max: int
-
-    def read(self, value: object, pointer: str) -> object:
-        """The checked members when it is one, else InvalidRequest."""
-        if not isinstance(value, dict):
-            raise _refuse(pointer, "an object", value)
-        if len(value) > self.count_max:
-            raise _refuse(pointer, f"of at most {self.count_max} members", len(value))
-        read = self.values.read
-        return {name: read(member, f"{pointer}/{_escape(name)}") for name, member in value.items()}
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        return {
-            "type": "object",
-            "additionalProperties": self.values.schema(),
-            "maxProperties": self.count_max,
-        }
-
-
-class Object(Struct, frozen=True):
-    """An object with these members, all optional."""
-
-    members: Mapping[str, Field]
-
-    def read(self, value: object, pointer: str) -> dict[str, object]:
-        """The value when it is one, else InvalidRequest."""
-        if not isinstance(value, dict):
-            raise _refuse(pointer, "an object", value)
-        checked: dict[str, object] = {}
-        for name, member in value.items():
-            at = f"{pointer}/{_escape(name)}"
-            if name not in self.members:
-                known = ", ".join(self.members)
-                raise InvalidRequest(
-                    f"unknown member {name[:64]!r}; known are {known}",
-                    code="invalid_member",
-                    location=at,
-                )
-            checked[name] = self.members[name].read(member, at)
-        return checked
-
-    def schema(self) -> dict[str, Any]:
-        """The JSON schema."""
-        properties = {name: field.schema() for name, field in self.members.items()}
-        return {"type": "object", "properties": properties, "additionalProperties": False}
-
-
-def read_object(body: bytes, fields: Object) -> dict[str, object]:
-    """The members of a JSON object in a body; an empty body is an empty object."""
-    if not body or body == BOM_UTF8:
-        return {}
-    return fields.read(parse(body), "")
+def convert(value: object, model: type[_T], pointer: str = "") -> _T:
+    """Convert parsed JSON to ``model``. ``pointer`` is the value's location, used in errors."""
+    try:
+        return msgspec.convert(value, model)
+    except msgspec.ValidationError as error:
+        info = inspect.type_info(model)
+        if not _is_too_long(value, info):
+            # msgspec reports the path only as text and omits map keys, so find the invalid child.
+            for child in _children(value, _unwrap(model), pointer):
+                convert(*child)
+        raise _invalid_value(value, info, pointer) from error
 
 
 def parse(body: bytes) -> object:
-    """Parse JSON, ignoring a UTF-8 byte order mark; raise InvalidRequest ``bad_json``."""
+    """Parse JSON, ignoring a UTF-8 byte order mark. Raises InvalidRequest (``bad_json``)."""
     try:
         document: object = orjson.loads(body.removeprefix(BOM_UTF8))
     except orjson.JSONDecodeError as error:
@@ -209,15 +65,62 @@ def parse(body: bytes) -> object:
     return document
 
 
-def _escape(name: str) -> str:
-    return name.replace("~", "~0").replace("/", "~1")[:256]
+def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRequest:
+    """Return the error for an unexpected field in the object at ``pointer``."""
+    detail = f"unknown field {name[:64]!r}; allowed fields: {', '.join(allowed) or 'none'}"
+    return InvalidRequest(detail, code="invalid_member", location=_join(pointer, name))
 
 
-def _refuse(pointer: str, wanted: str, value: object) -> InvalidRequest:
-    shown = repr(value)
-    if len(shown) > 64:
-        shown = shown[:61] + "..."
-    name = pointer or "the body"
-    return InvalidRequest(
-        f"{name} must be {wanted}, not {shown}", code="invalid_member", location=pointer
-    )
+def _parse_optional(body: bytes) -> object:
+    return parse(body) if body and body != BOM_UTF8 else {}
+
+
+def _unwrap(model: Any) -> Any:
+    """Strip ``| UnsetType`` and ``Annotated`` from a type."""
+    while get_origin(model) is Annotated or UnsetType in get_args(model):
+        model = get_args(model)[0]
+    return model
+
+
+def _children(value: object, model: Any, pointer: str) -> Iterator[tuple[object, Any, str]]:
+    """Yield the value, type and pointer of each item. Raises InvalidRequest at an unknown field."""
+    if isinstance(value, list) and get_origin(model) is list:
+        for index, item in enumerate(value):
+            yield item, get_args(model)[0], f"{pointer}/{index}"
+    elif isinstance(value, dict) and get_origin(model) is dict:
+        for name, item in value.items():
+            yield item, get_args(model)[1], _join(pointer, name)
+    elif isinstance(value, dict) and inspect.is_struct_type(model):
+        types = {field.encode_name: field.type for field in structs.fields(model)}
+        for name, item in value.items():
+            if name not in types:
+                raise unknown_field(name, list(types), pointer)
+            yield item, types[name], _join(pointer, name)
+
+
+def _join(pointer: str, name: str) -> str:
+    return f"{pointer}/{name.replace('~', '~0').replace('/', '~1')[:256]}"
+
+
+def _invalid_value(value: object, info: inspect.Type, pointer: str) -> InvalidRequest:
+    actual = repr(value)
+    if len(actual) > 64:
+        actual = actual[:61] + "..."
+    if _is_too_long(value, info):
+        actual = f"{actual} (length {len(cast('Sized', value))})"
+    detail = f"{pointer or 'the body'} must be {_describe(info)}, not {actual}"
+    return InvalidRequest(detail, code="invalid_member", location=pointer)
+
+
+def _is_too_long(value: object, info: inspect.Type) -> bool:
+    length_max = getattr(info, "max_length", None)
+    return length_max is not None and isinstance(value, Sized) and len(value) > length_max
+
+
+def _describe(info: inspect.Type) -> str:
+    """Describe the values that a type accepts."""
+    if isinstance(info, inspect.UnionType):
+        return " or ".join(map(_describe, info.types))
+    if isinstance(info, inspect.LiteralType):
+        return f"one of {', '.join(map(str, info.values))}"
+    return _DESCRIPTIONS[type(info)].format(info)

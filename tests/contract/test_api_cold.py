@@ -77,7 +77,7 @@ def test_hot_and_cold_answers_keep_their_order_on_one_connection(node: RunningNo
 
 @pytest.mark.parametrize(
     "endpoint",
-    [e for e in ENDPOINTS if e.answered == "later"],
+    [e for e in ENDPOINTS if e.implementation == "none"],
     ids=lambda e: f"{e.method} {e.path}",
 )
 def test_what_is_not_in_this_version_is_501(http: httpx.Client, endpoint: object) -> None:

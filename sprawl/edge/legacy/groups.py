@@ -3,14 +3,11 @@
 In: calls. Out: groups with who reads what, and committed offsets, once they are as durable as this node makes anything.
 """
 
-import contextlib
-
 from starlette.responses import Response
 
-from sprawl.broker.await_offset import AHEAD, await_offset
+from sprawl.broker.group_offsets import commit_offset, reset_offset
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
-from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response, rfc3339
@@ -50,7 +47,7 @@ async def put(call: Call) -> Response:
     outcome = _groups(call, name).put(name, topics, consumers, metadata, registered_count=count)
     # Before the wait, in which others may change or delete the group, and its slot may go.
     shown = _shown(call, _groups(call, name).get(name))
-    await call.settled()
+    await call.wait_durable()
     return json_response(shown, 201 if outcome == "created" else 200)
 
 
@@ -72,7 +69,7 @@ async def delete(call: Call) -> Response:
     """Ends a group."""
     name = call.path["group"]
     _groups(call, name).delete(name)
-    await call.settled()
+    await call.wait_durable()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 
 
@@ -89,32 +86,21 @@ async def commit(call: Call) -> Response:
         raise missing("Missing required field: offset")
     place = (group, topic, _number(members, "partition", PARTITIONS_MAX - 1) or 0)
     generation = _number(members, "generation", OFFSET_MAX)
+    delivery, groups = call.context.delivery, call.context.groups
     if generation is None:
         if (answer := await answer_as_first(call)) is not None:
             return answer
-        offsets = [(topic, place[2], offset)]
-        if subscription_of(group) in call.context.delivery:
-            await hear_of(call, offsets)
-            await call.bury(subscription_of(group))
-        committed = _groups(call, group).reset(place, offset)
-        await _go_on(call, group, offsets)
+        committed = await reset_offset(call.engine, delivery, groups, place, offset)
     else:
-        committed = await _commit(call, place, offset, generation)
-    await call.settled()
+        try:
+            committed = await commit_offset(
+                call.engine, delivery, groups, place, offset, generation
+            )
+        except InvalidRequest as error:
+            # The legacy API reports an out-of-range offset as 400.
+            raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
+    await call.wait_durable()
     return json_response(_offset(place, committed))
-
-
-async def _commit(call: Call, place: Place, offset: int, generation: int) -> Committed:
-    """Commits what a member has read. Raises InvalidRequest for an offset ahead of that."""
-
-    def commit() -> Committed:
-        return _groups(call, place[0]).commit(place, offset, generation, _end(call, *place[1:]))
-
-    try:
-        return await await_offset(call.engine, commit)
-    except InvalidRequest as error:
-        # 400 in the original's words.
-        raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
 
 
 def offset(call: Call) -> Response:
@@ -122,36 +108,6 @@ def offset(call: Call) -> Response:
     partition = integer(call.query, "partition", 0, 0, PARTITIONS_MAX - 1)
     place = (call.path["group"], call.path["topic"], partition)
     return json_response(_offset(place, _groups(call, place[0]).committed(place)))
-
-
-async def hear_of(call: Call, offsets: Offsets) -> None:
-    """Returns once this node knows of what lies before these offsets, or after a while: it may never come.
-
-    Nothing is changed. Raises Unavailable while the node lacks something that others have told it of.
-    """
-
-    def look() -> None:
-        for topic, partition, offset in offsets:
-            if offset > _end(call, topic, partition):
-                raise InvalidRequest(f"offset {offset} lies ahead of the end", code=AHEAD)
-
-    with contextlib.suppress(InvalidRequest):
-        await await_offset(call.engine, look)
-
-
-def at_most_ends(call: Call, offsets: Offsets) -> Offsets:
-    """The same, but none behind the end of its partition."""
-    return [(topic, at, min(offset, _end(call, topic, at))) for topic, at, offset in offsets]
-
-
-async def _go_on(call: Call, group: str, offsets: Offsets) -> None:
-    """Lets consumers that share a group's subscription go on from offsets, at most from the end, where it reads."""
-    name, delivery = subscription_of(group), call.context.delivery
-    if name not in delivery:
-        return
-    native = delivery.get(name).native
-    if known := [one for one in at_most_ends(call, offsets) if native.reads(*one[:2])]:
-        await call.seek(name, known)
 
 
 def _groups(call: Call, name: str) -> Groups:
@@ -173,14 +129,6 @@ def check_group_name(name: str) -> None:
     if len(name) > GROUP_NAME_LENGTH_MAX or "/" in name:
         wanted = f"at most {GROUP_NAME_LENGTH_MAX} characters without '/'"
         raise _refused("group_id", wanted, name)
-
-
-def _end(call: Call, topic: str, number: int) -> int:
-    """The offset after the last message of a partition, as far as it is known here; 0 where there is none."""
-    found = call.engine.topic_get(topic)
-    if found is None or number >= len(found["partitions"]):
-        return 0
-    return found["partitions"][number]["high_offset"]
 
 
 def _shown(call: Call, group: Group) -> dict[str, object]:

@@ -11,6 +11,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from sprawl.broker.group_offsets import await_replicated, clamp_offsets
 from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S, Delivery
 from sprawl.broker.topic_name import check_topic_name, is_pattern
 from sprawl.delivery.config import check_name, read_config
@@ -20,7 +21,7 @@ from sprawl.edge.call import Call
 from sprawl.edge.first_use import answer_as_first
 from sprawl.edge.formats import json_response
 from sprawl.edge.legacy.bodies import invalid_body, members_of, missing, text_member
-from sprawl.edge.legacy.groups import at_most_ends, check_group_name, hear_of
+from sprawl.edge.legacy.groups import check_group_name
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 
@@ -59,7 +60,7 @@ async def subscribe(call: Call) -> Response:
     if group:
         known_already = delivery.get(name).config.topics if name in delivery else ()
         new_topics = set(topics) - set(known_already)
-        await hear_of(call, call.context.groups.committed_in(group, new_topics))
+        await await_replicated(call.engine, call.context.groups.committed_in(group, new_topics))
     known_topics: tuple[str, ...] = ()
     if name in delivery:
         known = delivery.get(name).config
@@ -69,9 +70,9 @@ async def subscribe(call: Call) -> Response:
         config = read_config(name, {"topics": tuple(dict.fromkeys(topics)), **_NEW})
     new_topics = set(config.topics) - set(known_topics)
     committed = call.context.groups.committed_in(group, new_topics) if group else ()
-    delivery.put(name, config, replaces=True, offsets=at_most_ends(call, committed))
+    delivery.put(name, config, replaces=True, offsets=clamp_offsets(call.engine, committed))
     call.context.pushing.follow(name)
-    await call.settled()
+    await call.wait_durable()
     return json_response(
         {
             "id": name,
@@ -128,7 +129,7 @@ async def _ended(call: Call, subscription_id: str) -> Response:
             call.context.subscriptions.unsubscribe(subscription_id)
     else:
         call.context.subscriptions.unsubscribe(subscription_id)
-    await call.settled()
+    await call.wait_durable()
     return json_response({"id": subscription_id, "status": "unsubscribed"})
 
 

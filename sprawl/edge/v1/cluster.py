@@ -129,7 +129,7 @@ async def upgrade(call: Call) -> Response:
     """Has the cluster write what earlier versions cannot read."""
     is_raised = call.context.peers is not None and await call.context.peers.finish_upgrade()
     is_changed = call.context.upgrade is not None and await call.context.upgrade.finish()
-    await call.settled()
+    await call.wait_durable()
     return json_response({"status": "finished", "changed": is_raised or is_changed})
 
 

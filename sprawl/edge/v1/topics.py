@@ -4,60 +4,30 @@ In: calls. Out: responses. Invariant: the configuration's members, their bounds 
 stand once, in ``CONFIG``.
 """
 
-from typing import Final
-
 from starlette.responses import Response
 
 from sprawl.broker.delete_topic import delete_topic, undelete_topic
 from sprawl.broker.engine import PartitionInfo, TierHeld, TiersHeld, TopicInfo, TopicSummary
 from sprawl.broker.find_topic import find_topic, topics_page
-from sprawl.broker.put_topic import DURABILITIES, put_topic
+from sprawl.broker.put_topic import put_topic
 from sprawl.cluster.view import ClusterView, SlotView
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.query import flag, integer
-from sprawl.edge.validation import Boolean, Choice, Integer, Object, read_object
+from sprawl.edge.schemas.requests import TopicConfig
+from sprawl.edge.validation import decode_fields
 from sprawl.limits import (
-    DEDUP_WINDOW_S_MAX,
-    PARTITIONS_MAX,
-    PAYLOAD_BYTES_MAX,
-    REPLICAS_WANTED_COUNT,
     TOPICS_PAGE_DEFAULT,
     TOPICS_PAGE_MAX,
-    TTL_S_MAX,
 )
-
-_COUNT_MAX: Final = (1 << 53) - 1
-
-CONFIG: Final = Object(
-    {
-        "partitions": Integer(1, PARTITIONS_MAX),
-        # At least so many: every topic has as many as there are nodes for (ADR 0037).
-        "replicas": Integer(1, REPLICAS_WANTED_COUNT),
-        "retention": Object(
-            {
-                "age_s": Integer(0, TTL_S_MAX, is_nullable=True),
-                "bytes": Integer(0, _COUNT_MAX, is_nullable=True),
-                "count": Integer(0, _COUNT_MAX, is_nullable=True),
-            }
-        ),
-        "ttl_s": Integer(0, TTL_S_MAX),
-        "durability": Choice(DURABILITIES),
-        "discard": Choice(("old", "new")),
-        "dedup_window_s": Integer(0, DEDUP_WINDOW_S_MAX),
-        "compaction": Boolean(),
-        "max_message_bytes": Integer(1, PAYLOAD_BYTES_MAX),
-    }
-)
-"""The configuration of a topic as a request gives it."""
 
 
 async def put(call: Call) -> Response:
     """``PUT /v1/topics/{topic}``: 201 when new, else 200; with a disk tier, once it is synced."""
     name = call.path["topic"]
-    outcome = put_topic(call.engine, name, read_object(call.body, CONFIG))
+    outcome = put_topic(call.engine, name, decode_fields(call.body, TopicConfig))
     details = _details(find_topic(call.engine, name), call.view.cluster)
-    await call.settled()
+    await call.wait_durable()
     return json_response(details, 201 if outcome == "created" else 200)
 
 
@@ -80,7 +50,7 @@ def page(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """``DELETE /v1/topics/{topic}``: 204; with a disk tier, once it is synced."""
     delete_topic(call.engine, call.path["topic"], call.view.now_ns())
-    await call.settled()
+    await call.wait_durable()
     return Response(status_code=204)
 
 
@@ -89,7 +59,7 @@ async def undelete(call: Call) -> Response:
     topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
     name = undelete_topic(call.engine, call.path["topic"], topic_id, rename=rename)
     details = _details(find_topic(call.engine, name), call.view.cluster)
-    await call.settled()
+    await call.wait_durable()
     return json_response(details)
 
 

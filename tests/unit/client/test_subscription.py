@@ -7,7 +7,7 @@ import pytest
 from sprawl import errors
 from sprawl.client import Client, LeasedMessage, bounds
 from sprawl.client.subscriptions import SubscriptionDetails
-from sprawl.edge.schemas import SCHEMAS
+from sprawl.edge.schemas import responses
 from tests.unit.client.flaky_queue import FlakyQueue
 from tests.unit.client.flaky_server import Answer, FlakyServer, problem
 
@@ -271,9 +271,7 @@ async def test_a_subscription_is_made_with_topics_and_found_without(
 
 
 def test_details_have_all_that_a_node_tells() -> None:
-    shown = SCHEMAS["Subscription"]["properties"]
-    assert isinstance(shown, dict)
-    assert set(SubscriptionDetails.__struct_fields__) == set(shown)
+    assert set(SubscriptionDetails.__struct_fields__) == set(responses.Subscription.__annotations__)
 
 
 async def test_a_fetch_waits_longer_than_one_request_may(

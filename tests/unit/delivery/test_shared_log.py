@@ -5,8 +5,6 @@ import json
 import struct
 from functools import partial
 from itertools import accumulate
-from types import SimpleNamespace
-from typing import cast
 
 import pytest
 
@@ -14,11 +12,10 @@ from sprawl._native import decode_envelopes, topic_id_text
 from sprawl.broker.await_offset import AHEAD, await_offset
 from sprawl.broker.dead_letter import store_dead_letters
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.group_offsets import await_replicated, clamp_offsets
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import subscription_of
 from sprawl.delivery.records import progress_place, slot_of_subscription, split_key
-from sprawl.edge.call import Call
-from sprawl.edge.legacy.groups import at_most_ends, hear_of
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import EARLY_KEPT_S
 from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, elsewhere
@@ -247,20 +244,17 @@ async def test_a_group_goes_on_where_it_was_once_that_is_known(
     leader.publish("jobs", "one")
     log.talk()
     leader.publish("jobs", "two", "three")
-    call = cast(
-        "Call", SimpleNamespace(engine=home.engine, context=SimpleNamespace(delivery=home.all))
-    )
-    hearing = asyncio.ensure_future(hear_of(call, [("jobs", 0, 2)]))
+    hearing = asyncio.ensure_future(await_replicated(home.engine, [("jobs", 0, 2)]))
     await asyncio.sleep(0)
     assert not hearing.done()
     log.talk()
     await hearing
-    home.all.seek(name, at_most_ends(call, [("jobs", 0, 2)]))
+    home.all.seek(name, clamp_offsets(home.engine, [("jobs", 0, 2)]))
     assert home.texts(name) == ["three"]
 
     monkeypatch.setattr("sprawl.broker.await_offset.LEADER_WORD_S", 0)
-    await hear_of(call, [("jobs", 0, 9)])
-    home.all.seek(name, at_most_ends(call, [("jobs", 0, 9)]))
+    await await_replicated(home.engine, [("jobs", 0, 9)])
+    home.all.seek(name, clamp_offsets(home.engine, [("jobs", 0, 9)]))
     leader.publish("jobs", "four")
     log.talk()
     assert home.texts(name) == ["four"]

@@ -7,8 +7,10 @@ import httpx
 import pytest
 
 from sprawl._native import Engine
+from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
+from sprawl.broker.pull import Pulls
 from sprawl.delivery.groups import Groups
 from sprawl.delivery.push.pushing import Pushing
 from sprawl.delivery.push.reach import Reach
@@ -101,7 +103,9 @@ def context(
         ),
         groups=Groups({}, Unwritten(), engine, now_ns=view.now_ns),
         disk=disk,
-        document=openapi_bytes("0.1.0"),
+        pulls=Pulls(delivery, disk, engine.mark),
+        acks=Acks(delivery, disk, engine.mark),
+        openapi=lambda: openapi_bytes("0.1.0"),
     )
 
 

@@ -14,7 +14,7 @@ from sprawl.edge.problems import refusal
 from sprawl.errors import Closed, LinkBroken, SprawlError, Timeout
 from tests.models.plain_engine import PlainEngine
 
-LATER = [e for e in ENDPOINTS if e.answered == "later"]
+LATER = [e for e in ENDPOINTS if e.implementation == "none"]
 
 
 def filled(endpoint: Endpoint) -> str:
@@ -31,7 +31,7 @@ def test_every_endpoint_has_its_own_method_and_path() -> None:
 
 
 def test_hot_endpoints_have_no_handler_and_all_others_have_one() -> None:
-    assert all((e.handler is None) == (e.answered == "hot") for e in ENDPOINTS)
+    assert all((e.handler is None) == (e.implementation == "native") for e in ENDPOINTS)
 
 
 @pytest.mark.parametrize("endpoint", LATER, ids=lambda e: f"{e.method} {e.path}")
@@ -42,7 +42,7 @@ async def test_later_endpoints_are_501_in_their_shape(
     assert answer.status_code == 501
     body = answer.json()
     assert (body["code"], body["status"], body["outcome"]) == ("not_available", 501, "none")
-    if endpoint.shape == "problem":
+    if endpoint.error_format == "problem":
         assert answer.headers["content-type"] == "application/problem+json"
         assert body["instance"] == filled(endpoint)
     else:

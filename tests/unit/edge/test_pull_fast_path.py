@@ -7,11 +7,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.pull import Pulls
 from sprawl.clock import SECOND_NS
 from sprawl.delivery import subscriptions
 from sprawl.edge.interfaces import ColdRequest, Connection
-from sprawl.edge.pull_fast_path import Consumers
+from sprawl.edge.pull_fast_path import PullFastPath
 from sprawl.errors import SprawlError, Unavailable
 from tests.models.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
 from tests.unit.delivery.test_delivery import Desk
@@ -35,13 +37,13 @@ class Counter:
         self.disk = PlainWatcher()
         waits = DiskWaits()
         waits.attach(self.disk)
-        self.consumers = Consumers(
+        self.fast_path = PullFastPath(
             self.desk.all,
-            waits,
-            mark=lambda: self.mark,
+            Pulls(self.desk.all, waits, lambda: self.mark),
+            Acks(self.desk.all, waits, lambda: self.mark),
             spawn=spawn,
-            refuse=self._refuse,
-            leave=lambda connection, _: self.left.append(connection),
+            reject=self._refuse,
+            fallback=lambda connection, _: self.left.append(connection),
             now_ns=lambda: self.desk.now_ns,
             loop=asyncio.get_running_loop(),
         )
@@ -53,7 +55,7 @@ class Counter:
         """The connection that has the answer, or waits for it; None when this is left to others."""
         connection = connection or PlainConnection()
         request = PlainRequest(body=json.dumps(body).encode(), consumer_call=("work", verb))
-        return connection if self.consumers.answer(connection, request) else None
+        return connection if self.fast_path.handle(connection, request) else None
 
     async def ack(self, body: object) -> Any:
         """The answer; None when this is left to others, or refused."""
@@ -85,7 +87,7 @@ async def test_a_pull_is_answered_the_moment_a_message_comes_and_its_ack_settles
     assert waiting.finished is None
     counter.desk.publish("jobs", {"payload": "1"})
     assert _texts(waiting) == ["1"]
-    assert counter.waiting_count == 0 and not counter.consumers.waiting
+    assert counter.waiting_count == 0 and not counter.fast_path.waiting
     ack_id = _body(waiting)["messages"][0]["ack_id"]
     assert await counter.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
     assert await counter.ack({"ack_ids": [ack_id]}) == {"results": ["stale"]}
@@ -159,10 +161,10 @@ async def test_a_pull_gives_nothing_before_its_acks_are_synced() -> None:
     stays, goes = (counter.ask("pull", {"ack_ids": [ack_id], "wait_s": WAIT_S}) for ack_id in ids)
     counter.desk.publish("jobs", {"payload": "3"}, {"payload": "4"})
     assert (stays.finished, goes.finished, counter.waiting_count) == (None, None, 0)
-    assert counter.consumers.disconnected(goes)
+    assert counter.fast_path.disconnected(goes)
     counter.disk.sync(7)
     assert _texts(stays) == ["3", "4"] and _body(stays)["results"] == ["ok"]
-    assert not goes.written and not counter.consumers.waiting
+    assert not goes.written and not counter.fast_path.waiting
 
 
 async def test_a_pull_whose_acks_cannot_be_written_is_refused_and_gives_nothing(
@@ -177,7 +179,7 @@ async def test_a_pull_whose_acks_cannot_be_written_is_refused_and_gives_nothing(
     async with asyncio.timeout(WAIT_S):
         while not counter.refused:
             await asyncio.sleep(0)
-    assert counter.refused == [error] and not counter.consumers.waiting
+    assert counter.refused == [error] and not counter.fast_path.waiting
     assert _texts(counter.ask("pull", {})) == ["2"]
 
 
@@ -210,8 +212,8 @@ async def test_a_pull_with_acks_that_are_written_unusually_is_left_whole() -> No
     for body in bodies:
         text = body.replace("%s", ack_id).encode()
         request = PlainRequest(body=text, consumer_call=("work", "pull"))
-        assert not counter.consumers.answer(PlainConnection(), request), body
-    assert not counter.consumers.waiting
+        assert not counter.fast_path.handle(PlainConnection(), request), body
+    assert not counter.fast_path.waiting
     assert await counter.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
 
 
@@ -233,7 +235,7 @@ async def test_a_pull_ends_with_its_time() -> None:
 async def test_who_goes_is_given_nothing_and_the_next_one_is() -> None:
     counter = Counter()
     gone, stays = (counter.ask("pull", {"wait_s": WAIT_S}) for _ in range(2))
-    assert counter.consumers.disconnected(gone) and not counter.consumers.disconnected(gone)
+    assert counter.fast_path.disconnected(gone) and not counter.fast_path.disconnected(gone)
     counter.desk.publish("jobs", {"payload": "1"})
     assert not gone.written and gone.is_closed
     assert _texts(stays) == ["1"]
@@ -284,8 +286,8 @@ async def test_what_is_unusual_is_left_to_the_application() -> None:
         assert counter.left.pop()
     counter.desk.put("auto", ack="auto")
     request = PlainRequest(consumer_call=("auto", "pull"))
-    assert not counter.consumers.answer(PlainConnection(), request)
-    assert not counter.consumers.answer(PlainConnection(), PlainRequest())
+    assert not counter.fast_path.handle(PlainConnection(), request)
+    assert not counter.fast_path.handle(PlainConnection(), PlainRequest())
 
 
 class _Pipelined(PlainConnection):

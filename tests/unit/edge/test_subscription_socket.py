@@ -9,7 +9,9 @@ from websockets.client import ClientProtocol
 from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
+from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.pull import Pulls
 from sprawl.edge import subscription_socket
 from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.websocket import WebSocket
@@ -32,7 +34,10 @@ class Session:
         waits.attach(self.disk)
         self.connection = PlainConnection()
         application = SubscriptionSocket(
-            self.desk.all, "work", mark=lambda: self.mark, disk=waits, spawn=spawn
+            Pulls(self.desk.all, waits, lambda: self.mark),
+            Acks(self.desk.all, waits, lambda: self.mark),
+            "work",
+            spawn=spawn,
         )
         self.socket = WebSocket(self.connection, application)
         self.client = ClientProtocol(parse_uri("ws://localhost/x"))

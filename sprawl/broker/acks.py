@@ -1,0 +1,102 @@
+"""Apply ack, nack, extend and term commands, and report their results once they are durable."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from sprawl.broker.disk_waits import DiskWaits, leader_lost
+from sprawl.delivery.live import Live
+from sprawl.delivery.part_calls import Verb
+from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.errors import SprawlError
+
+
+class AckCommand(NamedTuple):
+    """An action on leased messages.
+
+    ``seconds`` is the new lease or the redelivery delay; None uses the subscription's retry
+    schedule. ``reason`` is recorded in the dead letter, if the message becomes one.
+    """
+
+    verb: Verb
+    ack_ids: Sequence[str]
+    seconds: float | None = None
+    reason: str = ""
+
+
+Applied = tuple[list[str], asyncio.Future[None] | None]
+"""The result for each ack id, and the log write that must finish before they are reported."""
+
+
+class Acks:
+    """The acknowledgement operations of one node."""
+
+    def __init__(
+        self, subscriptions: Subscriptions, disk: DiskWaits, mark: Callable[[], int]
+    ) -> None:
+        """``mark`` returns the commit sequence that covers all writes so far."""
+        self._subscriptions = subscriptions
+        self._disk = disk
+        self._mark = mark
+
+    async def execute(self, name: str, command: AckCommand) -> list[str]:
+        """Apply a command, wait until it is durable, and return the result for each ack id.
+
+        Raises NotFound, Unavailable, or Timeout if the outcome is unknown.
+        """
+        results, written = self.apply(name, command)
+        if written is not None:
+            await asyncio.shield(written)
+        await self._disk.synced(self._mark())
+        return results
+
+    def apply(self, name: str, command: AckCommand) -> Applied:
+        """Apply a command without waiting for durability. Pass the result to ``commit``."""
+        return self._subscriptions.judge_now(name, *command)
+
+    async def commit(self, applied: Sequence[Applied]) -> list[list[str] | SprawlError]:
+        """Wait for several applied commands with one sync. Return each one's results or error."""
+        # Local commands of one loop iteration share a write. Each remote command has its own.
+        errors: dict[asyncio.Future[None] | None, SprawlError] = {}
+        for written in dict.fromkeys(written for _, written in applied if written is not None):
+            try:
+                await asyncio.shield(written)
+            except SprawlError as error:
+                errors[written] = error
+        try:
+            await self._disk.synced(self._mark() if applied else 0)
+        except SprawlError as error:
+            return [error] * len(applied)
+        return [errors.get(written, results) for results, written in applied]
+
+    def ack_json(
+        self, live: Live, body: bytes, done: Callable[[bytes | SprawlError], None]
+    ) -> bool:
+        """Acknowledge the ids in a JSON ``body`` in native code, without a task.
+
+        Calls ``done`` with the JSON results once they are durable, or with an error. Returns False,
+        having acknowledged nothing, if the request needs ``execute``.
+        """
+        acked = self._subscriptions.ack(live, body)
+        if acked is None:
+            return False
+        results, written = acked
+        if written is None and not self._mark():
+            done(results)
+            return True
+
+        def on_synced(is_durable: bool) -> None:
+            done(results if is_durable else leader_lost())
+
+        def on_written(written: "asyncio.Future[None]") -> None:
+            error = written.exception()
+            if isinstance(error, SprawlError):
+                done(error)
+            else:
+                self._disk.when_synced(self._mark(), on_synced)
+
+        if written is None:
+            self._disk.when_synced(self._mark(), on_synced)
+        else:
+            written.add_done_callback(on_written)
+        return True

@@ -1,0 +1,89 @@
+"""Lease messages from a subscription. HTTP pulls, event streams and WebSockets all use this."""
+
+from collections.abc import Callable
+
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.delivery.live import Ask, Given, Live, Outlet
+from sprawl.delivery.part_calls import Form
+from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.errors import SprawlError
+
+Consumer = tuple[Live, Ask]
+"""A subscription, and the id and limits of one of its consumers."""
+
+
+class Pulls:
+    """The pull operation: ``open`` a consumer, ``pull`` a batch, send it, then ``confirm_sent``."""
+
+    def __init__(
+        self, subscriptions: Subscriptions, disk: DiskWaits, mark: Callable[[], int]
+    ) -> None:
+        """``mark`` returns the commit sequence that covers all writes so far."""
+        self._subscriptions = subscriptions
+        self._disk = disk
+        self._mark = mark
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether the node is shutting down, so that streams must stop pulling."""
+        return self._subscriptions.is_draining
+
+    def open(
+        self,
+        name: str,
+        form: Form,
+        *,
+        messages_max: int,
+        bytes_max: int,
+        lease_s: float | None = None,
+        is_stream: bool = False,
+    ) -> Consumer:
+        """Create a consumer that receives messages encoded as ``form``.
+
+        The limits apply to each batch or, for a stream, to all its unacknowledged messages.
+        Raises NotFound, or Conflict for a push subscription.
+        """
+        return self._subscriptions.ask(
+            name,
+            form,
+            messages_max=messages_max,
+            bytes_max=bytes_max,
+            lease_s=lease_s,
+            is_stream=is_stream,
+        )
+
+    async def pull(
+        self,
+        live: Live,
+        ask: Ask,
+        wait_s: float,
+        *,
+        outlet: Outlet | None = None,
+        has_acked: bool = False,
+    ) -> Given | None:
+        """Lease the next batch, or return None if no message arrives within ``wait_s``.
+
+        With explicit acks, messages that arrive during the wait may go straight to ``outlet``.
+
+        Raises NotFound if the subscription is deleted, and Unavailable if it changes, moves or
+        cannot be read. If the same request ``has_acked`` messages, returns None instead: an error
+        would hide the ack results, and the next pull reports it anyway.
+        """
+        if live.config.ack != "explicit":
+            outlet = None
+        try:
+            batch = await live.pull(ask, 0 if self.is_draining else wait_s, outlet)
+        except SprawlError:
+            if has_acked:
+                return None
+            raise
+        if batch and live.config.ack == "none":
+            # At-most-once delivery: persist the progress before sending. There is no timeout,
+            # because a batch that is dropped here would never be redelivered.
+            await self._subscriptions.written(live)
+            await self._disk.synced(self._mark(), is_patient=True)
+        return batch
+
+    def confirm_sent(self, live: Live, ask: Ask) -> None:
+        """Record that the consumer's batch was sent. With ``ack: auto`` this acknowledges it."""
+        self._subscriptions.sent(live, ask)

@@ -1,0 +1,57 @@
+"""Create, delete and reposition subscriptions.
+
+These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
+"""
+
+from sprawl.broker.await_offset import await_offset
+from sprawl.broker.engine import Engine
+from sprawl.delivery.config import SubscriptionConfig
+from sprawl.delivery.push.pushing import Pushing
+from sprawl.delivery.subscriptions import Offsets, Subscriptions
+
+
+async def put_subscription(
+    engine: Engine,
+    delivery: Subscriptions,
+    pushing: Pushing,
+    name: str,
+    config: SubscriptionConfig,
+    *,
+    replaces: bool,
+) -> bool:
+    """Create or update a subscription and its push delivery. Return True if it was created.
+
+    Raises Conflict if it exists with different settings and ``replaces`` is false.
+    """
+    outcome = await await_offset(engine, lambda: delivery.put(name, config, replaces=replaces))
+    pushing.follow(name)
+    return outcome == "created"
+
+
+def delete_subscription(delivery: Subscriptions, pushing: Pushing, name: str) -> None:
+    """Delete a subscription and stop its push delivery. Raises NotFound."""
+    delivery.delete(name)
+    pushing.follow(name)
+
+
+async def flush_dead_letters(delivery: Subscriptions, name: str) -> None:
+    """Store the subscription's pending dead letters, on every node that serves it.
+
+    Raises NotFound, or Unavailable if the dead-letter topic cannot accept them now.
+    """
+    live = delivery.get(name)
+    if delivery.edge is not None:
+        await delivery.edge.bury(live)
+    await delivery.bury_elsewhere(live)
+
+
+async def seek_subscription(
+    engine: Engine, delivery: Subscriptions, name: str, start: str | Offsets
+) -> None:
+    """Move a subscription to ``start`` on every node that serves it.
+
+    A seek discards pending dead letters, so call ``flush_dead_letters`` first.
+    """
+    remote = await await_offset(engine, lambda: delivery.seek(name, start))
+    if remote is not None:
+        await remote

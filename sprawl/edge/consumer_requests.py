@@ -1,0 +1,59 @@
+"""Translate pull and ack requests to broker calls, and pull results to JSON.
+
+The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
+"""
+
+import orjson
+from msgspec import UNSET
+
+from sprawl.broker.acks import AckCommand
+from sprawl.broker.pull import Consumer, Pulls
+from sprawl.delivery.live import Given
+from sprawl.delivery.part_calls import Form
+from sprawl.edge.schemas.requests import Ack, Extend, Nack, Pull, Term
+from sprawl.errors import InvalidRequest
+
+
+def open_consumer(pulls: Pulls, name: str, request: Pull, form: Form = "json") -> Consumer:
+    """Create a consumer with the limits in ``request``. Any format but ``json`` is a stream."""
+    return pulls.open(
+        name,
+        form,
+        messages_max=request.max,
+        bytes_max=request.max_bytes,
+        lease_s=None if request.lease_s is UNSET else request.lease_s,
+        is_stream=form != "json",
+    )
+
+
+def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckCommand:
+    """Convert an ack, nack, extend or term request to a broker command.
+
+    Raises InvalidRequest if it names no message. ``pointer`` is the request's location in the body.
+    """
+    ack_ids = request.ack_ids
+    if ack_ids is UNSET or not ack_ids:
+        raise InvalidRequest(
+            "ack_ids must contain at least one id",
+            code="missing_member",
+            location=f"{pointer}/ack_ids",
+        )
+    if isinstance(request, Nack):
+        delay_s = None if request.delay_s is UNSET else request.delay_s
+        if request.untried:
+            return AckCommand("defer", ack_ids, delay_s or 0, request.reason)
+        return AckCommand("nack", ack_ids, delay_s, request.reason)
+    if isinstance(request, Extend):
+        lease_s = default_lease_s if request.lease_s is UNSET else request.lease_s
+        return AckCommand("extend", ack_ids, lease_s)
+    if isinstance(request, Term):
+        return AckCommand("term", ack_ids, reason=request.reason)
+    return AckCommand("ack", ack_ids)
+
+
+def encode_pull_response(batch: Given | None, ack_results: bytes = b"") -> bytes:
+    """Encode the body of a pull response. ``ack_results`` is empty or ``,"results":[...]``."""
+    if batch is None:
+        return b'{"messages":[]%b}\n' % ack_results
+    gaps = b',"gaps":' + orjson.dumps(batch.gaps) if batch.gaps else b""
+    return b'{"messages":[%b]%b%b}\n' % (batch.data, gaps, ack_results)

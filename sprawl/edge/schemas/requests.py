@@ -1,0 +1,192 @@
+"""Request bodies of the ``/v1`` API and of WebSocket commands.
+
+``UNSET`` marks a field that may be omitted but must not be null. Handlers check required fields
+themselves, because a missing field has its own error code (``missing_member``).
+"""
+
+from typing import Annotated, Any, Final, Literal
+
+from msgspec import UNSET, Meta, Struct, UnsetType, field
+
+from sprawl import limits
+from sprawl.broker.put_topic import Durability
+
+PULL_MESSAGES_DEFAULT: Final = 100
+PULL_BYTES_DEFAULT: Final = 1024 * 1024
+
+# The largest integer that every JSON implementation represents exactly is 2**53 - 1.
+_Amount = Annotated[int, Meta(ge=0, le=(1 << 53) - 1)]
+_Ttl = Annotated[int, Meta(ge=0, le=limits.TTL_S_MAX)]
+_Lease = Annotated[float, Meta(ge=0.1, le=limits.LEASE_S_MAX)]
+_Delay = Annotated[float, Meta(ge=0, le=limits.LEASE_S_MAX)]
+_Topic = Annotated[str, Meta(max_length=limits.TOPIC_BYTES_MAX)]
+_Topics = Annotated[list[_Topic], Meta(max_length=limits.SUBSCRIPTION_TOPICS_MAX)]
+_Start = Annotated[str, Meta(max_length=limits.SUBSCRIPTION_FROM_LENGTH_MAX)]
+_InFlight = Annotated[int, Meta(ge=1, le=limits.SUBSCRIPTION_IN_FLIGHT_MAX)]
+_AckId = Annotated[str, Meta(max_length=128)]
+_AckIds = Annotated[list[_AckId], Meta(max_length=limits.PULL_MESSAGES_MAX)]
+# A long reason is truncated later. Rejecting it would leave the message leased.
+_Reason = Annotated[str, Meta(max_length=limits.COLD_BODY_BYTES_MAX)]
+_FilterHeaders = Annotated[
+    dict[str, Annotated[str, Meta(max_length=1024)]],
+    Meta(max_length=limits.RECORD_HEADERS_COUNT_MAX),
+]
+_PushHeaders = Annotated[
+    dict[str, Annotated[str, Meta(max_length=limits.PUSH_HEADER_LENGTH_MAX)]],
+    Meta(max_length=limits.PUSH_HEADERS_MAX),
+]
+_SecretRef = Annotated[str, Meta(max_length=limits.PUSH_SECRET_REF_LENGTH_MAX)]
+_IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=limits.IDEMPOTENCY_KEY_BYTES_MAX)]
+
+
+class _Strict(Struct, forbid_unknown_fields=True):
+    """Base class of objects that reject unknown fields."""
+
+
+class Nothing(_Strict):
+    """An empty object, for clients that send a body with every POST."""
+
+
+class Retention(_Strict):
+    """Retention limits of a topic. Null or 0 means unlimited."""
+
+    age_s: _Ttl | UnsetType | None = UNSET
+    bytes: _Amount | UnsetType | None = UNSET
+    count: _Amount | UnsetType | None = UNSET
+
+
+class TopicConfig(_Strict):
+    """Topic settings. Omitted fields keep their current value. `replicas` is a minimum."""
+
+    partitions: Annotated[int, Meta(ge=1, le=limits.PARTITIONS_MAX)] | UnsetType = UNSET
+    replicas: Annotated[int, Meta(ge=1, le=limits.REPLICAS_WANTED_COUNT)] | UnsetType = UNSET
+    retention: Retention | UnsetType = UNSET
+    ttl_s: _Ttl | UnsetType = UNSET
+    durability: Durability | UnsetType = UNSET
+    discard: Literal["old", "new"] | UnsetType = UNSET
+    dedup_window_s: Annotated[int, Meta(ge=0, le=limits.DEDUP_WINDOW_S_MAX)] | UnsetType = UNSET
+    compaction: bool | UnsetType = UNSET
+    max_message_bytes: Annotated[int, Meta(ge=1, le=limits.PAYLOAD_BYTES_MAX)] | UnsetType = UNSET
+
+
+class Filter(_Strict):
+    """Header values that a message must have to be delivered."""
+
+    headers: _FilterHeaders | UnsetType = UNSET
+
+
+class Push(_Strict):
+    """The HTTP endpoint that receives the messages of a push subscription."""
+
+    url: Annotated[str, Meta(max_length=limits.PUSH_URL_LENGTH_MAX)] | UnsetType = UNSET
+    secret_ref: _SecretRef | UnsetType = UNSET
+    headers: _PushHeaders | UnsetType = UNSET
+
+
+class SubscriptionConfig(_Strict):
+    """Subscription settings. `topics` is required."""
+
+    topics: _Topics | UnsetType = UNSET
+    start: _Start | UnsetType = field(default=UNSET, name="from")
+    ack: Literal["explicit", "auto", "none"] | UnsetType = UNSET
+    lease_s: _Lease | UnsetType = UNSET
+    max_in_flight: _InFlight | UnsetType = UNSET
+    retry: Annotated[list[_Delay], Meta(max_length=limits.RETRY_STEPS_MAX)] | UnsetType = UNSET
+    max_attempts: Annotated[int, Meta(ge=0, le=limits.ATTEMPTS_MAX)] | UnsetType = UNSET
+    dead_letter: _Topic | UnsetType = UNSET
+    order: Literal["key", "none"] | UnsetType = UNSET
+    idle_expiry_s: Annotated[float, Meta(ge=0, le=limits.TTL_S_MAX)] | UnsetType = UNSET
+    filter: Filter | UnsetType = UNSET
+    push: Push | UnsetType = UNSET
+    on_full: Literal["block", "drop_oldest", "disconnect"] | UnsetType = UNSET
+    hold_retention: bool | UnsetType = UNSET
+
+
+class Pull(_Strict):
+    """A request for messages. The messages in `ack_ids` are acknowledged first."""
+
+    ack_ids: _AckIds | UnsetType = UNSET
+    max: Annotated[int, Meta(ge=1, le=limits.PULL_MESSAGES_MAX)] = PULL_MESSAGES_DEFAULT
+    max_bytes: Annotated[int, Meta(ge=1, le=limits.READ_BYTES_MAX)] = PULL_BYTES_DEFAULT
+    wait_s: Annotated[float, Meta(ge=0, le=limits.READ_WAIT_S_MAX)] = 0
+    lease_s: _Lease | UnsetType = UNSET
+
+
+class SeekOffset(_Strict):
+    """A position in one partition. `topic` and `offset` are required."""
+
+    topic: _Topic | UnsetType = UNSET
+    partition: Annotated[int, Meta(ge=0, le=limits.PARTITIONS_MAX - 1)] = 0
+    offset: Annotated[int, Meta(ge=0, le=limits.OFFSET_MAX)] | UnsetType = UNSET
+
+
+class Seek(_Strict):
+    """The new position of a subscription. Set exactly one of `from` and `offsets`."""
+
+    start: _Start | UnsetType = field(default=UNSET, name="from")
+    offsets: Annotated[list[SeekOffset], Meta(max_length=limits.PARTITIONS_MAX)] | UnsetType = UNSET
+
+
+class Ack(_Strict):
+    """Messages to acknowledge. `ack_ids` is required."""
+
+    ack_ids: _AckIds | UnsetType = UNSET
+
+
+class Nack(Ack):
+    """Messages to redeliver. With `untried`, the delivery does not count as an attempt."""
+
+    delay_s: _Delay | UnsetType = UNSET
+    reason: _Reason = ""
+    untried: bool = False
+
+
+class Extend(Ack):
+    """Messages whose leases to extend. `lease_s` defaults to the subscription's setting."""
+
+    lease_s: _Lease | UnsetType = UNSET
+
+
+class Term(Ack):
+    """Messages to move to the dead-letter topic without further retries."""
+
+    reason: _Reason = ""
+
+
+ACK_REQUESTS: Final[dict[str, type[Ack]]] = {
+    "ack": Ack,
+    "nack": Nack,
+    "extend": Extend,
+    "term": Term,
+}
+"""Request types by the verb in the URL or WebSocket command."""
+
+
+class CreditGrant(_Strict):
+    """Additional messages or bytes that a WebSocket client is ready to receive."""
+
+    messages: _Amount | UnsetType = UNSET
+    bytes: _Amount | UnsetType = UNSET
+
+
+# The native publish path validates the next two types itself. They only document it.
+
+
+class PublishMessage(_Strict):
+    """One message. Its value is in `payload`, `json` or `base64`."""
+
+    payload: Annotated[str, Meta(max_length=limits.PAYLOAD_BYTES_MAX)] | UnsetType = UNSET
+    json: Any = UNSET
+    base64: bytes | UnsetType = UNSET
+    key: Annotated[str, Meta(max_length=limits.KEY_BYTES_MAX)] | UnsetType = UNSET
+    headers: dict[str, str] | UnsetType = UNSET
+    ttl_s: _Ttl | UnsetType = UNSET
+    idempotency_key: _IdempotencyKey | UnsetType = UNSET
+
+
+class PublishBatch(_Strict):
+    """Messages to publish in one request."""
+
+    messages: Annotated[
+        list[PublishMessage], Meta(min_length=1, max_length=limits.BATCH_RECORDS_MAX)
+    ]

@@ -1,0 +1,350 @@
+"""Response bodies of the ``/v1`` API. A response may contain more fields than are listed here."""
+
+from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict
+
+from msgspec import Meta
+
+from sprawl.edge.schemas.fields import Count, JsonObject, Seconds, Time
+from sprawl.edge.schemas.requests import SubscriptionConfig
+from sprawl.errors import REGISTRY
+
+_ERROR_CODES: Final = [error.code for error in REGISTRY.values() if error.status]
+
+AckResult = Literal["ok", "stale", "forged", "foreign"]
+
+
+class Problem(TypedDict):
+    """An error response (RFC 9457). `outcome` is `unknown` if the request may have taken effect."""
+
+    type: Annotated[str, Meta(extra_json_schema={"format": "uri-reference"})]
+    title: str
+    status: Annotated[int, Meta(ge=400, le=599)]
+    detail: str
+    code: Annotated[str, Meta(extra_json_schema={"enum": _ERROR_CODES})]
+    retryable: bool
+    outcome: Literal["none", "unknown"]
+    instance: NotRequired[str]
+    location: NotRequired[str]
+    cursor: NotRequired[str]
+    request_id: NotRequired[str]
+
+
+class Partition(TypedDict):
+    """The replicas, offset range and storage of one partition."""
+
+    partition: Count
+    leader: str | None
+    replicas: list[str]
+    isr: list[str]
+    epoch: Count
+    low_offset: Count
+    high_offset: Count
+    tiers: JsonObject
+    slot: NotRequired[Count]
+    oldest: NotRequired[Time | None]
+    newest: NotRequired[Time | None]
+
+
+class Topic(TypedDict):
+    """A topic with its configuration and partitions."""
+
+    name: str
+    topic_id: str
+    config: JsonObject
+    created: Time
+    messages: Count
+    bytes: Count
+    partitions: list[Partition]
+
+
+class TopicSummary(TypedDict):
+    """A topic's totals over all partitions."""
+
+    name: str
+    topic_id: str
+    partitions: Count
+    messages: Count
+    bytes: NotRequired[Count]
+    oldest: NotRequired[Time | None]
+    newest: NotRequired[Time | None]
+    deleted: NotRequired[Time]
+
+
+class TopicPage(TypedDict):
+    """One page of topics."""
+
+    topics: list[TopicSummary]
+    next_page_token: str | None
+
+
+class Message(TypedDict):
+    """A stored message. Its value is in `payload`, `base64` or `json`."""
+
+    id: str
+    partition: Count
+    offset: Count
+    timestamp: Time
+    topic: NotRequired[str]
+    key: NotRequired[str | None]
+    headers: NotRequired[JsonObject]
+    content_type: NotRequired[str | None]
+    ttl_s: NotRequired[Count]
+    payload: NotRequired[str]
+    base64: NotRequired[str]
+    json: NotRequired[Any]
+
+
+Gap = TypedDict(
+    "Gap",
+    {"partition": Count, "from": Count, "to": Count, "reason": Literal["damaged", "lost_tail"]},
+)
+
+
+class Messages(TypedDict):
+    """One page of messages, and the cursor from which to continue."""
+
+    messages: list[Message]
+    cursor: str
+    up_to_date: bool
+    gaps: NotRequired[list[Gap]]
+
+
+class ReceiptDurability(TypedDict):
+    """The requested and the achieved durability level."""
+
+    asked: str
+    reached: str
+    replicas: Count
+    fsynced: Count
+
+
+class Receipt(TypedDict):
+    """The position at which a published message was stored."""
+
+    id: str
+    topic: str
+    partition: Count
+    offset: Count | None
+    timestamp: Time
+    durability: NotRequired[ReceiptDurability]
+    duplicate: NotRequired[bool]
+
+
+class Results(TypedDict):
+    """The receipt or problem for each message of a batch."""
+
+    results: list[Any]
+
+
+class PushStatus(TypedDict):
+    """The circuit breaker state of a push endpoint."""
+
+    circuit: Literal["closed", "open", "half-open"]
+    failures: Count
+    cause: str
+    next_try_s: float
+
+
+class Subscription(TypedDict):
+    """The configuration, backlog and delivery counters of a subscription."""
+
+    name: str
+    paused: bool
+    config: SubscriptionConfig
+    backlog: Count
+    backlog_bytes: Count
+    backlog_s: Seconds
+    oldest_unacked: Time | None
+    time_to_loss_s: Seconds | None
+    in_flight: Count
+    waiting: Count
+    held: Count
+    dead: Count
+    dead_letters: Count
+    lost: Count
+    dropped: Count
+    blocked: Count
+    disconnected: Count
+    consumers: Count
+    estimated: list[str]
+    partitions_count: Count
+    partitions: list[Any]
+    endpoint: NotRequired[PushStatus]
+
+
+class SubscriptionPage(TypedDict):
+    """One page of subscriptions."""
+
+    subscriptions: list[Any]
+    next_page_token: str | None
+
+
+class Deliveries(TypedDict):
+    """Leased messages, and the results of any acks sent with the pull."""
+
+    messages: list[Any]
+    gaps: NotRequired[list[Any]]
+    results: NotRequired[list[AckResult]]
+
+
+class Verdicts(TypedDict):
+    """The result for each ack id, in request order."""
+
+    results: list[AckResult]
+
+
+class Clock(TypedDict):
+    """The node's time compared with the wall clock."""
+
+    node_time: Time
+    wall_time: Time
+    difference_s: float
+    suspect: bool
+
+
+class Node(TypedDict):
+    """The identity, state, ports and storage of one node."""
+
+    node_id: str
+    version: str
+    state: str
+    started: Time
+    uptime_s: float
+    clock: NotRequired[Clock]
+    ports: NotRequired[JsonObject]
+    storage: NotRequired[JsonObject]
+
+
+class MemberLoad(TypedDict):
+    """The load that a member reports."""
+
+    uptime_s: float
+    cpu_percent: float
+    memory_bytes: Count
+    disk_percent: float
+    connections: Count
+    messages_received: Count
+    messages_delivered: Count
+    requests_forwarded: Count
+    clock_ahead_s: float
+    appended_per_s: float
+    appended_bytes_per_s: float
+    delivered_per_s: float
+    round_trip_s: float
+
+
+class Member(TypedDict):
+    """A cluster member. `leads` and `replicas` count slots; `starts` counts process starts."""
+
+    node_id: str
+    address: str
+    port: Count
+    http_port: Count
+    state: str
+    liveness: str
+    voter: bool
+    starts: Count
+    leads: Count
+    replicas: Count
+    load: NotRequired[MemberLoad | None]
+
+
+class Cluster(TypedDict):
+    """Cluster membership as seen by the responding node."""
+
+    cluster_id: str
+    version: str
+    leader: str | None
+    term: Count
+    epoch: Count
+    members: list[Member]
+
+
+class SlotRange(TypedDict):
+    """Consecutive slots with the same leader and replicas. `end` is exclusive."""
+
+    start: Count
+    end: Count
+    leader: str | None
+    epoch: Count
+    replicas: list[str]
+    isr: list[str]
+    work_per_s: NotRequired[float]
+
+
+class Slots(TypedDict):
+    """The slot table."""
+
+    epoch: Count
+    count: Count
+    slots: list[SlotRange]
+
+
+Move = TypedDict("Move", {"from": str, "to": str, "slots": list[Count]})
+
+
+class NodeWork(TypedDict):
+    """A node's load before and after a rebalance."""
+
+    node_id: str
+    work_per_s: float
+    work_per_s_after: float
+
+
+class Rebalance(TypedDict):
+    """A plan of leadership transfers."""
+
+    dry_run: bool
+    reason: str
+    moves: list[Move]
+    nodes: list[NodeWork]
+
+
+class Upgrade(TypedDict):
+    """The result of finalizing an upgrade."""
+
+    status: str
+    changed: bool
+
+
+class MemberMarked(TypedDict):
+    """The status of a member after a drain or remove request."""
+
+    node_id: str
+    status: str
+
+
+class Tier(TypedDict):
+    """The usage and health of one storage tier."""
+
+    tier: str
+    messages: Count
+    bytes: Count
+    stored_messages: Count
+    stored_bytes: Count
+    capacity_bytes: Count
+    oldest: Time | None
+    newest: Time | None
+    age_s: NotRequired[Count]
+    path: NotRequired[str]
+    state: NotRequired[str]
+    windows: NotRequired[Count]
+    shed_bytes: NotRequired[Count]
+    lacking_slots: NotRequired[Count]
+    unsynced_messages: NotRequired[Count]
+    unsynced_bytes: NotRequired[Count]
+    verified_bytes: NotRequired[Count]
+    damaged_count: NotRequired[Count]
+    damaged: NotRequired[list[Any]]
+
+
+class Tiers(TypedDict):
+    """The enabled storage tiers."""
+
+    tiers: list[Tier]
+
+
+class ForkStarted(TypedDict):
+    """The state of the cloud tier after a fork has started."""
+
+    state: str

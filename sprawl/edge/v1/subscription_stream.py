@@ -1,0 +1,116 @@
+"""Stream the messages of a subscription as server-sent events or NDJSON."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Final
+
+import orjson
+from starlette.responses import Response, StreamingResponse
+
+from sprawl.delivery.live import STALLED, Ask, Given, Live
+from sprawl.delivery.part_calls import Form
+from sprawl.edge.call import Call
+from sprawl.edge.consumer_requests import open_consumer
+from sprawl.edge.interfaces import Body
+from sprawl.edge.schemas import requests
+from sprawl.errors import NotFound, Unavailable
+from sprawl.limits import (
+    HEARTBEAT_S,
+)
+
+_STREAMS: Final[dict[str, Form]] = {"text/event-stream": "sse", "application/x-ndjson": "ndjson"}
+_GAPS: Final[dict[Form, bytes]] = {"sse": b"event: gap\ndata: %b\n\n", "ndjson": b'{"gap":%b}\n'}
+_PROBLEMS: Final[dict[Form, bytes]] = {
+    "sse": b"event: problem\ndata: %b\n\n",
+    "ndjson": b'{"problem":%b}\n',
+}
+_HEARTBEATS: Final[dict[Form, bytes]] = {
+    "sse": b": heartbeat\n\n",
+    "ndjson": b'{"heartbeat":true}\n',
+}
+
+
+def stream_format(call: Call) -> Form | None:
+    """Return the stream format that the Accept header requests, or None."""
+    accept = call.headers.get("accept", "")
+    return next((form for kind, form in _STREAMS.items() if kind in accept), None)
+
+
+def stream_response(call: Call, form: Form, request: requests.Pull) -> Response:
+    """Start a message stream. The limits in ``request`` cap its unacknowledged messages."""
+    live, ask = open_consumer(call.context.pulls, call.path["name"], request, form)
+    kind = next(kind for kind, known in _STREAMS.items() if known == form)
+    headers = {"Cache-Control": "no-store"}
+    if call.method == "HEAD":
+        # Whoever asks for the head alone takes no messages.
+        return Response(headers=headers, media_type=kind)
+    return StreamingResponse(
+        _chunks_until_stalled(call, live, ask), headers=headers, media_type=kind
+    )
+
+
+async def _chunks_until_stalled(call: Call, live: Live, ask: Ask) -> AsyncIterator[bytes]:
+    loop = asyncio.get_running_loop()
+
+    def disconnect() -> None:
+        if call.response_body is not None:
+            call.response_body.prepare_end(_stalled_problem(ask.form))
+        timeout.reschedule(loop.time())
+
+    try:
+        # Its end comes when the consumer stalls, if the subscription wants that.
+        async with asyncio.timeout(None) as timeout:
+            live.connections[ask.consumer] = disconnect
+            async for chunk in _chunks(call, live, ask):
+                yield chunk
+    except TimeoutError:
+        yield _stalled_problem(ask.form)
+    finally:
+        live.connections.pop(ask.consumer, None)
+
+
+def _stalled_problem(form: Form) -> bytes:
+    return _PROBLEMS[form] % orjson.dumps(Unavailable(STALLED, code="consumer_stalled").problem)
+
+
+class _Outlet:
+    """Writes messages into the body of a stream the moment they are there."""
+
+    def __init__(self, body: Body, live: Live, ask: Ask) -> None:
+        self._body = body
+        self._live = live
+        self._ask = ask
+
+    @property
+    def is_open(self) -> bool:
+        # Whose stream is about to end because it stalls is among the connections no more.
+        return self._body.is_open and self._ask.consumer in self._live.connections
+
+    def give(self, given: Given) -> None:
+        self._body.write(_encode(given, self._ask.form))
+
+
+def _encode(given: Given, form: Form) -> bytes:
+    if not given.gaps:
+        return given.data
+    return b"".join(_GAPS[form] % orjson.dumps(gap) for gap in given.gaps) + given.data
+
+
+async def _chunks(call: Call, live: Live, ask: Ask) -> AsyncIterator[bytes]:
+    pulls = call.context.pulls
+    outlet = None if call.response_body is None else _Outlet(call.response_body, live, ask)
+    # The head leaves at once: a client knows then that it is connected.
+    yield _HEARTBEATS[ask.form]
+    while not pulls.is_draining:
+        try:
+            given = await pulls.pull(live, ask, HEARTBEAT_S, outlet=outlet)
+        except NotFound:
+            return  # The subscription was deleted: asked again, the node says so.
+        except Unavailable:
+            break  # It was changed, or another node has it.
+        yield _encode(given, ask.form) if given else _HEARTBEATS[ask.form]
+        if given:
+            # Asked for the next chunk, the client's connection has taken this one.
+            pulls.confirm_sent(live, ask)
+    if call.response_body is not None:
+        call.response_body.break_off()
