@@ -10,28 +10,28 @@ from bench.micro.boundary import ROUNDS
 from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.membership.quorum import missing_quorum
-from sprawl.cluster.replication.local_assignments import Places
-from sprawl.cluster.replication.reassignment import ring_seats, wanted_seats
+from sprawl.cluster.replication.local_assignments import Assignments
+from sprawl.cluster.replication.reassignment import ring_replicas, target_replicas
 from sprawl.cluster.view import ClusterView
 
 
 def operations(names: tuple[str, ...]) -> dict[str, Callable[[], object]]:
     """What the first of these holders does with a table by which it leads all slots."""
     me = names[0]
-    entries = [(0, 1, [*map(names.index, seats)], 0b111) for seats in wanted_seats(names, me)]
+    entries = [(0, 1, [*map(names.index, seats)], 0b111) for seats in target_replicas(names, me)]
     table = SlotTable(names, entries, 1)
     state = ClusterState(me, table=table, leader_id=me, voters=frozenset(names[:3]))
     sight = ClusterView(members=(), leader_id=me, table=table)
 
     def place() -> object:
-        ring_seats.cache_clear()
-        wanted_seats.cache_clear()
-        return wanted_seats(names, me)
+        ring_replicas.cache_clear()
+        target_replicas.cache_clear()
+        return target_replicas(names, me)
 
     return {
         "group equal slots": table.groups,
         "judge the quorum": lambda: missing_quorum(state, names),
-        "read a new table": lambda: Places.of(table, me),
+        "read a new table": lambda: Assignments.of(table, me),
         "count for /v1/cluster": sight.slot_counts,
         "place all replicas": place,
     }

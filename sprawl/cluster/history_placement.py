@@ -16,7 +16,7 @@ from msgspec import Meta
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_SHEDDING, Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.replication.reassignment import ring_seats
+from sprawl.cluster.replication.reassignment import ring_replicas
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
     BORROW_AGAIN_S,
@@ -94,7 +94,7 @@ _decoder: Final = msgspec.msgpack.Decoder(_Question)
 @lru_cache(maxsize=2)
 def shares_of(holders: frozenset[str]) -> Mapping[str, Slots]:
     """The slots of each holder: those for which the ring names it."""
-    seats = ring_seats(tuple(sorted(holders)))
+    seats = ring_replicas(tuple(sorted(holders)))
     return {
         name: slots_of(slot for slot, named in enumerate(seats) if name in named)
         for name in holders

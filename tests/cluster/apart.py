@@ -26,7 +26,9 @@ class _Restless(driver.Replication):
             await asyncio.sleep(draw.uniform(*_EVERY_S))
             if self.may_spread:
                 first = draw.randrange(1, SLOTS_COUNT)
-                self.move(range(first, SLOTS_COUNT), draw.choice(sorted(self._replicator.holders)))
+                self.move(
+                    range(first, SLOTS_COUNT), draw.choice(sorted(self._replicator.storage_nodes))
+                )
 
 
 class _Spread(driver.Replication):
@@ -39,9 +41,9 @@ class _Spread(driver.Replication):
     async def _spread(self) -> None:
         while not self.may_spread:
             await asyncio.sleep(0.1)
-        names = sorted(self._replicator.holders)
+        names = sorted(self._replicator.storage_nodes)
         for first, name in enumerate(names):
-            while self._replicator._table.leader_id(first) != name:
+            while self._replicator.context.table.leader_id(first) != name:
                 self.move(range(first, SLOTS_COUNT, len(names)), name)
                 await asyncio.sleep(0.1)
 

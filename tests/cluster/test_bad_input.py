@@ -182,7 +182,7 @@ def test_a_node_whose_gossip_is_lost_lives_as_long_as_it_has_links(nodes: Nodes)
         )
     until(lambda: sights(first, third) == ALL_WELL[:2])
     assert publish(second, "t", "0").status_code == 201
-    assert not is_logged(first, "others lead its slots")
+    assert not is_logged(first, "failing over its slots")
 
 
 def noise(rng: Random) -> bytes:

@@ -44,8 +44,8 @@ _PROGRAMS: Final = {
     "impatient": [
         "-c",
         (
-            "from sprawl.cluster.replication import replicator; replicator.REPLICA_GONE_TICKS = 20; "
-            "replicator.REPLICA_STEP_TICKS = 1; "
+            "from sprawl import limits; limits.REPLICA_GONE_TICKS = 20; "
+            "limits.REPLICA_STEP_TICKS = 1; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
@@ -53,8 +53,8 @@ _PROGRAMS: Final = {
     "reluctant": [
         "-c",
         (
-            "import asyncio; from sprawl.cluster.replication import driver, replicator; from sprawl.log.pruning import pruner; "
-            "driver.FEATURE_SHEDDING = driver.FEATURE_HOLDERS; replicator.REPLICA_STEP_TICKS = 1; "
+            "import asyncio; from sprawl.cluster.replication import driver; from sprawl import limits; from sprawl.log.pruning import pruner; "
+            "driver.FEATURE_SHEDDING = driver.FEATURE_HOLDERS; limits.REPLICA_STEP_TICKS = 1; "
             "from sprawl.log.cloud import host as cloud; cloud.COVERED_KEPT_S = 0; "
             "pruner.Shedding._refill_share = lambda *_: asyncio.sleep(0); "
             "from sprawl.cli.node import main; raise SystemExit(main())"
@@ -149,8 +149,8 @@ _PROGRAMS: Final = {
     "hesitant": [
         "-c",
         (
-            "from sprawl.cluster.replication import Replicator as R; leave = R.leave; "
-            "R.leave = lambda _: setattr(R, 'leave', leave) or True; "
+            "from sprawl.cluster.replication.leadership import Leadership as R; leave = R.step_down; "
+            "R.step_down = lambda _: setattr(R, 'step_down', leave) or True; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -14,8 +14,8 @@ from sprawl.cluster.control.commands import FEATURE_HOLDERS, FEATURE_SHEDDING
 from sprawl.cluster.links.hello import Hello
 from sprawl.cluster.load import Load
 from sprawl.cluster.membership import admin, local_node
+from sprawl.cluster.replication.messages import decode_positions, is_position_report
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.stands import decode_stands, is_stands
 
 _RUNS: Final = b"\1\1\0\0"
 _RUN: Final = struct.Struct("<HH16xI8x")
@@ -54,7 +54,7 @@ def _encode_more(load: Load) -> bytes:
 
 
 def _receive_as_former(self: Replicator, node_id: str, body: bytes) -> None:
-    if is_stands(body) and any(stand.is_doubtful for stand in decode_stands(body)):
+    if is_position_report(body) and any(stand.may_have_lost for stand in decode_positions(body)):
         raise ValueError("a stand has flags")
     at = len(_RUNS) if body.startswith(_RUNS) else len(body)
     while at < len(body):

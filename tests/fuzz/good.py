@@ -43,8 +43,7 @@ from sprawl.cluster.links.hello import refusal as link_refusal
 from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
-from sprawl.cluster.replication.gifts import encode_gifts
-from sprawl.cluster.replication.stands import Stand, encode_stands
+from sprawl.cluster.replication.messages import LogPosition, encode_positions, encode_transfer
 from sprawl.delivery import part_calls
 from sprawl.delivery.standings import Shown, Standings
 from tests.fuzz.targets import (
@@ -202,8 +201,12 @@ def _others() -> dict[str, Mapping[str, bytes]]:
             "known-2": join_protocol.encode(answer),
             "may-resync": join_protocol.encode(structs.replace(answer, may_resync=True)),
         },
-        "stands": {"two": encode_stands([Stand(7, 3, 2, 9), Stand(8, 3, 0, 0, is_doubtful=True)])},
-        "gifts": {"two": encode_gifts("node-b", [(7, 3), (4_095, 9)])},
+        "stands": {
+            "two": encode_positions(
+                [LogPosition(7, 3, 2, 9), LogPosition(8, 3, 0, 0, may_have_lost=True)]
+            )
+        },
+        "gifts": {"two": encode_transfer("node-b", [(7, 3), (4_095, 9)])},
         "copy": {
             "begin": msgspec.msgpack.encode([1]),
             "entries": msgspec.msgpack.encode([2, "log", b"\0" * 8]),

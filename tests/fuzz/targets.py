@@ -46,9 +46,8 @@ from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.load import decode_load
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
-from sprawl.cluster.replication.gifts import decode_gifts
+from sprawl.cluster.replication.messages import decode_positions, decode_transfer
 from sprawl.cluster.replication.snapshot_rpc import Database, Entries, answer
-from sprawl.cluster.replication.stands import decode_stands
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery import part_calls
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
@@ -451,8 +450,8 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "rates": lambda data: decode_rates(data) is not None,
     "question": lambda data: _is_read(join_protocol.decode_request, LinkBroken, data),
     "answer": lambda data: _is_read(join_protocol.decode_response, LinkBroken, data),
-    "stands": lambda data: _is_read(decode_stands, ValueError, data),
-    "gifts": lambda data: _is_read(decode_gifts, ValueError, data),
+    "stands": lambda data: _is_read(decode_positions, ValueError, data),
+    "gifts": lambda data: _is_read(decode_transfer, ValueError, data),
     "copy": copy,
     "cloud": cloud,
     "shares": shares,

@@ -194,7 +194,7 @@ class Delivery:
     def tick(self) -> None:
         while self._loop.within(self.all.tick):
             pass
-        if self.host.replicator.is_on:
+        if self.host.replicator.context.is_active:
             self._loop.within(self.succession.look)
         else:
             self._turn_soon()

@@ -165,7 +165,7 @@ def _hand_over(world: "World") -> None:
     if home is not None:
         if home.delivery is not None:
             home.delivery.succession.write_down()
-        home.replicator.leave()
+        home.replicator.leadership.step_down()
         world.later(world.rng.uniform(0.1, 0.7), _stop, world, home.name)
         world.later(world.rng.uniform(1, 3), world.restart, home.name)
 
@@ -247,23 +247,23 @@ def _remove(world: "World") -> None:
 def _replace_home(world: "World") -> None:
     """The home needs what only a copy of another log could give it: others see to it that it is not the home any more."""
     if world.hosts:
-        world.rng.choice(list(world.hosts.values())).replicator.replace_home()
+        world.rng.choice(list(world.hosts.values())).replicator.leadership.replace_coordinator()
 
 
 def _begin_copy(world: "World") -> None:
     """A replica asks for a copy of the log, for which one node has to lead all slots, and does not get all of it."""
     home, host = world.home(), world.hosts.get(world.rng.choice(world.names))
     if home is not None and host is not None and host is not home:
-        home.replicator.join()
+        home.replicator.leadership.consolidate()
         # Some seconds, however long a tick is.
-        home.replicator._joint_ticks = _JOINT_TICKS
+        home.replicator.leadership._consolidation_ticks = _JOINT_TICKS
         world.at(host, MS, _step_back, world, host, home.name, _JOINT_TICKS)
 
 
 def _step_back(world: "World", host: "Host", home: str, tries_count: int) -> None:
-    if host.replicator.step_back(home):
+    if host.replicator.suspend_for_snapshot(home):
         delay_ns = world.rng.randrange(200 * MS, 3_000 * MS)
-        world.at(host, delay_ns, host.replicator.step_forward)
+        world.at(host, delay_ns, host.replicator.resume)
     elif tries_count:
         world.at(host, 400 * MS, _step_back, world, host, home, tries_count - 1)
 
@@ -273,7 +273,9 @@ def _lose_log(world: "World", tries_count: int = 40) -> None:
     if len(world.names) == 3:
         return
     names = [name for name in world.hosts if name not in world.removed]
-    name = next((name for name in names if world.hosts[name].replicator.stand_aside()), None)
+    name = next(
+        (name for name in names if world.hosts[name].replicator.suspend_if_unassigned()), None
+    )
     if name is not None:
         host = world.hosts[name]
         host.agree(Join(member_of(name, host.disk.boot_count)), partial(_forgotten, world, host))
@@ -285,7 +287,7 @@ def _forgotten(world: "World", host: "Host", outcome: Outcome | None) -> None:
     if outcome is not None and outcome.count:
         world.at(host, 0, world.lose_log, host.name)
     else:
-        host.replicator.step_forward()
+        host.replicator.resume()
 
 
 def _ask_for_much(world: "World") -> None:

@@ -30,7 +30,7 @@ from sprawl.cluster.control.state_machine import DEFECT, Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
 from sprawl.cluster.replication.connectivity import decode_apart, encode_apart
-from sprawl.cluster.replication.replicator import Want
+from sprawl.cluster.replication.effects import ReadRange
 from sprawl.limits import REPLICA_RUNS_BYTES
 from tests.sim.cloud import Cloud
 from tests.sim.delivery import Delivery
@@ -108,7 +108,7 @@ class Host(Holder):
             name,
             self.node_ns,
             bytes(disk.log[disk_lsn:]),
-            is_back=disk.is_replica,
+            is_rejoining=disk.is_replica,
             seed=rng.getrandbits(63),
             disk_lsn=disk_lsn,
             memory_bytes=world.memory_bytes,
@@ -143,7 +143,7 @@ class Host(Holder):
         now_ns = self.world.now_ns
         return now_ns + int((now_ns - self._began_ns) * self._drift) if self._drift else now_ns
 
-    def start(self, *, is_back: bool) -> None:
+    def start(self, *, is_rejoining: bool) -> None:
         """Begins all that comes again and again."""
         world = self.world
         for call, every_ns in (
@@ -156,10 +156,10 @@ class Host(Holder):
             world.at(self, world.rng.randrange(every_ns), self._again, call, own_ns)
         if self.cloud is not None and self.disk.is_replica:
             self.cloud.start()
-        if is_back:
+        if is_rejoining:
             self._boot()
         else:
-            self.replicator.begin()
+            self.replicator.metadata_caught_up()
 
     def _again(self, call: Callable[[], None], every_ns: int) -> None:
         call()
@@ -167,7 +167,7 @@ class Host(Holder):
 
     def stop(self) -> None:
         """The process ends; whoever waits does not know."""
-        self.turn_away()
+        self.fail_pending()
         if self.delivery is not None:
             self.delivery.stop()
         self.consensus.close()
@@ -241,7 +241,7 @@ class Host(Holder):
                 self.world.lose(self.name)
             else:
                 assert outcome.is_ok, outcome
-                self.replicator.begin()
+                self.replicator.metadata_caught_up()
                 self.turn()
 
         self.agree(Boot(member_of(self.name, self.disk.boot_count)), done)
@@ -260,7 +260,7 @@ class Host(Holder):
         if is_left or self.world.now_ns >= end_ns:
             ended()
             return
-        self.replicator.withdraw()
+        self.replicator.leadership.withdraw()
         self.turn()
         self.world.at(self, WITHDRAW_AGAIN_NS, self._withdraw, end_ns, ended)
 
@@ -274,7 +274,7 @@ class Host(Holder):
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
             if self.delivery is not None:
                 self.delivery.learn(self.state.table)
-            self.replicator.learn(
+            self.replicator.update(
                 self.state.table,
                 self.state.leader_id,
                 dead | self._gone,
@@ -306,7 +306,7 @@ class Host(Holder):
     def up(self, peer: str, link: Link) -> None:
         if self.links.get(peer) is link:
             self._gone.discard(peer)
-            self.replicator.up(peer)
+            self.replicator.peer_connected(peer)
             self.learn()
 
     def down(self, peer: str) -> None:
@@ -314,7 +314,7 @@ class Host(Holder):
             self.cloud.lose(peer)
         if self.delivery is not None:
             self.delivery.down(peer)
-        self.replicator.down(peer)
+        self.replicator.peer_disconnected(peer)
         self.learn()
 
     def vacant(self, peer: str) -> None:
@@ -348,13 +348,13 @@ class Host(Holder):
         return link is not None
 
     def propose(self, command: Command) -> None:
-        self.agree(command, lambda _: self.replicator.proposed())
+        self.agree(command, lambda _: self.replicator.proposals.finished())
 
-    def hand_over(self, node_id: str) -> None:
+    def transfer_raft_leadership(self, node_id: str) -> None:
         self.consensus.hand_over(node_id)
         self.world.at(self, 0, self._step_raft)
 
-    def tell_apart(self, apart: frozenset[str]) -> None:
+    def report_unreachable(self, apart: frozenset[str]) -> None:
         self.world.say_of(self.name, encode_apart(apart, self.state.voters, self.state.holders))
 
     def route(self, table: FewSlots) -> None:
@@ -365,33 +365,35 @@ class Host(Holder):
     def restore(self) -> None:
         self.disk.restore(self.engine, self.node_ns())
 
-    def read(self, node_id: str, want: Want) -> None:
-        self.world.at(self, self.world.rng.randint(*self.disk_ns), self._stored, node_id, want)
+    def read(self, node_id: str, wanted: ReadRange) -> None:
+        self.world.at(self, self.world.rng.randint(*self.disk_ns), self._stored, node_id, wanted)
 
-    def _stored(self, node_id: str, want: Want) -> None:
-        self.replicator.stored(node_id, want, self.disk.read(*want, REPLICA_RUNS_BYTES))
+    def _stored(self, node_id: str, wanted: ReadRange) -> None:
+        self.replicator.streams.read_completed(
+            node_id, wanted, self.disk.read(*wanted, REPLICA_RUNS_BYTES)
+        )
         self.turn()
 
-    def take_over(self) -> None:
-        super().take_over()
+    def become_coordinator(self) -> None:
+        super().become_coordinator()
         if self.cloud is not None:
             self.cloud.lead()
 
-    def give_up(self) -> None:
-        super().give_up()
+    def resign_coordinator(self) -> None:
+        super().resign_coordinator()
         if self.cloud is not None:
             self.cloud.follow()
 
-    def lead(self, slots: frozenset[int]) -> None:
-        super().lead(slots)
+    def serve_slots(self, slots: frozenset[int]) -> None:
+        super().serve_slots(slots)
         if self.delivery is not None:
             self.delivery.lead(slots)
 
-    def shown(self, woken: list[int]) -> None:
+    def notify_progress(self, woken: list[int]) -> None:
         if self.delivery is not None:
             self.delivery.heard(woken)
 
-    def turn_away(self) -> None:
+    def fail_pending(self) -> None:
         if self.delivery is not None:
             self.delivery.turn_away()
         while self.waiting:
@@ -406,7 +408,7 @@ class Host(Holder):
         self._keep_time()
         if self.delivery is not None:
             self.delivery.tick()
-        if self.replicator.is_on:
+        if self.replicator.context.is_active:
             self.replicator.tick()
             self.turn()
 
@@ -415,12 +417,12 @@ class Host(Holder):
         replicator = self.replicator
         for peer in replicator.candidates:
             self._ask_to_hold(peer)
-        room = replicator.room
-        able = sorted(self.links.keys() - replicator.holders) if room else []
+        room = replicator.admissible_counts
+        able = sorted(self.links.keys() - replicator.storage_nodes) if room else []
         if able and len(able) >= room[0]:
             chosen = able[: room[-1]]
             self.disk.is_replica = True
-            replicator.seat(chosen)
+            replicator.add_candidates(chosen)
             if self.cloud is not None:
                 self.cloud.start()
                 self.cloud.lead()
@@ -466,9 +468,9 @@ class Host(Holder):
         if self.world.memory_bytes < COMMIT_BYTES:
             self.seal(self.world.memory_bytes // 8)
         self._commit()
-        if self.replicator.is_on and not self._is_flushing:
+        if self.replicator.context.is_active and not self._is_flushing:
             tells = delivery is not None and delivery.succession.holds_retention
-            self._is_flushing = self.replicator.flush(tells=tells)
+            self._is_flushing = self.replicator.flush(send_commits=tells)
             if self._is_flushing:
                 self.world.at(self, 0, self._flush_on)
         self._answer()

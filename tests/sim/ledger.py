@@ -391,7 +391,9 @@ class Ledger:
             if live and (backlog := live.native.backlog(0, live.native.partitions_count)):
                 return f"has {backlog} messages at {at.host.name} that are not settled"
             holder = at.holder(account.number)
-            if (holder is not None) != account.config.hold_retention and at.host.replicator.is_on:
+            if (
+                holder is not None
+            ) != account.config.hold_retention and at.host.replicator.context.is_active:
                 return f"holds retention at {at.host.name} otherwise than it is to"
             if holder and (backlog := holder.backlog(0, holder.partitions_count)):
                 return f"holds {backlog} messages at {at.host.name} that are settled"

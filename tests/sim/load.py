@@ -40,7 +40,7 @@ def balance(home: "Host", slots: Sequence[int]) -> None:
 def _move(home: "Host", own: Rates) -> None:
     """What the balancer does: of itself, or as somebody asks it to."""
     world, table = home.world, home.state.table
-    if table is None or not home.replicator.may_spread:
+    if table is None or not home.replicator.leadership.may_spread:
         return
     reports = world.nodes[home.name].swim.reports(world.now_ns)
     loads = {name: rates for name, body in reports.items() if (rates := decode_rates(body))}
@@ -50,5 +50,5 @@ def _move(home: "Host", own: Rates) -> None:
     elif (plan := home.balancer.ask(loads, table)).moves:
         home.balancer.begin(plan, world.now_ns)
     for move in plan.moves:
-        home.replicator.move(move.slots, move.target)
+        home.replicator.leadership.move(move.slots, move.target)
     home.turn()

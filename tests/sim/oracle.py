@@ -64,8 +64,8 @@ class Oracle:
         consensus.apply = checked  # type: ignore[method-assign]
 
     def _watch_failover(self, host: "Host") -> None:
-        failover = host.replicator._failover
-        learn, take = failover.learn, failover.take
+        failover = host.replicator._elections._failover
+        learn, take = failover.set_vacancies, failover.elect
 
         def learned(vacant: Mapping[int, Vacancy], *given: Any) -> None:
             for slot, vacancy in vacant.items():
@@ -75,7 +75,7 @@ class Oracle:
         def checked(*given: Any) -> list[TakeLeadership]:
             vacant = failover._vacant
             commands = take(*given)
-            for slot in failover.doubtful:
+            for slot in failover.unclean_slots:
                 _, epoch = place = slot, vacant[slot].epoch
                 self._doubtful.add(place)
                 is_late = self._world.now_ns - self._vacant_ns[place] >= PATIENCE_NS
@@ -86,16 +86,20 @@ class Oracle:
                 )
             return commands
 
-        failover.learn = learned  # type: ignore[method-assign]
-        failover.take = checked  # type: ignore[method-assign]
+        failover.set_vacancies = learned  # type: ignore[method-assign]
+        failover.elect = checked  # type: ignore[method-assign]
 
     def _is_sure(self, host: "Host", name: str, slot: int) -> bool:
         """Whether a node has all that it ever said it has of a slot, and is not believed to be gone; a link alone may end at any time."""
         other = self._world.hosts.get(name)
-        if other is None or (name in host.replicator._dead and name not in host.links):
+        if other is None or (name in host.replicator.context.dead and name not in host.links):
             return False
         replicator = other.replicator
-        return not (replicator._is_back or replicator._is_out or slot in other.log.doubtful())
+        return not (
+            replicator.context.is_rejoining
+            or replicator.context.is_suspended
+            or slot in other.log.doubtful()
+        )
 
     def look_at_term(self, host: "Host") -> None:
         state = host.state

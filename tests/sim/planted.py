@@ -20,10 +20,14 @@ from sprawl.cluster.control.engine import Engine
 from sprawl.cluster.control.journal import Journal
 from sprawl.cluster.control.state_machine import Machine, Outcome
 from sprawl.cluster.control.wire import Canvass, Frame, VoteRequest
+from sprawl.cluster.replication.elections import Elections
 from sprawl.cluster.replication.failover import Failover
-from sprawl.cluster.replication.local_assignments import Group
+from sprawl.cluster.replication.leadership import Leadership
+from sprawl.cluster.replication.local_assignments import SlotGroup
+from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.stands import Stand
+from sprawl.cluster.replication.roles import SlotRoles
+from sprawl.cluster.replication.streams import PeerStreams
 from sprawl.delivery import records, spread, subscriptions
 from sprawl.delivery.holders import Holders
 from sprawl.delivery.live import Live
@@ -71,16 +75,16 @@ def _lie(liar: type[_Lying]) -> None:
 
 def _count_followers(all_count: bool) -> None:
     """A leader takes the word of each holder for that of a replica, or needs none and takes its own for that of a majority."""
-    duty = Replicator._duty
+    duty = SlotRoles._role_in
 
-    def counting(self: Replicator, *args: Any) -> Any:
+    def counting(self: SlotRoles, *args: Any) -> Any:
         found = duty(self, *args)
         if found is None or found.kind != "lead":
             return found
         followers = tuple((peer, all_count) for peer, _ in found.followers)
         return found._replace(followers=followers)
 
-    Replicator._duty = counting  # type: ignore[method-assign]
+    SlotRoles._role_in = counting  # type: ignore[method-assign]
 
 
 def _newcomer_behind() -> None:
@@ -97,12 +101,12 @@ def _newcomer_behind() -> None:
 def _replicas_alone_follow() -> None:
     """A holder has only the slots for which it counts."""
     world.clusters = ["abcd", "abcde"]
-    duty = Replicator._duty
+    duty = SlotRoles._role_in
 
-    def counted(self: Replicator, group: Group, comes: str) -> Any:
-        return duty(self, group, comes) if self._me in group.replicas else None
+    def counted(self: SlotRoles, group: SlotGroup, comes: str) -> Any:
+        return duty(self, group, comes) if self._context.me in group.replicas else None
 
-    Replicator._duty = counted  # type: ignore[method-assign]
+    SlotRoles._role_in = counted  # type: ignore[method-assign]
 
 
 def _confirm_before_sync() -> None:
@@ -149,15 +153,15 @@ def _crash_forgotten() -> None:
 
 def _unlinked_forgotten() -> None:
     """Nobody waits for who has no link this moment, and may have what others have forgotten."""
-    decide = Replicator._decide
+    decide = Elections._decide
 
-    def hasty(self: Replicator) -> None:
-        places = self._places
-        self._places = dataclasses.replace(places, members=frozenset())
+    def hasty(self: Elections) -> None:
+        places = self._context.assignments
+        self._context.assignments = dataclasses.replace(places, members=frozenset())
         decide(self)
-        self._places = places
+        self._context.assignments = places
 
-    Replicator._decide = hasty  # type: ignore[method-assign]
+    Elections._decide = hasty  # type: ignore[method-assign]
 
 
 def _void_answered() -> None:
@@ -191,35 +195,35 @@ def _fencing_off() -> None:
 
 def _shortest_elected() -> None:
     """A replica in sync leads, whether it has the log or not."""
-    hear = Failover.hear
+    hear = Failover.record
 
     def blind(self: Failover, node_id: str, stands: Any) -> None:
         hear(self, node_id, [stand._replace(last_epoch=1, end=1) for stand in stands])
 
-    Failover.hear = blind  # type: ignore[method-assign]
+    Failover.record = blind  # type: ignore[method-assign]
 
 
 def _minority_elects() -> None:
     """The word of one replica counts for all."""
-    hear = Failover.hear
+    hear = Failover.record
 
     def hasty(self: Failover, node_id: str, stands: Any) -> None:
-        known: list[Stand] = list(stands)
+        known: list[LogPosition] = list(stands)
         for stand in known:
             vacancy = self._vacant.get(stand.slot)
             for name in vacancy.replicas if vacancy else ():
                 hear(self, name, [stand])
 
-    Failover.hear = hasty  # type: ignore[method-assign]
+    Failover.record = hasty  # type: ignore[method-assign]
 
 
 def _goes_on_under_its_epoch() -> None:
     """A node that starts again takes part as if it had never been away."""
     made = Replicator.__init__
 
-    def init(self: Replicator, *args: Any, is_back: bool, **named: Any) -> None:
-        made(self, *args, is_back=False, **named)
-        self._holds = is_back
+    def init(self: Replicator, *args: Any, is_rejoining: bool, **named: Any) -> None:
+        made(self, *args, is_rejoining=False, **named)
+        self.context.is_active = is_rejoining
 
     Replicator.__init__ = init  # type: ignore[method-assign]
 
@@ -281,15 +285,15 @@ def _journal_unsynced() -> None:
 
 def _asks_once() -> None:
     """A follower says where to begin to each leader once, and never again."""
-    ask = Replicator._ask
+    ask = PeerStreams.request_entries
 
-    def shy(self: Replicator, node_id: str) -> None:
+    def shy(self: PeerStreams, node_id: str) -> None:
         asked = self.__dict__.setdefault("_asked", set())
-        if self._table is not None and (node_id, self._table.epoch(0)) not in asked:
-            asked.add((node_id, self._table.epoch(0)))
+        if self._context.table is not None and (node_id, self._context.table.epoch(0)) not in asked:
+            asked.add((node_id, self._context.table.epoch(0)))
             ask(self, node_id)
 
-    Replicator._ask = shy  # type: ignore[method-assign]
+    PeerStreams.request_entries = shy  # type: ignore[method-assign]
 
 
 def _stale_route_kept() -> None:
@@ -297,13 +301,13 @@ def _stale_route_kept() -> None:
     apply = Replicator._apply
 
     def stubborn(self: Replicator, table: Any) -> None:
-        names, me = table.members, self._me
+        names, me = table.members, self.context.me
         led = {
             slot
             for slot, entry in enumerate(table.entries())
             if entry[0] is not None and names[entry[0]] == me
         }
-        if self._places.led.keys() <= led:
+        if self.context.assignments.led.keys() <= led:
             apply(self, table)
 
     Replicator._apply = stubborn  # type: ignore[method-assign]
@@ -311,7 +315,7 @@ def _stale_route_kept() -> None:
 
 def _keeps_its_seat() -> None:
     """One of two that stops gives up what it leads, and nothing else."""
-    Replicator.withdraw = Replicator.leave  # type: ignore[assignment,method-assign]
+    Leadership.withdraw = Leadership.step_down  # type: ignore[assignment,method-assign]
 
 
 def _goes_on_unasked() -> None:

@@ -14,7 +14,7 @@ import xxhash
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster import tiering_rpc
 from sprawl.cluster.control import consensus, state_machine
-from sprawl.cluster.replication import reassignment, replicator
+from sprawl.cluster.replication import leadership, reassignment, replica_placement, serving
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node import held_log, succession
 
@@ -139,18 +139,26 @@ def _table(members: Sequence[str], entries: Sequence[Entry], table_epoch: int) -
 
 
 @cache
-def _wanted_seats(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
+def _target_replicas(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
     """Those of the product, kept for each leader: here all of them are in one process."""
-    return reassignment.wanted_seats.__wrapped__(holders, leader)[:COUNT]
+    return reassignment.target_replicas.__wrapped__(holders, leader)[:COUNT]
 
 
 def few() -> None:
     """From now on this process has 64 slots; call it before anything of a cluster is made."""
-    for module in (state_machine, replicator, held_log, tiering_rpc, succession):
+    for module in (
+        state_machine,
+        leadership,
+        replica_placement,
+        serving,
+        held_log,
+        tiering_rpc,
+        succession,
+    ):
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
     succession._ALL = frozenset(range(COUNT))
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]
-    replicator.wanted_seats = _wanted_seats  # type: ignore[attr-defined]
+    replica_placement.target_replicas = _target_replicas  # type: ignore[attr-defined]
 
 
 def topics(count: int) -> list[str]:

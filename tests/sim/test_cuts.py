@@ -48,7 +48,7 @@ def _hear_each_other(five: "World", cuts: list[tuple[str, str]]) -> bool:
     home = five.home()
     if home is None:
         return False
-    leaders = {group.leader for group in home.replicator._places.groups}
+    leaders = {group.leader for group in home.replicator.context.assignments.groups}
     return not any(leaders.issuperset(cut) for cut in cuts)
 
 
@@ -87,9 +87,9 @@ def _life(seed: int, shape: str, has_stuck: bool, everybody: str = "abcde") -> N
             names.remove(home.name)
             names.insert(0, home.name)
         if not is_five:
-            home.replicator.move([slot for _, slot in world._topics()[::2]], names[1])
+            home.replicator.leadership.move([slot for _, slot in world._topics()[::2]], names[1])
             five.play(4)
-            assert five.hosts[names[1]].replicator._places.led
+            assert five.hosts[names[1]].replicator.context.assignments.led
         cuts = SHAPES[shape](names)
         if has_stuck:
             five.set_stuck(names[-1 - seed // 2 % 5 if is_five else -1], True)

@@ -15,6 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
+from sprawl import limits
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import consensus
@@ -30,7 +31,6 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import Pace
-from sprawl.cluster.replication import connectivity, failover, replicator
 from sprawl.log.cloud import mover
 from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
@@ -173,19 +173,19 @@ class World(Net):
         # In every fifth one the agreement makes snapshots of itself, and sends them to who was away.
         consensus.CONTROL_JOURNAL_BYTES_COMPACT = self.rng.choice((*4 * (8 << 20,), 1_500))  # type: ignore[attr-defined]
         # In every other one who is away for some seconds is replaced.
-        replicator.REPLICA_GONE_TICKS = self.rng.choice((5, 360))  # type: ignore[attr-defined]
-        replicator.REPLICA_STEP_TICKS = 3  # type: ignore[attr-defined]
+        limits.REPLICA_GONE_TICKS = self.rng.choice((5, 360))  # type: ignore[misc]
+        limits.REPLICA_STEP_TICKS = 3  # type: ignore[misc]
         # As long as in the product.
-        failover.REPLICA_DOUBT_TICKS = replicator.REPLICA_DOUBT_TICKS = 7  # type: ignore[attr-defined]
+        limits.REPLICA_DOUBT_TICKS = 7  # type: ignore[misc]
         # While an orderly stop is looked at, moves to the cloud kill nobody.
         self._is_spared = False
         self.kills_count = 0
         """How many leaders end right after an answer at `quorum`."""
-        replicator.REPLICA_COME_TICKS = 3  # type: ignore[attr-defined]
-        replicator.REPLICA_TORN_TICKS = 7  # type: ignore[attr-defined]
+        limits.REPLICA_COME_TICKS = 3  # type: ignore[misc]
+        limits.REPLICA_TORN_TICKS = 7  # type: ignore[misc]
         # A look takes longer than a new connection.
-        replicator.REPLICA_APART_TICKS = connectivity.REPLICA_APART_TICKS = 1  # type: ignore[attr-defined]
-        connectivity.REPLICA_LOST_TICKS = 3  # type: ignore[attr-defined]
+        limits.REPLICA_APART_TICKS = 1  # type: ignore[misc]
+        limits.REPLICA_LOST_TICKS = 3  # type: ignore[misc]
         self._values = count(1)
         self._is_healing = False
 
@@ -241,13 +241,13 @@ class World(Net):
     def start(self, name: str, voters: tuple[str, ...] = ()) -> Host:  # type: ignore[override]
         """Starts a process on the disk of a node."""
         disk = self.disks[name]
-        is_back = disk.boot_count > 0
+        is_rejoining = disk.boot_count > 0
         disk.boot_count += 1
         seeds = [other for other in self.nodes if other != name]
         super().start(name, seeds, cluster_id="c")
         host = Host(name, self, disk, voters)
         self.join(host)
-        host.start(is_back=is_back)
+        host.start(is_rejoining=is_rejoining)
         return host
 
     def crash(self, name: str, *, has_power: bool) -> None:
@@ -389,13 +389,13 @@ class World(Net):
     def move(self) -> None:
         """The home has some slots led by another node, if they may be, and will again."""
         home = self.home()
-        if home is not None and home.replicator.may_spread:
+        if home is not None and home.replicator.leadership.may_spread:
             topics = self.rng.sample(_topics(), self.rng.randint(2, TOPICS_COUNT))
             moved = [slot for _, slot in topics]
             if self.consumers is not None:
                 moved = sorted({*moved, *self.consumers.some_slots()})
             if self.rng.random() < 0.8:
-                home.replicator.move(moved, self.rng.choice(self.names))
+                home.replicator.leadership.move(moved, self.rng.choice(self.names))
             else:
                 load.balance(home, moved)
             home.turn()

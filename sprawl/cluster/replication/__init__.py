@@ -1,25 +1,25 @@
-"""Who holds a slot, who leads it next, and what replicas say to each other.
+"""Slot replication: log shipping, leader election and replica reassignment.
 
-In: the agreed slot table, the own log, messages of peers. Out: messages, and commands for the
-agreement. Invariants: what was answered is on every later leader; an epoch has one leader. Source:
-docs/design/replication.md, Ongaro 2014.
+``driver`` does the I/O and ``replicator`` is the entry point of the state machine behind it.
+Each epoch of a slot has at most one leader, and every later leader has all committed entries.
+See docs/design/replication.md.
 """
 
 from sprawl.cluster.replication.driver import HeldLog, Replication
 from sprawl.cluster.replication.failover import Failover, Vacancy
-from sprawl.cluster.replication.reassignment import counted, next_seats
+from sprawl.cluster.replication.messages import LogPosition, decode_positions, encode_positions
+from sprawl.cluster.replication.reassignment import plan_with_replica, quorum_members
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.stands import Stand, decode_stands, encode_stands
 
 __all__ = [
     "Failover",
     "HeldLog",
+    "LogPosition",
     "Replication",
     "Replicator",
-    "Stand",
     "Vacancy",
-    "counted",
-    "decode_stands",
-    "encode_stands",
-    "next_seats",
+    "decode_positions",
+    "encode_positions",
+    "plan_with_replica",
+    "quorum_members",
 ]

@@ -1,7 +1,7 @@
-"""Who has no link to whom, where gossip hears them all: datagrams find a way around a cut, and links do not.
+"""Detects partial network partitions, in which a peer is alive in gossip but not connected.
 
-In: who is alive, who is linked, what the others say of themselves. Out: who has not been reached for some looks, who reaches more, and
-through whom the others are reached. No clock: looks are counted. Source: docs/design/leaders.md.
+Gossip routes around a broken path, while replication needs a direct connection. Each node gossips
+the peers that it cannot reach, so that leaders and relays can be chosen from well-connected nodes.
 """
 
 from collections.abc import Collection, Mapping
@@ -10,111 +10,112 @@ from typing import Annotated, Final
 
 import msgspec
 
+from sprawl import limits
 from sprawl.cluster.gossip.member import NodeId
-from sprawl.limits import (
-    GOSSIP_META_BYTES_MAX,
-    MEMBERS_COUNT_MAX,
-    REPLICA_APART_TICKS,
-    REPLICA_LOST_TICKS,
-)
+from sprawl.limits import GOSSIP_META_BYTES_MAX, MEMBERS_COUNT_MAX
 
 
-class _Word(msgspec.Struct, frozen=True, array_like=True):
-    """What a node says of itself by gossip; later versions add members at the end."""
+class _LinkReport(msgspec.Struct, frozen=True, array_like=True):
+    """A node's gossip metadata. Later versions may append fields."""
 
-    apart: Annotated[tuple[NodeId, ...], msgspec.Meta(max_length=GOSSIP_META_BYTES_MAX)]
+    unreachable: Annotated[tuple[NodeId, ...], msgspec.Meta(max_length=GOSSIP_META_BYTES_MAX)]
 
 
-_decoder: Final = msgspec.msgpack.Decoder(_Word)
+_decoder: Final = msgspec.msgpack.Decoder(_LinkReport)
 
 
 def encode_apart(
-    apart: Collection[str], voters: Collection[str] = (), holders: Collection[str] = ()
+    unreachable: Collection[str], voters: Collection[str] = (), storage_nodes: Collection[str] = ()
 ) -> bytes:
-    """As many of them as there is room for: voters first, then holders."""
-    names = sorted(apart, key=lambda name: (name not in voters, name not in holders, name))
-    while len(told := msgspec.msgpack.encode(_Word(tuple(names)))) > GOSSIP_META_BYTES_MAX:
+    """Encode as many unreachable peers as fit in gossip metadata: voters, then storage nodes."""
+    names = sorted(
+        unreachable, key=lambda name: (name not in voters, name not in storage_nodes, name)
+    )
+    while len(encoded := msgspec.msgpack.encode(_LinkReport(tuple(names)))) > GOSSIP_META_BYTES_MAX:
         names.pop()
-    return told
+    return encoded
 
 
 @lru_cache(MEMBERS_COUNT_MAX)
-def decode_apart(told: bytes) -> frozenset[str] | None:
-    """None where a node does not say: it is of an older version, or holds nothing. Nor does what is no such word."""
+def decode_apart(encoded: bytes) -> frozenset[str] | None:
+    """Return the peers that a node cannot reach, or None if its report is absent or malformed."""
     try:
-        return frozenset(_decoder.decode(told).apart)
+        return frozenset(_decoder.decode(encoded).unreachable)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return None
 
 
 def relays(
-    apart: Collection[str], words: Mapping[str, frozenset[str] | None], linked: Collection[str]
+    unreachable: Collection[str],
+    reports: Mapping[str, frozenset[str] | None],
+    connected: Collection[str],
 ) -> dict[str, str]:
-    """For each node to which there is no link one of the ``linked`` that says that it has links to all of these, or else to that one."""
-    ways = {}
-    told = {name: word for name in linked if (word := words.get(name)) is not None}
-    for name in apart:
-        between = [(len(word), other) for other, word in told.items() if name not in word]
-        if between:
-            ways[name] = min(between)[1]
-    return ways
+    """Map each unreachable node to the best-connected peer that can relay requests to it."""
+    routes = {}
+    usable = {name: report for name in connected if (report := reports.get(name)) is not None}
+    for name in unreachable:
+        options = [(len(report), other) for other, report in usable.items() if name not in report]
+        if options:
+            routes[name] = min(options)[1]
+    return routes
 
 
-class Apart:
-    """What one node knows of its own links."""
+class LinkMonitor:
+    """Counts the ticks for which this node has had no connection to each live peer."""
 
     def __init__(self) -> None:
-        self._looks: dict[str, int] = {}
-        # Who has a link, and was heard of since it has.
-        self._linked: frozenset[str] = frozenset()
+        self._offline_ticks: dict[str, int] = {}
+        # Connected peers that gossip has reported alive since they connected.
+        self._connected: frozenset[str] = frozenset()
 
-    def look(
-        self, living: Collection[str], linked: Collection[str], there: Collection[str]
+    def tick(
+        self, alive: Collection[str], connected: Collection[str], not_dead: Collection[str]
     ) -> None:
-        """So it is now. Who was missed while it lived, or had a link until now, is missed as long as it may be ``there``.
+        """Update the counters from the current gossip and connection state.
 
-        It may be suspected now and then, and a suspicion can last longer than publishes should wait.
+        A peer that was already counted, or has just disconnected, is counted as long as it is in
+        ``not_dead``. Gossip may suspect it for longer than publishes should have to wait.
         """
-        known = self._linked.union(self._looks).intersection(there)
-        missing = known.union(living).difference(linked)
-        self._linked = self._linked.union(living).intersection(linked)
-        self._looks = {name: self._looks.get(name, 0) + 1 for name in missing}
+        tracked = self._connected.union(self._offline_ticks).intersection(not_dead)
+        missing = tracked.union(alive).difference(connected)
+        self._connected = self._connected.union(alive).intersection(connected)
+        self._offline_ticks = {name: self._offline_ticks.get(name, 0) + 1 for name in missing}
 
     @property
-    def known(self) -> frozenset[str]:
-        """Who could not be reached for longer than a new connection takes."""
-        return self._missed(REPLICA_APART_TICKS)
+    def unreachable(self) -> frozenset[str]:
+        """Peers that have been disconnected for longer than a reconnect takes."""
+        return self._offline_for(limits.REPLICA_APART_TICKS)
 
     @property
     def lost(self) -> frozenset[str]:
-        """Who could not be reached for so long that others do its work."""
-        return self._missed(REPLICA_LOST_TICKS)
+        """Peers that have been disconnected for long enough to fail over their slots."""
+        return self._offline_for(limits.REPLICA_LOST_TICKS)
 
-    def better(
+    def better_connected(
         self,
-        words: Mapping[str, frozenset[str] | None],
-        able: Collection[str],
+        reports: Mapping[str, frozenset[str] | None],
+        candidates: Collection[str],
         needed: Collection[str | None],
     ) -> str | None:
-        """Who of those that are ``able`` says that it has links to more of the ``needed`` than this node."""
+        """Return the candidate that reaches the most ``needed`` nodes, if more than this node."""
         counts = [
-            (len(word.intersection(needed)), name)
-            for name in able
-            if (word := words.get(name)) is not None
+            (len(report.intersection(needed)), name)
+            for name in candidates
+            if (report := reports.get(name)) is not None
         ]
-        count, name = min(counts, default=(len(self.known), ""))
-        return name if count < len(self.known.intersection(needed)) else None
+        count, name = min(counts, default=(len(self.unreachable), ""))
+        return name if count < len(self.unreachable.intersection(needed)) else None
 
-    def linked_to_all(
-        self, words: Mapping[str, frozenset[str] | None], able: Collection[str]
+    def fully_connected(
+        self, reports: Mapping[str, frozenset[str] | None], candidates: Collection[str]
     ) -> str | None:
-        """Who of those that are ``able`` says that it misses nobody, where this node has lost one that lives.
+        """Return a candidate that reaches every peer, if this node has lost a live one.
 
-        Only that is certain of nodes that do not vote: a word may have had no room for them.
+        Only an empty report proves that non-voters are reachable, as others may be truncated.
         """
-        if self.lost.isdisjoint(words):
+        if self.lost.isdisjoint(reports):
             return None
-        return min((name for name in able if words.get(name) == frozenset()), default=None)
+        return min((name for name in candidates if reports.get(name) == frozenset()), default=None)
 
-    def _missed(self, looks_min: int) -> frozenset[str]:
-        return frozenset(name for name, looks in self._looks.items() if looks >= looks_min)
+    def _offline_for(self, ticks_min: int) -> frozenset[str]:
+        return frozenset(name for name, ticks in self._offline_ticks.items() if ticks >= ticks_min)

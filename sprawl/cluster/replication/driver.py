@@ -29,7 +29,8 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.hello import VERSION_PARTS, VERSION_SLOTS
-from sprawl.cluster.replication.replicator import Replicator, Want
+from sprawl.cluster.replication.effects import ReadRange
+from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_rpc import Copy, Lent, answer, fill
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.errors import (
@@ -250,15 +251,15 @@ class Replication:
         self._agree: Final = agree
         self._spawn: Final = spawn
         self.route: Final = route
-        self.hand_over: Final = hand_over
-        self.tell_apart: Final = tell_apart
+        self.transfer_raft_leadership: Final = hand_over
+        self.report_unreachable: Final = tell_apart
         self._replicator: Final = Replicator(
             node_id,
             log.replicas,
             self,
             now_ns=now_ns,
-            is_back=log.is_replica,
-            is_out=log.is_lost,
+            is_rejoining=log.is_replica,
+            is_suspended=log.is_lost,
         )
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
@@ -310,18 +311,18 @@ class Replication:
                 self._links.require(
                     VERSION_PARTS if self._held.succession.in_parts else VERSION_SLOTS
                 )
-            await asyncio.sleep(REPLICA_TICK_S if self._replicator.is_on else _INVITE_S)
-            if self._replicator.is_on:
+            await asyncio.sleep(REPLICA_TICK_S if self._replicator.context.is_active else _INVITE_S)
+            if self._replicator.context.is_active:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
                 self._grown_bytes = self._head_lsn - before
                 rests, self._rests = self._rests, Counter()
-                self._replicator.relievers = self._held.relievers
+                self._replicator.prefer_leaders(self._held.relievers)
                 # What a calm log grows by makes one rest at most.
                 self._replicator.tick([name for name, count in rests.items() if count > 1])
                 self._held.succession.look()
                 self._changed()
             else:
-                self._replicator.look_around()
+                self._replicator.leadership.check_connectivity()
             if self._loop.time() - self._invited_s >= _INVITE_S:
                 self._invited_s = self._loop.time()
                 self._note()
@@ -331,7 +332,7 @@ class Replication:
 
     async def _look_after(self) -> None:
         """Has this node get a sound log, and others hold the slots."""
-        if self._held.is_doubted and self._replicator.has_recalled:
+        if self._held.is_doubted and self._replicator.has_recovered:
             has_forgotten = self._held.has_forgotten
             await self._held.note_recalled()
             if has_forgotten:
@@ -374,10 +375,10 @@ class Replication:
             is_new = before is None or state.table.table_epoch != before.table_epoch
             if is_new and self._leaders.learn(state.table):
                 self._doubt()
-            self._replicator.learn(
+            self._replicator.update(
                 state.table, state.leader_id, dead, self._draining(), state.voters, words, stuck
             )
-            if not self._replicator.has_all:
+            if not self._replicator.roles.stores_all_slots:
                 self._doubt()
             self._note()
             self._changed()
@@ -395,24 +396,24 @@ class Replication:
 
     def begin(self) -> None:
         """All that was agreed on before this start is known."""
-        self._replicator.begin()
+        self._replicator.metadata_caught_up()
 
     def leave(self) -> bool:
         """Gives up what this node leads; whether others have it."""
         self._held.succession.write_down()
-        gives = self._replicator.leave()
+        gives = self._replicator.leadership.step_down()
         self._changed()
         return gives
 
     @property
     def is_stuck(self) -> bool:
         """Whether this node can lead nothing now: its disk takes nothing, or its log is about to be another one."""
-        return self._held.is_stuck or self._replicator.is_out
+        return self._held.is_stuck or self._replicator.context.is_suspended
 
     @property
     def is_sound(self) -> bool:
         """Whether this node takes part with a log that stays, and of which no damage is known."""
-        is_going = self._replicator.is_out or self._copying is not None
+        is_going = self._replicator.context.is_suspended or self._copying is not None
         return not (is_going or self._held.is_damaged or self._held.is_volatile)
 
     @property
@@ -422,7 +423,7 @@ class Replication:
 
     def withdraw(self) -> None:
         """Leaves its places to the other one of two holders; to be called again and again while there is one."""
-        self._replicator.withdraw()
+        self._replicator.leadership.withdraw()
         self._changed()
 
     def _draining(self) -> frozenset[str]:
@@ -432,24 +433,24 @@ class Replication:
     @property
     def may_spread(self) -> bool:
         """Whether this node is the home, and slots may have leaders of their own now."""
-        return self._replicator.may_spread
+        return self._replicator.leadership.may_spread
 
     def move(self, slots: Collection[int], to: str) -> None:
         """As the home: has slots led by another holder; it is seen in the table when that is so."""
-        self._replicator.move(slots, to)
+        self._replicator.leadership.move(slots, to)
         self._changed()
 
     def up(self, node_id: str) -> None:
         """There is a link to a node, which may be able to hold slots."""
         self._invited_s = 0.0
-        self._replicator.up(node_id)
+        self._replicator.peer_connected(node_id)
         self._changed()
 
     def down(self, node_id: str) -> None:
         """There is none any more."""
         if node_id in self._leaders.led():
             self._doubt()
-        self._replicator.down(node_id)
+        self._replicator.peer_disconnected(node_id)
 
     # --- What the replicator has done for it. ---
 
@@ -469,33 +470,33 @@ class Replication:
         """Has a command agreed on; what is refused is seen by the table."""
         self._spawn("replication.propose", self._propose(command))
 
-    def read(self, node_id: str, want: Want) -> None:
+    def read(self, node_id: str, wanted: ReadRange) -> None:
         """Reads for a peer what memory has no more."""
-        self._spawn("replication.read", self._read(node_id, want))
+        self._spawn("replication.read", self._read(node_id, wanted))
 
-    def outrun(self, node_id: str) -> None:
+    def require_snapshot(self, node_id: str) -> None:
         """A node needs what the log here has no more: it is told, once in a while."""
         if node_id not in self._outrun:
             self._outrun[node_id] = None
             self._spawn("replication.renew", self._renew(node_id))
 
-    def shown(self, woken: list[int]) -> None:
+    def notify_progress(self, woken: list[int]) -> None:
         """There may be more to read, to commit and to answer."""
         self._held.heard(woken)
 
-    def turn_away(self) -> None:
+    def fail_pending(self) -> None:
         """Whoever waits for an answer is told that its outcome is unknown."""
         self._held.turn_away()
 
-    def take_over(self) -> None:
+    def become_coordinator(self) -> None:
         """This node is the home."""
         self._held.take_over()
 
-    def give_up(self) -> None:
+    def resign_coordinator(self) -> None:
         """Another one is."""
         self._held.give_up()
 
-    def lead(self, slots: frozenset[int]) -> None:
+    def serve_slots(self, slots: frozenset[int]) -> None:
         """This node has the subscriptions of these slots, or loads them."""
         self._held.succession.lead(slots)
         if self._succeeding is None:
@@ -505,14 +506,14 @@ class Replication:
 
     def _changed(self) -> None:
         """Something may have to be said: once a turn of the loop."""
-        if self._replicator.is_on and not self._is_flushing:
+        if self._replicator.context.is_active and not self._is_flushing:
             self._is_flushing = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._is_flushing = False
         # Replicas have to know of one that holds before they know of messages that came after it.
-        if self._replicator.flush(tells=self._held.succession.holds_retention):
+        if self._replicator.flush(send_commits=self._held.succession.holds_retention):
             self._changed()
 
     def _receive(self, node_id: str, body: bytes) -> None:
@@ -531,22 +532,26 @@ class Replication:
             if not outcome.is_ok:
                 _log.debug("%s: %s", type(command).__name__, outcome.detail)
         finally:
-            self._replicator.proposed()
+            self._replicator.proposals.finished()
 
-    async def _read(self, node_id: str, want: Want) -> None:
+    async def _read(self, node_id: str, wanted: ReadRange) -> None:
         began_s = self._loop.time()
         try:
-            found = await self._held.read_stream(*want, REPLICA_RUNS_BYTES)
+            found = await self._held.read_stream(*wanted, REPLICA_RUNS_BYTES)
         except LogDamaged as error:
-            _log.error("slot %d cannot be read for node %s: %s", want[0], short_id(node_id), error)
+            _log.error(
+                "slot %d cannot be read for node %s: %s", wanted[0], short_id(node_id), error
+            )
             found = None
         except Unavailable as error:
-            _log.warning("slot %d is read later for node %s: %s", want[0], short_id(node_id), error)
-            self._replicator.unread(node_id, want)
+            _log.warning(
+                "slot %d is read later for node %s: %s", wanted[0], short_id(node_id), error
+            )
+            self._replicator.streams.read_failed(node_id, wanted)
             return
         if self._is_calm:
             await asyncio.sleep(min(_REST_SHARE * (self._loop.time() - began_s), _REST_S_MAX))
-        self._replicator.stored(node_id, want, found)
+        self._replicator.streams.read_completed(node_id, wanted, found)
         # It has had its rest.
         self._end_rest(node_id)
 
@@ -577,13 +582,13 @@ class Replication:
             self._noting = self._spawn("replication.note", self._note_shared())
 
     def _is_to_note(self) -> bool:
-        is_shared = self._replicator.is_shared
+        is_shared = self._replicator.is_redundant
         is_ours = self._held.is_replica and not self._held.is_lost
         return is_ours and is_shared is not None and is_shared != self._held.is_shared
 
     async def _note_shared(self) -> None:
         while self._is_to_note():
-            is_shared = self._replicator.is_shared is True
+            is_shared = self._replicator.is_redundant is True
             try:
                 await self._held.note_shared(is_shared=is_shared)
             except SprawlError as error:
@@ -597,7 +602,7 @@ class Replication:
         for node_id in self._replicator.candidates:
             await self._ask(node_id, _HOLD)
         room = self._room()
-        holders = self._replicator.holders
+        holders = self._replicator.storage_nodes
         self._ready |= holders
         peers = [name for name in self._links.node_ids if name not in holders | self._draining()]
         if not room or len(peers) < room[0]:
@@ -616,14 +621,14 @@ class Replication:
         is_fourth = len(holders) + room[0] > REPLICAS_WANTED_COUNT
         if able and is_fourth and self._state.feature_level < (level := self._level_for(able)):
             # For good: a node of an older version is not taken in from then on.
-            self._replicator.propose(SetFeatureLevel(level))
+            self._replicator.proposals.submit_if_idle(SetFeatureLevel(level))
             return
         # Those first that need no copy, then the same ones each time.
         able.sort(key=lambda node_id: (node_id not in self._ready, node_id))
         chosen = await self._prepared(able, room[-1]) if self._may_begin(able) else []
         if self._may_begin(chosen) and self._room() == room:
             await self._held.become_replica(self._changed)
-            self._replicator.seat(chosen)
+            self._replicator.add_candidates(chosen)
             for node_id in chosen:
                 await self._ask(node_id, _HOLD)
 
@@ -641,7 +646,7 @@ class Replication:
 
     def _may_begin(self, chosen: list[str]) -> bool:
         """Whether these may hold the slots from now on. One of two has to give its places up when it stops: older versions do not."""
-        if len(self._replicator.holders) + len(chosen) != 2:
+        if len(self._replicator.storage_nodes) + len(chosen) != 2:
             return bool(chosen)
         member = self._state.members.get(chosen[0]) if chosen else None
         return member is not None and member.feature_level >= FEATURE_PAIRS
@@ -657,7 +662,7 @@ class Replication:
                     "somebody asked for it; no older version is taken in once all have agreed on it"
                 )
                 self._tell("quorum", "level quorum", why)
-                self._replicator.propose(SetFeatureLevel(FEATURE_QUORUM))
+                self._replicator.proposals.submit_if_idle(SetFeatureLevel(FEATURE_QUORUM))
 
     def _tell(self, node_id: str, what: str, why: str) -> None:
         """One line, until there is another reason."""
@@ -667,10 +672,10 @@ class Replication:
 
     def _room(self) -> range:
         """How many more nodes may begin to hold the slots; beyond three only where every member can do with more."""
-        room, state = self._replicator.room, self._state
+        room, state = self._replicator.admissible_counts, self._state
         if not room or state.feature_level >= FEATURE_HOLDERS:
             return room
-        few = range(room.start, REPLICAS_WANTED_COUNT + 1 - len(self._replicator.holders))
+        few = range(room.start, REPLICAS_WANTED_COUNT + 1 - len(self._replicator.storage_nodes))
         levels = (member.feature_level for member in state.members.values())
         return few if few or min(levels, default=0) < FEATURE_HOLDERS else room
 
@@ -715,7 +720,7 @@ class Replication:
         if question not in (_CAN_HOLD, _HOLD, _PREPARE, _RENEW, _JOIN):
             raise LinkBroken("a question that no version knows")
         if question == _JOIN:
-            self._replicator.join()
+            self._replicator.leadership.consolidate()
             return b""
         why = await self._held.objection(claim)
         if not why and not self._held.is_replica and not self._held.is_empty:
@@ -732,7 +737,7 @@ class Replication:
             # What it took until then would be lost with the log that goes.
             return self._copy_answer.encode()
         if question == _HOLD:
-            if not self._replicator.has_all:
+            if not self._replicator.roles.stores_all_slots:
                 self._doubt()
             await self._held.become_replica(self._changed)
             self._replicator.follow(node_id)
@@ -741,12 +746,12 @@ class Replication:
 
     async def _renew(self, node_id: str) -> None:
         again_s = _COPY_AGAIN_S
-        if node_id == self._replicator.home:
+        if node_id == self._replicator.context.remote_coordinator:
             _log.warning(
                 "Node %s needs what only a copy has, and is the home: another one takes its place",
                 short_id(node_id),
             )
-            self._replicator.replace_home()
+            self._replicator.leadership.replace_coordinator()
         elif not (self._is_free(node_id) or self._can_spare(node_id)):
             what = f"Node {short_id(node_id)} needs a copy of the log"
             self._tell(f"copy {node_id}", what, "it waits until another one has got its own")
@@ -765,26 +770,26 @@ class Replication:
 
         Where no other one is there, nothing is committed before this one has its copy.
         """
-        others = self._replicator.holders & set(self._links.node_ids) - {node_id}
+        others = self._replicator.storage_nodes & set(self._links.node_ids) - {node_id}
         lacking = [name for name in self._outrun if name in others or name == node_id]
         return len(lacking) <= len(others) or lacking[0] == node_id
 
     async def _have_joined(self) -> bool:
         """Whether this node leads all slots; else the home is asked to, which finds the same then."""
-        home = self._replicator.home
+        home = self._replicator.context.remote_coordinator
         if home is None:
-            self._replicator.join()
+            self._replicator.leadership.consolidate()
         else:
             await self._ask(home, _JOIN)
-        return home is None and self._replicator.is_together
+        return home is None and self._replicator.context.assignments.has_single_leader
 
     async def _mend(self) -> None:
         """Gets the log of who leads, where this one was lost or is damaged and another node leads."""
         if self._held.is_lost and self._replicator.has_partner:
             # The other one of two waits for nobody then, however long a copy takes.
-            self._replicator.withdraw()
+            self._replicator.leadership.withdraw()
             return
-        home = self._replicator.home
+        home = self._replicator.context.remote_coordinator
         is_whole = not (self._held.is_lost or (self._held.is_replica and self._held.is_damaged))
         # What a copy could not mend is tried again much later.
         is_due = self._held.is_lost or self._loop.time() >= self._mend_at_s
@@ -794,7 +799,10 @@ class Replication:
             why = "nothing could be answered meanwhile, until a third node is there"
             self._tell("mend", "This log is damaged, and is not copied anew yet", why)
             return
-        if not self._is_free(self._state.node_id) and not self._replicator.is_together:
+        if (
+            not self._is_free(self._state.node_id)
+            and not self._replicator.context.assignments.has_single_leader
+        ):
             await self._ask(home, _JOIN)
         elif self._held.is_lost:
             self._begin_copy(home)
@@ -804,28 +812,28 @@ class Replication:
 
     def _is_needed(self, home: str) -> bool:
         """Whether the home has no majority without this node, and may have one later."""
-        others = self._replicator.holders - {home, self._state.node_id}
+        others = self._replicator.storage_nodes - {home, self._state.node_id}
         is_alone = bool(others) and others.isdisjoint(self._links.node_ids)
         return is_alone and not self._is_free(self._state.node_id)
 
     def _is_free(self, node_id: str) -> bool:
         """Whether a node may have any holder's log: it counts for no slot, and can have nothing count that it said before."""
         is_fenced = self._state.feature_level >= FEATURE_HOLDERS
-        return is_fenced and not self._replicator.counts(node_id)
+        return is_fenced and not self._replicator.is_assigned(node_id)
 
     async def _stand_aside(self) -> bool:
         """Takes no part from now on where this node is free, and has all forget what it said of its log."""
         me = self._state.members.get(self._state.node_id)
         if me is None or not self._held.is_replica or not self._is_free(me.node_id):
             return False
-        if not self._replicator.stand_aside() or not (await self._agree(Join(me))).count:
+        if not self._replicator.suspend_if_unassigned() or not (await self._agree(Join(me))).count:
             raise Unavailable("this node counts for some slots by now", retry_after_s=1)
         return True
 
     def _begin_renewal(self, asker: str) -> None:
         """Gets the home's log, which goes on; a replica gives up its own only for a sound one."""
-        node_id = self._replicator.home or asker
-        if self._held.is_lost or self._replicator.is_shared is None:
+        node_id = self._replicator.context.remote_coordinator or asker
+        if self._held.is_lost or self._replicator.is_redundant is None:
             self._begin_copy(node_id)
         elif self._loop.time() >= self._renew_at_s:
             self._begin_copy(node_id, is_strict=True)
@@ -837,9 +845,11 @@ class Replication:
 
     def _lend(self, node_id: str, body: bytes) -> bytes | Awaitable[bytes]:
         """Answers who copies the log, which is that of all slots meanwhile where that node counts for some."""
-        if self._replicator.counts(node_id):
-            self._replicator.join()
-        return answer(self._held.lent, node_id, body, partial(self._replicator.carry_for, node_id))
+        if self._replicator.is_assigned(node_id):
+            self._replicator.leadership.consolidate()
+        return answer(
+            self._held.lent, node_id, body, partial(self._replicator.reappend_uncommitted, node_id)
+        )
 
     async def _require_spare(self) -> None:
         """Raises Unavailable while this log has messages that would be on no other node: a copy lacks what its node has shed."""
@@ -856,7 +866,7 @@ class Replication:
 
         def step_back() -> None:
             is_known = self._held.is_replica and not is_aside
-            if is_known and not self._replicator.step_back(node_id):
+            if is_known and not self._replicator.suspend_for_snapshot(node_id):
                 raise Unavailable("another node leads now", retry_after_s=1)
 
         _log.info("Getting a copy of the log of node %s", short_id(node_id))
@@ -878,11 +888,11 @@ class Replication:
             _log.warning("No copy of the log of node %s: %s", short_id(node_id), error)
             if isinstance(error, LogDamaged):
                 self._renew_at_s = self._loop.time() + COPY_MEND_S
-                if len(self._replicator.holders) == 2:
+                if len(self._replicator.storage_nodes) == 2:
                     # Neither log can mend the other one, and publishes wait for each try: not again before the next start.
                     self._mend_at_s = math.inf
             if self._held.is_replica and not self._held.is_lost:
-                self._replicator.step_forward()
+                self._replicator.resume()
             if isinstance(error, Unavailable):
                 # The log changed, or another node copied it: neither lasts, and publishes may wait for this node.
                 self._copy_answer = _REFUSED

@@ -1,10 +1,10 @@
-"""The second step of a failover: the replica that has most leads the slot.
+"""Election rules for leaderless slots: the replica with the most up-to-date log wins.
 
-In: slots without a leader, and what their replicas say. Out: commands that give them one. Invariants:
-a majority of the replicas has been heard, under the slot's present epoch, before anybody leads: one
-of them has whatever was synced and answered, and none takes anything of an earlier leader any more.
-Where a majority has lost nothing, one of it has whatever was answered at ``quorum``, too; other slots
-are counted, and those of volatile logs wait for all replicas. Source: docs/design/replication.md.
+A majority of the replicas must report in the slot's current epoch. One of them has every entry that
+was fsynced and acknowledged, and none accepts entries from an earlier leader any more.
+
+If a majority has lost nothing in a crash, the winner also has every entry acknowledged at level
+``quorum``. Otherwise the election is unclean. See docs/design/replication.md.
 """
 
 from collections import Counter
@@ -12,9 +12,9 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import cache, partial
 from typing import NamedTuple
 
+from sprawl import limits
 from sprawl.cluster.control.commands import TakeLeadership
-from sprawl.cluster.replication.stands import Stand
-from sprawl.limits import REPLICA_DOUBT_TICKS
+from sprawl.cluster.replication.messages import LogPosition
 
 
 class Vacancy(NamedTuple):
@@ -23,99 +23,102 @@ class Vacancy(NamedTuple):
     epoch: int
     replicas: tuple[str, ...]
     is_pair: bool = False
-    """Whether it has two replicas, and nothing was answered that one of them did not have."""
+    """Whether the slot has two replicas and both received every acknowledged entry."""
 
-    def is_sure(self, heard: Mapping[str, Stand]) -> bool:
-        """Whether one of those that were heard has whatever was answered at ``quorum``."""
-        sure_count = [stand.is_doubtful for stand in heard.values()].count(False)
-        return 2 * sure_count > len(self.replicas) or (self.is_pair and sure_count > 0)
+    def is_clean(self, reports: Mapping[str, LogPosition]) -> bool:
+        """Return whether some reporting replica must have all entries acked at ``quorum``."""
+        intact_count = [position.may_have_lost for position in reports.values()].count(False)
+        return 2 * intact_count > len(self.replicas) or (self.is_pair and intact_count > 0)
 
 
 class Failover:
-    """What the leader of the agreement knows of slots that need a leader.
+    """Collects position reports on the Raft leader and picks the new slot leaders.
 
-    It may be late in all it knows: its commands name the epoch, and have no effect under another.
+    Stale input is harmless, because each command names an epoch and has no effect in any other.
     """
 
     def __init__(self, *, is_volatile: bool = False) -> None:
-        # Whether the logs of all replicas are.
+        # True in a diskless cluster, where no replica's log survives a reboot.
         self._is_volatile = is_volatile
         self._vacant: Mapping[int, Vacancy] = {}
-        self._heard: dict[int, dict[str, Stand]] = {}
-        # The look at which it learned of each vacancy.
+        self._reports: dict[int, dict[str, LogPosition]] = {}
+        # The tick at which each vacancy was first seen.
         self._since: dict[int, int] = {}
-        self.doubtful: tuple[int, ...] = ()
-        """Slots of the last commands whose leader may lack what was answered at ``quorum``."""
+        self.unclean_slots: tuple[int, ...] = ()
+        """Slots of the last ``elect`` call whose winner may lack entries acked at ``quorum``."""
 
-    def learn(self, vacant: Mapping[int, Vacancy], look: int = 0) -> None:
-        """These slots have no leader, and no others; looks are counted."""
+    def set_vacancies(self, vacant: Mapping[int, Vacancy], tick: int = 0) -> None:
+        """Replace the set of leaderless slots, keeping the reports of those that are unchanged."""
         known, since = self._vacant, self._since
         kept = {slot for slot, vacancy in vacant.items() if known.get(slot) == vacancy}
-        self._heard = {slot: heard for slot, heard in self._heard.items() if slot in kept}
-        self._since = {slot: since[slot] if slot in kept else look for slot in vacant}
+        self._reports = {slot: reports for slot, reports in self._reports.items() if slot in kept}
+        self._since = {slot: since[slot] if slot in kept else tick for slot in vacant}
         self._vacant = dict(vacant)
 
-    def hear(self, node_id: str, stands: Iterable[Stand]) -> None:
-        """A node says how it stands; what is of another epoch, or of no replica, has no effect."""
-        for stand in stands:
-            vacancy = self._vacant.get(stand.slot)
-            if vacancy and vacancy.epoch == stand.epoch and node_id in vacancy.replicas:
-                self._heard.setdefault(stand.slot, {})[node_id] = stand
+    def record(self, node_id: str, positions: Iterable[LogPosition]) -> None:
+        """Record a node's positions, ignoring other epochs and slots that it does not replicate."""
+        for position in positions:
+            vacancy = self._vacant.get(position.slot)
+            if vacancy and vacancy.epoch == position.epoch and node_id in vacancy.replicas:
+                self._reports.setdefault(position.slot, {})[node_id] = position
 
     def forget(self, node_id: str) -> None:
-        """What a node said holds as long as its link: it may come back with less."""
-        for heard in self._heard.values():
-            heard.pop(node_id, None)
+        """Discard a disconnected node's reports, because it may return with a shorter log."""
+        for reports in self._reports.values():
+            reports.pop(node_id, None)
 
-    def take(
+    def elect(
         self,
         awaited: Collection[str] = (),
-        there: Collection[str] = (),
-        look: int = 0,
+        live: Collection[str] = (),
+        tick: int = 0,
         draining: Collection[str] = (),
     ) -> list[TakeLeadership]:
-        """A command for each node that shall lead, with all its slots.
+        """Decide every election that has enough reports, and return one command per winner.
 
-        Of equals the first of the replicas leads, and one that is ``draining`` only where all are: where
-        it is one of those ``awaited``, nothing is decided before it was heard. Where most replicas may have lost something, that holds for some
-        seconds for all that are ``there``, whether they can be reached or not: one of them may have it. Where logs
-        are volatile, all replicas are awaited then, for as long as it takes.
-        Slot 0 goes to whoever can lead most of the others, too: the home has to have all of them. What
-        it was decided by is forgotten: when a command is lost, the replicas say it again.
+        Ties go to the first replica in the list, with ``draining`` nodes last. If that preferred
+        replica is in ``awaited``, the election waits for its report. A tie for slot 0 goes to the
+        node that is up to date in the most slots, because the coordinator needs all of them.
+
+        An unclean election waits a few seconds for all ``live`` replicas, connected or not. With
+        volatile logs it waits for every replica indefinitely.
+
+        The reports of decided slots are discarded. If a command is lost, the replicas report again.
         """
-        able: dict[int, list[str]] = {}
-        doubtful = []
-        # Publishes wait meanwhile, and of thousands of slots most have the same replicas.
+        up_to_date: dict[int, list[str]] = {}
+        unclean_slots = []
+        # Publishes are blocked meanwhile, and most of the slots share a few replica lists.
         order = cache(partial(sorted, key=draining.__contains__))
-        for slot, heard in list(self._heard.items()):
+        for slot, reports in list(self._reports.items()):
             vacancy = self._vacant[slot]
             replicas = order(vacancy.replicas)
             first = replicas[0]
-            if 2 * len(heard) <= len(replicas) or (first in awaited and first not in heard):
+            if 2 * len(reports) <= len(replicas) or (first in awaited and first not in reports):
                 continue
-            if not vacancy.is_sure(heard):
-                if self._may_know_more(slot, there, look):
+            if not vacancy.is_clean(reports):
+                if self._should_wait(slot, live, tick):
                     continue
-                # One volatile replica alone never promised what it could have lost.
+                # A single volatile replica never promised durability.
                 if len(replicas) > 1 or not self._is_volatile:
-                    doubtful.append(slot)
-            del self._heard[slot]
-            ends = {name: (stand.last_epoch, stand.end) for name, stand in heard.items()}
-            most = max(ends.values())
-            able[slot] = [name for name in replicas if ends.get(name) == most]
-        self.doubtful = tuple(doubtful)
-        if 0 in able:
-            count = Counter(name for names in able.values() for name in names)
-            able[0].sort(key=lambda name: (name in draining, -count[name]))
+                    unclean_slots.append(slot)
+            del self._reports[slot]
+            ends = {name: (position.last_epoch, position.end) for name, position in reports.items()}
+            highest = max(ends.values())
+            up_to_date[slot] = [name for name in replicas if ends.get(name) == highest]
+        self.unclean_slots = tuple(unclean_slots)
+        if 0 in up_to_date:
+            count = Counter(name for names in up_to_date.values() for name in names)
+            up_to_date[0].sort(key=lambda name: (name in draining, -count[name]))
         led: dict[str, list[tuple[int, int]]] = {}
-        for slot, names in able.items():
+        for slot, names in up_to_date.items():
             led.setdefault(names[0], []).append((slot, self._vacant[slot].epoch))
         return [TakeLeadership(node_id, tuple(slots)) for node_id, slots in led.items()]
 
-    def _may_know_more(self, slot: int, there: Collection[str], look: int) -> bool:
-        """Of a slot of which no majority is sure: whether a replica is still awaited that was not heard."""
-        unheard = set(self._vacant[slot].replicas) - self._heard[slot].keys()
+    def _should_wait(self, slot: int, live: Collection[str], tick: int) -> bool:
+        """Return whether an unclean election should wait for a replica that has not reported."""
+        unreported = set(self._vacant[slot].replicas) - self._reports[slot].keys()
         if self._is_volatile:
-            # Who has lost its memory has nothing, not only the last moments less.
-            return bool(unheard)
-        return look - self._since[slot] < REPLICA_DOUBT_TICKS and not unheard.isdisjoint(there)
+            # A rebooted volatile replica has lost its whole log, not only the tail.
+            return bool(unreported)
+        is_recent = tick - self._since[slot] < limits.REPLICA_DOUBT_TICKS
+        return is_recent and not unreported.isdisjoint(live)

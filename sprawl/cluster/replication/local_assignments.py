@@ -1,10 +1,9 @@
-"""What a slot table says to one of its nodes.
+"""Summarizes a slot table from the point of view of one node.
 
-In: a slot table, a node. Out: ``Places``. Invariant: it is worked out by groups of slots that have the
-same entry, so that a table of thousands of slots costs the loop little.
+Slots with identical entries are processed as a group, to keep the cost on the event loop low.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Self
 
@@ -16,8 +15,8 @@ from sprawl.limits import REPLICAS_WANTED_COUNT
 _BOTH: Final = 0b11
 
 
-class Group(NamedTuple):
-    """Slots with one entry; members by name."""
+class SlotGroup(NamedTuple):
+    """Slots that have the same table entry. ``in_sync`` is a bit mask over ``replicas``."""
 
     slots: frozenset[int]
     leader: str | None
@@ -26,48 +25,48 @@ class Group(NamedTuple):
     in_sync: int
 
     def plan(self, slot: int) -> SlotPlan:
-        """How one of these slots is now."""
+        """Return a plan that leaves the leader and replicas of ``slot`` as they are."""
         in_sync = tuple(name for at, name in enumerate(self.replicas) if self.in_sync >> at & 1)
         return SlotPlan(slot, self.epoch, self.leader, self.replicas, in_sync)
 
     @property
     def is_pair_in_sync(self) -> bool:
-        """Whether two hold these slots, and nothing was answered that one of them did not have."""
+        """Whether there are two replicas and both received every acknowledged entry."""
         return len(self.replicas) == 2 and self.in_sync == _BOTH
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
-    """Who leads and holds what, as ``me`` needs to know it."""
+class Assignments:
+    """Slot leaders and replicas, indexed for the node ``me``."""
 
     me: str
-    groups: tuple[Group, ...] = ()
+    groups: tuple[SlotGroup, ...] = ()
     members: frozenset[str] = frozenset()
-    home: str | None = None
-    """Who leads slot 0."""
-    holders: frozenset[str] = frozenset()
-    """Who is a replica of any slot, and follows all others."""
-    is_together: bool = False
-    """Whether the home leads all slots."""
+    coordinator: str | None = None
+    """The leader of slot 0."""
+    storage_nodes: frozenset[str] = frozenset()
+    """Nodes that are a replica of at least one slot. They also follow all other slots."""
+    has_single_leader: bool = False
+    """Whether the coordinator leads all slots."""
     copies: int = 1
-    """How many nodes hold each slot, at least."""
-    is_shared: bool | None = None
-    """Whether others have all that was answered of what this node holds; None where it holds nothing."""
-    replaceable: frozenset[str] = frozenset()
-    """Who leads what others hold, too."""
+    """The size of the smallest replica set."""
+    is_redundant: bool | None = None
+    """Whether other nodes have all committed entries of this node's slots. None if it has none."""
+    replaceable_leaders: frozenset[str] = frozenset()
+    """Nodes that lead a slot that has other replicas."""
     led: Mapping[int, int] = field(default_factory=dict)
-    """What this node leads: epochs by slot."""
+    """The epoch of each slot that this node leads."""
     vacancies: Mapping[int, Vacancy] = field(default_factory=dict)
     """Slots without a leader."""
-    unsure: tuple[tuple[int, int, int], ...] = ()
-    """Slots that this node leads, of two replicas of which it is not agreed that both have everything: slot, epoch, and what shall be said."""
+    unsynced_pairs: tuple[tuple[int, int, int], ...] = ()
+    """(slot, epoch, new mask) for each two-replica slot led here and not yet marked in sync."""
 
     @classmethod
     def of(cls, table: SlotTable, me: str) -> Self:
-        """What ``table`` says."""
+        """Build the summary of ``table`` for the node ``me``."""
         names = table.members
         groups = tuple(
-            Group(
+            SlotGroup(
                 frozenset(slots),
                 None if leader is None else names[leader],
                 epoch,
@@ -77,7 +76,7 @@ class Places:
             for (leader, epoch, replicas, in_sync), slots in table.groups()
         )
         first = groups[0]
-        held = [group for group in groups if me in group.replicas]
+        assigned = [group for group in groups if me in group.replicas]
         led: dict[int, int] = {}
         vacancies: dict[int, Vacancy] = {}
         for group in groups:
@@ -90,17 +89,18 @@ class Places:
             me,
             groups,
             frozenset(names),
-            home=first.leader,
-            holders=frozenset().union(*(group.replicas for group in groups)),
-            is_together=all(group.leader == first.leader for group in groups) and not vacancies,
+            coordinator=first.leader,
+            storage_nodes=frozenset().union(*(group.replicas for group in groups)),
+            has_single_leader=all(group.leader == first.leader for group in groups)
+            and not vacancies,
             copies=min(len(group.replicas) for group in groups),
-            is_shared=all(map(_is_shared, held)) if held else None,
-            replaceable=frozenset(
+            is_redundant=all(map(_is_redundant, assigned)) if assigned else None,
+            replaceable_leaders=frozenset(
                 group.leader for group in groups if group.leader and len(group.replicas) > 1
             ),
             led=led,
             vacancies=vacancies,
-            unsure=tuple(
+            unsynced_pairs=tuple(
                 (slot, group.epoch, _BOTH)
                 for group in groups
                 if group.leader == me and len(group.replicas) == 2 and group.in_sync != _BOTH
@@ -108,27 +108,34 @@ class Places:
             ),
         )
 
+    def current_plans(self, slots: Iterable[int]) -> Iterator[tuple[SlotPlan, list[int]]]:
+        """Split ``slots`` by group, and yield each group's unchanged plan with its slots."""
+        selected = frozenset(slots)
+        for group in self.groups:
+            if matching := sorted(group.slots & selected):
+                yield group.plan(matching[0]), matching
+
     @property
-    def is_complete(self) -> bool:
+    def is_fully_replicated(self) -> bool:
         """Whether all slots have as many replicas as they should."""
         return self.copies >= REPLICAS_WANTED_COUNT
 
     @property
-    def is_scant(self) -> bool:
-        """Whether fewer nodes hold slots than each slot should have replicas: then one leads all."""
-        return len(self.holders) < REPLICAS_WANTED_COUNT
+    def is_undersized(self) -> bool:
+        """Whether there are fewer than three storage nodes, in which case one leads all slots."""
+        return len(self.storage_nodes) < REPLICAS_WANTED_COUNT
 
     @property
     def is_pair(self) -> bool:
-        """Whether this node and one other hold everything."""
-        return self.me in self.holders and len(self.holders) == 2
+        """Whether this node is one of exactly two storage nodes."""
+        return self.me in self.storage_nodes and len(self.storage_nodes) == 2
 
     @property
-    def is_holding(self) -> bool:
-        """Whether this node holds slots, and others do, too."""
-        return self.me in self.holders and len(self.holders) > 1
+    def is_replicated(self) -> bool:
+        """Whether this node is one of at least two storage nodes."""
+        return self.me in self.storage_nodes and len(self.storage_nodes) > 1
 
 
-def _is_shared(group: Group) -> bool:
-    # Of two, one may have come in before it had everything.
+def _is_redundant(group: SlotGroup) -> bool:
+    # The second of two replicas may have been added before it caught up.
     return len(group.replicas) > 2 or group.is_pair_in_sync

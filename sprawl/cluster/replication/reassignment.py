@@ -1,11 +1,10 @@
-"""Who the replicas of a slot shall be, and how they change: one comes at a time, and only by the slot's leader.
+"""Rules for choosing and changing a slot's replica set.
 
-In: who has all slots, the replicas of one, who is to come. Out: who counts meanwhile, and the replicas then.
-Invariant: three are the most, and whatever was answered is on a majority of them before a change and after
-it. Source: docs/design/replication.md, Ongaro 2014 (chapter 4).
+Only the slot's leader changes the set, adding one node at a time up to three. Every committed entry
+is on a majority both before and after a change (Ongaro 2014, chapter 4).
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import cache, lru_cache
 from itertools import starmap
 from typing import Final
@@ -14,55 +13,61 @@ from sprawl._native import HashRing
 from sprawl.cluster.control.commands import SlotPlan
 from sprawl.limits import REPLICAS_WANTED_COUNT, RING_WEIGHT, SLOTS_COUNT
 
-# No machine holds a tenth more than its share.
+# No node is assigned more than 10% above its fair share of slots.
 _EPSILON_PERMILLE: Final = 100
 
 
 @lru_cache(maxsize=2)
-def wanted_seats(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
-    """By slot the replicas that it shall have while ``leader`` leads it, in the order of their names.
+def target_replicas(node_ids: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
+    """Return, for each slot, the sorted replica set that it should have under ``leader``.
 
-    Those are the ones that the ring names among ``holders``, and the leader in place of the last: so nobody
-    has to give up a slot for it. Where there are too few, all of them are.
+    This is the ring placement. If that excludes the leader, the leader replaces the last node, so
+    reassignment never needs a leadership transfer.
     """
-    if len(holders) <= REPLICAS_WANTED_COUNT:
-        return [tuple(sorted(holders))] * SLOTS_COUNT
-    seats = ring_seats(holders)
+    if len(node_ids) <= REPLICAS_WANTED_COUNT:
+        return [tuple(sorted(node_ids))] * SLOTS_COUNT
+    placement = ring_replicas(node_ids)
     wanted = {
-        named: tuple(sorted(named if leader in named else (*named[:-1], leader)))
-        for named in set(seats)
+        nodes: tuple(sorted(nodes if leader in nodes else (*nodes[:-1], leader)))
+        for nodes in set(placement)
     }
-    return [wanted[named] for named in seats]
+    return [wanted[nodes] for nodes in placement]
 
 
 @lru_cache(maxsize=2)
-def ring_seats(holders: tuple[str, ...]) -> list[tuple[str, ...]]:
-    """By slot the three that the ring names among ``holders``, in its order; all of them where there are no more."""
-    if len(holders) <= REPLICAS_WANTED_COUNT:
-        return [holders] * SLOTS_COUNT
-    ring = HashRing([(name, RING_WEIGHT) for name in holders])
+def ring_replicas(node_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
+    """Return, for each slot, the three nodes that the hash ring picks, or all if there are fewer."""
+    if len(node_ids) <= REPLICAS_WANTED_COUNT:
+        return [node_ids] * SLOTS_COUNT
+    ring = HashRing([(name, RING_WEIGHT) for name in node_ids])
     placed = ring.placement(REPLICAS_WANTED_COUNT, epsilon_permille=_EPSILON_PERMILLE)
-    # Publishes wait meanwhile, and of thousands of slots many have the same replicas.
-    named = cache(lambda *places: tuple([holders[at] for at in places]))
-    return list(starmap(named, placed))
+    # This blocks the event loop, and many slots share a replica set.
+    nodes = cache(lambda *indexes: tuple([node_ids[at] for at in indexes]))
+    return list(starmap(nodes, placed))
 
 
-def counted(replicas: Sequence[str], comes: str) -> frozenset[str]:
-    """Who counts for what a leader commits while ``comes`` is about to become a replica.
+def quorum_members(replicas: Sequence[str], incoming: str) -> frozenset[str]:
+    """Return the nodes whose acks count toward a commit while ``incoming`` is being added.
 
-    A majority of these has a majority of the replicas, whether it becomes one or not. What two replicas
-    commit both of them have: so a third one need not count before.
+    Any majority of the result includes a majority of both the old and the new replica set. Two
+    replicas both have every committed entry, so a third need not count in advance.
     """
     is_odd = len(replicas) % 2 == 1
-    return frozenset((*replicas, comes) if comes and is_odd else replicas)
+    return frozenset((*replicas, incoming) if incoming and is_odd else replicas)
 
 
-def next_seats(current: SlotPlan, comes: str, wanted: Collection[str]) -> SlotPlan:
-    """A slot once ``comes`` is a replica of it: in place of one that is not ``wanted``, when it has enough."""
-    stay = [name for name in current.replicas if name != comes]
-    if len(stay) == REPLICAS_WANTED_COUNT:
-        stay.remove(next(name for name in reversed(stay) if name not in wanted))
-    known = {*current.in_sync, current.leader, comes}
-    replicas = (*stay, comes)
+def plan_with_replica(current: SlotPlan, incoming: str, wanted: Collection[str]) -> SlotPlan:
+    """Return the plan with ``incoming`` added. In a full set it replaces a node not ``wanted``."""
+    kept = [name for name in current.replicas if name != incoming]
+    if len(kept) == REPLICAS_WANTED_COUNT:
+        kept.remove(next(name for name in reversed(kept) if name not in wanted))
+    known = {*current.in_sync, current.leader, incoming}
+    replicas = (*kept, incoming)
     in_sync = [name for name in replicas if name in known]
     return SlotPlan(current.slot, current.epoch, current.leader, replicas, in_sync)
+
+
+def copy_plan(plan: SlotPlan, slots: Iterable[int]) -> dict[int, SlotPlan]:
+    """Return a copy of ``plan`` for each slot."""
+    fields = plan.epoch, plan.leader, plan.replicas, plan.in_sync
+    return {slot: SlotPlan(slot, *fields) for slot in slots}

@@ -19,7 +19,13 @@ from sprawl.cluster.control.commands import (
     encode_request,
 )
 from sprawl.cluster.control.state_machine import Machine
-from sprawl.cluster.replication import Failover, Stand, Vacancy, counted, next_seats
+from sprawl.cluster.replication import (
+    Failover,
+    LogPosition,
+    Vacancy,
+    plan_with_replica,
+    quorum_members,
+)
 
 NAMES = ("a", "b", "c", "d", "e")
 
@@ -57,7 +63,7 @@ class Cluster:
         """Whether replicas change as nobody may change them: at once, and behind the leader's back."""
         self._count = 0
         self._commands: list[Command] = []
-        self._stands: list[tuple[str, Stand]] = []
+        self._stands: list[tuple[str, LogPosition]] = []
         self._synced: list[tuple[str, str, int, int]] = []
         self._deaf: list[str] = []
         """Those that get nothing of any log at the moment."""
@@ -119,7 +125,7 @@ class Cluster:
     def _answer(self, node: Node) -> None:
         """What a majority has synced is answered, once something of this epoch is among it."""
         told = node.told | {node.name: node.synced}
-        counting = counted(node.replicas, node.comes)
+        counting = quorum_members(node.replicas, node.comes)
         synced = sorted((told.get(name, 0) for name in counting), reverse=True)
         end = synced[len(synced) // 2]
         if end and node.log[end - 1][0] == node.epoch:
@@ -150,7 +156,7 @@ class Cluster:
         in_sync = [name for at, name in enumerate(names) if bits >> at & 1]
         plan = SlotPlan(0, node.epoch, node.name, node.replicas, in_sync)
         if node.told.get(node.comes, 0) >= node.end or node.committed > node.end:
-            plan = next_seats(plan, node.comes, (node.name,))
+            plan = plan_with_replica(plan, node.comes, (node.name,))
         # The other one is asked for as well, now and then: both are on their way then.
         self._commands.append(change_slots([plan]))
 
@@ -162,11 +168,11 @@ class Cluster:
     def _stand(self, node: Node) -> None:
         if node.leader is None and node.synced == len(node.log):
             last = node.log[-1][0] if node.log else 0
-            self._stands.append((node.name, Stand(0, node.epoch, last, len(node.log))))
+            self._stands.append((node.name, LogPosition(0, node.epoch, last, len(node.log))))
 
     def _look(self) -> None:
         leader, epoch, replicas = self.agreed()
-        self._failover.learn({} if leader else {0: Vacancy(epoch, replicas)})
+        self._failover.set_vacancies({} if leader else {0: Vacancy(epoch, replicas)})
 
     def step(self) -> None:
         """Something happens."""
@@ -187,13 +193,13 @@ class Cluster:
                 self._stand(node)
             case 6:
                 self._look()
-                self._commands.extend(self._failover.take())
+                self._commands.extend(self._failover.elect())
             case 7 if self._synced:
                 self._hear_synced(*self._synced.pop(rng.randrange(len(self._synced))))
             case 8 if self._stands or self._commands:
                 if self._stands:
                     name, stand = self._stands.pop(rng.randrange(len(self._stands)))
-                    self._failover.hear(name, [stand])
+                    self._failover.record(name, [stand])
                 if self._commands:
                     self._agree(self._commands.pop(rng.randrange(len(self._commands))))
             case 9:
@@ -222,9 +228,9 @@ class Cluster:
                 node.synced = len(node.log)
                 self._stand(node)
             for name, stand in self._stands:
-                self._failover.hear(name, [stand])
+                self._failover.record(name, [stand])
             self._stands.clear()
-            for command in self._failover.take():
+            for command in self._failover.elect():
                 self._agree(command)
         leader, epoch, replicas = self.agreed()
         assert leader, f"nobody leads epoch {epoch}"

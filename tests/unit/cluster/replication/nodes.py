@@ -24,7 +24,8 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.links import Channel
-from sprawl.cluster.replication.replicator import Replicator, Want
+from sprawl.cluster.replication.effects import ReadRange
+from sprawl.cluster.replication.replicator import Replicator
 from sprawl.node.held_log import replay
 
 NAMES = ("a", "b", "c")
@@ -46,7 +47,7 @@ class Holder:
         now_ns: Callable[[], int],
         kept: bytes = b"",
         *,
-        is_back: bool,
+        is_rejoining: bool,
         seed: int,
         disk_lsn: int = 0,
         memory_bytes: int = 16 << 20,
@@ -67,10 +68,10 @@ class Holder:
         # Slots whose subscriptions it would have.
         self.served: frozenset[int] = frozenset()
         self.restore()
-        if is_back:
+        if is_rejoining:
             replay(self.engine, kept, now_ns())
         self.log = self.new_log()
-        self.replicator = Replicator(name, self.log, self, now_ns=now_ns, is_back=is_back)
+        self.replicator = Replicator(name, self.log, self, now_ns=now_ns, is_rejoining=is_rejoining)
 
     @property
     def serves(self) -> bool:
@@ -98,35 +99,35 @@ class Holder:
     def propose(self, command: Command) -> None:
         raise NotImplementedError
 
-    def turn_away(self) -> None:
+    def fail_pending(self) -> None:
         raise NotImplementedError
 
-    def hand_over(self, node_id: str) -> None:
+    def transfer_raft_leadership(self, node_id: str) -> None:
         raise AssertionError(f"{node_id} reaches no more than {self.name}")
 
-    def tell_apart(self, apart: frozenset[str]) -> None:
+    def report_unreachable(self, apart: frozenset[str]) -> None:
         assert not apart, f"{apart} live and have no link to {self.name}"
 
-    def read(self, node_id: str, want: Want) -> None:
-        raise AssertionError(f"memory has everything, and {node_id} wants {want}")
+    def read(self, node_id: str, wanted: ReadRange) -> None:
+        raise AssertionError(f"memory has everything, and {node_id} wants {wanted}")
 
-    def outrun(self, node_id: str) -> None:
+    def require_snapshot(self, node_id: str) -> None:
         raise AssertionError(f"memory has everything, and {node_id} needs more")
 
     def route(self, table: SlotTable) -> None:
         self.table = table
         self.engine.set_slots(table)
 
-    def shown(self, woken: list[int]) -> None:
+    def notify_progress(self, woken: list[int]) -> None:
         del woken
 
-    def take_over(self) -> None:
+    def become_coordinator(self) -> None:
         self.is_home = True
 
-    def give_up(self) -> None:
+    def resign_coordinator(self) -> None:
         self.is_home = False
 
-    def lead(self, slots: frozenset[int]) -> None:
+    def serve_slots(self, slots: frozenset[int]) -> None:
         found = slots.difference(self.served).intersection(self.log.unsettled())
         assert not found, f"{self.name} would load slots {found} of which something may be cut"
         self.served = slots
@@ -161,7 +162,7 @@ class Node(Holder):
             name,
             lambda: world.now_ns,
             copied,
-            is_back=bool(copied),
+            is_rejoining=bool(copied),
             seed=ord(name),
         )
 
@@ -180,7 +181,7 @@ class Node(Holder):
     def propose(self, command: Command) -> None:
         self._world.commands.append((self.name, command))
 
-    def turn_away(self) -> None:
+    def fail_pending(self) -> None:
         self.waiting.clear()
 
     # --- What happens to it. ---
@@ -244,7 +245,7 @@ class World:
             self.connect(one, other)
         self.nodes["a"].publish("one", "before")
         for name in NAMES[1:SEATED_COUNT]:
-            self.nodes["a"].replicator.seat([name])
+            self.nodes["a"].replicator.add_candidates([name])
             self.nodes[name].replicator.follow("a")
 
     def holders(self) -> set[str]:
@@ -259,18 +260,18 @@ class World:
     def learn(self, name: str) -> None:
         state = self._machine.state
         table = SlotTable(state.nodes, state.slots, state.table_epoch)
-        self.nodes[name].replicator.learn(table, self.agreed_by, self.dead, self.draining)
+        self.nodes[name].replicator.update(table, self.agreed_by, self.dead, self.draining)
 
     def connect(self, one: str, other: str) -> None:
         for pair in ((one, other), (other, one)):
             self.links[pair] = {channel: deque() for channel in Channel}
         for name, peer in ((one, other), (other, one)):
-            self.nodes[name].replicator.up(peer)
+            self.nodes[name].replicator.peer_connected(peer)
 
     def cut(self, one: str, other: str) -> None:
         for name, peer in ((one, other), (other, one)):
             if self.links.pop((name, peer), None) is not None:
-                self.nodes[name].replicator.down(peer)
+                self.nodes[name].replicator.peer_disconnected(peer)
 
     def living(self) -> list[str]:
         return [name for name in NAMES if name not in self.dead]
@@ -290,12 +291,12 @@ class World:
     def begin_copy(self, name: str) -> None:
         """A node says nothing any more of what it has, and gets all that who leads has by now."""
         replicator = self.nodes[name].replicator
-        home = replicator.home
+        home = replicator.context.remote_coordinator
         if name in self.copying or home is None:
             return
         # As whoever needs a copy asks it to.
-        self.nodes[home].replicator.join()
-        if replicator.step_back(home):
+        self.nodes[home].replicator.leadership.consolidate()
+        if replicator.suspend_for_snapshot(home):
             source = self.nodes[home]
             assert source.table is not None
             self.copying[name] = source, source.engine.head_lsn(), source.table.epoch(0)
@@ -307,7 +308,7 @@ class World:
         is_home = source.serves and source.table.epoch(0) == epoch
         is_committed = len(source.disk) >= end_lsn and not Replicas(source.engine).awaited_bytes
         if source.name in self.dead or not is_home or not is_committed:
-            self.nodes[name].replicator.step_forward()
+            self.nodes[name].replicator.resume()
             return
         others = [other for other in self.living() if other != name]
         for other in others:
@@ -316,7 +317,7 @@ class World:
         self.nodes[name] = Node(name, self, source.disk[:end_lsn])
         self.copied_count += 1
         self.learn(name)
-        self.nodes[name].replicator.begin()
+        self.nodes[name].replicator.metadata_caught_up()
         if name in source.replicator.candidates:
             self.nodes[name].replicator.follow(source.name)
         for other in others:
@@ -335,7 +336,7 @@ class World:
             return False
         name, command = self.commands.pop(self.rng.randrange(len(self.commands)))
         self.agree(command)
-        self.nodes[name].replicator.proposed()
+        self.nodes[name].replicator.proposals.finished()
         return True
 
     def act(self, name: str) -> None:
@@ -382,8 +383,8 @@ class World:
                 self.end_copy(name)
             case 7:
                 slots = {slot_of(topic, 0) for topic in rng.sample(TOPICS, rng.randint(1, 3))}
-                if self.nodes[name].replicator.may_spread:
-                    self.nodes[name].replicator.move(slots, rng.choice(NAMES))
+                if self.nodes[name].replicator.leadership.may_spread:
+                    self.nodes[name].replicator.leadership.move(slots, rng.choice(NAMES))
         self.check()
 
     def check(self) -> None:

@@ -42,7 +42,7 @@ def test_who_cannot_use_the_object_store_gives_its_slots_to_one_that_can_and_kee
     home = world.heal()
     _pump(world)
     able = max(name for name in world.nodes if name != home)
-    world.nodes[home].replicator.relievers = frozenset({able})
+    world.nodes[home].replicator.prefer_leaders(frozenset({able}))
     for _ in range(2):
         _pump(world)
         assert _leaders(world) == {able}
@@ -75,7 +75,7 @@ def test_subscriptions_of_a_slot_write_nothing_more_once_it_is_given_away(is_tak
     heir = min(world.nodes.keys() - {home})
     slot, every = slot_of("one", 0), frozenset(range(SLOTS_COUNT))
     world.nodes[home].publish("one", "X")
-    world.nodes[home].replicator.move([slot], heir)
+    world.nodes[home].replicator.leadership.move([slot], heir)
     assert world.nodes[home].served == every - {slot}
     _pump(world, () if is_taken else (home + heir,))
     served = [world.nodes[name].served for name in (home, heir)]

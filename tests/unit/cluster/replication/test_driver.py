@@ -390,7 +390,7 @@ async def test_who_counts_for_nothing_gets_the_log_of_the_home_while_others_lead
     leader.connect(late)
     try:
         await until(lambda: all(len(node.links.node_ids) == 2 for node in nodes))
-        replications[0].outrun("d")
+        replications[0].require_snapshot("d")
         await until(lambda: asked)
         assert asked == ["d asks for the log of the home"]
         agree.assert_called_once_with(Join(members["d"]))

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from sprawl import limits
 from sprawl._native import SlotTable, slot_of
 from sprawl.cluster.control.commands import (
     FEATURE_HOLDERS,
@@ -18,7 +19,6 @@ from sprawl.cluster.control.commands import (
     encode_request,
 )
 from sprawl.cluster.links import Channel
-from sprawl.cluster.replication import replicator
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.replication import nodes
 from tests.unit.cluster.replication.nodes import Node, World
@@ -34,8 +34,8 @@ class Changing(World):
         state = self._machine.state
         names = [node or f"free place {at}" for at, node in enumerate(state.nodes)]
         table = SlotTable(names, state.slots, state.table_epoch)
-        self.nodes[name].replicator.learn(
-            table, self.agreed_by, self.dead, self.draining, stuck=self.stuck
+        self.nodes[name].replicator.update(
+            table, self.agreed_by, self.dead, self.draining, stalled=self.stuck
         )
 
     def remove(self, name: str) -> str:
@@ -77,8 +77,8 @@ class Changing(World):
 @pytest.fixture
 def new_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
     """Node a leads, and is alone with its slots; b and c shall hold them, and d could. Replicas change at once."""
-    monkeypatch.setattr(replicator, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
-    monkeypatch.setattr(replicator, "REPLICA_STEP_TICKS", 0)
+    monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
+    monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
     monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
     return Changing(1)
 
@@ -98,12 +98,12 @@ def world(new_world: Changing) -> Changing:
 @pytest.fixture
 def wide_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
     """Five nodes hold everything, a leads, and f could hold it, too. Replicas change at once."""
-    monkeypatch.setattr(replicator, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
-    monkeypatch.setattr(replicator, "REPLICA_STEP_TICKS", 0)
+    monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
+    monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
     monkeypatch.setattr(nodes, "NAMES", tuple("abcdef"))
     world = Changing(1)
     world.pump("abc", 15)
-    world.nodes["a"].replicator.seat(["d", "e"])
+    world.nodes["a"].replicator.add_candidates(["d", "e"])
     for name in "de":
         world.nodes[name].replicator.follow("a")
     world.pump("abcde", 25)
@@ -117,7 +117,7 @@ def test_nobody_takes_the_place_of_a_removed_node_before_the_others_have_its_ans
     world.end("c")
     assert world.remove("c") == "ok"
     world.learn("a")
-    world.nodes["a"].replicator.seat(["d"])
+    world.nodes["a"].replicator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abd", 10, {"ab", "ad"})
     assert world.replicas() == {"a", "b"}
@@ -153,10 +153,10 @@ def test_who_leads_may_be_left_alone(world: Changing) -> None:
 
 
 def test_nobody_replaces_the_only_one_that_has_the_slots(new_world: Changing) -> None:
-    new_world.nodes["b"].replicator.replace_home()
+    new_world.nodes["b"].replicator.leadership.replace_coordinator()
     assert not new_world.commands
     new_world.pump("abc", 40)
-    new_world.nodes["b"].replicator.replace_home()
+    new_world.nodes["b"].replicator.leadership.replace_coordinator()
     assert new_world.commands
 
 
@@ -164,7 +164,7 @@ def test_nobody_replaces_the_only_one_that_has_the_slots(new_world: Changing) ->
 def test_another_node_is_asked_when_one_goes_before_it_holds_anything(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool
 ) -> None:
-    monkeypatch.setattr(replicator, "REPLICA_AWAY_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_AWAY_TICKS", 10)
     world, home = new_world, new_world.nodes["a"].replicator
     world.end("c")
     if is_removed:
@@ -173,11 +173,11 @@ def test_another_node_is_asked_when_one_goes_before_it_holds_anything(
     else:
         for _ in range(9):
             home.tick()
-        assert home.holders == {"a", "b", "c"}
+        assert home.storage_nodes == {"a", "b", "c"}
         home.tick()
-    assert home.holders == {"a", "b"}
-    assert home.room[0] == 1
-    home.seat(["d"])
+    assert home.storage_nodes == {"a", "b"}
+    assert home.admissible_counts[0] == 1
+    home.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abd", 40)
     assert world.replicas() == {"a", "b", "d"}
@@ -186,7 +186,7 @@ def test_another_node_is_asked_when_one_goes_before_it_holds_anything(
 def grow(world: Changing) -> None:
     """Three nodes hold the slots, and then a fourth one comes."""
     world.pump("abc", 40)
-    world.nodes["a"].replicator.seat(["d"])
+    world.nodes["a"].replicator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 40)
 
@@ -194,7 +194,7 @@ def grow(world: Changing) -> None:
 def test_a_fourth_holder_gets_its_share_of_the_copies_and_who_is_gone_loses_them(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replicator, "REPLICA_GONE_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
     world = new_world
     grow(world)
     copies = world.copies()
@@ -217,7 +217,7 @@ def test_a_fourth_holder_gets_its_share_of_the_copies_and_who_is_gone_loses_them
 def test_who_is_paced_gets_no_places_until_somebody_waits_for_it(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replicator, "REPLICA_GONE_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
     world, leader = new_world, new_world.nodes["a"].replicator
     assert not leader.is_spare("d"), "too few hold the slots"
     monkeypatch.setattr(leader, "tick", partial(leader.tick, ["d"]))
@@ -249,12 +249,12 @@ def test_a_slot_is_led_by_a_holder_that_did_not_count_for_it(new_world: Changing
     world = new_world
     world.pump("abc", 40)
     home = world.nodes["a"].replicator
-    home.seat(["d"])
+    home.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 40)
     state = world._machine.state
     elsewhere = [slot for slot in range(SLOTS_COUNT) if 3 not in state.slots[slot][2]]
-    home.move(elsewhere, "d")
+    home.leadership.move(elsewhere, "d")
     world.pump("abcd", 40)
     assert {state.slots[slot][0] for slot in elsewhere} == {3}
     assert world.copies().total() == 3 * SLOTS_COUNT
@@ -266,10 +266,10 @@ def test_nobody_counts_a_new_holder_before_it_has_what_all_of_them_lead(
     world = new_world
     world.pump("abc", 40)
     home = world.nodes["a"].replicator
-    home.move([slot_of("one", 0)], "b")
+    home.leadership.move([slot_of("one", 0)], "b")
     world.pump("abc", 20)
     assert world.nodes["b"].leads("one")
-    home.seat(["d"])
+    home.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 20, {"bd"})
     assert world.copies()["d"] == 0
@@ -283,7 +283,7 @@ def test_who_is_removed_while_another_one_comes_takes_no_answer_along(
     world: Changing, slow: set[str]
 ) -> None:
     home = world.nodes["a"].replicator
-    home.seat(["d"])
+    home.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 10, slow)
     assert world.remove("c") == "ok"
@@ -301,7 +301,7 @@ def test_who_is_removed_while_another_one_comes_takes_no_answer_along(
 def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
     world = new_world
     world.pump("abc", 40)
-    world.nodes["a"].replicator.seat(["d"])
+    world.nodes["a"].replicator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     for _ in range(40):
         world.pump("abcd", 1)
@@ -312,14 +312,14 @@ def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
 def test_who_is_linked_and_confirms_nothing_gives_its_places_to_others(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replicator, "REPLICA_GONE_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
     world = new_world
     grow(world)
     world.nodes["a"].publish("one", "X")
     world.pump("abcd", 40, {"ba"})
     assert world.copies() == Counter(dict.fromkeys("acd", SLOTS_COUNT))
     # The home asks who counts nowhere.
-    world.nodes["a"].replicator.seat(["b"])
+    world.nodes["a"].replicator.add_candidates(["b"])
     world.nodes["b"].replicator.follow("a")
     world.pump("abcd", 40)
     assert world.copies()["b"] > 0
@@ -330,7 +330,7 @@ def test_who_loses_its_log_before_it_is_a_replica_does_not_become_one_by_its_wor
 ) -> None:
     state = world._machine.state
     state.feature_level = FEATURE_HOLDERS
-    world.nodes["a"].replicator.seat(["d"])
+    world.nodes["a"].replicator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     with monkeypatch.context() as waiting:
         # What is asked of the agreement is on its way.
@@ -361,12 +361,12 @@ def test_who_never_gets_all_of_a_slot_is_asked_less_and_less(
     log = home._log
     unlucky = Mock(wraps=log)
     unlucky.lacks = lambda peer, slots: slot in slots or log.lacks(peer, slots)
-    monkeypatch.setattr(home, "_log", unlucky)
-    monkeypatch.setattr(replicator, "REPLICA_STEP_TICKS", 5)
-    monkeypatch.setattr(replicator, "REPLICA_COME_TICKS", 5)
+    monkeypatch.setattr(home._transfers, "_log", unlucky)
+    monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 5)
+    monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 5)
     world.end("c")
     assert world.remove("c") == "ok"
-    home.seat(["d"])
+    home.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abd", 60)
     assert world.copies()["d"] == SLOTS_COUNT - 1
@@ -382,14 +382,14 @@ def test_who_is_to_come_counts_before_it_is_a_replica(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = world.nodes["a"].replicator
-    home.seat(["d"])
+    home.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     with monkeypatch.context() as waiting:
         # What is asked of the agreement is on its way.
         waiting.setattr(world, "decide", lambda: False)
         world.pump("abcd", 10)
-        assert home._gift is not None
-        plans = home._gift.plans
+        assert home._transfers._current is not None
+        plans = home._transfers._current.plans
         topic = next(topic for topic in nodes.TOPICS if slot_of(topic, 0) in plans)
         (goes,) = {"b", "c"}.difference(plans[slot_of(topic, 0)].replicas)
         (stays,) = {"b", "c"} - {goes}
@@ -406,7 +406,7 @@ def test_what_a_second_lost_node_led_gets_leaders_while_slots_of_the_first_have_
 ) -> None:
     world, home = wide_world, wide_world.nodes["a"].replicator
     for first, name in ((1_000, "b"), (2_000, "c")):
-        home.move(range(first, first + 1_000), name)
+        home.leadership.move(range(first, first + 1_000), name)
         world.pump("abcde", 6)
     for name, other in itertools.product("bc", "abcdef"):
         world.cut(name, other)
@@ -465,7 +465,7 @@ def test_others_lead_what_a_node_led_whose_disk_takes_nothing(world: Changing) -
 def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replicator, "REPLICA_COME_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 10)
     world, old = wide_world, wide_world.nodes["a"]
     topics = list(map(str, range(SLOTS_COUNT)))
     hit = next(topic for topic in topics if world.replicas_of(topic) == set("abc"))
@@ -475,12 +475,12 @@ def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
         world.end(name)
     world.agreed_by = "d"
     # It led, and was away for a moment.
-    old.replicator._begin_failover("a")
+    old.replicator._elections.depose("a")
     world.pump("ade", 30)
     state = world._machine.state
     assert state.slots[slot_of(hit, 0)][0] is None
     (home,) = (name for name in "ade" if world.nodes[name].serves)
-    world.nodes[home].replicator.move([slot_of(other, 0)], "a")
+    world.nodes[home].replicator.leadership.move([slot_of(other, 0)], "a")
     world.pump("ade", 10)
     assert old.leads(other)
     old.publish(other, "Y")
@@ -522,9 +522,9 @@ def test_a_new_home_gets_other_replicas_where_it_cannot_commit_what_it_found(
 def test_a_node_comes_though_some_slots_have_lost_their_majority_for_good(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replicator, "REPLICA_COME_TICKS", 10)
+    monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 10)
     world = wide_world
-    world.nodes["a"].replicator.move(range(1_000, 2_000), "b")
+    world.nodes["a"].replicator.leadership.move(range(1_000, 2_000), "b")
     world.pump("abcde", 6)
     world.end("b")
     world.end("c")
@@ -534,7 +534,7 @@ def test_a_node_comes_though_some_slots_have_lost_their_majority_for_good(
     assert world.remove("b") == "ok"
     assert world.remove("c") == "last_replica"
     (home,) = (name for name in "ade" if world.nodes[name].serves)
-    world.nodes[home].replicator.seat(["f"])
+    world.nodes[home].replicator.add_candidates(["f"])
     world.nodes["f"].replicator.follow(home)
     world.pump("adef", 40)
     assert world.copies()["f"] > 0

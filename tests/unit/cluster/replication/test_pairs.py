@@ -40,7 +40,7 @@ def _withdraw(world: World, *names: str) -> str:
             (left,) = world.holders()
             return left
         for name in names:
-            world.nodes[name].replicator.withdraw()
+            world.nodes[name].replicator.leadership.withdraw()
         world.turn()
     raise AssertionError("nobody gives anything up")
 
@@ -78,14 +78,14 @@ def test_who_lacks_the_object_store_gives_nothing_away_without_slot_0(pair: Worl
     pair.nodes["a"].publish(topic, "X")
     pair.turn()
     pair.nodes["a"].publish(topic, "Y")
-    pair.nodes["a"].replicator.relievers = frozenset("b")
+    pair.nodes["a"].replicator.prefer_leaders(frozenset("b"))
     for _ in range(2 * REPLICA_STEP_TICKS):
         pair.turn(slow={"ab"})
-        assert pair.nodes["a"].replicator.is_together
+        assert pair.nodes["a"].replicator.context.assignments.has_single_leader
     for _ in range(3 * REPLICA_STEP_TICKS):
         pair.turn()
     assert pair.nodes["b"].leads(topic)
-    assert pair.nodes["b"].replicator.is_together
+    assert pair.nodes["b"].replicator.context.assignments.has_single_leader
 
 
 def test_of_two_that_stop_at_once_one_is_left_with_everything(pair: World) -> None:
@@ -107,8 +107,8 @@ def test_who_is_back_counts_again(pair: World) -> None:
     pair.cut("a", "b")
     pair.connect("a", "b")
     pair.learn("a")
-    pair.nodes["a"].replicator.begin()
-    pair.nodes["b"].replicator.seat(["a"])
+    pair.nodes["a"].replicator.metadata_caught_up()
+    pair.nodes["b"].replicator.add_candidates(["a"])
     pair.nodes["a"].replicator.follow("b")
     _until(pair, {"a", "b"})
     pair.check_kept("a")
@@ -118,7 +118,7 @@ def test_who_has_not_got_everything_is_not_left_alone(pair: World) -> None:
     pair.nodes["a"].publish("one", "X")
     pair.draining.add("a")
     for _ in range(20):
-        pair.nodes["a"].replicator.withdraw()
+        pair.nodes["a"].replicator.leadership.withdraw()
         pair.turn(slow={"ab"})
     assert pair.holders() == {"a", "b"}
     assert _withdraw(pair, "a") == "b"
@@ -138,7 +138,7 @@ def test_whatever_happens_meanwhile_who_is_left_has_all_answers(
         if len(world.holders()) == 1:
             break
         if world.rng.random() < 0.05:
-            world.nodes[world.rng.choice(stopping)].replicator.withdraw()
+            world.nodes[world.rng.choice(stopping)].replicator.leadership.withdraw()
         world.step()
     if len(world.holders()) == 2:
         # Their link was down for all of that time.

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from sprawl.cluster.links import Channel
-from sprawl.cluster.replication.replicator import Want
+from sprawl.cluster.replication.effects import ReadRange
 from sprawl.limits import REPLICA_ASK_TICKS, REPLICA_RUNS_BYTES
 from tests.models import envelope
 from tests.unit.cluster.replication.nodes import CREDIT, Node, World
@@ -18,7 +18,7 @@ class Reading(World):
     """Node a has let go of everything; what is read of it takes until ``answer``."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.wants: list[tuple[str, Want]] = []
+        self.wants: list[tuple[str, ReadRange]] = []
         self.said: Counter[int] = Counter()
         monkeypatch.setattr(Node, "read", lambda _, *read: self.wants.append(read))
         super().__init__(1)
@@ -54,8 +54,8 @@ class Reading(World):
     def answer(self) -> None:
         """What is being read is there."""
         wants, self.wants = self.wants, []
-        for node_id, want in wants:
-            slot, first, end = want
+        for node_id, wanted in wants:
+            slot, first, end = wanted
             found, at = b"", 0
             while at < len(self._disk):
                 fields, batch = envelope.check(self._disk[at:])
@@ -63,7 +63,7 @@ class Reading(World):
                 if fields.slot == slot and first <= fields.sequence < end:
                     found += self._disk[at : at + length]
                 at += length
-            self.nodes["a"].replicator.stored(node_id, want, (found, end))
+            self.nodes["a"].replicator.streams.read_completed(node_id, wanted, (found, end))
 
 
 def test_each_slot_is_read_once_and_as_the_follower_takes_it(
@@ -72,12 +72,12 @@ def test_each_slot_is_read_once_and_as_the_follower_takes_it(
     world = Reading(monkeypatch)
     for _ in range(4 * REPLICA_ASK_TICKS):
         world.turn()
-    assert len(world.wants) == len({want[0] for _, want in world.wants}) == SAME_TIME
+    assert len(world.wants) == len({wanted[0] for _, wanted in world.wants}) == SAME_TIME
     haves = 2
     assert world.said[haves] < REPLICA_ASK_TICKS
     read: Counter[int] = Counter()
     while world.wants:
-        read.update(want[0] for _, want in world.wants)
+        read.update(wanted[0] for _, wanted in world.wants)
         assert len(world.wants) <= SAME_TIME
         world.answer()
         world.turn()
@@ -92,8 +92,8 @@ def test_what_cannot_be_read_now_is_read_later(monkeypatch: pytest.MonkeyPatch) 
     while not world.wants:
         world.turn()
     refused, world.wants = world.wants, []
-    for node_id, want in refused:
-        world.nodes["a"].replicator.unread(node_id, want)
+    for node_id, wanted in refused:
+        world.nodes["a"].replicator.streams.read_failed(node_id, wanted)
     world.turn()
     assert world.wants
     while world.wants:

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from sprawl.cluster.replication.reassignment import counted, wanted_seats
+from sprawl.cluster.replication.reassignment import quorum_members, target_replicas
 from sprawl.limits import SLOTS_COUNT
 
 
@@ -13,7 +13,7 @@ def test_one_more_holder_changes_few_of_the_copies(count: int) -> None:
     names = tuple(f"node-{number}" for number in range(count + 1))
     for leader in names[:-1]:
         pairs = list(
-            zip(wanted_seats(names[:-1], leader), wanted_seats(names, leader), strict=True)
+            zip(target_replicas(names[:-1], leader), target_replicas(names, leader), strict=True)
         )
         moved = sum(len(set(after) - set(before)) for before, after in pairs)
         assert 0.12 < moved / (3 * SLOTS_COUNT) < 0.3
@@ -24,4 +24,4 @@ def test_one_more_holder_changes_few_of_the_copies(count: int) -> None:
 def test_a_majority_of_those_that_count_is_one_before_the_change_and_after_it(
     replicas: str, counting: str
 ) -> None:
-    assert counted(tuple(replicas), "d") == set(counting)
+    assert quorum_members(tuple(replicas), "d") == set(counting)

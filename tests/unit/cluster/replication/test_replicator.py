@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.cluster.replication import replicator
+from sprawl import limits
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.replication import nodes
 from tests.unit.cluster.replication.nodes import Node, World
@@ -13,7 +13,7 @@ def test_what_was_answered_outlives_whoever_led(seed: int, monkeypatch: pytest.M
     if seed % 3 == 2:
         monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
         monkeypatch.setattr(nodes, "SEATED_COUNT", 4)
-        monkeypatch.setattr(replicator, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
+        monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
     world = World(seed)
     for _ in range(600):
         world.step()
@@ -64,12 +64,12 @@ def test_a_replica_knows_whether_others_have_what_it_has() -> None:
     world = World(1)
     one = world.nodes["a"].replicator
     # The table names it alone until the first of the others has everything.
-    assert one.is_shared is False
-    assert world.nodes["b"].replicator.is_shared is None
+    assert one.is_redundant is False
+    assert world.nodes["b"].replicator.is_redundant is None
     world.heal()
     for _ in range(40):
         world.turn()
-    assert [node.replicator.is_shared for node in world.nodes.values()] == [True] * 3
+    assert [node.replicator.is_redundant for node in world.nodes.values()] == [True] * 3
 
 
 def test_who_never_stepped_back_goes_on_feeding_its_followers() -> None:
@@ -79,7 +79,7 @@ def test_who_never_stepped_back_goes_on_feeding_its_followers() -> None:
         # They have said where to begin.
         world.turn()
     # A copy failed that it had begun as a follower, and by now it leads.
-    world.nodes[home].replicator.step_forward()
+    world.nodes[home].replicator.resume()
     world.nodes[home].publish("two", "late")
     for _ in range(20):
         world.turn()

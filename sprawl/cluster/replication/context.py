@@ -1,0 +1,56 @@
+"""The inputs that all components of the replication state machine read."""
+
+from collections.abc import Mapping
+
+from sprawl._native import SlotTable
+from sprawl.cluster.replication.local_assignments import Assignments
+
+
+class Context:
+    """This node's view of the cluster and its logical clocks. Only ``Replicator`` updates it."""
+
+    def __init__(self, node_id: str, *, is_rejoining: bool, is_suspended: bool) -> None:
+        self.me = node_id
+        self.is_active = is_rejoining
+        """Whether the local log is replicated at all. False on single nodes and proxy nodes."""
+        self.is_rejoining = is_rejoining
+        """True from a restart until the metadata is current and this node's old epochs ended."""
+        self.is_suspended = is_suspended
+        """Whether the log is lost or being replaced, so entries are neither accepted nor acked."""
+        self.is_metadata_current = False
+        """Whether all Raft commands committed before this process started have been applied."""
+        self.table: SlotTable | None = None
+        self.assignments = Assignments(node_id)
+        self.raft_leader: str | None = None
+        self.voters: frozenset[str] = frozenset()
+        self.dead: frozenset[str] = frozenset()
+        self.draining: frozenset[str] = frozenset()
+        self.stalled: frozenset[str] = frozenset()
+        """Nodes that report a stalled disk or a wrong clock. They lead only as a last resort."""
+        self.link_reports: Mapping[str, frozenset[str] | None] = {}
+        """For each live node, the peers that it cannot reach, or None if it has not reported."""
+        self.preferred_leaders: frozenset[str] = frozenset()
+        """Nodes that should lead instead of this one, because only they can use the bucket."""
+        self.connected: dict[str, int] = {}
+        """The peer number of each connected node."""
+        self.ticks = 0
+        self.quiet_ticks = 0
+        """Ticks since the last new table, new connection, or append rejected by a full log."""
+        self.table_age_ticks = 0
+        """Ticks since the slot table was last applied."""
+        self._peer_numbers: dict[str, int] = {}
+
+    @property
+    def is_participating(self) -> bool:
+        """Whether this node may lead, follow and take part in slot elections."""
+        return not (self.is_rejoining or self.is_suspended)
+
+    @property
+    def remote_coordinator(self) -> str | None:
+        """The leader of slot 0, or None if that is this node, is vacant, or is not known yet."""
+        coordinator = self.assignments.coordinator
+        return None if self.is_rejoining or coordinator == self.me else coordinator
+
+    def peer_number(self, node_id: str) -> int:
+        """Return the number by which the native log knows a node, assigning one on first use."""
+        return self._peer_numbers.setdefault(node_id, len(self._peer_numbers))

@@ -1,0 +1,164 @@
+"""Runs slot failover: deposes failed leaders and elects new ones.
+
+Deposing a leader starts a leaderless epoch, which fences it. The replicas then report their log
+positions to the Raft leader, which picks the winners by the rules in ``failover``.
+"""
+
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from sprawl import limits
+from sprawl._native import Replicas
+from sprawl.cluster.control.commands import SlotPlan, change_slots
+from sprawl.cluster.links import Channel
+from sprawl.cluster.replication.context import Context
+from sprawl.cluster.replication.effects import Effects
+from sprawl.cluster.replication.failover import Failover
+from sprawl.cluster.replication.health import NodeHealth
+from sprawl.cluster.replication.messages import LogPosition, encode_positions
+from sprawl.cluster.replication.proposals import Proposals
+from sprawl.model import short_id
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+
+class Elections:
+    """This node's part in slot elections, both as a replica and as the Raft leader."""
+
+    def __init__(
+        self,
+        context: Context,
+        log: Replicas,
+        effects: Effects,
+        proposals: Proposals,
+        health: NodeHealth,
+    ) -> None:
+        self._context = context
+        self._log = log
+        self._effects = effects
+        self._proposals = proposals
+        self._health = health
+        self._failover = Failover(is_volatile=log.is_volatile)
+
+    def table_changed(self) -> None:
+        """Open an election for each newly leaderless slot, and close the decided ones."""
+        self._failover.set_vacancies(self._context.assignments.vacancies, self._context.ticks)
+
+    def peer_disconnected(self, node_id: str) -> None:
+        """Discard the positions that a peer reported."""
+        self._failover.forget(node_id)
+
+    def receive_positions(self, node_id: str, positions: Iterable[LogPosition]) -> None:
+        """Record a replica's report, and decide the elections that now have enough reports."""
+        self._record(node_id, positions)
+        self._decide()
+
+    def depose(self, node_id: str) -> None:
+        """Propose a leaderless epoch for every slot that a node leads.
+
+        Unlike ``BeginFailover``, this moves the node to the end of each replica list, so that it
+        loses a tied election.
+        """
+        plans = []
+        for group in self._context.assignments.groups:
+            if group.leader == node_id:
+                order = (*(name for name in group.replicas if name != node_id), node_id)
+                in_sync = group.plan(0).in_sync
+                plans += [SlotPlan(slot, group.epoch, None, order, in_sync) for slot in group.slots]
+        self._proposals.submit(change_slots(plans))
+
+    def advance(self) -> None:
+        """Give up stale leadership, or else report local positions and decide open elections."""
+        context = self._context
+        if context.table is None:
+            return
+        # A suspended node may have been elected on positions that it reported earlier.
+        leads_without_log = context.is_suspended and context.assignments.led
+        if (context.is_rejoining and context.is_metadata_current) or leads_without_log:
+            if not self._proposals.is_pending:
+                self.depose(context.me)
+            return
+        if context.assignments.vacancies and context.is_participating:
+            self._report_positions()
+        self._decide()
+
+    def _report_positions(self) -> None:
+        """Send the Raft leader this replica's position in each fully synced leaderless slot."""
+        context = self._context
+        epochs = {
+            slot: vacancy.epoch
+            for slot, vacancy in context.assignments.vacancies.items()
+            if context.me in vacancy.replicas
+        }
+        incomplete = frozenset(self._log.doubtful())
+        positions = [
+            LogPosition(slot, epoch, last_epoch, end, slot in incomplete)
+            for slot, epoch, last_epoch, end, synced, _ in self._log.stands()
+            if synced == end and epoch == epochs.get(slot)
+        ]
+        if context.raft_leader == context.me:
+            self._record(context.me, positions)
+        elif context.raft_leader is not None and positions:
+            self._effects.send(context.raft_leader, Channel.ACKS, encode_positions(positions))
+
+    def _record(self, node_id: str, positions: Iterable[LogPosition]) -> None:
+        """Record a replica's positions, except in slots that it might win but is unfit to lead."""
+        context, health = self._context, self._health
+        vacancies = context.assignments.vacancies
+        # Ignore a stalled node only for a while: it is needed if another replica lost entries.
+        if node_id in context.stalled and context.table_age_ticks < limits.REPLICA_DOUBT_TICKS:
+            positions = [
+                position
+                for position in positions
+                if position.slot in vacancies
+                and not health.has_healthy_majority(vacancies[position.slot].replicas)
+            ]
+        if health.unreachable_from(node_id):
+            positions = [
+                position
+                for position in positions
+                if position.slot in vacancies
+                and health.reaches_majority(node_id, vacancies[position.slot].replicas)
+            ]
+        self._failover.record(node_id, positions)
+
+    def _decide(self) -> None:
+        """On the Raft leader, elect leaders for vacant slots or else depose failed leaders."""
+        context = self._context
+        if context.table is None or context.raft_leader != context.me or self._proposals.is_pending:
+            return
+        if context.assignments.vacancies:
+            self._elect()
+        # A slot without a quorum can stay vacant for long, and must not block other failovers.
+        if not self._proposals.is_pending:
+            self._depose_failed_leaders()
+
+    def _elect(self) -> None:
+        context = self._context
+        connected = {context.me, *context.connected}
+        # Give the preferred replica a moment to report.
+        awaited = connected if context.table_age_ticks < limits.REPLICA_ASK_SOON_TICKS else ()
+        live = connected | (context.assignments.members - context.dead)
+        commands = self._failover.elect(awaited, live, context.ticks, context.draining)
+        if count := len(self._failover.unclean_slots):
+            self._log.count_doubts(count)
+            _log.warning(
+                "Unclean leader election in %d slots: most replicas lost their in-memory log"
+                if self._log.is_volatile
+                else "Unclean leader election in %d slots: most replicas crashed, so the last "
+                "messages acknowledged at durability level quorum may be lost",
+                count,
+            )
+        for command in commands:
+            self._proposals.submit(command)
+
+    def _depose_failed_leaders(self) -> None:
+        dead, stalled = self._context.dead, self._health.stalled_leaders()
+        failed = dead | self._health.isolated_nodes() | stalled
+        for node_id in sorted(failed & self._context.assignments.replaceable_leaders):
+            reason = "is down" if node_id in dead else "cannot reach most of its peers"
+            if node_id in stalled:
+                reason = "reports a stalled disk or a wrong clock"
+            _log.warning("Node %s %s: failing over its slots", short_id(node_id), reason)
+            self.depose(node_id)

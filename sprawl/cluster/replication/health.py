@@ -1,0 +1,92 @@
+"""Decides which nodes are fit to lead slots, from their connectivity and disk health."""
+
+from collections.abc import Collection, Iterator
+
+from sprawl.cluster.replication.connectivity import LinkMonitor
+from sprawl.cluster.replication.context import Context
+
+
+class NodeHealth:
+    """Read-only queries that combine this node's link state with the reports of its peers."""
+
+    def __init__(self, context: Context, links: LinkMonitor) -> None:
+        self._context = context
+        self._links = links
+
+    def unreachable_from(self, node_id: str) -> frozenset[str]:
+        """Return the peers to which a node reports having no connection."""
+        if node_id == self._context.me:
+            return self._links.unreachable
+        return self._context.link_reports.get(node_id) or frozenset()
+
+    def reaches_majority(self, node_id: str, replicas: Collection[str]) -> bool:
+        """Return whether a replica, by its own report, reaches a majority of ``replicas``."""
+        return 2 * len(self.unreachable_from(node_id).intersection(replicas)) < len(replicas)
+
+    def has_healthy_majority(self, replicas: Collection[str]) -> bool:
+        """Return whether most replicas are alive, not stalled, and connected to each other."""
+        healthy = set(replicas) - self._context.stalled - self._context.dead
+        connected_count = sum(not self.unreachable_from(name) & healthy for name in healthy)
+        return 2 * connected_count > len(replicas)
+
+    def is_storage_partitioned(self) -> bool:
+        """Return whether any two live storage nodes have no connection to each other."""
+        live = self._context.assignments.storage_nodes - self._context.dead
+        return any(self.unreachable_from(name) & live for name in live)
+
+    def failed_storage_nodes(self) -> frozenset[str]:
+        """Return the storage nodes that are dead or have long been unreachable from here."""
+        return (self._context.dead | self._links.lost) & self._context.assignments.storage_nodes
+
+    def transfer_candidates(self) -> set[str]:
+        """Return the connected storage nodes that could take over leadership from this node.
+
+        Dead and draining nodes are excluded, as are stalled nodes that would be deposed again.
+        """
+        context = self._context
+        groups = context.assignments.groups if context.stalled else ()
+        healthy = (group.replicas for group in groups if self.has_healthy_majority(group.replicas))
+        deposed = context.stalled & frozenset[str]().union(*healthy)
+        eligible = context.assignments.storage_nodes - context.dead - context.draining - deposed
+        return context.connected.keys() & eligible
+
+    def isolated_nodes(self) -> set[str]:
+        """Return the nodes that should lose leadership because of a network partition.
+
+        Either this node cannot reach them, or they cannot reach most replicas of a slot they lead.
+        """
+        if not self._links.unreachable and not any(self._context.link_reports.values()):
+            return set()
+        return {
+            *self._links.lost,
+            *filter(self._is_unreachable_for_all, self._links.unreachable),
+            *(name for name, replicas in self._leaders() if self._is_in_minority(name, replicas)),
+        }
+
+    def stalled_leaders(self) -> set[str]:
+        """Return the stalled nodes that lead a slot whose other replicas could take over."""
+        return {
+            name
+            for name, replicas in self._leaders()
+            if name in self._context.stalled and self.has_healthy_majority(replicas)
+        }
+
+    def _leaders(self) -> Iterator[tuple[str, tuple[str, ...]]]:
+        groups = self._context.assignments.groups
+        return ((group.leader, group.replicas) for group in groups if group.leader)
+
+    def _is_unreachable_for_all(self, node_id: str) -> bool:
+        """Return whether no other connected storage node reaches a node either.
+
+        Moving Raft leadership cannot help in that case, so failover need not wait for it.
+        """
+        others = self._context.assignments.storage_nodes.intersection(self._context.connected)
+        return bool(others) and all(node_id in self.unreachable_from(other) for other in others)
+
+    def _is_in_minority(self, leader: str, replicas: Collection[str]) -> bool:
+        """Return whether a leader cannot reach a majority that is reachable from this node.
+
+        The second condition rules out that the other replicas are simply down.
+        """
+        others = {self._context.me, *self._context.connected}.intersection(replicas) - {leader}
+        return not self.reaches_majority(leader, replicas) and 2 * len(others) > len(replicas)

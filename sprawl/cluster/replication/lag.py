@@ -1,0 +1,75 @@
+"""Tracks which followers keep up with the slots that this node leads."""
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from sprawl import limits
+from sprawl._native import Replicas
+from sprawl.cluster.replication.context import Context
+from sprawl.limits import REPLICA_BEHIND_MAX
+
+
+class _Backoff(NamedTuple):
+    until_tick: int = 0
+    length_ticks: int = 0
+
+
+class FollowerLag:
+    """Counts the consecutive ticks for which each follower was far behind or made no progress."""
+
+    def __init__(self, context: Context, log: Replicas) -> None:
+        self._context = context
+        self._log = log
+        self._lagging_ticks: dict[str, int] = {}
+        # Followers that have sent an ack since the last tick.
+        self._acked: set[str] = set()
+        self._backoffs: dict[str, _Backoff] = {}
+
+    def record_ack(self, node_id: str) -> None:
+        """Record that a follower made progress during this tick."""
+        self._acked.add(node_id)
+
+    def record_reassignment(self, node_id: str, *, succeeded: bool) -> None:
+        """Back off exponentially from a new replica that failed to catch up, or reset on success.
+
+        Every attempt costs the affected slots an epoch change.
+        """
+        last_ticks = self._backoffs.pop(node_id, _Backoff()).length_ticks
+        if not succeeded:
+            ticks = max(limits.REPLICA_STEP_TICKS, 2 * last_ticks)
+            ticks = min(ticks, limits.REPLICA_REST_TICKS_MAX)
+            self._backoffs[node_id] = _Backoff(self._context.ticks + ticks, ticks)
+
+    def is_caught_up(self, node_id: str) -> bool:
+        """Return whether a node is a follower that kept up during the last tick."""
+        return self._lagging_ticks.get(node_id) == 0
+
+    def is_lagging(self, node_id: str) -> bool:
+        """Return whether a node is a follower that did not keep up during the last tick."""
+        return self._lagging_ticks.get(node_id, 0) > 0
+
+    def eligible_replicas(self) -> set[str]:
+        """Return the followers that have kept up recently enough to be assigned slots."""
+        lagging = self._lagging_ticks.items()
+        return {name for name, ticks in lagging if ticks < limits.REPLICA_GONE_TICKS}
+
+    def closest(self, node_ids: Collection[str]) -> str:
+        """Return the node that is missing the fewest entries. All must be connected."""
+        connected = self._context.connected
+        return min(sorted(node_ids), key=lambda name: self._log.behind(connected[name]))
+
+    def tick(self, fetchers: Collection[str]) -> None:
+        """Update the counters. A new follower is ineligible until it has caught up once."""
+        context, lagging_ticks = self._context, dict[str, int]()
+        storage_nodes, ticks_max = context.assignments.storage_nodes, limits.REPLICA_GONE_TICKS
+        for name in storage_nodes.union(fetchers) & context.assignments.members - {context.me}:
+            peer = context.connected.get(name)
+            behind = REPLICA_BEHIND_MAX + 1 if peer is None else self._log.behind(peer)
+            ticks = self._lagging_ticks.get(name, 0 if name in storage_nodes else ticks_max)
+            # Zero lag is not enough for a new follower, which may be far behind other leaders.
+            # It sends its first ack once it has caught up with all of them.
+            is_idle = not behind and (ticks < ticks_max or name in self._backoffs)
+            keeps_up = behind <= REPLICA_BEHIND_MAX and (is_idle or name in self._acked)
+            is_backing_off = context.ticks < self._backoffs.get(name, _Backoff()).until_tick
+            lagging_ticks[name] = 0 if keeps_up and not is_backing_off else ticks + 1
+        self._lagging_ticks, self._acked = lagging_ticks, set()

@@ -1,0 +1,237 @@
+"""Decides when to move leadership voluntarily: to drain, to balance, or around a partition."""
+
+from collections.abc import Collection
+
+from sprawl import limits
+from sprawl.cluster.control.commands import SlotPlan, change_slots
+from sprawl.cluster.links import Channel
+from sprawl.cluster.replication.connectivity import LinkMonitor
+from sprawl.cluster.replication.context import Context
+from sprawl.cluster.replication.effects import Effects
+from sprawl.cluster.replication.elections import Elections
+from sprawl.cluster.replication.health import NodeHealth
+from sprawl.cluster.replication.lag import FollowerLag
+from sprawl.cluster.replication.messages import encode_transfer
+from sprawl.cluster.replication.proposals import Proposals
+from sprawl.cluster.replication.serving import ServedSlots
+from sprawl.cluster.replication.transfers import Transfers
+from sprawl.limits import SLOTS_COUNT
+
+
+class Leadership:
+    """Chooses leadership transfers. All are best effort, and success shows in the slot table."""
+
+    def __init__(
+        self,
+        context: Context,
+        effects: Effects,
+        *,
+        proposals: Proposals,
+        links: LinkMonitor,
+        health: NodeHealth,
+        lag: FollowerLag,
+        served: ServedSlots,
+        transfers: Transfers,
+        elections: Elections,
+    ) -> None:
+        self._context = context
+        self._effects = effects
+        self._proposals = proposals
+        self._links = links
+        self._health = health
+        self._lag = lag
+        self._served = served
+        self._transfers = transfers
+        self._elections = elections
+        self.is_withdrawing = False
+        """Whether this node is leaving all slots to the other node of a two-node cluster."""
+        # Remaining ticks for which the coordinator must lead all slots.
+        self._consolidation_ticks = 0
+        # Consecutive ticks for which two live storage nodes have been disconnected.
+        self._partitioned_ticks = 0
+        self._reported_unreachable: frozenset[str] | None = None
+
+    @property
+    def may_spread(self) -> bool:
+        """Whether this node is the coordinator and may distribute leadership across nodes."""
+        is_ready = self._served.is_coordinator and self._context.assignments.is_fully_replicated
+        return is_ready and not self._consolidation_ticks
+
+    def move(self, slots: Collection[int], target: str) -> None:
+        """On the coordinator, ask the leaders of ``slots`` to transfer them to a storage node."""
+        context, table = self._context, self._context.table
+        is_storage_node = target in context.assignments.storage_nodes
+        if table is None or not self._served.is_coordinator or not is_storage_node:
+            return
+        target_index = table.member(target)
+        entries = table.entries()
+        by_leader: dict[int, list[tuple[int, int]]] = {}
+        for slot in slots:
+            leader, epoch, _, _ = entries[slot]
+            if leader is not None and leader != target_index:
+                by_leader.setdefault(leader, []).append((slot, epoch))
+        for leader, slot_epochs in by_leader.items():
+            if table.members[leader] == context.me:
+                self._transfers.transfer_leadership(dict(slot_epochs), target)
+            else:
+                request = encode_transfer(target, slot_epochs)
+                self._effects.send(table.members[leader], Channel.ACKS, request)
+
+    def consolidate(self) -> None:
+        """Make the coordinator lead all slots for a while. Call again to extend that time."""
+        self._consolidation_ticks = limits.REPLICA_JOINT_TICKS
+
+    def replace_coordinator(self) -> None:
+        """Depose a remote coordinator that needs a snapshot, unless it is the only replica."""
+        coordinator = self._context.remote_coordinator
+        replaceable = self._context.assignments.replaceable_leaders
+        if (
+            coordinator is not None
+            and coordinator in replaceable
+            and not self._proposals.is_pending
+        ):
+            self._elections.depose(coordinator)
+
+    def step_down(self) -> bool:
+        """Give up all leadership before shutdown. Return False if no led slot has other replicas."""
+        if self._context.me not in self._context.assignments.replaceable_leaders:
+            return False
+        # Prefer a transfer: under steady writes this node has the longest log and would win again.
+        if not self._transfer_all(self._health.transfer_candidates()):
+            self._elections.depose(self._context.me)
+        return True
+
+    def withdraw(self) -> None:
+        """In a two-node cluster, make the other node the only replica so that it can run alone.
+
+        Call repeatedly while ``Replicator.has_partner`` is true. If both nodes withdraw at the
+        same time, one of them ends up with all slots.
+        """
+        context, assignments = self._context, self._context.assignments
+        if not assignments.is_pair:
+            return
+        self.is_withdrawing = True
+        (other,) = assignments.storage_nodes - {context.me}
+        if self._transfers.is_running or self._proposals.is_pending:
+            return
+        only = (other,)
+        if assignments.led:
+            # The other node must first catch up on the slots that this node leads.
+            led = assignments.led.items()
+            self._transfers.start(
+                other, {slot: SlotPlan(slot, epoch, None, only, only) for slot, epoch in led}
+            )
+            return
+        # A leader has all entries, and so do both in-sync replicas of a leaderless slot. The
+        # election for such a slot must not wait for a node that has lost its log.
+        leaders = {other, None} if context.is_suspended else {other}
+        plans = [
+            SlotPlan(slot, group.epoch, group.leader, only, only)
+            for group in assignments.groups
+            if context.me in group.replicas and group.leader in leaders
+            if group.leader is not None or group.is_pair_in_sync
+            for slot in group.slots
+        ]
+        if plans:
+            self._proposals.submit(change_slots(plans))
+
+    def check_connectivity(self) -> None:
+        """Report unreachable peers, and pass cluster-wide roles to a better connected node."""
+        context, links, reports = self._context, self._links, self._context.link_reports
+        # Suspected nodes are not included: they may be down, with peers yet to report it.
+        alive = reports.keys()
+        peers = context.assignments.members - {context.me}
+        links.tick(alive & peers, context.connected, peers - context.dead)
+        unreachable = links.unreachable
+        if unreachable != self._reported_unreachable:
+            self._reported_unreachable = unreachable
+            self._effects.report_unreachable(unreachable)
+        if not unreachable or context.ticks % limits.REPLICA_APART_TICKS:
+            return
+        if context.raft_leader == context.me:
+            # A node that the Raft leader cannot reach gets no metadata updates.
+            candidates = context.voters.intersection(context.connected) - context.draining
+            better = links.better_connected(reports, candidates, alive & context.voters)
+            better = better or links.fully_connected(reports, candidates)
+            if better is not None:
+                self._effects.transfer_raft_leadership(better)
+        leaders = alive & {group.leader for group in context.assignments.groups}
+        if self._served.is_coordinator and unreachable & leaders:
+            # The coordinator must replicate from every slot leader.
+            better = links.better_connected(reports, self._health.transfer_candidates(), leaders)
+            if better is not None:
+                self._transfers.transfer_leadership({0: context.assignments.led[0]}, better)
+
+    def check_partition(self) -> None:
+        """Consolidate leadership on the coordinator while two storage nodes stay disconnected.
+
+        Otherwise neither could serve reads of the slots that the other leads.
+        """
+        health, assignments = self._health, self._context.assignments
+        is_partitioned = health.is_storage_partitioned()
+        self._partitioned_ticks = self._partitioned_ticks + 1 if is_partitioned else 0
+        if self._partitioned_ticks < limits.REPLICA_TORN_TICKS:
+            return
+        coordinator = assignments.coordinator
+        if self._served.is_coordinator:
+            self.consolidate()
+        elif assignments.led and coordinator in self._links.unreachable:
+            # The coordinator cannot request these slots, so pass them to a node that it reaches.
+            candidates = health.transfer_candidates()
+            self._transfer_all(
+                {name for name in candidates if coordinator not in health.unreachable_from(name)}
+            )
+
+    def yield_if_unfit(self) -> None:
+        """Transfer all leadership if this node is draining or cannot use the bucket.
+
+        A draining node still wins an election when it has the longest log.
+        """
+        context = self._context
+        is_quiet = context.quiet_ticks >= limits.REPLICA_STEP_TICKS
+        is_replaceable = context.me in context.assignments.replaceable_leaders
+        if is_quiet and is_replaceable and not self._proposals.is_pending:
+            self._transfer_all(self._successors())
+
+    def tick_consolidation(self, *, retry: bool) -> None:
+        """Move slots to the coordinator, if that was requested or there are under three replicas.
+
+        The coordinator sends transfer requests only on ticks with ``retry``.
+        """
+        context, assignments = self._context, self._context.assignments
+        self._consolidation_ticks = max(0, self._consolidation_ticks - 1)
+        if not (assignments.is_undersized or self._consolidation_ticks):
+            return
+        coordinator = assignments.coordinator
+        if coordinator is None or assignments.vacancies or assignments.has_single_leader:
+            return
+        # A draining coordinator transfers its own slots, and its successor collects the rest.
+        if coordinator != context.me:
+            is_leaving = coordinator in context.draining and context.me not in context.draining
+            if assignments.is_undersized and assignments.led and not is_leaving:
+                self._transfers.transfer_leadership(assignments.led, coordinator)
+        elif retry and not self._successors():
+            self.move(range(SLOTS_COUNT), context.me)
+
+    def _transfer_all(self, candidates: Collection[str]) -> bool:
+        """Transfer all led slots to the candidate with the least lag. Return whether it started."""
+        if not candidates:
+            return False
+        led = self._context.assignments.led
+        return self._transfers.transfer_leadership(led, self._lag.closest(candidates))
+
+    def _successors(self) -> set[str]:
+        """Return the nodes ready to replace this one as leader, or none if it should keep leading."""
+        context = self._context
+        is_draining = context.me in context.draining
+        if not (is_draining or context.preferred_leaders) or self.is_withdrawing:
+            return set()
+        candidates = self._health.transfer_candidates()
+        if not is_draining:
+            candidates &= context.preferred_leaders
+        # A node with missing connections would lose the slots again.
+        return {
+            name
+            for name in candidates
+            if self._lag.is_caught_up(name) and not self._health.unreachable_from(name)
+        }

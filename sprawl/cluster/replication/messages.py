@@ -1,0 +1,99 @@
+"""Encodes and decodes replica position reports and leadership-transfer requests.
+
+The native log handles all other replication messages. docs/design/replication.md has the layouts.
+"""
+
+import struct
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from sprawl.limits import NODE_ID_BYTES_MAX, SLOTS_COUNT
+
+# Every message starts with a version byte, a type byte and two zero bytes.
+FETCH_HEADER: Final = b"\1\2\0\0"
+ACK_HEADER: Final = b"\1\3\0\0"
+_POSITIONS_HEADER: Final = b"\1\4\0\0"
+_TRANSFER_HEADER: Final = b"\1\x0a\0\0"
+
+_POSITION: Final = struct.Struct("<HHIIIQ")
+_TARGET_LENGTH: Final = struct.Struct("<HH")
+_SLOT_EPOCH: Final = struct.Struct("<HHI")
+
+
+class LogPosition(NamedTuple):
+    """The fsynced end of a replica's log in a leaderless slot.
+
+    By reporting it, the replica promises to reject entries from leaders older than ``epoch``.
+    """
+
+    slot: int
+    epoch: int
+    last_epoch: int
+    """The epoch of the last entry, or 0 if there is none."""
+    end: int
+    """The slot sequence that follows the last entry."""
+    may_have_lost: bool = False
+    """Whether a crash may have lost entries that the replica acknowledged from memory."""
+
+
+def encode_positions(positions: Iterable[LogPosition]) -> bytes:
+    """Encode the report that a replica sends to the Raft leader during failover."""
+    return _POSITIONS_HEADER + b"".join(
+        _POSITION.pack(p.slot, p.may_have_lost, p.epoch, p.last_epoch, 0, p.end) for p in positions
+    )
+
+
+def is_position_report(message: bytes) -> bool:
+    """Return whether a message has the header of a position report."""
+    return message.startswith(_POSITIONS_HEADER)
+
+
+def decode_positions(message: bytes) -> list[LogPosition]:
+    """Decode a position report. Raise ValueError if any part of it is malformed."""
+    invalid = "invalid replica position report"
+    header, body = message[: len(_POSITIONS_HEADER)], message[len(_POSITIONS_HEADER) :]
+    if header != _POSITIONS_HEADER:
+        raise ValueError(f"{invalid}: header is {header.hex()}, expected {_POSITIONS_HEADER.hex()}")
+    count, rest = divmod(len(body), _POSITION.size)
+    if rest or count > SLOTS_COUNT:
+        raise ValueError(
+            f"{invalid}: body is {len(body)} bytes, "
+            f"expected at most {SLOTS_COUNT} entries of {_POSITION.size} bytes each"
+        )
+    positions = []
+    for slot, flags, epoch, last_epoch, reserved, end in _POSITION.iter_unpack(body):
+        if slot >= SLOTS_COUNT or flags > 1 or reserved:
+            raise ValueError(f"{invalid}: slot {slot}, flags {flags}, reserved field {reserved}")
+        positions.append(LogPosition(slot, epoch, last_epoch, end, bool(flags)))
+    return positions
+
+
+def encode_transfer(target: str, slots: Iterable[tuple[int, int]]) -> bytes:
+    """Encode the coordinator's request that a leader transfer (slot, epoch) pairs to ``target``."""
+    name = target.encode()
+    entries = (_SLOT_EPOCH.pack(slot, 0, epoch) for slot, epoch in slots)
+    return _TRANSFER_HEADER + _TARGET_LENGTH.pack(len(name), 0) + name + b"".join(entries)
+
+
+def is_transfer_request(message: bytes) -> bool:
+    """Return whether a message has the header of a leadership-transfer request."""
+    return message.startswith(_TRANSFER_HEADER)
+
+
+def decode_transfer(message: bytes) -> tuple[str, list[tuple[int, int]]]:
+    """Return a request's target node and (slot, epoch) pairs. Raise ValueError if malformed."""
+    invalid = "invalid leadership-transfer request"
+    start = len(_TRANSFER_HEADER) + _TARGET_LENGTH.size
+    if len(message) < start:
+        raise ValueError(f"{invalid}: {len(message)} bytes, expected at least {start}")
+    length, reserved = _TARGET_LENGTH.unpack_from(message, len(_TRANSFER_HEADER))
+    name, entries = message[start : start + length], message[start + length :]
+    count, rest = divmod(len(entries), _SLOT_EPOCH.size)
+    if reserved or len(name) < length or length > NODE_ID_BYTES_MAX or rest or count > SLOTS_COUNT:
+        raise ValueError(f"{invalid}: cannot parse {len(message)} bytes as a node id and slot list")
+    slots = []
+    for slot, flags, epoch in _SLOT_EPOCH.iter_unpack(entries):
+        if slot >= SLOTS_COUNT or flags:
+            raise ValueError(f"{invalid}: slot {slot}, flags {flags}")
+        slots.append((slot, epoch))
+    return name.decode(), slots
