@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from tests.cluster.conftest import DOOR, ask, payloads, publish, store, unrefused, until
+from tests.ports import free_ports
 
 MANIFEST = Path(__file__).parents[2] / "deploy/kubernetes/sprawl.yaml"
 
@@ -56,9 +57,16 @@ def test_a_proxy_node_does_not_wait_for_replication(nodes):
 
 @pytest.mark.long
 def test_a_node_that_is_never_replicated_to_becomes_ready_with_a_warning(nodes):
-    first = nodes.start("one", **DOOR)
-    store(first, "t", "only in memory")
-    second = nodes.start("two", first, **DOOR)
+    # The coordinator adds no replicas while its bucket is unreachable.
+    (port,) = free_ports(1)
+    settings = {
+        "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
+        "MINIO_ENDPOINT": f"http://127.0.0.1:{port}",
+        "MINIO_ACCESS_KEY": "unused",
+        "MINIO_SECRET_KEY": "unused",
+    }
+    first = nodes.start("one", **settings)
+    second = nodes.start("two", first, **settings)
     assert "reporting ready with fewer replicas" in second.log.read_text()
 
 
