@@ -12,7 +12,6 @@ from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
 from sprawl.log.backup_source import BackupSource
 from sprawl.log.stats import CloudFigures, DiskFigures
-from sprawl.log.windows import Found
 
 TIERS: Final = ("memory", "disk", "cloud")
 
@@ -32,9 +31,6 @@ class Disk(Protocol):
 
     async def compact(self, timeout_s: float) -> bool:
         """Retention and cleaning now; False when they still go on after ``timeout_s``."""
-
-    async def find_key(self, key: str, below_lsn: int) -> Found | None:
-        """Records with an idempotency key in the next windows below a log position."""
 
 
 class Cloud(Protocol):

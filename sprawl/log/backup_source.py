@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING, Final
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import COPY_HOLD_S, COPY_PAGE_BYTES
 from sprawl.log.backup_protocol import BackupRequest, Origin, PrunedRange, Started
+from sprawl.log.pool import Run
 from sprawl.log.pruning.remote_fetch import Borrowing, Engine
 from sprawl.log.pruning.state import Batch, Lacks, batches_of, shed_among, steps_of
-from sprawl.log.snapshot.send import Lending, Run
+from sprawl.log.snapshot.send import Lending
 from sprawl.log.store import REPLICA_STATE, LogStore
 from sprawl.log.windows import Window
 

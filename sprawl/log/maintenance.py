@@ -42,6 +42,7 @@ from sprawl.log.checkpoint import (
 from sprawl.log.cleaning import Engine as Cleaning_
 from sprawl.log.cleaning import Sparse, SparseWindows, plan_cleaning
 from sprawl.log.committer import Committer
+from sprawl.log.pool import Run
 from sprawl.log.publisher_ids import excess_sent, sent_states
 from sprawl.log.recovery import FLAWED_STATE, log_end
 from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, look
@@ -120,13 +121,6 @@ class Engine(Knowing, Cleaning_, Protocol):
 
     def age_out(self, before_ns: int, end_lsn: int) -> bool:
         """Lets go of chunks in which everything was appended before a time; True: not all yet."""
-
-
-class Run(Protocol):
-    """Runs a function on a pool thread."""
-
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
-        """Its result."""
 
 
 class Refilled(Protocol):

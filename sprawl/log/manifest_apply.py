@@ -5,10 +5,12 @@ leader has put since it recorded them, with the positions of this log. Invariant
 already is not learned again. Runs on pool threads. Source: docs/design/cloud.md, Several nodes.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import asyncio
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.catalogue import (
     Catalogue,
     Learned,
@@ -19,8 +21,12 @@ from sprawl.log.catalogue import (
     window_ends,
 )
 from sprawl.log.checkpoint import cut_sequence
+from sprawl.log.maintenance import Keeping
+from sprawl.log.pool import Run
+from sprawl.log.replica_status import ReplicaStatus
+from sprawl.log.retention import ColdSpan
 from sprawl.log.store import Item, LogStore
-from sprawl.log.windows import Window, newest_in, newest_sequences
+from sprawl.log.windows import Window, Windows, newest_in, newest_sequences
 
 _SLOTS: Final = 2
 _SNAPSHOT: Final = 4
@@ -54,3 +60,48 @@ def learn(
 
     states = lost_states(records, catalogue, ends)
     return Learned(states, removed) if states or removed else None
+
+
+class ManifestApplier:
+    """Keeps a replica's cloud catalogue up to date as windows are sealed."""
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        catalogue: Catalogue,
+        maintenance: Keeping,
+        replica: ReplicaStatus,
+        *,
+        run: Run,
+        skip_spans: Callable[[Sequence[ColdSpan]], None],
+    ) -> None:
+        self._store = store
+        self._windows = windows
+        self._catalogue = catalogue
+        self._maintenance = maintenance
+        self._replica = replica
+        self._run = run
+        self._skip_spans = skip_spans
+
+    def plan(self, window: Window, items: Sequence[Item]) -> Learned | None:
+        """Return the catalogue changes in a new window's index, if any. Runs on a pool thread."""
+        if not self._replica.is_replica:
+            return None
+        return learn(self._store, self._catalogue, self._windows.all, window, items)
+
+    async def apply(self, update: Learned) -> None:
+        """Persist the catalogue changes, then apply them to the in-memory catalogue."""
+        for manifest in update.removed.values():
+            for topic_id, partition, *_ in manifest.partitions:
+                # The leader removes only unreadable data, so advance the log start offset past it.
+                self._skip_spans(manifest.spans(topic_id, partition))
+            await asyncio.sleep(0)
+        await self._maintenance.write_lows()
+        # Manifest keys sort before coverage keys, so a stored coverage implies its manifests.
+        names = sorted(update.states)
+        for at in range(0, len(names), STATES_PUT_MAX):
+            batch = names[at : at + STATES_PUT_MAX]
+            await self._maintenance.put_states({name: update.states[name] for name in batch})
+        await self._maintenance.put_states({}, list(update.removed))
+        await self._run(partial(self._catalogue.learn, update))

@@ -8,7 +8,7 @@ found first; a store that cannot be read is left alone for a while. Source: docs
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import islice, takewhile
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from sprawl._native import Lifespans, Page
 from sprawl.clock import SECOND_NS, Clock
@@ -18,11 +18,10 @@ from sprawl.limits import (
     OLDEST_ON_DISK_MAX,
     OLDEST_PAUSE_S,
 )
+from sprawl.log.pool import Run
 from sprawl.log.reads import Want
 from sprawl.log.retention import Stored
 from sprawl.log.windows import IndexDamaged, Window, Windows
-
-T = TypeVar("T")
 
 InDoubt = tuple[int, int, int, int]
 """Topic id, partition, and offsets ``[from, end)`` among which its oldest message is."""
@@ -44,13 +43,6 @@ class Engine(Protocol):
 
     def find_in_cloud(self, page: Page) -> bool:
         """Whether it was found in a page from the cloud."""
-
-
-class Run(Protocol):
-    """Runs a function on a pool thread."""
-
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
-        """Its result."""
 
 
 class OldestTimes:

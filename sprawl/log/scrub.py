@@ -9,10 +9,10 @@ docs/design/disk.md.
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import takewhile
-from typing import Final, Protocol, TypeVar
+from typing import Final
 
 from sprawl._native import LogScan
 from sprawl.errors import LogDamaged
@@ -20,6 +20,7 @@ from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
 from sprawl.log.block import build_block
 from sprawl.log.committer import Committer
 from sprawl.log.corruption import Claim, Damages
+from sprawl.log.pool import Run
 from sprawl.log.recovery import damaged_state, known_damage
 from sprawl.log.stats import DamagedRange
 from sprawl.log.store import Item, LogStore
@@ -27,20 +28,12 @@ from sprawl.log.windows import IndexDamaged, Window, Windows, window_of
 
 _log: Final = logging.getLogger("sprawl.log")
 _PART_PIECES: Final = 64
-T = TypeVar("T")
 
 Event = tuple[str, int, int, str, Claim | None]
 """What, first position, end, reason, and what a damaged envelope claims to be."""
 
 Bad = tuple[int, int, str, Claim | None]
 """Positions that hold no whole batch, why, and what the first envelope there claims to be."""
-
-
-class Run(Protocol):
-    """Runs a function on a pool thread."""
-
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
-        """Its result."""
 
 
 class Scrubber:

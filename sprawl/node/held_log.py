@@ -13,13 +13,8 @@ from sprawl._native import Engine, Replicas
 from sprawl.edge.interfaces import Listener
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.backup_source import BackupSource
-from sprawl.log.corruption import Damages
-from sprawl.log.pruning.pruner import Shedding
-from sprawl.log.pruning.remote_fetch import Borrowing, Envelopes
-from sprawl.log.pruning.state import Lacks
-from sprawl.log.snapshot.receive import LogCopy
-from sprawl.log.snapshot.send import Lending
+from sprawl.log.pruning.remote_fetch import Envelopes
+from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
 from sprawl.node.succession import Succession
 
@@ -31,81 +26,6 @@ if TYPE_CHECKING:
 _CLAIM: Final = re.compile(rb"[0-9a-f]{64}")
 # The same of a log that is volatile; older versions take it for a bucket, and stay away.
 _VOLATILE: Final = b"volatile"
-
-
-class Disk(Protocol):
-    """The disk tier, as far as copies need it; ``sprawl.log.tier.DiskTier``."""
-
-    is_replica: bool
-    is_lost: bool
-    is_shared: bool
-    has_forgotten: bool
-    is_doubted: bool
-
-    def tell(self, changed: Callable[[], None]) -> None:
-        """Calls ``changed`` at all progress."""
-
-    async def become_replica(self) -> None:
-        """Notes that other nodes hold it, too."""
-
-    async def note_shared(self, *, is_shared: bool) -> None:
-        """Notes whether these have all that was answered."""
-
-    @property
-    def is_stuck(self) -> bool:
-        """Whether it takes nothing."""
-
-    async def let_go(self) -> None:
-        """Lets memory go of everything that it has now."""
-
-    def seal_committed(self) -> None:
-        """Seals a window once other nodes have committed enough for one."""
-
-    @property
-    def lending(self) -> Lending:
-        """What nodes ask that copy it."""
-
-    @property
-    def backups(self) -> BackupSource:
-        """Return the service that backs up this log."""
-
-    async def note_recalled(self) -> None:
-        """Notes that it has again what others counted on."""
-
-    async def forget_history(self) -> None:
-        """Of a log without a cloud tier: leaves the bucket that it had to others."""
-
-    async def is_whole(self) -> bool:
-        """Whether its envelopes alone tell all of it."""
-
-    @property
-    def damages(self) -> Damages:
-        """What of it cannot be read."""
-
-    def new_copy(self, *, is_strict: bool) -> LogCopy:
-        """Begins a log that takes the place of this one at the next start."""
-
-    async def read_stream(
-        self, slot: int, first: int, end: int, bytes_max: int
-    ) -> tuple[bytes, int] | None:
-        """Envelopes of a slot."""
-
-    async def lend_stream(
-        self, slot: int, first: int, end: int, *, is_behind: bool
-    ) -> Envelopes | Absence:
-        """The same for a leader that has shed them."""
-
-    @property
-    def lacks(self) -> Lacks:
-        """What it has shed."""
-
-    @property
-    def borrowing(self) -> Borrowing:
-        """What gets that from others."""
-
-    @property
-    def shedding(self) -> Shedding:
-        """What sheds and refills."""
 
 
 class Cloud(Protocol):
@@ -159,7 +79,7 @@ class HeldLog:
     def __init__(
         self,
         engine: Engine,
-        disk: Disk,
+        disk: DiskTier,
         succession: Succession,
         *,
         cloud: Cloud | None,
@@ -172,17 +92,17 @@ class HeldLog:
         self.succession: Final = succession
         self._cloud = cloud
         self.is_volatile: Final = is_volatile
-        if disk.is_replica:
+        if disk.replica.is_replica:
             succession.doubt()
         # What was found to be in the bucket of this node.
         self._seen = ""
         self.start_again: Final = start_again
-        self.lent: Final = disk.lending
+        self.lent: Final = disk.snapshots
         self.new_copy: Final = disk.new_copy
-        self.read_stream: Final = disk.read_stream
-        self.lend: Final = disk.borrowing.lend
-        self.note_shared: Final = disk.note_shared
-        self.note_recalled: Final = disk.note_recalled
+        self.read_stream: Final = disk.lookups.read_stream
+        self.lend: Final = disk.remote_fetcher.lend
+        self.note_shared: Final = disk.replica.set_shared
+        self.note_recalled: Final = disk.replica.mark_recovered
         self._listener: Listener | None = None
 
     def use(self, listener: Listener) -> None:
@@ -193,37 +113,37 @@ class HeldLog:
     @property
     def is_replica(self) -> bool:
         """Whether other nodes hold slots of it."""
-        return self._disk.is_replica
+        return self._disk.replica.is_replica
 
     @property
     def is_lost(self) -> bool:
         """Whether it was damaged, and is empty until it is a copy of another one."""
-        return self._disk.is_lost
+        return self._disk.replica.is_lost
 
     @property
     def has_forgotten(self) -> bool:
         """Whether it lacks what others counted on, since it was volatile."""
-        return self._disk.has_forgotten
+        return self._disk.replica.has_forgotten
 
     @property
     def is_doubted(self) -> bool:
         """Whether it may lack what others counted on."""
-        return self._disk.is_doubted
+        return self._disk.replica.is_doubted
 
     @property
     def is_shared(self) -> bool:
         """Whether it is noted that others have all that was answered."""
-        return self._disk.is_shared
+        return self._disk.replica.is_shared
 
     @property
     def is_damaged(self) -> bool:
         """Whether a part of it cannot be read any more, as far as anybody has found out."""
-        return self._disk.damages.own_count > 0
+        return self._disk.corruption.own_count > 0
 
     @property
     def shed_slots(self) -> Slots:
         """Those of which it may lack something."""
-        return self._disk.lacks.slots
+        return self._disk.pruned.slots
 
     def kept_ends(self) -> dict[int, int]:
         """By slot the sequence below which all is committed and synced here."""
@@ -233,13 +153,13 @@ class HeldLog:
     async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         """What it has of a slot from a sequence on; the follower that they are for is asked, too."""
         is_behind = any(synced <= first for *_, synced, _ in self.replicas.stands([slot]))
-        return await self._disk.lend_stream(slot, first, end, is_behind=is_behind)
+        return await self._disk.lookups.serve_stream(slot, first, end, is_behind=is_behind)
 
     async def shed(self, shares: "HistoryPlacement") -> None:
         """Has it keep its share, and read the rest of others, until it is cancelled."""
-        self._disk.borrowing.lenders = self._disk.shedding.holders = shares
+        self._disk.remote_fetcher.lenders = self._disk.pruner.holders = shares
         self._disk.backups.catch_up = shares.catch_up
-        await self._disk.shedding.run()
+        await self._disk.pruner.run()
 
     @property
     def head_lsn(self) -> int:
@@ -267,7 +187,7 @@ class HeldLog:
 
     async def is_whole(self) -> bool:
         """Whether its envelopes alone tell all of it; what lies in the cloud they do not."""
-        return (self._cloud is None or not self._cloud.claim) and await self._disk.is_whole()
+        return (self._cloud is None or not self._cloud.claim) and await self._disk.is_replayable()
 
     @property
     def claim(self) -> bytes:
@@ -306,17 +226,17 @@ class HeldLog:
         if self._cloud is not None:
             await self._cloud.inherit()
         else:
-            await self._disk.forget_history()
+            await self._disk.replica.forget_history()
 
     async def become_replica(self, changed: Callable[[], None]) -> None:
         """Notes for good that other nodes hold it, and tells of all progress from now on."""
-        if self._cloud is None or self._disk.is_replica:
-            await self._disk.become_replica()
+        if self._cloud is None or self._disk.replica.is_replica:
+            await self._disk.replica.become_replica()
         else:
             # A move of a node alone has no name by which another leader, or the next start, could end it.
             async with self._cloud.recording:
-                await self._disk.become_replica()
-        self._disk.tell(changed)
+                await self._disk.replica.become_replica()
+        self._disk.watch_progress(changed)
 
     def heard(self, woken: list[int]) -> None:
         """There may be more to read, to commit and to answer."""
@@ -324,7 +244,7 @@ class HeldLog:
         self.succession.learn()
         self._listener.heard(woken)
         # Memory may have no room for what comes next until then.
-        self._disk.seal_committed()
+        self._disk.sealer.seal_if_full()
 
     def turn_away(self) -> None:
         """Whoever waits for an answer is told that its outcome is unknown."""

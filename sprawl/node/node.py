@@ -123,8 +123,8 @@ class Node:
             self.tasks.start("node.clock", self._every_second(rooms.clock.look))
         if rooms.disk is not None:
             self.tasks.start("log.tick", self._every_second(rooms.disk.tick))
-            self.tasks.start("log.keep", self._every_second(rooms.disk.keep))
-            self.tasks.start("log.scrub", rooms.disk.scrub())
+            self.tasks.start("log.keep", self._every_second(rooms.disk.maintain))
+            self.tasks.start("log.scrub", rooms.disk.scrubber.run())
         if rooms.cloud is not None:
             contact = await _ended_before(self._stop_asked, rooms.cloud.open())
             if contact is None:
@@ -133,7 +133,7 @@ class Node:
             self.tasks.start("log.move", rooms.cloud.run())
         if rooms.disk is not None:
             # It reads from the cloud, too.
-            self.tasks.start("log.oldest", self._every_second(rooms.disk.find_oldest))
+            self.tasks.start("log.oldest", self._every_second(rooms.disk.oldest_times.look))
         new_cluster = rooms.new_cluster
         if new_cluster is not None and not rooms.is_alone:
             joined = await _ended_before(self._stop_asked, self._join(new_cluster))
@@ -343,8 +343,8 @@ def _is_loopback(address: str) -> bool:
 
 async def _seal_for_snapshot(rooms: Rooms, timeout_s: float = 2.0) -> None:
     """Seal a standalone log, so that the last metadata snapshot has current subscriptions."""
-    if rooms.disk is not None and not rooms.disk.is_replica:
+    if rooms.disk is not None and not rooms.disk.replica.is_replica:
         # If the disk is full or slow, the snapshot keeps the previously sealed state.
         with contextlib.suppress(SprawlError, TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await rooms.disk.seal_until_now()
+                await rooms.disk.sealer.seal_until_now()

@@ -75,30 +75,6 @@ class Serving(Protocol):
         """Takes nothing new, waits for what is open at most ``timeout_s``, closes the rest."""
 
 
-class Durable(Protocol):
-    """The disk tier, as far as the root needs it."""
-
-    is_replica: bool
-
-    async def seal_until_now(self) -> int:
-        """Seal everything appended so far, and return the end of the sealed log."""
-
-    async def tick(self) -> None:
-        """What is due once a second."""
-
-    async def keep(self) -> None:
-        """Retention and cleaning, once a second."""
-
-    async def find_oldest(self) -> None:
-        """Looks up since when the oldest messages are there, once a second."""
-
-    async def scrub(self) -> None:
-        """Verifies what lies on disk until it is cancelled."""
-
-    async def stop(self) -> bool:
-        """Commits what is there and gives the files back; False when something was left."""
-
-
 class Clustering(Protocol):
     """This node's part in its cluster, as far as the root and its answers need it."""
 
@@ -161,7 +137,7 @@ class Rooms(Struct, frozen=True):
 
     engine: Counting
     edge: Serving
-    disk: Durable | None = None
+    disk: "DiskTier | None" = None
     cloud: Moving | None = None
     predictor: Learning | None = None
     clock: NodeClock | None = None
@@ -174,7 +150,7 @@ Build = Callable[[Settings, LiveView, Tasks, Directory], Rooms]
 
 _LOADED: Final = (
     "sprawl.edge.server",
-    "sprawl.log.tier",
+    "sprawl.log.startup",
     "sprawl.log.cloud.host",
     "sprawl.delivery.push.pushing",
 )
@@ -288,7 +264,7 @@ def build_rooms(
 
     from sprawl.delivery.earlier import take_up_all
     from sprawl.log.starts import Starts
-    from sprawl.log.tier import open_tier
+    from sprawl.log.startup import open_tier
     from sprawl.node.held_log import HeldLog, replay
     from sprawl.node.succession import Succession
 
@@ -339,8 +315,8 @@ def build_rooms(
         )
     records = Records(engine, has_disk=True, now_ns=view.now_ns)
     # Those of a replica are loaded by who leads their slot.
-    found = {} if disk.is_replica else take_up_all(disk.subscriptions, records)
-    served = range(0 if disk.is_replica else limits.SLOTS_COUNT)
+    found = {} if disk.replica.is_replica else take_up_all(disk.subscriptions, records)
+    served = range(0 if disk.replica.is_replica else limits.SLOTS_COUNT)
     delivery = Subscriptions(engine, found, records, now_ns=view.now_ns, slots=served)
     groups = Groups(found, records, engine, now_ns=view.now_ns)
     records_held = partial(user_records, engine, delivery, groups)
@@ -350,7 +326,7 @@ def build_rooms(
         records,
         delivery,
         groups,
-        sealed=disk.subscriptions_sealed,
+        sealed=disk.lookups.subscriptions_sealed,
         note_slots=disk.note_slots,
         changed=pushing.follow,
     )
@@ -392,7 +368,7 @@ def build_rooms(
         groups=groups,
         connected=connected,
         tier=None if is_volatile else disk,
-        find_key=disk.find_key,
+        find_key=disk.lookups.find_key,
         cloud=cloud,
         peers=joining,
         upgrade=succession,
@@ -710,6 +686,7 @@ def _cloud_tier(
     from sprawl._native import Replicas
     from sprawl.log.cloud.host import CloudTier
     from sprawl.log.cloud.remote import RemoteStore
+    from sprawl.log.tiering_source import TieringSource
 
     assert disk.catalogue is not None, "the disk tier knows of the cloud"
     remote = disk.backups.bucket = RemoteStore(
@@ -723,15 +700,15 @@ def _cloud_tier(
         remote=remote,
         cluster_id=disk.catalogue.cluster_id() or cluster_id,
         engine=engine,
-        disk=disk,
+        disk=TieringSource(disk, engine.last_expiry),
         store=disk.store,
         windows=disk.windows,
         catalogue=disk.catalogue,
         age_s=settings.disk_to_cloud_age,
         local_bytes_max=settings.disk_max_size,
         now_ns=view.now_ns,
-        run=disk.run_in_pool,
-        look=disk.look,
+        run=disk.pool.run,
+        look=disk.reader.read_unverified,
         stands=Replicas(engine).stands,
         others=others,
         # One that may join a cluster gives up the bucket of its own for that of the cluster.

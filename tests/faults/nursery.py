@@ -36,7 +36,7 @@ _IMPORTED: Final = (
     "sprawl.node.node",
     "sprawl.cluster.membership",
     "sprawl.edge.server",
-    "sprawl.log.tier",
+    "sprawl.log.startup",
     "sprawl.delivery.push.pushing",
 )
 

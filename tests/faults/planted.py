@@ -240,9 +240,9 @@ def _start_empty() -> None:
     """A log that is refused is thrown away and begun anew."""
     import shutil
 
-    from sprawl.log import starts, store, tier
+    from sprawl.log import starts, startup, store
 
-    open_as_ever = tier.open_tier
+    open_as_ever = startup.open_tier
 
     def emptied(
         directory: Path, new_engine: Callable[[int], Any], start: starts.Starts, **named: Any
@@ -254,7 +254,7 @@ def _start_empty() -> None:
             anew = starts.Starts(start.number, 0, was_clean=True)
             return open_as_ever(directory, new_engine, anew, **named)
 
-    tier.open_tier = emptied
+    startup.open_tier = emptied
 
 
 def _move_unchecked() -> None:

@@ -75,8 +75,9 @@ class Engine(Expiring, Protocol):
 class Disk(Protocol):
     """What moving needs of the disk tier."""
 
-    is_replica: bool
-    """Whether other nodes hold the log, too."""
+    @property
+    def is_replica(self) -> bool:
+        """Whether other nodes hold the log, too."""
 
     async def has_whole_index(self, window: Window) -> bool:
         """Whether the index of a window is whole; one that is not is built again."""

@@ -12,27 +12,18 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol, TypeVar
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import COPY_HOLD_S, COPY_PAGE_BYTES, COPY_REST_S
 from sprawl.log.catalogue import COVER_STATE
 from sprawl.log.checkpoint import TOPIC_STATE, is_of_subscriptions, subscriptions_end
+from sprawl.log.pool import Run
 from sprawl.log.store import CUT_STATE, Database, LogStore, cut_piece
 from sprawl.log.windows import Window, Windows
 
-T = TypeVar("T")
-
 Entry = tuple[bytes, bytes]
 """Key and value of a database."""
-
-
-class Run(Protocol):
-    """Runs a function on a pool thread."""
-
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
-        """Its result."""
 
 
 @dataclass(slots=True)

@@ -97,7 +97,7 @@ class Holder(House):
 
     @property
     def shed_slots(self) -> Slots:
-        return self.tier.lacks.slots
+        return self.tier.pruned.slots
 
     @property
     def replicas(self) -> Replicas:
@@ -111,7 +111,7 @@ class Holder(House):
         return HeldLog.kept_ends(cast(HeldLog, self))
 
     async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
-        return await self.tier.borrowing.lend(asked)
+        return await self.tier.remote_fetcher.lend(asked)
 
     async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
         return await HeldLog.lend_stream(cast(HeldLog, self), slot, first, end)
@@ -119,7 +119,7 @@ class Holder(House):
     async def round(self) -> None:
         """Sheds and refills once, and no window rests."""
         self.now_ns += 10 * SECOND
-        await self.tier.shedding.round()
+        await self.tier.pruner.round()
 
     def batches(self, slots: Slots = ALL_SLOTS) -> list[Batch]:
         """What its index names."""
@@ -141,7 +141,9 @@ class Holder(House):
     async def give_up(self, topic: str, end: int) -> None:
         """Its low offset rises to there, and what lies below is not there any more, as after windows were dropped."""
         slots, store = 1 << slot_of(topic, 0), self.tier.store
-        await self.tier.borrowing._discard([one for one in self.batches(slots) if one.base < end])
+        await self.tier.remote_fetcher._discard(
+            [one for one in self.batches(slots) if one.base < end]
+        )
         for window in self.tier.windows.all:
             kept = [one for one in batches_of(store, window, slots) if one.base >= end]
             fills = [(one.lsn, store.read_log(one.lsn, one.length)) for one in kept]
@@ -155,7 +157,7 @@ class Holder(House):
         while True:
             out += reader.pull(1 << 20, 1_000, self.now_ns) or b""
             if (want := reader.want) is not None:
-                if (page := await self.tier._page(want)) is None:
+                if (page := await self.tier.reader.page(want)) is None:
                     raise Unavailable("the disk tier cannot be read now")
                 reader.feed(page)
             elif not reader.more:
@@ -199,7 +201,7 @@ class Holders:
         # Each is the only one that counts for what it appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
-        holder.shares = holder.tier.borrowing.lenders = holder.tier.shedding.holders = (
+        holder.shares = holder.tier.remote_fetcher.lenders = holder.tier.pruner.holders = (
             HistoryPlacement(
                 name,
                 cast(Links, _Links(self, name)),

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.log import tier
+from sprawl.log import index_repair
 from sprawl.log.store import counter
 from tests.unit.log.test_cleaning import SECOND, House
 
@@ -36,7 +36,7 @@ def directory(tmp_path: Path) -> Path:
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine that has much else to do mends late, and is not given up."""
-    monkeypatch.setattr(tier, "MEND_TIMEOUT_S", 3_600)
+    monkeypatch.setattr(index_repair, "MEND_TIMEOUT_S", 3_600)
 
 
 def first_value(house: House, section: int) -> tuple[bytes, bytes]:
@@ -71,9 +71,9 @@ async def test_a_window_that_nobody_needs_goes_once_its_index_was_mended(
     await harm_running(house, section, harm)
     house.now_ns += HOUR
     house.engine.sweep(house.now_ns)
-    await house.tier.keep()
+    await house.tier.maintain()
     assert house.tier.scrubber.rebuilt_count == 1
-    await house.tier.keep()
+    await house.tier.maintain()
     assert oldest.first_lsn not in {window.first_lsn for window in house.tier.windows.all}
     assert house.tier.scrubber.rebuilt_count == 1
     assert await house.tier.stop()
@@ -95,8 +95,8 @@ async def test_what_a_damaged_index_hides_is_neither_dropped_nor_cleaned(
     house.now_ns += HOUR
     house.engine.sweep(house.now_ns)
     for _ in range(3):
-        await house.tier.keep()
-    assert house.tier.keeping.cleaned_windows == 1
+        await house.tier.maintain()
+    assert house.tier.maintenance.cleaned_windows == 1
     assert await house.messages("kept") == before
     assert await house.tier.stop()
 
@@ -111,10 +111,10 @@ async def test_another_node_gets_a_slot_once_its_index_was_mended(
     await house.tier.let_go()
     # The topic's own record, and five messages.
     want = (slot_of("t", 0), 0, 6, 1 << 20)
-    before = await house.tier.read_stream(*want)
+    before = await house.tier.lookups.read_stream(*want)
     assert before is not None
     await harm_running(house, 2, HARMS[harm])
-    assert await house.tier.read_stream(*want) == before
+    assert await house.tier.lookups.read_stream(*want) == before
     assert house.tier.scrubber.rebuilt_count == 1
     assert await house.tier.stop()
 
@@ -124,7 +124,7 @@ async def test_what_an_older_window_has_in_the_cloud_is_learned_once_its_index_w
 ) -> None:
     house = House(directory, 1, cloud_age_s=3_600)
     house.open()
-    await house.tier.become_replica()
+    await house.tier.replica.become_replica()
     await house.publish("t", 5)
     await house.tier.let_go()
     await harm_running(house, 2, HARMS["flipped"])

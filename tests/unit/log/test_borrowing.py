@@ -80,13 +80,13 @@ async def test_what_a_silent_member_may_have_is_no_gap(
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     assert any(f"node {name} may have it" in caplog.text for name in THREE)
-    assert a.tier.damages.count == 0
+    assert a.tier.corruption.count == 0
     holders.silent = set()
     assert await a.reads_all([TOPIC])
 
 
 async def test_a_node_that_does_not_know_the_members_yet_tells_no_gap(a: Holder) -> None:
-    a.tier.borrowing.lenders = None
+    a.tier.remote_fetcher.lenders = None
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     assert await a.reads_all(KEPT)
@@ -95,15 +95,15 @@ async def test_a_node_that_does_not_know_the_members_yet_tells_no_gap(a: Holder)
 async def test_what_no_member_has_is_a_gap_and_is_listed(holders: Holders, a: Holder) -> None:
     without_three(holders, are_members=False)
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
-    assert [(one.first, one.end) for one in a.tier.damages.listed] == [
+    assert [(one.first, one.end) for one in a.tier.corruption.listed] == [
         (offset, offset + 1) for offset in range(COUNT)
     ]
 
 
 async def test_a_page_ends_before_what_cannot_be_had_now(holders: Holders, a: Holder) -> None:
-    async with a.tier.whole(0, [SLOT]):
+    async with a.tiering.whole(0, [SLOT]):
         holders.silent = set(NAMES)
-        page = await a.tier._page((a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0))
+        page = await a.tier.reader.page((a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0))
     assert page is not None
     assert page.end == COUNT // 3
 
@@ -113,7 +113,7 @@ async def test_bytes_that_are_not_the_batch_are_asked_for_elsewhere(
     holders: Holders, a: Holder, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     def muddle(name: str) -> None:
-        lend = holders[name].tier.borrowing.lend
+        lend = holders[name].tier.remote_fetcher.lend
 
         async def muddled(asked: Any) -> Sequence[bytes]:
             found: Any = await lend(asked)
@@ -121,7 +121,7 @@ async def test_bytes_that_are_not_the_batch_are_asked_for_elsewhere(
                 return [*found[1:], found[0]]
             return [one[:-1] + (b"!" if fault == "flipped" else b"") for one in found]
 
-        monkeypatch.setattr(holders[name].tier.borrowing, "lend", muddled)
+        monkeypatch.setattr(holders[name].tier.remote_fetcher, "lend", muddled)
 
     for name in THREE[:2]:
         muddle(name)
@@ -136,7 +136,7 @@ async def test_what_a_lender_has_not_sealed_yet_is_lent(holders: Holders) -> Non
     c = holders["c"]
     await c.publish(TOPIC, 2)
     topic_id = c.batches(1 << SLOT)[0].topic_id
-    found = await c.tier.borrowing.lend([(topic_id, 0, [COUNT, COUNT + 2]), (9, 0, [0])])
+    found = await c.tier.remote_fetcher.lend([(topic_id, 0, [COUNT, COUNT + 2]), (9, 0, [0])])
     assert [one if isinstance(one, Absence) else None for one in found] == [
         None,
         Absence.LACKING,
@@ -150,9 +150,9 @@ async def test_nobody_is_lent_more_than_the_bound(
     c = holders["c"]
     first, *_ = c.batches(1 << SLOT)
     monkeypatch.setattr("sprawl.log.pruning.remote_fetch.BORROW_BYTES_MAX", first.length)
-    assert isinstance((await c.tier.borrowing.lend([(first.topic_id, 0, [0])]))[0], bytes)
+    assert isinstance((await c.tier.remote_fetcher.lend([(first.topic_id, 0, [0])]))[0], bytes)
     with pytest.raises(InvalidRequest, match="borrow_bytes_max"):
-        await c.tier.borrowing.lend([(first.topic_id, 0, [0, 0])])
+        await c.tier.remote_fetcher.lend([(first.topic_id, 0, [0, 0])])
 
 
 # --- Low offsets. ---
@@ -164,7 +164,7 @@ async def test_the_low_offset_follows_the_three_and_readers_are_told(
     for name, end in zip(THREE, (5, 7, 9), strict=True):
         await holders[name].give_up(TOPIC, end)
     assert await a.read(TOPIC) == ([*range(5, COUNT)], [(0, 5, "retention")])
-    assert (a.held(TOPIC)["records"], a.tier.damages.count) == (COUNT - 5, 0)
+    assert (a.held(TOPIC)["records"], a.tier.corruption.count) == (COUNT - 5, 0)
     a = await holders.restart("a")
     assert a.held(TOPIC)["low_offset"] == 5
 
@@ -191,7 +191,7 @@ async def test_it_follows_them_although_another_member_is_silent(
 
 async def test_it_follows_no_node_of_another_share(holders: Holders, a: Holder) -> None:
     (other,) = set(NAMES) - {"a", *THREE}
-    await holders[other].tier.borrowing._discard(holders[other].batches(1 << SLOT))
+    await holders[other].tier.remote_fetcher._discard(holders[other].batches(1 << SLOT))
     holders.agree(NAMES, members="a" + other)
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
 
@@ -205,7 +205,7 @@ def in_cloud(holder: Holder) -> ColdRange:
         ColdRange("key", b"", 0, COUNT - 1, COUNT, 1, 0, 0),
         holder.batches(1 << SLOT)[0].topic_id,
     )
-    holder.tier.borrowing._find_cold = lambda *place: cold if place[0] == topic_id else None
+    holder.tier.remote_fetcher._find_cold = lambda *place: cold if place[0] == topic_id else None
     return cold
 
 
@@ -223,7 +223,7 @@ async def test_what_is_in_the_cloud_alone_is_read_there_and_not_refilled(
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     with pytest.raises(Unavailable, match="just moved"):
-        async with a.tier.whole(0, [SLOT]):
+        async with a.tiering.whole(0, [SLOT]):
             pass
 
     cold, wants = in_cloud(a), list[ColdWant]()
@@ -236,8 +236,8 @@ async def test_what_is_in_the_cloud_alone_is_read_there_and_not_refilled(
     await a.read(TOPIC)
     assert [(want.found, want.end) for want in wants] == [(cold, COUNT)]
     stored = a.stored()
-    async with a.tier.whole(0, [SLOT]):
-        assert (a.stored(), a.tier.damages.count) == (stored, 0)
+    async with a.tiering.whole(0, [SLOT]):
+        assert (a.stored(), a.tier.corruption.count) == (stored, 0)
 
 
 # --- Followers. ---
@@ -263,11 +263,11 @@ async def test_a_follower_waits_for_a_silent_member_and_gets_a_copy_for_what_is_
 ) -> None:
     holders.silent = set(THREE)
     # Up to what was shed.
-    assert (await a.tier.read_stream(SLOT, 0, END, 1 << 20) or (b"", 0))[1] == 1
+    assert (await a.tier.lookups.read_stream(SLOT, 0, END, 1 << 20) or (b"", 0))[1] == 1
     with pytest.raises(Unavailable, match="may have it"):
-        await a.tier.read_stream(SLOT, 1, END, 1 << 20)
+        await a.tier.lookups.read_stream(SLOT, 1, END, 1 << 20)
     without_three(holders, are_members=False)
-    assert await a.tier.read_stream(SLOT, 1, END, 1 << 20) is None
+    assert await a.tier.lookups.read_stream(SLOT, 1, END, 1 << 20) is None
 
 
 async def test_a_lender_tells_what_it_gave_up_from_what_it_has_not_got_or_not_sealed(
@@ -282,7 +282,7 @@ async def test_a_lender_tells_what_it_gave_up_from_what_it_has_not_got_or_not_se
     found = await c.lend_stream(SLOT, END, END + 1)
     assert not isinstance(found, Absence)
     assert found[1] == END + 1
-    await c.tier.keeping._drop(c.tier.windows.all[0], c.engine.discard_value)
+    await c.tier.maintenance._drop(c.tier.windows.all[0], c.engine.discard_value)
     assert await c.lend_stream(SLOT, END - 1, END + 1) is Absence.GONE
 
 
@@ -290,7 +290,7 @@ async def test_an_envelope_that_is_shed_while_it_is_read_for_a_follower_is_not_g
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tier = holders["a"].tier
-    whole, read = await tier.read_stream(SLOT, 1, END, 1 << 20), tier.store.read_ranges
+    whole, read = await tier.lookups.read_stream(SLOT, 1, END, 1 << 20), tier.store.read_ranges
 
     def then_shed(ranges: Any) -> Any:
         found = read(ranges)
@@ -299,4 +299,4 @@ async def test_an_envelope_that_is_shed_while_it_is_read_for_a_follower_is_not_g
         return found
 
     monkeypatch.setattr(tier.store, "read_ranges", then_shed)
-    assert await tier.read_stream(SLOT, 1, END, 1 << 20) == whole
+    assert await tier.lookups.read_stream(SLOT, 1, END, 1 << 20) == whole

@@ -32,14 +32,14 @@ class Line:
         self._free_at = 0.0
 
     def make_room(self, *, ahead_bytes: int = 0) -> None:
-        assert (ahead_bytes > 0) == (self._house.tier.keeping.state == "ok")
+        assert (ahead_bytes > 0) == (self._house.tier.maintenance.state == "ok")
         self._is_asked = True
 
     async def work(self, minute: int) -> None:
         (oldest, *_) = self._house.tier.windows.all
         is_let_go = oldest.end_lsn <= self._house.engine.tail_lsn()
         if self._is_asked and is_let_go and minute >= self._free_at:
-            await self._house.tier.hand_over(oldest)
+            await self._house.tier.maintenance.hand_over(oldest)
             self._free_at = minute + (oldest.end_lsn - oldest.first_lsn) / _LINE_BYTES
         self._is_asked = False
 
@@ -53,9 +53,9 @@ async def _publish(house: House) -> bool:
         house.tier.committer.wake()
         if b"disk_behind" not in answer:
             return b'"offset"' in answer
-        await house.tier.durable(house.engine.head_lsn())
+        await house.tier.synced.wait(house.engine.head_lsn())
         # What memory has is in windows then.
-        await house.tier.seal_until_now()
+        await house.tier.sealer.seal_until_now()
 
 
 async def _refused(directory: Path, *, has_forecasts: bool) -> int:
@@ -78,7 +78,7 @@ async def _refused(directory: Path, *, has_forecasts: bool) -> int:
         past.append(_count(minute) / MINUTE)
         rates, _, _ = model.forecast(np.array(past))
         growth.expect(rates.tolist(), float(np.mean(past[-60:])))
-        await house.tier.keep()
+        await house.tier.maintain()
         await line.work(minute)
     await house.tier.stop()
     return refused

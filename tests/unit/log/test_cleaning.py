@@ -34,8 +34,10 @@ from sprawl.log.cleaning import Sparse, plan_cleaning
 from sprawl.log.reads import ColdWant, Want, read_parts
 from sprawl.log.recovery import damaged_ranges
 from sprawl.log.starts import Starts
+from sprawl.log.startup import open_tier
 from sprawl.log.store import PIECE_HEAD_BYTES, Cleaned, LogStore, counter_of, epoch_of
-from sprawl.log.tier import DiskTier, open_tier
+from sprawl.log.tier import DiskTier
+from sprawl.log.tiering_source import TieringSource
 from sprawl.log.windows import Window, Windows, window_of
 from sprawl.node.held_log import replay
 from tests.models import envelope
@@ -78,6 +80,10 @@ class House:
     engine: Engine = field(init=False)
     tier: DiskTier = field(init=False)
     marks: "asyncio.Queue[int]" = field(default_factory=asyncio.Queue)
+
+    @property
+    def tiering(self) -> TieringSource:
+        return TieringSource(self.tier, self.engine.last_expiry)
 
     def open(self) -> None:
         starts = Starts(self.number, self.number - 1, was_clean=False)
@@ -137,7 +143,7 @@ class House:
 
     async def messages(self, *topics: str) -> Messages:
         """What can be read of topics, all of it from disk, and nothing of it damaged."""
-        return {topic: await self.tier.run_in_pool(lambda: self._read(topic)) for topic in topics}  # noqa: B023
+        return {topic: await self.tier.pool.run(lambda: self._read(topic)) for topic in topics}  # noqa: B023
 
     def _read(self, topic: str) -> list[tuple[int, str]]:
         held, found = self.held(topic), []
@@ -152,7 +158,7 @@ class House:
                 want,
                 None,
                 1 << 20,
-                note=self.tier.damages.note,
+                note=self.tier.corruption.note,
             )
             assert not isinstance(page, ColdWant)
             assert page.gaps == [] and page.sound == page.data
@@ -165,12 +171,12 @@ class House:
     async def require_sound(self) -> None:
         """Neither a start nor the scrubber takes anything for damage."""
         for window in self.tier.windows.all:
-            found = await self.tier.run_in_pool(
+            found = await self.tier.pool.run(
                 lambda: damaged_ranges(self.tier.store, window.first_lsn, window.end_lsn)  # noqa: B023
             )
             assert found == []
         await self.tier.scrubber.round(1e12)
-        assert (self.tier.damages.count, self.tier.scrubber.rebuilt_count) == (0, 0)
+        assert (self.tier.corruption.count, self.tier.scrubber.rebuilt_count) == (0, 0)
 
 
 @pytest.fixture
@@ -229,11 +235,11 @@ async def test_a_quiet_message_keeps_no_room_but_its_own(directory: Path) -> Non
         "quiet-2": 2,
     }
     await house.require_sound()
-    cleaned = house.tier.keeping.cleaned_windows
+    cleaned = house.tier.maintenance.cleaned_windows
     assert cleaned >= 3
     # What is clean is left alone.
     assert await house.tier.compact(60)
-    assert house.tier.keeping.cleaned_windows == cleaned
+    assert house.tier.maintenance.cleaned_windows == cleaned
     assert await house.tier.stop()
 
 
@@ -317,12 +323,12 @@ async def test_what_was_looked_at_before_a_cleaning_says_nothing_of_what_is_left
         assert await house.tier.compact(60)
         found = await house.messages(*quiet)
         assert [len(found[name]) for name in quiet] == [1] * len(quiet)
-        assert house.tier.keeping.cleaned_windows > 0
-        assert house.tier.keeping.dropped_windows == 0
+        assert house.tier.maintenance.cleaned_windows > 0
+        assert house.tier.maintenance.dropped_windows == 0
         await house.publish(topic, 1)
         await house.tier.let_go()
     assert await house.tier.compact(60)
-    assert house.tier.keeping.dropped_windows > 0
+    assert house.tier.maintenance.dropped_windows > 0
     assert await house.tier.stop()
 
 
@@ -338,11 +344,11 @@ async def test_a_disk_without_room_keeps_nobody_waiting_for_a_cleaning(
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "rewrite", refuse)
         assert await house.tier.compact(60)
-        assert house.tier.keeping.cleaned_windows == 0
+        assert house.tier.maintenance.cleaned_windows == 0
         await house.publish("busy", 1)
         assert await house.messages("quiet-0", "even") == expected
     assert await house.tier.compact(60)
-    assert house.tier.keeping.cleaned_windows >= 3
+    assert house.tier.maintenance.cleaned_windows >= 3
     assert await house.messages("quiet-0", "even") == expected
     assert await house.tier.stop()
 
@@ -359,12 +365,12 @@ async def test_cleaning_leaves_what_only_a_lapse_has_hidden(directory: Path) -> 
     house.now_ns = jumped_ns
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
-    assert (house.held("short")["low_offset"], house.tier.keeping.cleaned_windows) == (0, 0)
+    assert (house.held("short")["low_offset"], house.tier.maintenance.cleaned_windows) == (0, 0)
     # Once they have been there for their lifetime, all of them go.
     house.now_ns += 3_601 * SECOND
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
-    assert (house.held("short")["low_offset"], house.tier.keeping.cleaned_windows) == (50, 1)
+    assert (house.held("short")["low_offset"], house.tier.maintenance.cleaned_windows) == (50, 1)
     assert await house.tier.stop()
 
 
@@ -380,7 +386,7 @@ async def test_a_forgotten_topic_stays_so_after_a_crash(directory: Path, tmp_pat
     house.now_ns += 86_401 * SECOND
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
-    assert house.tier.keeping.cleaned_windows == 1
+    assert house.tier.maintenance.cleaned_windows == 1
     shutil.copytree(directory, tmp_path / "crash")
     assert await house.tier.stop()
     again = House(tmp_path / "crash", 2, now_ns=house.now_ns)
@@ -413,13 +419,13 @@ async def test_a_window_goes_only_when_nobody_builds_its_index_again(
     monkeypatch.setattr(scrubber, "_has_bad_index", lambda found: found.first_lsn == 0)
     scrubbing = asyncio.create_task(scrubber.round(1e12))
     await is_building.wait()
-    await house.tier.hand_over(window)
+    await house.tier.maintenance.hand_over(window)
     is_dropped.set()
     await scrubbing
     assert scrubber.rebuilt_count == 1
-    assert house.tier.keeping.dropped_windows == 1
+    assert house.tier.maintenance.dropped_windows == 1
     assert house.tier.windows.all == (left,)
-    assert await house.tier.run_in_pool(lambda: list(store.index_iter(bytes(8)))) == []
+    assert await house.tier.pool.run(lambda: list(store.index_iter(bytes(8)))) == []
     assert await house.tier.stop()
 
 
@@ -434,10 +440,10 @@ async def test_a_window_moves_also_when_its_index_was_built_again_meanwhile(
     window, left = house.tier.windows.all
     # A rebuilt one names less where something is damaged.
     house.tier.windows.replace(window, replace(window, batches=9, records=9))
-    await house.tier.hand_over(window)
+    await house.tier.maintenance.hand_over(window)
     assert house.tier.windows.all == (left,)
     # It is gone: the next one is another's.
-    await house.tier.hand_over(window)
+    await house.tier.maintenance.hand_over(window)
     assert house.tier.windows.all == (left,)
     assert await house.tier.stop()
 
@@ -461,8 +467,8 @@ async def test_a_scrubber_believes_nothing_it_read_while_a_cleaning_found_no_roo
 
     monkeypatch.setattr(house.tier.scrubber, "_bad_ranges", bad_ranges)
     await house.tier.scrubber.round(1e12)
-    assert house.tier.damages.count == 0
-    assert house.tier.keeping.cleaned_windows == 0
+    assert house.tier.corruption.count == 0
+    assert house.tier.maintenance.cleaned_windows == 0
     assert await house.tier.stop()
 
 
@@ -482,10 +488,10 @@ async def test_nothing_is_dropped_or_refused_for_room_that_cleaning_gives(
         # Three times the bound in all.
         await house.publish("busy", 30)
         await house.tier.let_go()
-        await house.tier.keep()
+        await house.tier.maintain()
     assert house.held("live")["records"] == 2
-    assert house.tier.keeping.state in ("ok", "warning")
-    assert house.tier.keeping.dropped_windows == 0
+    assert house.tier.maintenance.state in ("ok", "warning")
+    assert house.tier.maintenance.dropped_windows == 0
     assert await house.tier.stop()
 
 

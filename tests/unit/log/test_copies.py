@@ -98,7 +98,7 @@ async def copied(
 
     async def ask(question: bytes) -> bytes:
         await between()
-        return await snapshot_rpc.answer(house.tier.lending, who, question)
+        return await snapshot_rpc.answer(house.tier.snapshots, who, question)
 
     try:
         await snapshot_rpc.fill(copy, ask, in_place)
@@ -128,7 +128,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
             asked += 1
             if is_full and asked % 30 == 2 and house.tier.windows.all[0] != newest:
                 oldest = house.tier.windows.all[0]
-                await house.tier.keeping._drop(oldest, house.engine.discard_value)
+                await house.tier.maintenance._drop(oldest, house.engine.discard_value)
                 dropped += 1
             if asked % 50 == 3:
                 # What comes meanwhile is copied or is not; retention and cleaning go on.
@@ -136,7 +136,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
                 await house.tier.let_go()
                 await house.tier.compact(60)
 
-        assert not await house.tier.is_whole()
+        assert not await house.tier.is_replayable()
         await copied(house, second, between)
         assert (dropped > 0) == is_full
         take_copy(second)
@@ -151,7 +151,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
         await feed(house, twin)
         while twin.tier.windows.all[0].first_lsn < house.tier.windows.all[0].first_lsn:
             # It went when the copy had it.
-            await twin.tier.keeping._drop(twin.tier.windows.all[0], twin.engine.discard_value)
+            await twin.tier.maintenance._drop(twin.tier.windows.all[0], twin.engine.discard_value)
         assert ends(twin) == ends(house)
         for one in (house, twin):
             # Each node raises low offsets by itself.
@@ -180,7 +180,7 @@ async def feed(house: House, twin: House) -> None:
                 assert faults == []
     twin.engine.end_tick(twin.now_ns)
     twin.tier.committer.wake()
-    await twin.tier.durable(twin.engine.head_lsn())
+    await twin.tier.synced.wait(twin.engine.head_lsn())
     if (took := follower.took(0)) is not None:
         leader.hear(0, took, house.now_ns)
     if (committed := leader.committed(0)) is not None:
@@ -193,7 +193,7 @@ async def said(house: House) -> AsyncIterator[bytes]:
     if (body := leader.feed(0, 1 << 18)) is not None:
         yield body
     for want in leader.take_wants(0):
-        found = await house.tier.read_stream(*want, 1 << 18)
+        found = await house.tier.lookups.read_stream(*want, 1 << 18)
         assert found is not None, f"{want} has gone"
         if (stored := leader.feed_stored(0, want, *found)) is not None:
             yield stored
@@ -229,7 +229,7 @@ def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
             asked += 1
             if asked == 4:
                 # As from 80 % of the bound on.
-                house.tier.keeping._is_lent = lambda: False
+                house.tier.maintenance._is_lent = lambda: False
                 await house.tier.compact(60)
 
         await house.publish("t", 50)
@@ -243,10 +243,10 @@ def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
         # Another one need not wait for who was refused.
         await copied(house, second, nothing, who="c")
         with pytest.raises(Unavailable, match="under way"):
-            await house.tier.lending.entries("c", "log", b"")
-        await house.tier.lending.begin("b")
+            await house.tier.snapshots.entries("c", "log", b"")
+        await house.tier.snapshots.begin("b")
         with pytest.raises(Unavailable, match="another node"):
-            await house.tier.lending.begin("c")
+            await house.tier.snapshots.begin("c")
         await house.tier.stop()
 
     asyncio.run(live())
@@ -257,7 +257,7 @@ def test_who_hears_nothing_of_what_went_meanwhile_has_no_copy(tmp_path: Path) ->
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
-        lending, keeping = house.tier.lending, house.tier.keeping
+        lending, keeping = house.tier.snapshots, house.tier.maintenance
         for is_told in (True, False):
             await lending.begin("b")
             await lending.seal("b", lambda: False)
@@ -281,7 +281,7 @@ def test_a_copy_begins_where_the_log_did_when_its_last_states_were_asked_for(
 
     async def live() -> None:
         house = await with_windows(tmp_path, 4)
-        lending, keeping = house.tier.lending, house.tier.keeping
+        lending, keeping = house.tier.snapshots, house.tier.maintenance
         await lending.begin("b")
         await lending.seal("b", lambda: False)
         await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
@@ -305,7 +305,7 @@ def test_a_topic_that_was_forgotten_meanwhile_does_not_live_on_in_a_copy(tmp_pat
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
-        lending, keeping = house.tier.lending, house.tier.keeping
+        lending, keeping = house.tier.snapshots, house.tier.maintenance
         await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
         (name,) = house.tier.store.state_names(TOPIC_STATE)
         await lending.begin("b")
@@ -375,8 +375,8 @@ def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: 
         house, twin = House(first, 1), House(second, 1)
         for one in (house, twin):
             one.open()
-            await one.tier.become_replica()
-            await one.tier.note_shared(is_shared=True)
+            await one.tier.replica.become_replica()
+            await one.tier.replica.set_shared(is_shared=True)
             await one.publish("t", 3)
             await one.tier.committer.stop()
             one.tier.store.close()
@@ -388,7 +388,7 @@ def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: 
             # However often it starts.
             twin = House(second, number)
             twin.open()
-            assert (twin.tier.is_lost, twin.engine.head_lsn()) == (True, 0)
+            assert (twin.tier.replica.is_lost, twin.engine.head_lsn()) == (True, 0)
             assert (second / "log.damaged/data.mdb").read_bytes() == data
             await twin.tier.stop()
         house = House(first, 2)
@@ -400,7 +400,7 @@ def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: 
         await copied(house, second, nothing, 3)
         twin = House(second, 4)
         twin.open()
-        assert (twin.tier.is_lost, twin.tier.is_replica) == (False, True)
+        assert (twin.tier.replica.is_lost, twin.tier.replica.is_replica) == (False, True)
         assert not (second / "log.damaged").exists()
         assert await twin.messages("t") == await house.messages("t")
         await house.tier.stop()
@@ -413,11 +413,11 @@ def test_a_damaged_log_that_perhaps_nobody_else_has_stays(tmp_path: Path) -> Non
     async def live() -> None:
         house = House(tmp_path, 1)
         house.open()
-        await house.tier.become_replica()
-        await house.tier.note_shared(is_shared=True)
+        await house.tier.replica.become_replica()
+        await house.tier.replica.set_shared(is_shared=True)
         await house.publish("t", 3)
         # The others have left.
-        await house.tier.note_shared(is_shared=False)
+        await house.tier.replica.set_shared(is_shared=False)
         await house.tier.committer.stop()
         house.tier.store.close()
         data = (tmp_path / "log/data.mdb").read_bytes()

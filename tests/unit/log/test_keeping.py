@@ -22,7 +22,7 @@ async def test_a_window_goes_to_the_cloud_step_by_step(tmp_path: Path) -> None:
     await house.publish("t", 1)
     await house.tier.let_go()
     (window,) = house.tier.windows.all
-    moving = asyncio.create_task(house.tier.hand_over(window))
+    moving = asyncio.create_task(house.tier.maintenance.hand_over(window))
     steps = [0]
     while not moving.done():
         await asyncio.sleep(0)
@@ -100,7 +100,7 @@ async def test_retention_goes_on_while_more_ends_than_is_counted_out_at_once(
     house.engine.topic_put("kept", {"retention": {"count": 3}})
     house.now_ns += 61 * SECOND
     await house.publish("new", 1)
-    await house.tier.keeping.step()
+    await house.tier.maintenance.step()
     assert house.held("kept")["records"] == 3
     assert house.engine.stats()["gauges"]["messages"] == 4
     assert await house.tier.stop()

@@ -76,7 +76,7 @@ async def in_a_window_that_is_gone(house: House) -> None:
     await house.tier.let_go()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
-    await house.tier.keep()
+    await house.tier.maintain()
     assert house.tier.windows.all == ()
 
 
@@ -86,8 +86,8 @@ async def in_a_window_that_was_cleaned(house: House) -> None:
     await house.tier.let_go()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
-    await house.tier.keep()
-    assert house.tier.keeping.cleaned_windows == 1
+    await house.tier.maintain()
+    assert house.tier.maintenance.cleaned_windows == 1
 
 
 lived = pytest.mark.parametrize(
@@ -139,7 +139,7 @@ async def test_what_need_not_be_known_leaves_the_disk(directory: Path) -> None:
     await in_a_window_that_is_gone(house)
     assert len(house.tier.store.state_names(b"known:")) == 1
     house.now_ns += WINDOW
-    await house.tier.keep()
+    await house.tier.maintain()
     assert house.tier.store.state_names(b"known:") == []
     assert await house.tier.stop()
 
@@ -152,7 +152,7 @@ async def test_a_window_that_a_crash_kept_from_going_tells_of_a_publish_once(
     await house.tier.let_go()
     (window,) = house.tier.windows.all
     for states in known_states(house.tier.store, window):
-        await house.tier.put_states(states)
+        await house.tier.maintenance.put_states(states)
     house = await crashed(house)
     assert (await put(house, "a", "k"))["offset"] == first["offset"]
     assert not (await put(house, "a", "other"))["duplicate"]
@@ -176,19 +176,19 @@ async def test_a_cleaned_window_that_a_crash_kept_from_going_makes_nothing_unkno
     await house.tier.let_go()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
-    await house.tier.keep()
-    assert house.tier.keeping.cleaned_windows == 1
+    await house.tier.maintain()
+    assert house.tier.maintenance.cleaned_windows == 1
     house.engine.topic_put("kept", {"retention": {"age_s": 60}})
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "drop_window", copied)
-        await house.tier.keep()
-    assert house.tier.keeping.dropped_windows == 1
+        await house.tier.maintain()
+    assert house.tier.maintenance.dropped_windows == 1
     assert await house.tier.stop()
     # The window goes in the next life, and a third one knows the publishes.
     for number in (2, 3):
         house = opened(tmp_path / "crash", number, house.now_ns)
-        await house.tier.keep()
-        assert house.tier.keeping.dropped_windows == (1 if number == 2 else 0)
+        await house.tier.maintain()
+        assert house.tier.maintenance.dropped_windows == (1 if number == 2 else 0)
         for topic, key in (("short", "k"), ("kept", "own")):
             assert (await put(house, topic, key))["duplicate"], (number, key)
         assert (await put(house, "short", "k"))["offset"] == first["offset"]
@@ -216,10 +216,10 @@ async def test_where_a_full_disk_has_no_room_for_what_is_known_nothing_waits_for
     house.engine.sweep(house.now_ns)
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "put_commit", without_room)
-        await house.tier.keep()
-    assert (house.tier.keeping.cleaned_windows, house.tier.committer.stats.full) == (0, 0)
+        await house.tier.maintain()
+    assert (house.tier.maintenance.cleaned_windows, house.tier.committer.stats.full) == (0, 0)
     assert await house.tier.compact(60)
-    assert house.tier.keeping.cleaned_windows == 1
+    assert house.tier.maintenance.cleaned_windows == 1
     house = await crashed(house)
     assert (await put(house, "short", "k"))["duplicate"]
     assert await house.tier.stop()
@@ -260,13 +260,13 @@ async def test_a_damaged_section_of_keys_is_built_again_and_known(directory: Pat
 
 async def found(house: House, key: str) -> int:
     """Offset of the message that is found by its publisher's id."""
-    disk = DiskWaits(house.tier.find_key)
+    disk = DiskWaits(house.tier.lookups.find_key)
 
     class Reading:
         """Reads pages as a listener does."""
 
         when_synced = None
-        read_page = staticmethod(house.tier.read)
+        read_page = staticmethod(house.tier.reader.read)
 
     disk.attach(Reading())  # type: ignore[arg-type]
     return (await find_message(house.engine, disk, key)).offset
@@ -316,13 +316,13 @@ async def test_what_went_to_the_cloud_is_found_by_its_publishers_id(
 
     async def offsets(key: str) -> list[int]:
         below_lsn, places = 1 << 62, []
-        while (found := await house.tier.find_key(key, below_lsn)) is not None:
+        while (found := await house.tier.lookups.find_key(key, below_lsn)) is not None:
             some, below_lsn = found
             places += [offset for _, _, offset in some]
         return places
 
     for _ in range(2):
-        await house.tier.hand_over(house.tier.windows.all[0])
+        await house.tier.maintenance.hand_over(house.tier.windows.all[0])
         assert [await offsets(key) for key in ("k0", "k1", "k2", "k", "l")] == [
             [0],
             [2],
@@ -333,7 +333,9 @@ async def test_what_went_to_the_cloud_is_found_by_its_publishers_id(
     house = await crashed(house)
     assert [await offsets(key) for key in ("k0", "k")] == [[0], [5, 3, 1]]
     # Once the cloud has nothing from then any more.
-    await house.tier.put_states({}, sent_module.needless_sent(house.tier.store, newest_ns[1]))
+    await house.tier.maintenance.put_states(
+        {}, sent_module.needless_sent(house.tier.store, newest_ns[1])
+    )
     assert [await offsets(key) for key in ("k0", "k1", "k")] == [[], [2], [5, 3]]
     assert await house.tier.stop()
 
@@ -348,11 +350,11 @@ async def test_what_tells_of_ids_in_the_cloud_takes_a_part_of_the_disk_alone(
     for number in range(6):
         await put(house, "a", f"k{number}")
         await house.tier.let_go()
-        await house.tier.hand_over(house.tier.windows.all[0])
+        await house.tier.maintenance.hand_over(house.tier.windows.all[0])
         house.now_ns += 2 * WINDOW
     sizes = house.tier.store.state_sizes(b"sent:")
     assert 0 < sum(len(name) + size for name, size in sizes) <= 400
-    found = [await house.tier.find_key(f"k{number}", 1 << 62) for number in range(6)]
+    found = [await house.tier.lookups.find_key(f"k{number}", 1 << 62) for number in range(6)]
     are_told = [bool(one and one[0]) for one in found]
     assert are_told == [number >= 6 - len(sizes) for number in range(6)]
     assert await house.tier.stop()

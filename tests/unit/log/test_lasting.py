@@ -110,13 +110,13 @@ async def _seal_clean_and_drop(house: House, told: Told) -> None:
         await house.publish("busy", 20)
         await house.tier.let_go()
     assert await house.tier.compact(60)
-    assert house.tier.keeping.cleaned_windows >= 3
+    assert house.tier.maintenance.cleaned_windows >= 3
     # The oldest window has nothing more to say, and takes the others with it.
     assert house.engine.topic_delete("quiet", house.now_ns)
     house.now_ns += 86_401 * 10**9
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
-    assert house.tier.keeping.dropped_windows >= 3
+    assert house.tier.maintenance.dropped_windows >= 3
 
 
 async def test_offsets_of_what_was_cleaned_are_never_given_again(directory: Path) -> None:
@@ -129,7 +129,7 @@ async def test_offsets_of_what_was_cleaned_are_never_given_again(directory: Path
         await house.publish("quiet", 1)
         await house.tier.let_go()
     assert await house.tier.compact(60)
-    assert house.tier.keeping.cleaned_windows == 2
+    assert house.tier.maintenance.cleaned_windows == 2
     assert await house.tier.stop()
     again = House(directory, 2, now_ns=house.now_ns)
     again.open()
@@ -252,7 +252,7 @@ async def test_acks_take_no_room_for_longer_than_their_window(
         await house.tier.let_go()
         assert await house.tier.compact(60)
         used.append(house.tier.store.used_bytes())
-    assert house.tier.keeping.dropped_windows == 0
+    assert house.tier.maintenance.dropped_windows == 0
     assert written > 2_000_000
     # What stays of each window is its place.
     assert max(used) < 200_000
@@ -297,8 +297,8 @@ async def test_keys_of_ack_ids_outlive_a_crash_and_go_to_who_leads_next(
     await after.ack(open_ids[::2])
     # Another node led meanwhile.
     after.all.give_up(range(SLOTS_COUNT))
-    await again.tier.seal_until_now()
-    own, unslotted = by_slot(await again.tier.subscriptions_sealed())
+    await again.tier.sealer.seal_until_now()
+    own, unslotted = by_slot(await again.tier.lookups.subscriptions_sealed())
     after.all.use_keys(AckKeys.decode(unslotted[ACK_KEYS_KEY]))
     for slot, records in own.items():
         after.all.take_over([slot], records)
@@ -340,7 +340,7 @@ async def test_progress_in_topics_that_are_gone_for_good_is_forgotten_by_a_start
         assert again.tier.store.state_get(FORMAT_STATE) == counter(FORMAT_IN_SLOTS) or number == 2
         again.now_ns = now_ns = now_ns + 86_401 * 10**9
         again.engine.sweep(now_ns)
-        await again.tier.keep()
+        await again.tier.maintain()
         assert await again.tier.stop()
 
 
@@ -361,12 +361,12 @@ async def test_a_window_of_such_records_alone_is_needed_by_nobody(
     assert await house.tier.compact(60)
     if is_cloud:
         # Nothing is cleaned there, and once the older window moved it goes, with nothing to move.
-        assert house.tier.keeping.cleaned_windows == 0
-        await house.tier.hand_over(oldest)
-        await house.tier.keep()
+        assert house.tier.maintenance.cleaned_windows == 0
+        await house.tier.maintenance.hand_over(oldest)
+        await house.tier.maintain()
         assert house.tier.windows.all == ()
     else:
-        assert house.tier.keeping.cleaned_windows == 1
+        assert house.tier.maintenance.cleaned_windows == 1
         assert house.tier.windows.all[-1].cleaned_bytes == full.end_lsn - full.first_lsn
     assert await house.tier.stop()
     again = House(directory, 2, now_ns=house.now_ns, cloud_age_s=house.cloud_age_s)

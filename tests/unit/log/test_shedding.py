@@ -46,7 +46,7 @@ def require_counted(holder: Holder) -> None:
     stored = holder.stored()
     missing = slots_of(b.slot for b in holder.batches() if (b.topic_id, b.base) not in stored)
     size = sum(part.end_lsn - part.lsn for part in shed_of(holder))
-    for lacks in (holder.tier.lacks, Lacks(holder.tier.store)):
+    for lacks in (holder.tier.pruned, Lacks(holder.tier.store)):
         assert (missing & ~lacks.slots, lacks.shed_bytes) == (0, size)
 
 
@@ -92,7 +92,7 @@ async def test_three_disks_keep_each_message_and_what_comes_back_lies_where_it_l
     for name in NAMES:
         require_counted(holders[name])
         assert holders[name].tier.store.state_get(FORMAT_STATE) == counter(FORMAT)
-        assert not await holders[name].tier.is_whole()
+        assert not await holders[name].tier.is_replayable()
         assert await holders[name].reads_all()
         await holders[name].require_sound()
 
@@ -143,7 +143,7 @@ async def test_a_crash_between_any_two_transactions_leaves_a_log_that_goes_eithe
             assert len(a.stored()) == COUNT * len(KEPT)
         holders.agree("abc")
         await a.round()
-        assert (a.log(), bool(a.tier.lacks)) == (before, False)
+        assert (a.log(), bool(a.tier.pruned)) == (before, False)
 
 
 async def test_a_disk_without_room_for_a_step_is_shed_later(
@@ -178,7 +178,7 @@ async def test_nothing_is_shed_unless_three_vouch_by_the_same_table(
     elif why == "other table":
         holders.agree(NAMES, told=doubted)
     elif why == "has shed":
-        monkeypatch.setattr(other.tier, "lacks", type("Lacks", (), {"slots": SHED_SLOTS}))
+        monkeypatch.setattr(other.tier, "pruned", type("Lacks", (), {"slots": SHED_SLOTS}))
     else:
         # It has the topic's own record, and not all messages of the first window.
         monkeypatch.setattr(other, "kept_ends", lambda: dict.fromkeys(range(4_096), COUNT // 3))
@@ -198,7 +198,7 @@ async def test_nothing_is_shed_by_words_of_a_table_that_has_passed_meanwhile(
     holders.before = change
     await holders["a"].round()
     assert holders.asked_count == 4
-    assert not holders["a"].tier.lacks
+    assert not holders["a"].tier.pruned
 
 
 @pytest.mark.parametrize(
@@ -210,7 +210,7 @@ async def test_one_of_three_one_that_is_no_holder_and_one_before_the_upgrade_she
     for name in NAMES:
         holders[name].state = state_of(name, names, 2, level)
     await holders["a"].round()
-    assert (holders.asked_count, bool(holders["a"].tier.lacks)) == (0, False)
+    assert (holders.asked_count, bool(holders["a"].tier.pruned)) == (0, False)
 
 
 async def test_what_is_young_is_shed_only_for_want_of_room(
@@ -219,7 +219,7 @@ async def test_what_is_young_is_shed_only_for_want_of_room(
     a = holders["a"]
     a.now_ns = NOW + 600 * SECOND
     await a.round()
-    assert not a.tier.lacks
+    assert not a.tier.pruned
     monkeypatch.setattr(Keeping, "state", "warning")
     await a.round()
     assert a.shed_slots == SHED_SLOTS
@@ -231,7 +231,7 @@ async def test_a_window_whose_index_has_no_lifetimes_is_not_shed(holders: Holder
     old, *later = a.tier.windows.all
     a.tier.windows.replace(old, replace(old, has_lifetimes=False))
     await a.round()
-    assert [a.tier.lacks.has_shed(window) for window in (old, *later)] == [False, True, True]
+    assert [a.tier.pruned.has_shed(window) for window in (old, *later)] == [False, True, True]
 
 
 async def test_a_disk_that_refuses_refills_nothing(
@@ -259,8 +259,8 @@ async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(
         await asyncio.Event().wait()
 
     holders.silent = set(NAMES)
-    monkeypatch.setattr(a.tier.shedding, "_shed", hang)
-    assert a.tier.shedding.lacking
+    monkeypatch.setattr(a.tier.pruner, "_shed", hang)
+    assert a.tier.pruner.lacking
     task = asyncio.create_task(a.round())
     await is_waiting.wait()
     task.cancel()
@@ -327,9 +327,9 @@ async def test_a_refill_waits_for_a_silent_member_and_its_node_vouches_for_nothi
     holders.agree(left, members=left)
     holders.silent = {last}
     await a.round()
-    assert a.tier.shedding.lacking >> slot_of(SHED[0], 0) & 1
+    assert a.tier.pruner.lacking >> slot_of(SHED[0], 0) & 1
     assert f"node {last} may have it" in caplog.text
-    assert a.tier.damages.count == 0
+    assert a.tier.corruption.count == 0
     holders.silent = set()
     await a.round()
     assert len(a.stored()) == COUNT * len(TOPICS)
@@ -342,9 +342,9 @@ async def test_what_nobody_has_is_listed_and_holds_no_refill_up(holders: Holders
     holders.agree(left, members=left)
     await a.round()
     lost = [topic for topic in SHED if keepers(topic) == keepers(SHED[0])]
-    assert (a.tier.shedding.lacking, a.tier.damages.count) == (0, COUNT * len(lost))
+    assert (a.tier.pruner.lacking, a.tier.corruption.count) == (0, COUNT * len(lost))
     # No copy of another log would mend that.
-    assert a.tier.damages.own_count == 0
+    assert a.tier.corruption.own_count == 0
     assert await a.reads_all(topic for topic in TOPICS if topic not in lost)
 
 
@@ -356,10 +356,10 @@ async def test_the_mover_has_its_slots_whole_and_they_are_shed_again_after_it(
     first_lsn, slots = a.tier.windows.all[0].first_lsn, [slot_of(SHED[0], 0)]
     holders.silent = set(NAMES)
     with pytest.raises(Unavailable, match="may have it"):
-        async with a.tier.whole(first_lsn, slots):
+        async with a.tiering.whole(first_lsn, slots):
             pass
     holders.silent = set()
-    async with a.tier.whole(first_lsn, slots):
+    async with a.tiering.whole(first_lsn, slots):
         assert len(a.stored()) == COUNT * len(KEPT) + COUNT // 3
     await a.round()
     assert len(a.stored()) == COUNT * len(KEPT)
@@ -385,8 +385,8 @@ async def test_damage_inside_a_thin_piece_costs_its_batch_alone(holders: Holders
     await a.round()
     overwrite(a, "log", *thin_piece(a), -100)
     await a.tier.scrubber.round(1e12)
-    (found,) = a.tier.damages.listed
-    assert (found.end - found.first, a.tier.damages.own_count) == (1, 1)
+    (found,) = a.tier.corruption.listed
+    assert (found.end - found.first, a.tier.corruption.own_count) == (1, 1)
     gaps = [gap for topic in TOPICS for gap in (await a.read(topic))[1]]
     assert gaps == [(found.first, found.end, "damaged")]
 
@@ -398,13 +398,13 @@ async def test_a_thin_piece_whose_table_is_damaged_is_damage_and_not_taken_for_s
     await a.round()
     overwrite(a, "log", *thin_piece(a), 24)
     await a.tier.scrubber.round(1e12)
-    listed = a.tier.damages.listed
+    listed = a.tier.corruption.listed
     reads = [await a.read(topic) for topic in TOPICS]
     assert sum(len(offsets) for offsets, _ in reads) == COUNT * len(TOPICS) - len(listed)
     assert sum(end - first for _, gaps in reads for first, end, _ in gaps) == len(listed) > 0
     holders.agree("abc")
     await a.round()
-    assert a.tier.shedding.lacking
+    assert a.tier.pruner.lacking
 
 
 async def test_the_index_of_a_shed_window_is_not_built_again_without_what_it_named(
@@ -415,7 +415,7 @@ async def test_the_index_of_a_shed_window_is_not_built_again_without_what_it_nam
     window = a.tier.windows.all[1]
     overwrite(a, "index", *next(a.tier.store.index_iter(window.first_lsn.to_bytes(8) + b"\1")), -1)
     await a.tier.scrubber.round(1e12)
-    assert (a.tier.scrubber.rebuilt_count, a.tier.damages.own_count) == (0, 1)
+    assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.own_count) == (0, 1)
     # A gap would have readers pass over all that the topic has on disk, and other nodes have it.
     with pytest.raises(Unavailable):
         await a.read(SHED[0])
@@ -433,7 +433,7 @@ async def test_an_index_is_built_again_where_slots_count_as_shed_and_no_byte_is(
     assert a.shed_slots == SHED_SLOTS
     overwrite(a, "index", *next(a.tier.store.index_iter(bytes(8) + b"\1")), -1)
     await a.tier.scrubber.round(1e12)
-    assert (a.tier.scrubber.rebuilt_count, a.tier.damages.count) == (1, 0)
+    assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.count) == (1, 0)
 
 
 async def test_a_window_that_is_shed_while_the_scrubber_reads_it_is_no_damage(
@@ -446,13 +446,13 @@ async def test_a_window_that_is_shed_while_the_scrubber_reads_it_is_no_damage(
 
     async def between(work: Any) -> Any:
         found = await run(work)
-        if not a.tier.lacks:
+        if not a.tier.pruned:
             await a.round()
         return found
 
     monkeypatch.setattr(a.tier.scrubber, "_run", between)
     await a.require_sound()
-    assert a.tier.lacks
+    assert a.tier.pruned
 
 
 # --- Retention and cleaning. ---
@@ -466,8 +466,8 @@ async def test_retention_drops_shed_windows_with_their_states_and_asks_nobody(
     asked_count = holders.asked_count
     for topic in TOPICS:
         a.engine.topic_put(topic, {"retention": {"count": COUNT // 3}})
-    await a.tier.keeping.step()
-    assert (a.tier.keeping.dropped_windows, holders.asked_count) == (2, asked_count)
+    await a.tier.maintenance.step()
+    assert (a.tier.maintenance.dropped_windows, holders.asked_count) == (2, asked_count)
     await a.round()
     assert len(list(a.tier.store.state_iter(b"shed:"))) == 1
     first = COUNT - COUNT // 3
@@ -511,7 +511,7 @@ async def test_a_shed_window_goes_when_its_last_message_is_over_and_not_before(
         await a.round()
         a.engine.sweep(a.now_ns)
         assert a.stored() == {}
-        dropped.append(await a.tier.keeping.step())
+        dropped.append(await a.tier.maintenance.step())
     assert dropped == [0, 0, 1]
 
 
@@ -524,7 +524,7 @@ async def test_a_shed_window_is_cleaned_and_a_cleaned_one_shed_whatever_the_mome
     await a.tier.let_go()
     crashes = crashes_of(a, monkeypatch)
     assert await a.tier.compact(60)
-    assert a.tier.keeping.cleaned_windows == 2
+    assert a.tier.maintenance.cleaned_windows == 2
     for directory in crashes[:]:
         a = await holders.restart("a", directory)
         assert await a.reads_all(quiet)
@@ -545,10 +545,10 @@ async def test_a_window_is_not_cleaned_while_what_stays_of_it_cannot_be_had(
     keep_newest(a, but=SHED[:1])
     holders.silent = set(NAMES)
     assert await a.tier.compact(60)
-    assert (a.tier.keeping.cleaned_windows, a.tier.keeping.dropped_windows) == (0, 0)
+    assert (a.tier.maintenance.cleaned_windows, a.tier.maintenance.dropped_windows) == (0, 0)
     holders.silent = set()
     assert await a.tier.compact(60)
-    assert a.tier.keeping.cleaned_windows == 2
+    assert a.tier.maintenance.cleaned_windows == 2
     assert await a.reads_all(SHED[:1])
 
 
@@ -561,7 +561,7 @@ async def test_a_window_is_cleaned_although_its_refill_finds_that_less_stays(
     for name in keepers(SHED[0]):
         await holders[name].give_up(SHED[0], COUNT - 1)
     assert await a.tier.compact(60)
-    assert a.tier.keeping.cleaned_windows == 2
+    assert a.tier.maintenance.cleaned_windows == 2
     assert await a.reads_all(KEPT[:1])
 
 
@@ -601,7 +601,7 @@ async def test_a_copy_lacks_the_same_and_gets_its_own_share_and_nothing_changes_
     holders.agree("abc")
 
     async def between() -> None:
-        if a.tier.lending.is_lent:
+        if a.tier.snapshots.is_lent:
             await a.round()
 
     (tmp_path / "next").mkdir()

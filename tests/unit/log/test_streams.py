@@ -7,7 +7,7 @@ import pytest
 
 from sprawl._native import Replicas, slot_of
 from sprawl.log.starts import Starts
-from sprawl.log.tier import open_tier
+from sprawl.log.startup import open_tier
 from sprawl.node.held_log import replay
 from tests.unit.log import test_cleaning as cleaning
 
@@ -30,14 +30,16 @@ def test_all_envelopes_come_in_their_order(tmp_path: Path, bytes_max: int) -> No
             await house.tier.let_go()
             # The topic's own record, and ten messages.
             end, parts, sequence = 11, b"", 0
-            whole, _ = _pieces(await house.tier.read_stream(slot, 0, end, 1 << 20))
+            whole, _ = _pieces(await house.tier.lookups.read_stream(slot, 0, end, 1 << 20))
             while sequence < end:
-                part, after = _pieces(await house.tier.read_stream(slot, sequence, end, bytes_max))
+                part, after = _pieces(
+                    await house.tier.lookups.read_stream(slot, sequence, end, bytes_max)
+                )
                 assert after > sequence
                 parts, sequence = parts + part, after
             assert parts == whole
-            assert await house.tier.read_stream(slot, end, end + 1, bytes_max) is None
-            assert await house.tier.is_whole()
+            assert await house.tier.lookups.read_stream(slot, end, end + 1, bytes_max) is None
+            assert await house.tier.is_replayable()
         finally:
             await house.tier.stop()
 
@@ -48,7 +50,7 @@ def test_what_no_window_has_is_open_again_after_a_start(tmp_path: Path) -> None:
     async def live() -> None:
         house = cleaning.House(tmp_path, 1)
         house.open()
-        await house.tier.become_replica()
+        await house.tier.replica.become_replica()
         await house.publish("t", 3)
         await house.tier.stop()
         engine, tier = open_tier(
@@ -65,7 +67,7 @@ def test_what_no_window_has_is_open_again_after_a_start(tmp_path: Path) -> None:
             failed=cleaning._fail,
             replay=replay,
         )
-        assert tier.is_replica
+        assert tier.replica.is_replica
         assert tier.windows.all == ()
         # The topic's own record and three messages, which nobody sees before it is known that others have them.
         assert max(end for _, _, _, end, _, _ in Replicas(engine).stands()) == 4

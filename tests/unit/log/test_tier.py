@@ -12,7 +12,7 @@ from typing import Any, cast
 import pytest
 
 from sprawl._native import seal_window, topic_id_parse
-from sprawl.log import tier
+from sprawl.log import sealer
 from sprawl.log.catalogue import ColdRange
 from sprawl.log.reads import ColdWant, Parts, read_parts
 from sprawl.log.store import LogStore
@@ -42,7 +42,7 @@ async def test_near_the_bound_memory_lets_go_of_what_can_move(house: House) -> N
 
     while not can_move():
         await house.publish("a", 1)
-        await house.tier.keep()
+        await house.tier.maintain()
     await house.tier.stop()
 
 
@@ -60,7 +60,7 @@ async def test_what_sealed_a_window_does_not_outlive_it(
     def builds() -> set[Future[Any]]:
         return {found for found in gc.get_objects() if isinstance(found, Future)}
 
-    monkeypatch.setattr(tier, "seal_window", sealed)
+    monkeypatch.setattr(sealer, "seal_window", sealed)
     gc.disable()
     try:
         before = builds()
@@ -82,7 +82,7 @@ async def test_no_window_is_sealed_early_while_one_waits_to_move(house: House) -
     assert len(house.tier.windows.all) == 1
     for _ in range(3):
         await house.publish("a", 1)
-        await house.tier.keep()
+        await house.tier.maintain()
     # All that came since lies in one window.
     await house.tier.let_go()
     assert len(house.tier.windows.all) == 2
@@ -112,9 +112,9 @@ async def test_a_large_commit_and_a_small_one_are_told_in_order(tmp_path: Path) 
             time.sleep(0.001)  # noqa: ASYNC251
     async with asyncio.timeout(10):
         # The first time it is told; the second time it is known.
-        await house.tier.durable(house.engine.head_lsn())
+        await house.tier.synced.wait(house.engine.head_lsn())
         await asyncio.sleep(0.01)
-        await house.tier.durable(house.engine.head_lsn())
+        await house.tier.synced.wait(house.engine.head_lsn())
     await house.tier.stop()
 
 
@@ -140,7 +140,7 @@ async def test_a_time_is_read_where_it_begins(house: House, second: int) -> None
         (1, 0, 0, NOW + second * SECOND, 150, 0),
         lambda *_: segment,
         1 << 20,
-        note=house.tier.damages.note,
+        note=house.tier.corruption.note,
     )
     if second < 50:
         assert isinstance(found, ColdWant)
@@ -161,14 +161,14 @@ async def test_what_is_on_disk_is_read_there_while_it_moves(
     assert topic_id is not None
     # The manifest is recorded, and the window not dropped yet.
     segment = ColdRange("key", b"", 0, 7, 8, 1, NOW + SECOND, NOW + 8 * SECOND)
-    found = await house.tier.run_in_pool(
+    found = await house.tier.pool.run(
         lambda: read_parts(
             house.tier.store,
             house.tier.windows,
             (topic_id, 0, offset, since_ns, 8, 0),
             lambda *_: segment,
             1 << 20,
-            note=house.tier.damages.note,
+            note=house.tier.corruption.note,
         )
     )
     assert not isinstance(found, ColdWant)

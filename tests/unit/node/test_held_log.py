@@ -21,7 +21,7 @@ async def test_a_replica_with_little_memory_holds_up_no_large_message(
     """Its leader takes what this node would not, up to more than all the memory here."""
     house = House(tmp_path, 1)
     house.open()
-    await house.tier.become_replica()
+    await house.tier.replica.become_replica()
     leader = Engine(
         memory_bytes_max=64 << 20,
         chunk_bytes=1 << 20,

@@ -81,7 +81,7 @@ async def drop_covered(house: House) -> None:
     end_lsn = covered.end(house.engine.tail_lsn())
     for window in house.tier.windows.all:
         if window.end_lsn <= end_lsn:
-            await house.tier.hand_over(window, covered.lost)
+            await house.tier.maintenance.hand_over(window, covered.lost)
 
 
 @pytest.fixture
@@ -137,7 +137,7 @@ async def test_a_window_that_stays_for_others_is_looked_over_once(
     house.open()
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        house.tier.keeping._is_lent = lambda: True
+        house.tier.maintenance._is_lent = lambda: True
         await moved(house, cloud, lambda: is_moved(house, "a"))
     looked: list[Window] = []
     monkeypatch.setattr(house.tier.windows, "require_whole", looked.append)
@@ -156,11 +156,11 @@ async def test_what_is_over_takes_nothing_with_it_that_the_cloud_has_and_that_li
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
         # The window with them is still here, as while others may need it.
-        house.tier.keeping._is_lent = lambda: True
+        house.tier.maintenance._is_lent = lambda: True
         await moved(house, cloud, lambda: is_moved(house, "a"))
         await until(lambda: cloud.figures().waiting_windows == 0)
         assert len(house.tier.windows.all) == 1
-    house.tier.keeping._is_lent = lambda: False
+    house.tier.maintenance._is_lent = lambda: False
     house.engine.topic_put("a", {"ttl_s": 60})
     await house.publish("a", 3)
     await house.tier.let_go()
@@ -202,21 +202,21 @@ async def test_retention_passes_what_left_the_cloud_before_the_disk(
         await house.publish("a", 2)
         await moved(house, cloud, lambda: cloud.moved_windows > 0)
         older = dict(cloud.catalogue.pieces())
-        house.tier.keeping._is_lent = lambda: True
+        house.tier.maintenance._is_lent = lambda: True
         await house.publish("a", EACH - 2)
         await moved(house, cloud, lambda: is_moved(house, "a"))
     # As when another node leads, and has removed it.
     pieces = {name: one for name, one in cloud.catalogue.pieces() if name not in older}
-    await house.tier.put_states({}, list(pieces))
+    await house.tier.maintenance.put_states({}, list(pieces))
     cloud.catalogue.remove(pieces, [manifest.key for manifest in pieces.values()])
-    house.tier.keeping._is_lent = lambda: False
+    house.tier.maintenance._is_lent = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
     # What is older lives.
     assert house.held("a")["low_offset"] == 0
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
-    await house.tier.keeping.step()
+    await house.tier.maintenance.step()
     assert house.held("a")["low_offset"] == EACH
     await house.tier.stop()
 
@@ -227,7 +227,7 @@ async def test_readers_miss_nothing_that_left_the_cloud_before_the_rest_of_its_p
 ) -> None:
     house.open()
     async with running(house, worker, place) as cloud:
-        house.tier.keeping._is_lent = lambda: True
+        house.tier.maintenance._is_lent = lambda: True
         await house.publish("a", 2)
         # Each day has a segment of its own.
         house.now_ns += 86_400 * SECOND
@@ -235,9 +235,9 @@ async def test_readers_miss_nothing_that_left_the_cloud_before_the_rest_of_its_p
         await moved(house, cloud, lambda: is_moved(house, "a"))
     # As when another node leads, and has removed the first of them.
     (name, manifest), _ = cloud.catalogue.pieces()
-    await house.tier.put_states({}, [name])
+    await house.tier.maintenance.put_states({}, [name])
     cloud.catalogue.remove([name], [manifest.key])
-    house.tier.keeping._is_lent = lambda: False
+    house.tier.maintenance._is_lent = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
     assert house.held("a")["low_offset"] == 2
@@ -252,10 +252,10 @@ async def test_what_nobody_could_read_stays_damage_though_the_rest_of_its_partit
     await house.publish("a", EACH)
     await house.tier.let_go()
     await damage(house, b"1....")
-    house.tier.keeping._is_lent = lambda: True
+    house.tier.maintenance._is_lent = lambda: True
     async with running(house, worker, place) as cloud:
         await moved(house, cloud, lambda: is_moved(house, "a"))
-    house.tier.keeping._is_lent = lambda: False
+    house.tier.maintenance._is_lent = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
     assert house.held("a")["low_offset"] == 0
@@ -278,9 +278,9 @@ async def test_a_start_skips_no_offsets_for_damage_from_before_the_oldest_window
         name: struct.pack("<Q", window.end_lsn) + value[8:]
         for name, value in house.tier.store.state_iter(COLD_STATE)
     }
-    await house.tier.put_states(pieces | damaged_state([window.first_lsn]))
-    await house.tier.become_replica()
-    await house.tier.put_states({CLUSTER_STATE: bytes(16)})
+    await house.tier.maintenance.put_states(pieces | damaged_state([window.first_lsn]))
+    await house.tier.replica.become_replica()
+    await house.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
     await house.tier.stop()
     again = House(house.directory, 2, house.now_ns, cloud_age_s=3_600)
     again.open()
@@ -301,7 +301,7 @@ async def test_a_partition_ends_where_it_did_though_no_tier_has_any_of_it(
     if is_covered:
         # By what came later in its slot: the leader had dropped these without a move, or has removed them since.
         slot = slot_of("a", 0).to_bytes(2, "big")
-        await house.tier.put_states({COVER_STATE + slot: counter(1_000)})
+        await house.tier.maintenance.put_states({COVER_STATE + slot: counter(1_000)})
     await drop_covered(house)
     assert house.tier.windows.all == ()
     # What a crash leaves at once.
@@ -344,7 +344,7 @@ async def test_what_is_over_is_read_once_however_many_index_values_name_it(
     await house.publish("a", count, 1)
     await house.tier.let_go()
     windows = house.tier.windows.all
-    assert sum(len(house.tier.keeping._cleaner.values(window)) for window in windows) > 2
+    assert sum(len(house.tier.maintenance._cleaner.values(window)) for window in windows) > 2
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
     reads = watched_reads(house, monkeypatch, 0)
@@ -401,8 +401,8 @@ async def test_who_is_deposed_removes_what_it_was_putting(
 ) -> None:
     house.open()
     await _cloud_tier(house, worker, place).open()
-    await house.tier.put_states({CLUSTER_STATE: bytes(16)})
-    await house.tier.become_replica()
+    await house.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
+    await house.tier.replica.become_replica()
     lead(house, 1, [])
     put = CloudTier._put
     there: list[list[Path]] = []
@@ -440,7 +440,7 @@ async def test_what_was_over_and_left_the_bucket_is_no_damage_to_who_has_not_hea
             path.unlink()
         topic_id = topic_id_parse(house.held("a")["id"])
         assert topic_id is not None
-        want = house.tier.look((topic_id, 0, 0, 0, EACH, 0), 1 << 20)
+        want = house.tier.reader.read_unverified((topic_id, 0, 0, 0, EACH, 0), 1 << 20)
         assert isinstance(want, ColdWant)
         page = await cloud.reads.page(want)
         assert page.end == EACH

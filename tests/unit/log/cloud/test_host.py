@@ -14,7 +14,7 @@ from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.reads import ColdWant
 from sprawl.log.retention import ColdSpan
-from sprawl.log.tier import DiskTier
+from sprawl.log.tiering_source import TieringSource
 from sprawl.log.windows import Window
 from sprawl.worker.host import Worker
 from tests.unit.log.test_cleaning import SECOND, House
@@ -34,15 +34,15 @@ def _cloud_tier(
         remote=RemoteStore(worker, place, timeout_s=30),
         cluster_id=tier.catalogue.cluster_id() or "0" * 32,
         engine=engine or house.engine,
-        disk=tier,
+        disk=house.tiering,
         store=tier.store,
         windows=tier.windows,
         catalogue=tier.catalogue,
         age_s=3_600,
         local_bytes_max=1 << 30,
         now_ns=lambda: house.now_ns,
-        run=tier.run_in_pool,
-        look=tier.look,
+        run=tier.pool.run,
+        look=tier.reader.read_unverified,
         stands=Replicas(house.engine).stands,
         others=others,
     )
@@ -61,13 +61,13 @@ async def test_an_index_that_the_start_looked_over_is_looked_at_again_before_the
     worker: Worker, place: StorePlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looked_at: list[Window] = []
-    has_whole_index = DiskTier.has_whole_index
+    has_whole_index = TieringSource.has_whole_index
 
-    async def watched(tier: DiskTier, window: Window) -> bool:
+    async def watched(tier: TieringSource, window: Window) -> bool:
         looked_at.append(window)
         return await has_whole_index(tier, window)
 
-    monkeypatch.setattr(DiskTier, "has_whole_index", watched)
+    monkeypatch.setattr(TieringSource, "has_whole_index", watched)
     directory = tmp_path / "data"
     directory.mkdir()
     house = House(directory, 1, cloud_age_s=3_600)
@@ -213,7 +213,7 @@ async def test_what_fails_since_the_node_stops_is_not_told_of(
     assert found is not None
     topic_id = topic_id_parse(found["topic_id"])
     assert topic_id is not None
-    cold = house.tier.look((topic_id, 0, 0, 0, 10, 0), 1 << 20)
+    cold = house.tier.reader.read_unverified((topic_id, 0, 0, 0, 10, 0), 1 << 20)
     assert isinstance(cold, ColdWant)
     # The node ends its tasks after this: moves and reads go on for a moment.
     await cloud.stop()

@@ -102,7 +102,7 @@ async def two(
             take_copy(directory)
             house = House(directory, 2, first.house.now_ns, cloud_age_s=3_600, node_id=name)
             house.open()
-            await first.house.tier.become_replica()
+            await first.house.tier.replica.become_replica()
         cloud = _cloud_tier(house, worker, place, others=partial(known.get, name))
         sides.append(Side(house, cloud, await Node(name).start()))
     one, other = sides
@@ -114,7 +114,7 @@ async def two(
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)
         known[name] = TieringRpc(name, side.node.links, partial(getattr, side, "state"), side.cloud)
-        side.house.tier.keeping._is_lent = lambda: False
+        side.house.tier.maintenance._is_lent = lambda: False
         take_duties(side, table)
     try:
         yield one, other

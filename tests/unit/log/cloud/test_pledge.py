@@ -76,8 +76,8 @@ async def replica(remote: RemoteStore, worker: Worker, tmp_path: Path) -> AsyncI
     (tmp_path / "data").mkdir()
     house = House(tmp_path / "data", 1)
     house.open()
-    await house.tier.become_replica()
-    await house.tier.put_states({HISTORY_STATE: bytes.fromhex(HISTORY)})
+    await house.tier.replica.become_replica()
+    await house.tier.maintenance.put_states({HISTORY_STATE: bytes.fromhex(HISTORY)})
     house.cloud_age_s = 3_600
     found = Replica(house, worker, remote.place)
     await found.start()
@@ -101,7 +101,7 @@ async def test_a_pledge_outlives_a_start_and_is_not_yet_a_beginning(replica: Rep
 async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> None:
     """It has begun with one, and has moved nothing there."""
     states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
-    await replica.house.tier.put_states(states)
+    await replica.house.tier.maintenance.put_states(states)
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
 
@@ -181,7 +181,7 @@ async def test_what_cleaning_names_is_gone_only_where_no_window_has_messages(
     lasts = [newest_sequences(house.tier.store, one)[slot] for one in (first, second, third)]
     assert indexes.gone({slot: lasts[0]}) == ({}, 0)
     # As a cleaning of the second one does.
-    await house.tier.put_states(slot_states(house.tier.store, second))
+    await house.tier.maintenance.put_states(slot_states(house.tier.store, second))
     assert indexes.gone({slot: lasts[1]}) == ({}, first.end_lsn)
     house.tier.windows.drop_oldest()
     assert indexes.gone({slot: lasts[1]}) == ({}, second.end_lsn)
@@ -199,7 +199,7 @@ async def test_a_leader_that_knows_of_damage_has_no_cover_pass_what_it_lacks(
 ) -> None:
     cloud, at_home = replica.cloud, AsyncMock(return_value=(1, {}))
     if state:
-        await replica.house.tier.put_states({state: damaged_state([1])[DAMAGED_STATE]})
+        await replica.house.tier.maintenance.put_states({state: damaged_state([1])[DAMAGED_STATE]})
     monkeypatch.setattr("sprawl.log.cloud.indexes.cut_sequence", lambda *_: 7)
     monkeypatch.setattr(cloud, "_at_home", at_home)
     cloud._duty, cloud._hurried = _Duty({5: 1}), {5: 7}

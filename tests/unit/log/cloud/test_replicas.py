@@ -160,11 +160,11 @@ async def test_a_replica_turns_its_cloud_tier_off_until_others_may_have_moved(
 ) -> None:
     house = House(tmp_path, 1)
     house.open()
-    await house.tier.become_replica()
+    await house.tier.replica.become_replica()
     await house.tier.stop()
     house.number, house.cloud_age_s = 2, 3_600
     house.open()
-    await house.tier.put_states(state)
+    await house.tier.maintenance.put_states(state)
     await house.tier.stop()
     house.number, house.cloud_age_s = 3, None
     if state:
@@ -181,7 +181,7 @@ async def test_what_was_offered_and_not_taken_up_is_offered_anew(
 ) -> None:
     house = House(tmp_path, 1, cloud_age_s=3_600)
     house.open()
-    await house.tier.put_states({CLUSTER_STATE: bytes(16)})
+    await house.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
     await house.tier.stop()
     house.number, house.cloud_age_s = 2, cloud_age_s
     house.open()
@@ -198,12 +198,12 @@ async def test_a_start_knows_that_a_damaged_batch_was_cut_away(tmp_path: Path) -
     await house.tier.let_go()
     await ended(writing)
     await damage(house, b"the only one")
-    assert not await house.tier.knows_damage()
-    assert await house.tier.keeping.step()
+    assert not await house.tiering.knows_damage()
+    assert await house.tier.maintenance.step()
     await house.tier.stop()
     house.number = 2
     house.open()
-    assert await house.tier.knows_damage()
+    assert await house.tiering.knows_damage()
     await house.tier.stop()
 
 
@@ -224,7 +224,7 @@ async def test_what_is_open_is_not_recorded_yet_though_it_was_appended_again(
     (tmp_path / "data").mkdir()
     house = House(tmp_path / "data", 1, cloud_age_s=3_600)
     house.open()
-    await house.tier.become_replica()
+    await house.tier.replica.become_replica()
     lead(house, 1, [(0, True)])
     cloud = _cloud_tier(house, worker, place)
     cloud.lead(1)
@@ -277,8 +277,8 @@ async def test_others_hold_the_log_only_once_a_move_without_a_name_is_recorded(
         held = _held(house, cloud)
         noting = asyncio.ensure_future(held.become_replica(lambda: None))
         # Time enough to note it.
-        await house.tier.put_states({})
-        await house.tier.put_states({})
+        await house.tier.maintenance.put_states({})
+        await house.tier.maintenance.put_states({})
         assert not held.is_replica
         goes_on.set()
         await noting
@@ -312,10 +312,10 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     take_copy(directories[1])
     second = House(directories[1], 2, first.now_ns, cloud_age_s=3_600)
     second.open()
-    assert second.tier.is_replica
+    assert second.tier.replica.is_replica
     other = _cloud_tier(second, worker, place)
     await other.open()
-    await first.tier.become_replica()
+    await first.tier.replica.become_replica()
     lead(first, 1, [(0, True)])
     slots = [(slot, 1) for slot in range(SLOTS_COUNT)]
     Replicas(second.engine).follow(slots, 0, second.now_ns)
@@ -323,7 +323,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     for topic in TOPICS:
         await first.publish(topic, EACH)
     await until(lambda: Replicas(first.engine).awaited_bytes == 0)
-    first.tier.keeping._is_lent = lambda: False
+    first.tier.maintenance._is_lent = lambda: False
     await first.tier.let_go()
     is_dead = asyncio.Event()
     name = "record_slots" if dies == "half" else dies
@@ -352,7 +352,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
 
     lead(second, 2, [])
     writing = asyncio.ensure_future(write(second))
-    second.tier.keeping._is_lent = lambda: False
+    second.tier.maintenance._is_lent = lambda: False
     # What was recorded is in no window here yet, and nobody else leads who could say so.
     other.lead(2 * SLOTS_COUNT)
     moving = asyncio.ensure_future(other.run())

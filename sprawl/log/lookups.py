@@ -1,0 +1,86 @@
+"""Look up sealed data by slot sequence, idempotency key or subscription key."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from sprawl.errors import LogDamaged
+from sprawl.limits import REPLICA_RUNS_BYTES
+from sprawl.log.checkpoint import cut_sequence, subscriptions_known
+from sprawl.log.index_repair import IndexRepair
+from sprawl.log.pool import Run
+from sprawl.log.pruning.remote_fetch import Envelopes
+from sprawl.log.publisher_ids import find_sent
+from sprawl.log.store import LogStore, Shed
+from sprawl.log.streams import read_stream
+from sprawl.log.windows import Found, Windows
+from sprawl.model import Absence
+
+
+class LogLookups:
+    """Asynchronous lookups in sealed windows. A corrupt index is rebuilt on the way."""
+
+    def __init__(
+        self,
+        store: LogStore,
+        windows: Windows,
+        repair: IndexRepair,
+        *,
+        run: Run,
+        seal: Callable[[], Awaitable[object]],
+        fetch_pruned: Callable[[int, int, int], Awaitable[Envelopes | None]],
+    ) -> None:
+        self._store = store
+        self._windows = windows
+        self._repair = repair
+        self._run = run
+        self._seal = seal
+        self._fetch_pruned = fetch_pruned
+
+    async def read_stream(
+        self, slot: int, first: int, end: int, bytes_max: int
+    ) -> Envelopes | None:
+        """Read about ``bytes_max`` of a slot's entries with sequences in ``[first, end)``.
+
+        Pruned entries are fetched from peers. Return None if entry ``first`` no longer exists.
+        """
+        read = partial(read_stream, self._store, self._windows, slot, first, end, bytes_max)
+        found = await self._repair.run(read)
+        return await self._fetch_pruned(slot, first, end) if isinstance(found, Shed) else found
+
+    async def serve_stream(
+        self, slot: int, first: int, end: int, *, is_behind: bool
+    ) -> Envelopes | Absence:
+        """Read a slot's entries in ``[first, end)`` for a leader that has pruned them.
+
+        ``is_behind`` means that this replica has not received entry ``first`` yet. Raise
+        Unavailable if the entries may be in a part of the log that cannot be sealed yet.
+        """
+        if is_behind:
+            return Absence.LACKING
+        read = partial(
+            read_stream, self._store, self._windows, slot, first, end, REPLICA_RUNS_BYTES
+        )
+        try:
+            found = await self._repair.run(read)
+            if found is None:
+                if await self._run(partial(cut_sequence, self._store, slot)) >= first:
+                    return Absence.GONE
+                await self._seal()
+                found = await self._repair.run(read)
+        except LogDamaged:
+            # The scrubber reports the corruption. Another node may have the entries.
+            return Absence.LACKING
+        return found if isinstance(found, tuple) else Absence.LACKING
+
+    async def find_key(self, key: str, below_lsn: int) -> Found | None:
+        """Search the next few windows below ``below_lsn`` for an idempotency key.
+
+        See ``Windows.find_key``. Raise LogDamaged if a corrupt index cannot be rebuilt.
+        """
+        found = await self._repair.run(partial(self._windows.find_key, key, below_lsn))
+        # Continue with the windows that have moved to the cloud.
+        return found or await self._run(partial(find_sent, self._store, key, below_lsn))
+
+    async def subscriptions_sealed(self, prefixes: Sequence[bytes] = (b"",)) -> dict[bytes, bytes]:
+        """Return the sealed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
+        return await self._run(partial(subscriptions_known, self._store, prefixes))

@@ -1,0 +1,29 @@
+"""The thread pool that keeps blocking disk reads off the event loop."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Protocol, TypeVar
+
+from sprawl.limits import DISK_READERS_COUNT
+
+T = TypeVar("T")
+
+
+class Run(Protocol):
+    """A callable that runs blocking work on a pool thread."""
+
+    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
+        """Run ``work`` and return its result."""
+
+
+class DiskPool(ThreadPoolExecutor):
+    """Reader threads of the disk tier. Must be created on the event loop."""
+
+    def __init__(self) -> None:
+        super().__init__(DISK_READERS_COUNT, "sprawl-disk")
+        self._loop = asyncio.get_running_loop()
+
+    def run(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+        """Run blocking ``work`` on a pool thread and return a future for its result."""
+        return self._loop.run_in_executor(self, work)

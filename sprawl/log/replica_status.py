@@ -1,0 +1,69 @@
+"""Durable flags that record whether a log is replicated and how far it can be trusted."""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE
+from sprawl.log.recovery import DOUBTED_STATE, FORGOTTEN_STATE, LOST_REPLICA, SHARED_REPLICA
+from sprawl.log.store import REPLICA_STATE, LogStore
+
+
+class ReplicaStatus:
+    """The replication flags of one log. Each flag changes only after its new value is synced.
+
+    Attributes:
+        is_replica: Other nodes also store slots of this log.
+        is_lost: The log was corrupt and was replaced by an empty one that awaits a snapshot.
+        is_shared: Other nodes have every acknowledged write.
+        has_forgotten: The log was memory-only and lost entries that counted towards a quorum.
+        is_doubted: Either ``has_forgotten``, or the node crashed and may lack unsynced entries.
+    """
+
+    def __init__(
+        self,
+        store: LogStore,
+        put_states: Callable[[Mapping[bytes, bytes], Sequence[bytes]], Awaitable[None]],
+        *,
+        has_cloud: bool,
+    ) -> None:
+        replica = store.state_get(REPLICA_STATE)
+        self.is_replica = replica is not None
+        self.is_lost = replica == LOST_REPLICA
+        self.is_shared = replica == SHARED_REPLICA
+        self.has_forgotten = store.state_get(FORGOTTEN_STATE) is not None
+        self.is_doubted = self.has_forgotten or store.state_get(DOUBTED_STATE) is not None
+        self._put_states = put_states
+        self._has_cloud = has_cloud
+
+    async def become_replica(self) -> None:
+        """Record permanently that other nodes also store slots of this log."""
+        if not self.is_replica:
+            # At startup, CLUSTER_STATE on a replica means that the cluster has a cloud tier.
+            deletes = () if self._has_cloud else (CLUSTER_STATE,)
+            await self._put_states({REPLICA_STATE: b"1"}, deletes)
+            self.is_replica = True
+
+    async def set_shared(self, *, is_shared: bool) -> None:
+        """Record whether other nodes have every acknowledged write.
+
+        Startup replaces a corrupt log only if they do.
+        """
+        assert self.is_replica, "the log is not replicated"
+        assert not self.is_lost, "a lost log stays lost until a snapshot replaces it"
+        await self._put_states({REPLICA_STATE: SHARED_REPLICA if is_shared else b"1"}, ())
+        self.is_shared = is_shared
+
+    async def mark_recovered(self) -> None:
+        """Record that the log again has every entry that counted towards a quorum.
+
+        All earlier appends have been written when this returns.
+        """
+        await self._put_states({}, (FORGOTTEN_STATE, DOUBTED_STATE))
+        self.has_forgotten = self.is_doubted = False
+
+    async def forget_history(self) -> None:
+        """Delete the history id of a log whose cloud tier is off.
+
+        If the cloud tier is enabled later, the log gets a new id and leaves its former bucket to
+        the other nodes.
+        """
+        await self._put_states({}, (HISTORY_STATE,))

@@ -1,0 +1,230 @@
+"""Open the log of a data directory, recover the engine from it and build the disk tier."""
+
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, Protocol, TypeVar
+
+from sprawl.clock import Clock
+from sprawl.errors import LogDamaged, SprawlError, StartError
+from sprawl.log.catalogue import (
+    CLUSTER_STATE,
+    COLD_STATE,
+    HISTORY_STATE,
+    PLEDGE_STATE,
+    Catalogue,
+    cloud_is_off,
+)
+from sprawl.log.checkpoint import (
+    stale_progress,
+)
+from sprawl.log.journal import Journal
+from sprawl.log.pruning.state import Lacks
+from sprawl.log.recovery import (
+    DOUBTED_STATE,
+    FORGOTTEN_STATE,
+    LOST_REPLICA,
+    SHARED_REPLICA,
+    find_log,
+    restore,
+    restore_known,
+)
+from sprawl.log.recovery import Engine as RecoveryEngine
+from sprawl.log.recovery import Found as FoundLog
+from sprawl.log.snapshot.receive import (
+    forget_damaged,
+    has_damaged,
+    keep_damaged,
+    set_aside,
+    take_copy,
+)
+from sprawl.log.starts import Starts
+from sprawl.log.store import REPLICA_STATE, LogStore, Stretch
+from sprawl.log.tier import DiskTier, Engine
+from sprawl.log.times import known_time, time_state
+from sprawl.log.windows import Windows
+from sprawl.log.write_ahead import WriteAhead, open_journal
+from sprawl.model import start_of
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class RecoverableEngine(Engine, RecoveryEngine, Protocol):
+    """An engine that can be recovered from a stored log and then drive a disk tier."""
+
+
+EngineT = TypeVar("EngineT", bound=RecoverableEngine)
+
+
+def open_tier(
+    directory: Path,
+    new_engine: Callable[[int], EngineT],
+    starts: Starts,
+    *,
+    disk_bytes_max: int,
+    memory_bytes_max: int,
+    memory_age_s: float,
+    cloud_age_s: float | None,
+    clock: Clock,
+    begin_time: Callable[[int], int],
+    now_ns: Callable[[], int],
+    failed: Callable[[SprawlError], None],
+    replay: Callable[[EngineT, bytes, int, bool], None] | None = None,
+    is_volatile: bool = False,
+    is_lost: bool = False,
+) -> tuple[EngineT, DiskTier]:
+    """Opens the log of a directory, makes an engine that goes on at its end, and the tier.
+
+    ``new_engine`` takes the position where the log goes on, ``begin_time`` the newest node time that
+    the log knows (0: none) and gives that of this start; ``cloud_age_s`` is None without a cloud tier.
+    ``replay`` gives an engine, at that time, what no window has of a log that other nodes hold, too,
+    and whether it has all that it ever had. A log that ``is_volatile`` is never synced; one that ``is_lost`` is
+    empty, and others may have counted on what was in it.
+    Raises StartError for what cannot be opened or is not of the time of its directory, LogDamaged for
+    what cannot be believed; nothing was changed then.
+    """
+    take_copy(directory)
+    store, journal, found = _open_log(
+        directory, starts, disk_bytes_max, clock, is_volatile=is_volatile
+    )
+    try:
+        if is_lost:
+            store.state_put({REPLICA_STATE: b"1", FORGOTTEN_STATE: b"1"})
+        newest_ns, lapses = known_time(store, found.windows)
+        catalogue = None if cloud_age_s is None else Catalogue(store)
+        if catalogue is None and next(store.state_iter(COLD_STATE), None) is not None:
+            raise cloud_is_off(store.path)
+        _require_agreement(store, has_cloud=catalogue is not None)
+        engine = new_engine(found.end_lsn)
+        # Before the log notes this start: a journal of an older one is then an old copy.
+        journal.begin(starts.number)
+        subscriptions = restore(engine, store, found, starts.number, catalogue)
+        began_ns = begin_time(newest_ns)
+        if newest_ns:
+            lapses.append((newest_ns, began_ns))
+        for lapse in lapses:
+            engine.add_lapse(*lapse)
+        restore_known(engine, store, found.windows, began_ns)
+        # Before anything is appended: a crash would make the newest lapse one that counts.
+        store.state_put(time_state(began_ns, engine.lapses()))
+        if store.state_get(REPLICA_STATE) is not None:
+            assert replay is not None, "the log of a replica is opened by a node"
+            data = _log_bytes(store, found.end_lsn, found.open_lsn)
+            # What a process wrote is there after its end, so an answer never stood for less where nothing is synced.
+            if not (found.was_clean or is_volatile):
+                store.state_put({DOUBTED_STATE: b"1"})
+            doubts = (store.state_get(state) for state in (FORGOTTEN_STATE, DOUBTED_STATE))
+            replay(engine, data, began_ns, not any(doubts))
+        # Topics that were forgotten are so before anybody can ask for them, and not before all that names them was read.
+        while engine.sweep(began_ns):
+            pass
+        # What was offered and not taken up is offered anew: the cloud tier may be off by now.
+        is_alone = store.state_get(REPLICA_STATE) is None
+        # Topics that a replica does not know may be on their way.
+        stale = stale_progress(subscriptions, engine.is_known) if is_alone else {}
+        offered = [CLUSTER_STATE] if is_alone else []
+        store.put_commit((), state_deletes=[*stale.values(), *offered])
+    except BaseException:
+        store.close()
+        raise
+    windows = Windows(store)
+    for window in found.windows:
+        windows.append(window)
+    tier = DiskTier(
+        store,
+        WriteAhead(store, journal),
+        windows,
+        engine,
+        start=starts.number,
+        clock=clock,
+        now_ns=now_ns,
+        disk_bytes_max=disk_bytes_max,
+        memory_bytes_max=memory_bytes_max,
+        memory_age_s=memory_age_s,
+        seal_age_s=seal_age_s(memory_age_s, cloud_age_s),
+        failed=failed,
+        subscriptions={key: subscriptions[key] for key in subscriptions.keys() - stale},
+        lost=found.lost,
+        catalogue=catalogue,
+    )
+    return engine, tier
+
+
+def _open_log(
+    directory: Path, starts: Starts, disk_bytes_max: int, clock: Clock, *, is_volatile: bool
+) -> tuple[LogStore, Journal, FoundLog]:
+    """The log of a directory as it lies there.
+
+    A damaged one that other nodes have gives its place to an empty one, until theirs is here. Raises
+    LogDamaged for one that perhaps nobody else has.
+    """
+    store = LogStore(
+        directory,
+        disk_bytes_max=disk_bytes_max,
+        is_new=starts.with_log == 0,
+        clock=clock,
+        is_volatile=is_volatile,
+    )
+    try:
+        journal = open_journal(store, starts)
+        found = find_log(store, starts)
+    except LogDamaged as error:
+        with store:
+            if store.state_get(REPLICA_STATE) not in {LOST_REPLICA, SHARED_REPLICA}:
+                raise
+            names = (CLUSTER_STATE, HISTORY_STATE, PLEDGE_STATE)
+            found_states = {name: store.state_get(name) for name in names}
+        _log.error("%s: this node gets all of it anew from the one that leads", error.detail)
+    except BaseException:
+        store.close()
+        raise
+    else:
+        if store.state_get(REPLICA_STATE) != LOST_REPLICA:
+            _part_with_damaged(directory, store, starts)
+        return store, journal, found
+    # Whose bucket it has stays true.
+    kept = {name: value for name, value in found_states.items() if value is not None}
+    set_aside(directory, starts.with_log, clock, kept)
+    return _open_log(directory, starts, disk_bytes_max, clock, is_volatile=is_volatile)
+
+
+def _part_with_damaged(directory: Path, store: LogStore, starts: Starts) -> None:
+    """Removes a damaged log in whose place a copy is, unless that lacks old messages: it may have the last of these."""
+    if not has_damaged(directory):
+        return
+    if not Lacks(store):
+        forget_damaged(directory)
+        return
+    _log.warning(
+        "The damaged log is in %s: remove it once /v1/tiers shows lacking_slots 0 and no damage",
+        keep_damaged(directory, start_of(starts.number)),
+    )
+
+
+def _require_agreement(store: LogStore, *, has_cloud: bool) -> None:
+    """Raises StartError where the nodes that hold a log may move it to the cloud, and this one has no cloud tier."""
+    if has_cloud or store.state_get(REPLICA_STATE) in {None, LOST_REPLICA}:
+        return
+    if not any(map(store.state_get, (CLUSTER_STATE, PLEDGE_STATE))):
+        return
+    raise StartError(
+        f"other nodes hold the log in {store.path}, too, and have a cloud tier, which is off here: "
+        "set SPRAWL_STORAGE_CLOUD_ENABLED=true with its endpoint and keys",
+        location="SPRAWL_STORAGE_CLOUD_ENABLED",
+    )
+
+
+def _log_bytes(store: LogStore, lsn: int, end_lsn: int) -> bytes:
+    """Log bytes that memory had all at once. Raises LogDamaged."""
+    parts = []
+    for part in store.iter_log(lsn, end_lsn):
+        if not isinstance(part, Stretch):
+            raise LogDamaged(f"log positions {part.lsn} to {part.end_lsn} cannot be read")
+        parts.append(part.data)
+    return b"".join(parts)
+
+
+def seal_age_s(memory_age_s: float, cloud_age_s: float | None) -> float:
+    """Half of the smallest age at which a tier lets go: a window is younger than that."""
+    ages = [memory_age_s] if cloud_age_s is None else [memory_age_s, cloud_age_s]
+    return max(min(ages) / 2, 1.0)

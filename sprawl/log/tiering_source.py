@@ -1,0 +1,83 @@
+"""Adapt the disk tier to the interface that the cloud tier uploads from."""
+
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
+from typing import Final
+
+from sprawl.errors import LogDamaged
+from sprawl.log.recovery import DAMAGED_STATE, FLAWED_STATE
+from sprawl.log.tier import DiskTier
+from sprawl.log.windows import IndexDamaged, Window
+from sprawl.model import slots_of
+
+
+class TieringSource:
+    """Implements the cloud tier's ``Disk`` protocol.
+
+    ``verify_entry`` raises LogDamaged if the log entry passed to it is corrupt.
+    """
+
+    def __init__(self, tier: DiskTier, verify_entry: Callable[[bytes], object]) -> None:
+        self._tier = tier
+        self._verify_entry = verify_entry
+        self.durable: Final = tier.synced.wait
+        self.put_states: Final = tier.maintenance.put_states
+        self.write_lows: Final = tier.maintenance.write_lows
+        self.hand_over: Final = tier.maintenance.hand_over
+        self.let_go: Final = tier.let_go
+        self.seal_until_now: Final = tier.sealer.seal_until_now
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether other nodes also store this log."""
+        return self._tier.replica.is_replica
+
+    async def has_whole_index(self, window: Window) -> bool:
+        """Return True if the window's index is intact. Otherwise rebuild it and return False."""
+        try:
+            await self._tier.pool.run(partial(self._tier.windows.require_whole, window))
+        except IndexDamaged:
+            await self._tier.index_repair.rebuild(window)
+            return False
+        return True
+
+    def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+        """Return a context in which the window at ``first_lsn`` has all batches of ``slots``.
+
+        Entering it fetches pruned batches from peers, and raises Unavailable if that fails.
+        """
+        found = [window for window in self._tier.windows.all if window.first_lsn == first_lsn]
+        return self._tier.pruner.whole(found[0], slots_of(slots)) if found else nullcontext()
+
+    async def knows_damage(self) -> bool:
+        """Return True if corruption was ever found, so missing data may be lost, not expired."""
+        names = (DAMAGED_STATE, FLAWED_STATE)
+        is_recorded = await self._tier.pool.run(lambda: any(map(self._tier.store.state_get, names)))
+        return is_recorded or self._tier.corruption.count > 0
+
+    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+        """Return the log entry whose batch starts at ``offset``, or b"" if it is gone or corrupt.
+
+        Raise Unavailable if it may be in a part of the log that cannot be sealed yet.
+        """
+        read = partial(self._read_entry, topic_id, partition, offset)
+        found = await self._tier.index_repair.run(read)
+        if found is None:
+            await self.seal_until_now()
+            found = await self._tier.index_repair.run(read)
+        return found or b""
+
+    def _read_entry(self, topic_id: int, partition: int, offset: int) -> bytes | None:
+        """Return the entry at ``offset``, b"" if unreadable, or None if no window reaches it."""
+        batch = next(self._tier.windows.batches(topic_id, partition, offset), None)
+        if batch is None:
+            return None
+        (data,) = self._tier.store.read_ranges([(batch.lsn, batch.length)])
+        if batch.base != offset or not isinstance(data, bytes):
+            return b""
+        try:
+            self._verify_entry(data)
+        except LogDamaged:
+            return b""
+        return data
