@@ -72,7 +72,7 @@ def _life(seed: int, shape: str, has_stuck: bool, everybody: str = "abcde") -> N
         chosen = five.rng.choice(list(five.hosts.values()))
         for host in five.hosts.values():
             if host.state.is_leader and host is not chosen:
-                host.hand_over(chosen.name)
+                host.transfer_raft_leadership(chosen.name)
         five.burst(12)
         five.play(4)
         home = five.home()
