@@ -1,4 +1,4 @@
-# Three nodes that hold every message, and a MinIO:
+# A three-node cluster with MinIO:
 #
 #   docker compose -f deploy/compose.yaml up --build
 #   curl -d hello http://localhost:18080/v1/topics/my-topic/messages
@@ -20,11 +20,11 @@ x-environment: &environment
   SPRAWL_HTTP_PORT: "8080"
   SPRAWL_BIND_PORT: "7946"
   SPRAWL_RAFT_PORT: "8300"
-  # After sprawl1 lost its volume, start it while another node runs, or name all three: docs/operations.md.
-  SPRAWL_CLUSTER_SEEDS: sprawl1:7946
+  # All three, so that a node that lost its volume cannot bootstrap a second cluster.
+  SPRAWL_CLUSTER_SEEDS: sprawl1:7946,sprawl2:7946,sprawl3:7946
   SPRAWL_CLUSTER_SECRET_FILE: /secret/cluster
   SPRAWL_DATA_DIR: /data
-  # With true messages move on to MinIO. It may be turned on later, but not off again.
+  # Set to true to move old messages to MinIO. It cannot be disabled afterwards.
   SPRAWL_STORAGE_CLOUD_ENABLED: ${SPRAWL_STORAGE_CLOUD_ENABLED:-false}
   MINIO_ENDPOINT: http://minio:9000
   MINIO_ACCESS_KEY: ${MINIO_ROOT_USER:-minioadmin}
@@ -50,7 +50,7 @@ services:
     ports: ["18082:8080", "17948:7946", "17948:7946/udp"]
     volumes: ["data3:/data", "secret:/secret:ro"]
 
-  # Makes the secret of the cluster at the first start, for these nodes alone.
+  # Generates the cluster secret on the first start.
   secret:
     image: sprawl
     # The group is that of the nodes.
@@ -63,7 +63,7 @@ services:
             with open("/secret/cluster.new", "w") as file:
                 file.write(secrets.token_urlsafe(32) + "\n")
             os.rename("/secret/cluster.new", "/secret/cluster")
-        # Nobody else reads it, also where it was made by an earlier version.
+        # Only the nodes' group may read it.
         os.chown("/secret/cluster", -1, os.getgid())
         os.chmod("/secret/cluster", 0o440)
     healthcheck: { disable: true }
@@ -80,7 +80,7 @@ services:
     environment:
       MINIO_ROOT_USER: ${MINIO_ROOT_USER:-minioadmin}
       MINIO_ROOT_PASSWORD: ${MINIO_ROOT_PASSWORD:-minioadmin}
-    # Reached from this host alone, for its password is known.
+    # Loopback only, because the default password is public.
     ports: ["127.0.0.1:19000:9000", "127.0.0.1:19001:9001"]
     volumes: ["objects:/data"]
     restart: unless-stopped

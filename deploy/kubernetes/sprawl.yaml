@@ -1,16 +1,16 @@
-# Three nodes that hold every message. The secret of the cluster is made once, by whoever installs it; the nodes wait for it:
+# A three-node cluster. The pods wait until you create the cluster secret:
 #
 #   kubectl apply -f deploy/kubernetes
 #   kubectl -n sprawl create secret generic sprawl-cluster --from-literal=secret="$(openssl rand -hex 32)"
 #
-# `image` is that of the Dockerfile, wherever your cluster finds it. Raise `replicas` for more nodes.
+# Build `image` from the Dockerfile and push it to your registry. Raise `replicas` for more nodes.
 # For fewer than three, also remove the missing pods from SPRAWL_CLUSTER_SEEDS.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: sprawl
 ---
-# The names under which the nodes find each other, also before they are ready.
+# Peer discovery. Includes pods that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,7 +28,7 @@ spec:
     - { name: http, port: 8080 }
     - { name: health, port: 8081 }
 ---
-# For clients: any node that is ready answers everything.
+# Client traffic. Any ready node serves any request.
 apiVersion: v1
 kind: Service
 metadata:
@@ -41,7 +41,7 @@ spec:
   ports:
     - { name: http, port: 8080, targetPort: http }
 ---
-# One node at a time may be taken away: two of three are the majority that takes publishes.
+# Evict one pod at a time, because publishing needs two of three.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -61,7 +61,7 @@ metadata:
 spec:
   serviceName: sprawl
   replicas: 3
-  # All at once: none is ready before a majority is there.
+  # Start in parallel, because no pod is ready without a quorum.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: sprawl }
@@ -71,7 +71,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # A node hands over what it leads, answers what is open, and closes its log: 20 seconds at the most, and the pause before.
+      # Covers the preStop delay, then up to 20 s to transfer leadership, drain and close the log.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -93,7 +93,7 @@ spec:
           ports:
             - { name: gossip, containerPort: 7946, protocol: TCP }
             - { name: gossip-udp, containerPort: 7946, protocol: UDP }
-            # Raft goes over the gossip port; this one is named for rules that know it.
+            # Unused: Raft shares the gossip port. Declared for existing network policies.
             - { name: raft, containerPort: 7947 }
             - { name: http, containerPort: 8080 }
             - { name: health, containerPort: 8081 }
@@ -116,10 +116,10 @@ spec:
             - { name: SPRAWL_DATA_DIR, value: /data }
             - { name: SPRAWL_CLUSTER_SECRET_FILE, value: /secret/cluster }
           lifecycle:
-            # The services have to hear that it goes, before it takes no more connections.
+            # Let the services remove this endpoint before it stops accepting connections.
             preStop: { exec: { command: [sleep, "5"] } }
           startupProbe:
-            # A start reads the index of the whole log: minutes, where that is hundreds of gigabytes.
+            # Startup reads the whole log index, which takes minutes for hundreds of gigabytes.
             httpGet: { path: /metrics, port: health }
             periodSeconds: 5
             failureThreshold: 720
@@ -128,7 +128,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
           livenessProbe:
-            # Answered also while clients have all the connections that they may have.
+            # Responds even at the connection limit.
             httpGet: { path: /status, port: http }
             periodSeconds: 10
             timeoutSeconds: 5
@@ -142,13 +142,13 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
-            # As a whole: what is mounted by `subPath` stays as it was when the secret is replaced.
+            # No `subPath`, which would not receive secret updates.
             - { name: secret, mountPath: /secret, readOnly: true }
       volumes:
         - name: secret
           secret:
             secretName: sprawl-cluster
-            # For the group of the nodes, `fsGroup`, and nobody else.
+            # Readable only by `fsGroup`.
             defaultMode: 0440
             items: [{ key: secret, path: cluster }]
   volumeClaimTemplates:

@@ -98,9 +98,10 @@ def test_the_nodes_of_the_compose_file_hold_every_message(containers: list[Conta
 
 
 def lose_the_first(containers: list[Container]) -> None:
-    """Starts all and publishes; then the seed of all loses its volume, and is removed."""
+    """Form a cluster whose only seed is the first node, then wipe and remove that node."""
     first, second, _ = containers
     for node in containers:
+        node.settings["SPRAWL_CLUSTER_SEEDS"] = node.settings["SPRAWL_CLUSTER_SEEDS"].split(",")[0]
         node.spawn()
     for node in containers:
         until(node.is_ready)

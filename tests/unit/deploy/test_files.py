@@ -18,7 +18,7 @@ from tests.compose import Compose
 ROOT = Path(__file__).resolve().parents[3]
 SCHEMAS = Path(__file__).parent / "schemas"
 COMPOSE = Compose(ROOT / "deploy/compose.yaml")
-SEEDS = ("sprawl1:7946",)
+SEEDS = ("sprawl1:7946", "sprawl2:7946", "sprawl3:7946")
 RESOURCES: list[dict[str, Any]] = [
     resource
     for path in sorted((ROOT / "deploy/kubernetes").glob("*.yaml"))
