@@ -1,8 +1,4 @@
-"""Goes to an offset that another node may have given a moment ago.
-
-In: what fails with an offset ahead of the end. Out: what it gives once this node has heard of that offset. Invariant: where this
-node leads everything, nobody waits. Source: docs/design/delivery.md.
-"""
+"""Retry an operation until an offset assigned by another leader has been replicated here."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,23 +9,25 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import LEADER_WORD_S
 
 AHEAD: Final = "offset_out_of_range"
-"""The code of an error that may be over in a moment."""
+"""Error code for an offset past the local end of a partition. Replication may resolve it."""
 
-_FIRST_LOOK_S: Final = 0.01
+_FIRST_RETRY_S: Final = 0.01
 _T = TypeVar("_T")
 
 
-async def await_offset(engine: Engine, go: Callable[[], _T]) -> _T:
-    """What ``go`` gives. It changes nothing when it raises.
+async def await_offset(engine: Engine, operation: Callable[[], _T]) -> _T:
+    """Call ``operation`` and return its result, retrying while its offset is past the local end.
 
-    Raises what it raises; Unavailable when a leader has not said yet what it has.
+    ``operation`` must have no effect when it raises. There is no retry if this node leads all
+    slots. After ``LEADER_WORD_S``, re-raises its error, or raises Unavailable if this node is still
+    catching up with a leader.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + LEADER_WORD_S
-    wait_s = _FIRST_LOOK_S
+    wait_s = _FIRST_RETRY_S
     while True:
         try:
-            return go()
+            return operation()
         except InvalidRequest as error:
             if error.code != AHEAD or engine.leads_all:
                 raise
@@ -37,9 +35,9 @@ async def await_offset(engine: Engine, go: Callable[[], _T]) -> _T:
                 if engine.has_all:
                     raise
                 raise Unavailable(
-                    f"{error.detail}; another node leads it and cannot be asked now: try again",
+                    f"{error.detail}; the partition's leader is unreachable, retry later",
                     retry_after_s=1,
                 ) from error
         await asyncio.sleep(min(wait_s, max(0, deadline - loop.time())))
-        # A look may go through all topics.
+        # Back off, because each attempt may scan all topics.
         wait_s *= 2

@@ -1,8 +1,7 @@
-"""Stores dead letters: messages that a subscription gave up.
+"""Copy messages that a subscription failed to process to its dead-letter topic.
 
-In: subscriptions with dead records. Out: each as a message of the dead-letter topic, then settled. Invariants: a record is
-settled only after its dead letter is as durable as that topic makes anything; a letter that is stored twice is one message,
-by its idempotency key.
+A message is settled only after its dead letter reaches that topic's durability level. An
+idempotency key deduplicates retries.
 """
 
 import logging
@@ -34,7 +33,7 @@ _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
 
 
 Dead = tuple[int, int, int, int, bool]
-"""A record that was given up: topic id, partition, offset, attempts, and whether a consumer said so."""
+"""A pending dead letter: topic id, partition, offset, attempts, and whether it was terminated."""
 
 
 async def store_dead_letters(
@@ -45,26 +44,26 @@ async def store_dead_letters(
     now_ns: int,
     connect: Callable[[], Connection],
 ) -> None:
-    """Stores these dead records of a subscription, which are settled then.
+    """Publish the ``dead`` messages to the subscription's dead-letter topic and settle them.
 
-    ``connect`` opens a connection to this node, for letters that others store. What cannot be stored
-    stays dead, with a line that says why. Raises Unavailable when a record lies on a disk that cannot
-    be read now, or the topic takes nothing now.
+    ``connect`` opens a loopback connection for topics led by other nodes. A dead letter that is
+    rejected permanently is logged and stays pending. Raises Unavailable if a message cannot be read
+    or the topic rejects it temporarily.
     """
     for topic_id, partition, offset, attempts, is_terminated in dead:
         if live.native.is_ahead(topic_id, partition, offset):
-            # Another node leads its slot, and it is on its way here.
+            # The message has not been replicated to this node yet.
             continue
         origin = f"{topic_id_text(topic_id)}-{partition}-{offset}"
         try:
             found = await find_message(engine, disk, origin)
         except (Expired, NotFound):
-            # Its lifetime ended, or retention took it: nobody can read it any more.
-            _bury(live, (topic_id, partition, offset))
+            # TTL or retention has removed the message, so there is nothing to copy.
+            _settle(live, (topic_id, partition, offset))
             continue
         if found.stored["topic"] == live.config.dead_letter:
-            # A subscription to its own dead letters: this one lies where it belongs.
-            _bury(live, (topic_id, partition, offset))
+            # The subscription reads its own dead-letter topic; the message is already there.
+            _settle(live, (topic_id, partition, offset))
             continue
         path = DeadLetterPath.of(found)
         if not path.may_continue_to(live.config.dead_letter):
@@ -77,7 +76,7 @@ async def store_dead_letters(
                     found.stored["topic"],
                     live.config.dead_letter,
                 )
-            _bury(live, (topic_id, partition, offset))
+            _settle(live, (topic_id, partition, offset))
             continue
         letter = Record(
             live.config.dead_letter,
@@ -92,24 +91,25 @@ async def store_dead_letters(
                 subscription=live.name,
             ),
             content_type=found.stored["content_type"],
-            idempotency_key=_letter_id(live, path.dedup_id(origin)),
+            idempotency_key=_idempotency_key(live, path.dedup_id(origin)),
         )
         receipt, mark = await publish(engine, connect, letter, now_ns)
         if receipt.get("code") == "topic_not_found":
             # Automatic creation is off. That setting is for publishers; this topic is configured.
             await _create_topic(engine, connect, live.config.dead_letter)
             receipt, mark = await publish(engine, connect, letter, now_ns)
-        # A restart may know less of the attempts: the letter that is there already tells it better.
+        # After a restart the attempt count can differ, which causes a conflict. Keep the existing
+        # dead letter.
         is_stored = "code" not in receipt or receipt["code"] == "idempotency_conflict"
         if not is_stored and REGISTRY[receipt["code"]].retryable:
             raise Unavailable(
-                f"topic {live.config.dead_letter} takes no letters now: {receipt['detail']}"
+                f"topic {live.config.dead_letter} cannot accept dead letters now: {receipt['detail']}"
             )
         if not is_stored:
             if _should_log(live, "rejected", now_ns):
-                # One line tells of all; what is wrong with this one need not be with the next.
+                # Log at a limited rate and continue: the next dead letter may be accepted.
                 _log.error(
-                    "dead letter %s of subscription %s is not stored in %s: %s",
+                    "dead letter %s of subscription %s was rejected by topic %s: %s",
                     origin,
                     live.name,
                     live.config.dead_letter,
@@ -117,7 +117,7 @@ async def store_dead_letters(
                 )
             continue
         await disk.synced(mark)
-        _bury(live, (topic_id, partition, offset))
+        _settle(live, (topic_id, partition, offset))
 
 
 async def _create_topic(engine: Engine, connect: Callable[[], Connection], name: str) -> None:
@@ -139,8 +139,8 @@ def _should_log(live: Live, event: str, now_ns: int) -> bool:
     return True
 
 
-def _bury(live: Live, place: Place) -> None:
-    """Settles a record; whoever waits may have the next one of its key."""
+def _settle(live: Live, place: Place) -> None:
+    """Settle a dead message and wake consumers, which may now get the next one with its key."""
     live.native.bury(*place)
     live.reasons.pop(place, None)
     live.settled()
@@ -155,11 +155,11 @@ def _headers(
     attempts: int,
     subscription: str,
 ) -> list[tuple[bytes, bytes]]:
-    """The message's own headers, then why it is here and where it comes from.
+    """Return the message's headers followed by ``dead-letter-*`` headers for cause and origin.
 
-    Of its own there are as many as find room: the message itself has the others.
+    Original headers that do not fit within the header limits are omitted.
     """
-    why = [
+    added = [
         (b"dead-letter-cause", cause.encode()),
         *([(b"dead-letter-reason", reason.encode())] if reason else []),
         (b"dead-letter-attempts", b"%d" % attempts),
@@ -168,19 +168,19 @@ def _headers(
         (b"dead-letter-subscription", subscription.encode()),
         *path.headers(),
     ]
-    own: list[tuple[bytes, bytes]] = []
-    room = RECORD_HEADERS_BYTES_MAX - sum(len(name) + len(value) for name, value in why)
+    copied: list[tuple[bytes, bytes]] = []
+    free_bytes = RECORD_HEADERS_BYTES_MAX - sum(len(name) + len(value) for name, value in added)
     for name, value in ((_text(n), _text(v)) for n, v in found.stored["headers"]):
         size = len(name) + len(value)
-        has_room = size <= room and len(own) + len(why) < RECORD_HEADERS_COUNT_MAX
-        if has_room and not name.startswith(b"dead-letter-"):
-            own.append((name, value))
-            room -= size
-    return own + why
+        fits = size <= free_bytes and len(copied) + len(added) < RECORD_HEADERS_COUNT_MAX
+        if fits and not name.startswith(b"dead-letter-"):
+            copied.append((name, value))
+            free_bytes -= size
+    return copied + added
 
 
-def _letter_id(live: Live, origin: str) -> str:
-    """One letter for each message that a subscription gives up, however often it is stored."""
+def _idempotency_key(live: Live, origin: str) -> str:
+    """Return an idempotency key that is unique per subscription and original message."""
     return f"{live.number:x}/{origin}"
 
 

@@ -1,7 +1,6 @@
-"""Deletes a topic, and brings it back within its grace.
+"""Delete a topic, or restore it during its grace period.
 
-In: a name and the time. Out: nothing, or NotFound. Invariant: after return nobody reads or writes
-the topic; its messages stay until the grace is over.
+A deleted topic is inaccessible immediately, but keeps its messages until the grace period ends.
 """
 
 from sprawl.broker.engine import Engine
@@ -10,7 +9,7 @@ from sprawl.errors import NotFound
 
 
 def delete_topic(engine: Engine, name: str, now_ns: int) -> None:
-    """Deletes the topic; NotFound when there is none."""
+    """Delete a topic. Raises NotFound if it does not exist."""
     if not engine.topic_delete(check_topic_name(name), now_ns):
         raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
 

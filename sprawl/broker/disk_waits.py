@@ -1,7 +1,7 @@
-"""Waiting for the disk: until what was done is synced, for pages of what memory let go, for old keys.
+"""Awaitable wrappers for the disk tier's callbacks: syncs, page reads and key lookups.
 
-In: marks and wants of the engine. Out: coroutines that return when the disk tier is there. Invariant:
-without a disk tier there is nothing to wait for, and nothing waits.
+A mark is a commit sequence number from ``Engine.mark``. Without a disk tier it is 0 and no call
+waits.
 """
 
 import asyncio
@@ -14,52 +14,56 @@ from sprawl.log.reads import Want
 from sprawl.log.windows import Found
 
 FindKey = Callable[[str, int], Awaitable[Found | None]]
-"""Records with an idempotency key in the next windows below a log position; None: no window is left."""
+"""Searches the next log windows below a position for an idempotency key.
+
+None: no windows remain.
+"""
 
 
 class Disk(Protocol):
-    """Who tells of the disk tier's progress: the listener."""
+    """The disk tier callbacks that the listener provides."""
 
     def when_synced(
         self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
     ) -> None:
-        """Calls ``callback(True)`` once ``mark`` is on disk; False: nobody will know whether it is, or not in time."""
+        """Call ``callback(True)`` once ``mark`` is durable, or with False if that is unknown."""
 
     def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
-        """Reads a page and calls ``done`` with it, None when it cannot be read."""
+        """Read a page and pass it to ``done``, or pass None if the read fails."""
 
 
 def leader_lost() -> Timeout:
-    """What is told to who waits while another node takes over, or nobody else answers."""
-    detail = "another node leads now, or too few answer: whether this was done is not known"
+    """Return the error for a write whose outcome is unknown after a leader change or timeout."""
+    detail = "the leader changed or too few replicas responded; the outcome is unknown"
     return Timeout(detail, code="leader_lost")
 
 
 class DiskWaits:
-    """Turns the calls of the disk tier into something to await."""
+    """Lets coroutines wait for syncs and reads of the disk tier."""
 
     def __init__(self, find_key: FindKey | None = None) -> None:
         self._disk: Disk | None = None
         self._find_key = find_key
 
     def attach(self, disk: Disk) -> None:
-        """Names who tells; before this nothing may be waited for."""
+        """Set the source of callbacks. Must be called before the first wait."""
         self._disk = disk
 
     async def synced(self, mark: int, *, is_patient: bool = False) -> None:
-        """Returns once everything up to ``mark`` is on disk; at once for 0.
+        """Wait until all writes up to commit sequence ``mark`` are durable. Mark 0 never waits.
 
-        Raises Timeout (``leader_lost``) when another node leads meanwhile, and after ``publish_timeout_s`` unless it ``is_patient``: whether it is kept is
-        not known. While the disk is full it is not yet, and is once there is room again.
+        Raises Timeout (``leader_lost``) if leadership changes or ``publish_timeout_s`` passes; the
+        outcome is then unknown. ``is_patient`` disables the timeout. If the disk is full, the
+        writes become durable once space is available.
         """
         if mark == 0:
             return
         synced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def settle(is_kept: bool) -> None:
+        def settle(is_durable: bool) -> None:
             if synced.done():
                 return
-            if is_kept:
+            if is_durable:
                 synced.set_result(None)
             else:
                 synced.set_exception(leader_lost())
@@ -70,20 +74,20 @@ class DiskWaits:
     def when_synced(
         self, mark: int, callback: Callable[[bool], None], *, is_patient: bool = False
     ) -> None:
-        """Calls ``callback(True)`` once ``synced`` would return, with False where it would raise."""
+        """Call ``callback(True)`` when ``synced`` would return, or with False if it would raise."""
         if mark == 0:
             callback(True)
             return
-        assert self._disk is not None, "a mark is given by a node that serves"
+        assert self._disk is not None, "attach must be called first"
         self._disk.when_synced(mark, callback, is_patient)
 
     async def find_key(self, key: str, below_lsn: int) -> Found | None:
-        """See ``FindKey``; None without a disk tier."""
+        """Search the disk tier for an idempotency key (see ``FindKey``). None without a disk."""
         return None if self._find_key is None else await self._find_key(key, below_lsn)
 
     async def page(self, want: Want) -> Page:
-        """What ``want`` asks for. Raises Unavailable when the disk cannot be read."""
-        assert self._disk is not None, "a page is wanted by a node that serves"
+        """Read the log page described by ``want``. Raises Unavailable if the read fails."""
+        assert self._disk is not None, "attach must be called first"
         read: asyncio.Future[Page | None] = asyncio.get_running_loop().create_future()
         self._disk.read_page(want, lambda page: None if read.done() else read.set_result(page))
         page = await read

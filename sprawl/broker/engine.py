@@ -1,10 +1,7 @@
-"""What the use cases need of the compiled engine, as Protocols.
+"""The interface of the native storage engine, ``sprawl._native.Engine``.
 
-In: nothing. Out: ``Engine`` and ``Reader``, with the shapes of what they take and give. Invariants:
-every method is synchronous and returns within a millisecond; times are integer nanoseconds since
-the Unix epoch; what a method refuses it raises as a class of ``sprawl.errors``. The compiled class
-is ``sprawl._native.Engine``, bound directly: its methods are called without a wrapper; tests use a
-slow twin.
+Every method is synchronous, returns within a millisecond, and raises errors from ``sprawl.errors``.
+Times are nanoseconds since the Unix epoch. Unit tests substitute a Python model.
 """
 
 from collections.abc import Sequence
@@ -14,8 +11,8 @@ from sprawl._native import Page, Slice
 from sprawl.log.reads import Want
 
 
-class TierHeld(TypedDict):
-    """What one tier holds of a topic or partition; every message counts in one tier."""
+class TierUsage(TypedDict):
+    """One tier's share of a topic or partition. Each message is counted in exactly one tier."""
 
     records: int
     bytes: int
@@ -23,21 +20,18 @@ class TierHeld(TypedDict):
     newest_ns: int | None
 
 
-class TiersHeld(TypedDict):
-    """By tier; ``disk`` is there with a disk tier, ``cloud`` with a cloud tier.
+class UsageByTier(TypedDict):
+    """Usage of each enabled tier. A message is counted in the fastest tier that stores it."""
 
-    They count what is there alone: what memory has let go of, what the disk has let go of.
-    """
-
-    memory: TierHeld
-    disk: NotRequired[TierHeld]
-    cloud: NotRequired[TierHeld]
+    memory: TierUsage
+    disk: NotRequired[TierUsage]
+    cloud: NotRequired[TierUsage]
 
 
 class PartitionInfo(TypedDict):
-    """One partition of a topic; offsets are half-open, ``[low_offset, high_offset)``.
+    """The state of one partition, whose offsets are ``[low_offset, high_offset)``.
 
-    ``bytes`` are those of the batches held, in all tiers; the times are ``None`` when it is empty.
+    ``bytes`` is the size of its batches in all tiers. The times are None if it is empty.
     """
 
     partition: int
@@ -49,11 +43,11 @@ class PartitionInfo(TypedDict):
     bytes: int
     oldest_ns: int | None
     newest_ns: int | None
-    tiers: TiersHeld
+    tiers: UsageByTier
 
 
 class TopicInfo(TypedDict):
-    """A topic with its partitions and its whole configuration (every member present)."""
+    """A topic with its partitions and its complete configuration."""
 
     name: str
     topic_id: str
@@ -63,7 +57,7 @@ class TopicInfo(TypedDict):
 
 
 class TopicSummary(TypedDict):
-    """A topic in a list: sums over its partitions; ``partitions`` is their count."""
+    """A topic's totals over all partitions. ``partitions`` is the partition count."""
 
     name: str
     topic_id: str
@@ -74,7 +68,7 @@ class TopicSummary(TypedDict):
     newest_ns: int | None
     created_ns: int
     deleted_ns: NotRequired[int]
-    tiers: TiersHeld
+    tiers: UsageByTier
 
 
 class StoredMessage(TypedDict):
@@ -91,11 +85,11 @@ class StoredMessage(TypedDict):
 
 
 class Stats(TypedDict):
-    """A consistent reading of the node's own figures; the histograms are those of the listeners.
+    """A consistent snapshot of the node's counters, gauges and latency histograms.
 
-    ``histograms`` holds one list per stage (``metrics.registry.STAGES``): entry *i* counts the
-    durations *d* in nanoseconds with ``2**(i-1) <= d < 2**i`` (entry 0: zero), the last entry also
-    everything above. ``sums_ns`` holds the sum of all durations of a stage.
+    ``histograms`` has one list per stage (``metrics.registry.STAGES``). Entry i counts durations in
+    nanoseconds with ``2**(i-1) <= d < 2**i``; entry 0 counts zeros and the last entry has no upper
+    bound. ``sums_ns`` is the total duration per stage.
     """
 
     counters: dict[str, int]
@@ -105,38 +99,36 @@ class Stats(TypedDict):
 
 
 class Reader(Protocol):
-    """A cursor with a form: gives out what lies behind it, ready to be written.
-
-    ``messages`` is the count in the last ``pull``, ``more`` whether further messages are there
-    already, ``ended`` whether none will ever follow (a topic that is gone, a limit that is
-    reached), ``cursor`` the position behind what was pulled.
-    """
+    """A cursor over a topic or pattern that returns messages encoded for sending."""
 
     @property
     def messages(self) -> int:
-        """Messages in the last pull."""
+        """The number of messages returned by the last ``pull``."""
 
     @property
     def more(self) -> bool:
-        """Whether more is there already."""
+        """Whether more messages are available now."""
 
     @property
     def ended(self) -> bool:
-        """Whether nothing will follow what is there."""
+        """Whether the read is finished, because the topic was deleted or its limit was reached."""
 
     @property
     def cursor(self) -> str:
-        """The position behind what was pulled."""
+        """The position after the last message returned."""
 
     def pull(self, bytes_max: int, messages_max: int, now_ns: int) -> bytes | None:
-        """The next messages in the reader's form, ``None`` when there are none.
+        """Return the next encoded messages, or None if there are none.
 
-        At most ``messages_max`` messages and ``bytes_max`` bytes, but always at least one message,
-        so that a large one cannot block its reader.
+        The result respects both limits but always has at least one message, so that a large message
+        cannot block the reader.
         """
 
     def label(self) -> int:
-        """Has each binary frame name its partition to the node that passes it on; the bytes that a message takes more."""
+        """Tag binary frames with their partition for a proxy.
+
+        Return the extra bytes per message.
+        """
 
 
 class Engine(Protocol):
@@ -148,47 +140,48 @@ class Engine(Protocol):
 
     @property
     def leads_all(self) -> bool:
-        """Whether no request is for another node."""
+        """Whether this node leads every slot, so that no request is forwarded."""
 
     @property
     def has_all(self) -> bool:
-        """Whether all slots have leaders, and it has all that these told it is committed."""
+        """Whether every slot has a leader and this node has all data known to be committed."""
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """When what was there at ``since_ns`` and ends at ``until_ns`` may go: no jump of a clock counts."""
+        """Return the expiry time ``until_ns``, corrected for clock jumps after ``since_ns``."""
 
     def mark(self) -> int:
-        """What an answer for everything up to now waits for; 0 without a disk tier."""
+        """Return the commit sequence that covers all writes so far, or 0 without a disk tier."""
 
     def ask_quorum(self) -> bool:
-        """Whether topics can be kept at ``quorum``; the cluster begins with that once somebody asks."""
+        """Request that the cluster enable ``quorum`` durability. Return True if it is enabled."""
 
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:
-        """Creates or changes a topic: ``created``, ``updated`` or ``same``.
+        """Create or update a topic.
 
-        Members as in ``PUT /v1/topics/{topic}``, 0 for *no bound*; absent ones keep the topic's
-        value, or get a new topic's default.
-        Raises InvalidRequest, Conflict (a change that cannot be applied), RateLimited.
+        ``config`` has the fields of ``PUT /v1/topics/{topic}``, with 0 for unlimited. Omitted
+        fields keep their current or default value. Raises InvalidRequest, RateLimited, or Conflict
+        if the change cannot be applied.
         """
 
     def topic_get(self, name: str) -> TopicInfo | None:
-        """The topic, ``None`` when there is none of this name."""
+        """Return the topic, or None if it does not exist."""
 
     def topics_page(
         self, prefix: str, after: tuple[int, int] | None, limit: int, *, deleted: bool = False
     ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
-        """Topics in the order of their creation, and behind which one to go on; None: there are no more.
+        """Return a page of topics in creation order, and ``after`` for the next page or None.
 
-        ``after`` is the creation time and the id of a topic, which may be gone; None: from the start.
+        ``after`` is the creation time and id of a topic, which need not exist any more. None starts
+        at the beginning.
         """
 
     def leads_topic(self, name: str) -> bool:
-        """Whether this node takes all publishes to a topic: it leads its partitions, or would make it."""
+        """Return True if this node leads all of the topic's partitions, or would create it."""
 
     def topic_delete(self, name: str, now_ns: int) -> bool:
-        """Deletes the topic (it can be brought back within its grace); False when unknown."""
+        """Delete a topic, restorable during its grace period. Return False if it is unknown."""
 
     def topic_undelete(
         self, name: str, topic_id: str | None = None, *, rename: bool = False
@@ -198,41 +191,41 @@ class Engine(Protocol):
     def message(
         self, topic_id: str, partition: int, offset: int, page: Page | None = None
     ) -> StoredMessage | Want | None:
-        """One message, ``None`` when unknown; raises Expired when it is gone by age.
+        """Return a message, or None if it is unknown. Raises Expired if it has aged out.
 
-        A ``Want`` when memory let go of it: the page that is read for it is to be given with the
-        same question.
+        Returns a ``Want`` if the message was evicted from memory. Read that page and call again
+        with ``page``.
         """
 
     def message_by_key(self, key: str) -> tuple[str, int, int] | None:
-        """Topic id, partition and offset of what was published with this idempotency key.
+        """Return the topic id, partition and offset of the message with this idempotency key.
 
-        While the window holds it, else ``None``.
+        Returns None if the key is not within the deduplication window.
         """
 
     def unindexed(self, below_lsn: int) -> tuple[int, list[Slice], bytes] | None:
-        """The newest batches with idempotency keys below a position that no window names.
+        """Return the newest unindexed batches with idempotency keys below ``below_lsn``, or None.
 
-        Where they begin, and what ``find_key`` looks through; None when there are none.
+        The result is their start position and the first two arguments for ``find_key``.
         """
 
     def reader(
         self, topic: str, query: bytes, form: str, last_event_id: str | None, now_ns: int
     ) -> Reader:
-        """A reader over a topic or pattern; ``query`` as in a URL (``from=latest&partition=0``).
+        """Open a reader on a topic or pattern.
 
-        ``form``: ``ws-json`` and ``ws-binary`` (unmasked WebSocket frames, one message each),
-        ``ndjson`` (a message a line). Raises InvalidRequest, NotFound, Expired.
+        ``query`` is a URL query such as ``from=latest&partition=0``. ``form`` is ``ndjson``, or
+        ``ws-json`` or ``ws-binary`` for one unmasked WebSocket frame per message. Raises
+        InvalidRequest, NotFound or Expired.
         """
 
     def publish_json(
         self, topic: str, line: bytes, now_ns: int, address: str | None = None
     ) -> tuple[bytes, int]:
-        """Publishes one NDJSON publish object; the result is a receipt or a problem, as JSON.
+        """Publish one JSON message. Return a JSON receipt or problem, and a commit sequence.
 
-        It counts against the rate of the client at ``address``; None is the node itself.
-
-        With it the mark that has to be synced before the receipt is true, 0 when it is already.
+        The receipt is valid once that sequence is synced; 0 means immediately. The message counts
+        against the rate limit of the client at ``address``. None stands for the node itself.
         """
 
     def publish_record(
@@ -246,10 +239,10 @@ class Engine(Protocol):
         idempotency_key: str,
         now_ns: int,
     ) -> tuple[bytes, int]:
-        """Publishes one record of the node itself; the result is that of ``publish_json``."""
+        """Publish a record on the node's own behalf. The result is as for ``publish_json``."""
 
     def memory_times(self) -> tuple[int, int] | None:
-        """Append times of the first and of the last batch in memory, None when it is empty."""
+        """Return the append times of the oldest and newest batch in memory, or None if empty."""
 
     def stats(self) -> Stats:
-        """The engine's counters, gauges and histograms."""
+        """Return the engine's counters, gauges and histograms."""

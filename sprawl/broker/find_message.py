@@ -1,11 +1,8 @@
-"""Finds one message by its id: ours, or the one its publisher gave.
+"""Look up a message in any tier, by its broker-assigned id or its publisher's id.
 
-In: an id as text. Out: the message with its place, from whichever tier holds it. Invariants: an id
-of our own form that names no message may still be one that a publisher gave; ids are at most 255
-bytes; what memory let go of is read from disk without blocking the loop. A publisher's id is looked
-up in what is known for duplicates, whichever tier has the message, then in all that memory and disk
-hold, newest first. Nothing names it once its message is in the cloud alone and the topic's window for
-duplicates is over.
+A publisher's id is an idempotency key of at most 255 bytes, and may look like a broker id. It is
+searched in the deduplication index, then in memory and on disk, newest first. It cannot be found
+once the message is only in the cloud tier and the deduplication window has passed.
 """
 
 import asyncio
@@ -23,16 +20,16 @@ from sprawl.errors import Expired, NotFound
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX
 
 _NEWEST: Final = (1 << 63) - 1
-"""Above every log position."""
+"""A log position greater than any real one."""
 
-_OURS: Final = re.compile(r"([a-z2-7]{13})-(0|[1-9][0-9]{0,3})-(0|[1-9][0-9]{0,18})", re.ASCII)
+_BROKER_ID: Final = re.compile(r"([a-z2-7]{13})-(0|[1-9][0-9]{0,3})-(0|[1-9][0-9]{0,18})", re.ASCII)
 
-# Each look may go through all windows.
-_WAITS_S: Final = (0.02, 0.08, 0.4)
+# Retry only a few times, because each attempt may scan all log windows.
+_RETRY_DELAYS_S: Final = (0.02, 0.08, 0.4)
 
 
 class FoundMessage(Struct, frozen=True):
-    """A stored message and where it lies; ``message_id`` is always ours."""
+    """A stored message and its location. ``message_id`` is always the broker-assigned id."""
 
     message_id: str
     partition: int
@@ -42,8 +39,8 @@ class FoundMessage(Struct, frozen=True):
 
 
 async def await_message(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
-    """As ``find_message``, for whoever may have the receipt of another leader: word of it has half a second to come."""
-    for wait_s in _WAITS_S:
+    """Call ``find_message``, retrying for half a second in case replication is lagging."""
+    for wait_s in _RETRY_DELAYS_S:
         try:
             return await find_message(engine, disk, message_id)
         except NotFound:
@@ -54,31 +51,31 @@ async def await_message(engine: Engine, disk: DiskWaits, message_id: str) -> Fou
 
 
 async def find_message(engine: Engine, disk: DiskWaits, message_id: str) -> FoundMessage:
-    """The message; NotFound when there is none of this id, Expired when it is gone by age.
+    """Return the message with this id.
 
-    Raises Unavailable when it lies on a disk that cannot be read.
+    Raises NotFound, Expired if it has aged out, or Unavailable if the disk cannot be read.
     """
     found = None
-    if (ours := _OURS.fullmatch(message_id)) is not None:
-        place = (ours[1], int(ours[2]), int(ours[3]))
-        found = await _at(engine, disk, message_id, place)
+    if (parsed := _BROKER_ID.fullmatch(message_id)) is not None:
+        position = (parsed[1], int(parsed[2]), int(parsed[3]))
+        found = await _read_at(engine, disk, message_id, position)
     if (
         found is None
         and 0 < len(message_id.encode("utf-8", "replace")) <= IDEMPOTENCY_KEY_BYTES_MAX
     ):
         found = await _by_key(engine, disk, message_id)
     if found is None:
-        raise NotFound(f"message {message_id[:64]!r} is not held here", code="message_not_found")
+        raise NotFound(f"message {message_id[:64]!r} was not found", code="message_not_found")
     return found
 
 
 async def _by_key(engine: Engine, disk: DiskWaits, key: str) -> FoundMessage | None:
-    """The newest message that a publisher gave this id and that can be read; Expired when all are gone."""
+    """Return the newest readable message with this key. Raises Expired if all matches expired."""
     expired = None
-    async with aclosing(_places(engine, disk, key)) as places:
-        async for place in places:
+    async with aclosing(_positions_of_key(engine, disk, key)) as positions:
+        async for position in positions:
             try:
-                if (found := await _at(engine, disk, key, place)) is not None:
+                if (found := await _read_at(engine, disk, key, position)) is not None:
                     return found
             except Expired as error:
                 expired = expired or error
@@ -87,7 +84,7 @@ async def _by_key(engine: Engine, disk: DiskWaits, key: str) -> FoundMessage | N
     return None
 
 
-async def _places(
+async def _positions_of_key(
     engine: Engine, disk: DiskWaits, key: str
 ) -> AsyncGenerator[tuple[str, int, int]]:
     if (known := engine.message_by_key(key)) is not None:
@@ -95,10 +92,10 @@ async def _places(
     below_lsn = _NEWEST
     while (unindexed := engine.unindexed(below_lsn)) is not None:
         below_lsn, parts, keyed = unindexed
-        places = await asyncio.to_thread(find_key, parts, keyed, key)
-        for topic_id, partition, offset in reversed(places):
+        positions = await asyncio.to_thread(find_key, parts, keyed, key)
+        for topic_id, partition, offset in reversed(positions):
             yield topic_id_text(topic_id), partition, offset
-    # Batches that got a window meanwhile are in one of these.
+    # Start from the top again, to cover batches that were indexed during the scan above.
     below_lsn = _NEWEST
     while (found := await disk.find_key(key, below_lsn)) is not None:
         newest, below_lsn = found
@@ -106,22 +103,22 @@ async def _places(
             yield topic_id_text(topic_id), partition, offset
 
 
-async def _at(
-    engine: Engine, disk: DiskWaits, message_id: str, place: tuple[str, int, int]
+async def _read_at(
+    engine: Engine, disk: DiskWaits, message_id: str, position: tuple[str, int, int]
 ) -> FoundMessage | None:
     tier: Literal["memory", "disk", "cloud"] = "memory"
     try:
-        stored = engine.message(*place)
+        stored = engine.message(*position)
         if isinstance(stored, tuple):
             page = await disk.page(stored)
             tier = "cloud" if page.is_cold else "disk"
-            stored = engine.message(*place, page)
+            stored = engine.message(*position, page)
     except Expired as error:
-        # The log speaks of an offset; who asks here knows a message.
-        detail = f"message {message_id[:64]!r} is gone: {error.detail}"
+        # The engine's error names an offset, but the caller asked for a message id.
+        detail = f"message {message_id[:64]!r} has expired: {error.detail}"
         raise Expired(detail, code="message_expired") from error
     if stored is None:
         return None
-    assert not isinstance(stored, tuple), "a page covers what it was read for"
-    topic_id, partition, offset = place
+    assert not isinstance(stored, tuple), "the page must contain the requested offset"
+    topic_id, partition, offset = position
     return FoundMessage(f"{topic_id}-{partition}-{offset}", partition, offset, tier, stored)

@@ -1,8 +1,7 @@
-"""Finds topics: one by name, or a page of all.
+"""Look up and list topics.
 
-In: a name, or a prefix and a page token. Out: what the engine holds. Invariants: the order of a list
-is that of creation, the same on every node and after every start, so a page token of one is good for
-all; it is opaque, and never a defect when it is damaged.
+Topics are listed in creation order, which is the same on every node and across restarts. A page
+token is therefore valid on any node.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -18,11 +17,11 @@ from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX, TOPICS_PAGE_MAX
 from sprawl.metrics.registry import gauge
 
-_PLACE: Final = Struct("<qQ")
+_TOKEN: Final = Struct("<qQ")
 
 
 def find_topic(engine: Engine, name: str) -> TopicInfo:
-    """The topic; NotFound when there is none, InvalidRequest when it cannot be a name."""
+    """Return a topic. Raises NotFound, or InvalidRequest if the name is malformed."""
     found = engine.topic_get(check_topic_name(name))
     if found is None:
         raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
@@ -32,13 +31,13 @@ def find_topic(engine: Engine, name: str) -> TopicInfo:
 def topics_page(
     engine: Engine, prefix: str, limit: int, page_token: str, *, deleted: bool = False
 ) -> tuple[list[TopicSummary], str | None]:
-    """Up to ``limit`` topics behind ``page_token`` (empty: the first), and the next token."""
-    page, after = engine.topics_page(prefix, _place(page_token), limit, deleted=deleted)
-    return page, None if after is None else _token(after)
+    """Return up to ``limit`` topics after ``page_token`` (empty at first), and the next token."""
+    page, after = engine.topics_page(prefix, _decode_token(page_token), limit, deleted=deleted)
+    return page, None if after is None else _encode_token(after)
 
 
 def all_topics(engine: Engine) -> Iterator[TopicSummary]:
-    """Every topic; the engine is asked a page at a time."""
+    """Yield every topic, fetching one page at a time."""
     after: tuple[int, int] | None = None
     while True:
         page, after = engine.topics_page("", after, TOPICS_PAGE_MAX)
@@ -48,28 +47,30 @@ def all_topics(engine: Engine) -> Iterator[TopicSummary]:
 
 
 def listed_topics(engine: Engine) -> tuple[int, list[str]]:
-    """How many topics there are, and the names of the first of them."""
+    """Return the number of topics and up to ``TOPIC_NAMES_LISTED_MAX`` of their names."""
     names = [topic["name"] for topic in islice(all_topics(engine), TOPIC_NAMES_LISTED_MAX)]
     return gauge(engine.stats(), "topics"), names
 
 
-def _token(after: tuple[int, int]) -> str:
-    raw = _PLACE.pack(*after)
+def _encode_token(after: tuple[int, int]) -> str:
+    raw = _TOKEN.pack(*after)
     return urlsafe_b64encode(raw).rstrip(b"=").decode("ascii")
 
 
-def _place(token: str) -> tuple[int, int] | None:
+def _decode_token(token: str) -> tuple[int, int] | None:
     if not token:
         return None
     try:
         raw = urlsafe_b64decode(token + "=" * (-len(token) % 4))
     except (Base64Error, ValueError) as error:
         raise _bad_token() from error
-    if len(raw) != _PLACE.size:
+    if len(raw) != _TOKEN.size:
         raise _bad_token()
-    created_ns, topic_id = _PLACE.unpack(raw)
+    created_ns, topic_id = _TOKEN.unpack(raw)
     return created_ns, topic_id
 
 
 def _bad_token() -> InvalidRequest:
-    return InvalidRequest("page_token is not one that this endpoint gave", code="invalid_parameter")
+    return InvalidRequest(
+        "invalid page_token; use next_page_token from the previous page", code="invalid_parameter"
+    )

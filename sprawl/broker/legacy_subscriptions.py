@@ -1,10 +1,8 @@
-"""Subscriptions of the original's routes: an id over topics, backed by reads from *latest*.
+"""Follow the topics of legacy ``/subscribe`` calls, to log each message that they receive.
 
-In: ids, topic names, times, and the calls of ``deliver`` when a topic has something new. Out:
-subscriptions, and the deliveries to be logged. Invariants: the same id again is the same
-subscription; they live in memory only and end when nothing was delivered to them or asked of them
-for an hour; one reader per topic serves all its subscriptions; reading for the log takes a bounded
-number of messages a second, and what is above is skipped, not queued.
+This state is in memory only and expires after an hour without a delivery or renewal. All
+subscriptions to a topic share one reader, which starts at the latest offset. Messages above a
+per-second limit are skipped, not queued.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -29,37 +27,37 @@ _PULL_BYTES_MAX: Final = 256 * 1024
 
 
 class Wakeups(Protocol):
-    """Who says that a reader has something new."""
+    """Notifies readers of new messages and performs their disk reads."""
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Calls ``callback`` when the reader has something new."""
+        """Call ``callback`` whenever the reader has new messages."""
 
     def unwatch(self, reader: object) -> None:
-        """Ends the calls."""
+        """Stop notifying the reader."""
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """Reads from disk what the reader wants, then calls back whether it was fed.
+        """Start the disk read that the reader needs. Return False if it needs none.
 
-        False when it wants nothing from disk.
+        ``callback`` receives True if the read succeeds.
         """
 
 
 class NoWakeups:
-    """For a node without a listener yet: nothing is ever new."""
+    """A ``Wakeups`` that never fires, used until the listener starts."""
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Does nothing."""
+        """Do nothing."""
 
     def unwatch(self, reader: object) -> None:
-        """Does nothing."""
+        """Do nothing."""
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:  # noqa: ARG002
-        """Wants nothing."""
+        """Report that no disk read is needed."""
         return False
 
 
 class Subscription(Struct):
-    """Interest in some topics; ``touched_ns`` is when it was last renewed or delivered to."""
+    """A subscription's topics. ``touched_ns`` is the time of its last renewal or delivery."""
 
     subscription_id: str
     topics: tuple[str, ...]
@@ -67,7 +65,7 @@ class Subscription(Struct):
 
 
 class Delivery(Struct, frozen=True):
-    """One message as it reached one subscription."""
+    """A message received by one subscription."""
 
     subscription_id: str
     topic: str
@@ -78,7 +76,7 @@ class Delivery(Struct, frozen=True):
 
 @dataclass(slots=True)
 class _Feed:
-    """The one reader of a topic and who shares it."""
+    """A topic's reader and the ids of the subscriptions that share it."""
 
     reader: Reader
     members: set[str] = field(default_factory=set)
@@ -88,7 +86,7 @@ class _Feed:
 
 
 class Subscriptions:
-    """The table of subscriptions; ``on_delivery`` is called for what is to be logged."""
+    """The legacy subscriptions of a node. Calls ``on_delivery`` for each message to log."""
 
     def __init__(
         self,
@@ -104,25 +102,25 @@ class Subscriptions:
         self.new_id: Final = new_id
         self._on_delivery = on_delivery
         self._wakeups: Wakeups = wakeups or NoWakeups()
-        self._held: dict[str, Subscription] = {}
+        self._by_id: dict[str, Subscription] = {}
         self._feeds: dict[str, _Feed] = {}
         self._swept_ns = 0
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._by_id)
 
     def attach(self, wakeups: Wakeups) -> None:
-        """Names the listener that wakes readers; feeds that exist are moved to it."""
+        """Switch existing and future readers to notifications from ``wakeups``."""
         for topic, feed in self._feeds.items():
             self._wakeups.unwatch(feed.reader)
             wakeups.watch(feed.reader, partial(self.deliver, topic))
         self._wakeups = wakeups
 
     def subscribe(self, topics: Iterable[str], subscription_id: str | None) -> Subscription:
-        """The subscription of this id, made when there is none; topics that do not exist are made.
+        """Create a subscription, or add topics to the one with this id.
 
-        The same id with further topics adds them. Nothing is durable. Raises InvalidRequest for a
-        bad topic name, RateLimited at the bound.
+        Missing topics are created. Raises InvalidRequest for an invalid topic name and RateLimited
+        at the subscription limit.
         """
         wanted = tuple(dict.fromkeys(topics))
         for topic in wanted:
@@ -130,36 +128,36 @@ class Subscriptions:
                 check_topic_name(topic)
         now_ns = self._now_ns()
         self._expire(now_ns)
-        held = self._held.get(subscription_id) if subscription_id else None
-        if held is None:
-            if len(self._held) >= SUBSCRIPTIONS_MAX:
+        subscription = self._by_id.get(subscription_id) if subscription_id else None
+        if subscription is None:
+            if len(self._by_id) >= SUBSCRIPTIONS_MAX:
                 raise RateLimited(f"{SUBSCRIPTIONS_MAX} subscriptions exist; delete one first")
-            held = Subscription(subscription_id or self.new_id(), (), now_ns)
+            subscription = Subscription(subscription_id or self.new_id(), (), now_ns)
         for number, topic in enumerate(wanted):
             try:
-                self._join(topic, held.subscription_id, now_ns)
+                self._join(topic, subscription.subscription_id, now_ns)
             except BaseException:
-                for joined in set(wanted[:number]).difference(held.topics):
-                    self._leave(joined, held.subscription_id)
+                for joined in set(wanted[:number]).difference(subscription.topics):
+                    self._leave(joined, subscription.subscription_id)
                 raise
-        held.topics = tuple(dict.fromkeys(held.topics + wanted))
-        held.touched_ns = now_ns
-        self._held[held.subscription_id] = held
-        return held
+        subscription.topics = tuple(dict.fromkeys(subscription.topics + wanted))
+        subscription.touched_ns = now_ns
+        self._by_id[subscription.subscription_id] = subscription
+        return subscription
 
     def unsubscribe(self, subscription_id: str) -> None:
-        """Ends a subscription; NotFound when there is none of this id."""
-        held = self._held.pop(subscription_id, None)
-        if held is None:
+        """Remove a subscription. Raises NotFound if it does not exist."""
+        subscription = self._by_id.pop(subscription_id, None)
+        if subscription is None:
             raise NotFound(
                 f"subscription {subscription_id[:64]!r} does not exist",
                 code="subscription_not_found",
             )
-        for topic in held.topics:
+        for topic in subscription.topics:
             self._leave(topic, subscription_id)
 
     def deliver(self, topic: str) -> None:
-        """Gives what is new on a topic to its subscriptions, within this second's bound."""
+        """Report a topic's new messages to its subscriptions, up to the per-second limit."""
         feed = self._feeds.get(topic)
         if feed is None or feed.is_fetching:
             return
@@ -184,24 +182,24 @@ class Subscriptions:
                 feed.is_fetching = self._wakeups.fetch(feed.reader, fetched)
                 if feed.is_fetching:
                     return
-        # More than may be told: go on from the end instead of reading what nobody will see.
+        # Skip to the end of the topic instead of reading messages that will not be logged.
         self._wakeups.unwatch(feed.reader)
         self._open(topic, feed, now_ns)
 
-    def _fetched(self, topic: str, feed: _Feed, reader: Reader, is_fed: bool) -> None:
+    def _fetched(self, topic: str, feed: _Feed, reader: Reader, succeeded: bool) -> None:
         if self._feeds.get(topic) is not feed or feed.reader is not reader:
             return
         feed.is_fetching = False
-        if is_fed:
+        if succeeded:
             self.deliver(topic)
         else:
-            # What the disk cannot give is skipped: these deliveries are for a log.
+            # Skip unreadable messages, since these deliveries are only logged.
             self._wakeups.unwatch(reader)
             self._open(topic, feed, self._now_ns())
 
     def _touch(self, feed: _Feed, now_ns: int) -> None:
         for member in feed.members:
-            self._held[member].touched_ns = now_ns
+            self._by_id[member].touched_ns = now_ns
 
     def _join(self, topic: str, subscription_id: str, now_ns: int) -> None:
         feed = self._feeds.get(topic)
@@ -225,22 +223,25 @@ class Subscriptions:
             del self._feeds[topic]
 
     def _expire(self, now_ns: int) -> None:
-        """Ends what was idle too long; looks at most once a minute, because it is a scan."""
+        """Remove idle subscriptions. This is a full scan, so it runs at most once a minute."""
         if now_ns - self._swept_ns < _SWEEP_NS:
             return
         self._swept_ns = now_ns
         kept_ns = IDLE_EXPIRY_S * _SECOND_NS
-        for held in list(self._held.values()):
-            # No jump of a clock counts.
-            if self._engine.kept_until(held.touched_ns, held.touched_ns + kept_ns) < now_ns:
-                self.unsubscribe(held.subscription_id)
+        for subscription in list(self._by_id.values()):
+            # Clock jumps do not count as idle time.
+            if (
+                self._engine.kept_until(subscription.touched_ns, subscription.touched_ns + kept_ns)
+                < now_ns
+            ):
+                self.unsubscribe(subscription.subscription_id)
 
 
 def _deliveries(topic: str, document: bytes) -> Iterator[Callable[[str], Delivery]]:
     for line in document.splitlines():
         message = orjson.loads(line)
         if "id" not in message:
-            # What is not a message, such as a gap, was not delivered.
+            # Skip entries that are not messages, such as gaps.
             continue
         text = message.get("payload")
         size = len(text.encode()) if text is not None else _decoded_bytes(message["base64"])

@@ -1,8 +1,4 @@
-"""Publishes a record of the node itself to a topic whose partitions other nodes lead.
-
-In: the record, and a connection to this node as a client has one. Out: a receipt, or why it is not
-stored. Invariant: a receipt says that the record is as durable as its topic makes anything.
-"""
+"""Publish a record to a topic led by other nodes, through a loopback connection."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -20,10 +16,10 @@ _BATCH = (("Content-Type", "application/x-sprawl-batch"),)
 _MS_NS = 1_000_000
 
 
-async def ask_leader(connection: Connection, request: Request, what: str) -> Response:
-    """What whoever leads ``what`` answers to the only request of a connection.
+async def request_leader(connection: Connection, request: Request, what: str) -> Response:
+    """Send one request over a loopback connection, close it, and return the leader's response.
 
-    Raises Unavailable when nobody does: whether it was done is not known.
+    Raises Unavailable, naming ``what``, if there is no response. The outcome is then unknown.
     """
     try:
         return await connection.send(request)
@@ -45,22 +41,22 @@ async def publish_remote(
     idempotency_key: str,
     now_ns: int,
 ) -> dict[str, Any]:
-    """The receipt of the batch that the record was stored in, or a problem.
+    """Publish a record through its partition's leader and return the receipt or problem.
 
-    Raises Unavailable when nobody answered: whether it is stored is not known, and the same key
-    stores it once.
+    A receipt means that the topic's durability level was reached. Raises Unavailable if the outcome
+    is unknown; retrying with the same idempotency key is safe.
     """
     reserved = headers_of(None, content_type, None, idempotency_key) or []
     batch = encode_batch([(key, value, [*reserved, *headers], now_ns // _MS_NS)])
     target = f"/v1/topics/{quote(topic, safe='')}/messages"
     known = engine.topic_get(topic)
     if known is not None:
-        # A batch says nothing of the keys in it.
+        # Binary batches are not partitioned by key, so choose the partition here.
         name = idempotency_key.encode() if key is None else key
         target += f"?partition={partition_of_key(name, len(known['partitions']))}"
-    response = await ask_leader(
+    response = await request_leader(
         connection, Request("POST", target, _BATCH, batch), f"topic {topic}"
     )
-    answer: dict[str, Any] = orjson.loads(response.body)
-    results: list[dict[str, Any]] = answer.get("results", [answer])
+    body: dict[str, Any] = orjson.loads(response.body)
+    results: list[dict[str, Any]] = body.get("results", [body])
     return results[0]

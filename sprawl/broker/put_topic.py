@@ -1,8 +1,8 @@
-"""Creates a topic or changes its configuration.
+"""Create a topic or update its configuration.
 
-In: a checked name and configuration members. Out: what happened. Invariants: idempotent; a setting
-that this version cannot keep is refused, never ignored. ``replicas`` is none: slots have them, and no
-topic has fewer than it may ask for where there are nodes for them.
+The operation is idempotent, and unsupported settings are rejected rather than ignored. ``replicas``
+has no effect: replication is per slot, and always uses the maximum allowed count if there are
+enough nodes.
 """
 
 from collections.abc import Mapping
@@ -13,27 +13,30 @@ from sprawl.broker.topic_name import check_topic_name
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 
 Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]
-"""The levels that there are; ``Engine.levels`` are those that this node offers."""
+"""All durability levels. ``Engine.levels`` lists those that this node supports."""
 
 
 def put_topic(
     engine: Engine, name: str, config: Mapping[str, object]
 ) -> Literal["created", "updated", "same"]:
-    """Creates the topic, or makes its configuration this; absent members stay as they are.
+    """Create a topic or update the settings in ``config``, leaving the others unchanged.
 
-    Raises InvalidRequest (a level that is not offered, too), Conflict (fewer partitions),
-    NotAvailable (compaction), Unavailable (`quorum`, for whoever asks for it first).
+    Raises InvalidRequest (also for an unsupported durability level), Conflict if the partition
+    count would shrink, NotAvailable for compaction, and Unavailable while the cluster is enabling
+    ``quorum`` durability.
     """
     check_topic_name(name)
     if config.get("compaction") is True:
-        raise NotAvailable("compaction is not in this version", location="/compaction")
+        raise NotAvailable(
+            "topic compaction is not supported in this version", location="/compaction"
+        )
     durability = config.get("durability", "default")
     offered = engine.levels
     # With several replicas `disk` means `quorum-disk`, as for a single publish.
     is_disk = durability == "disk" and len(offered) > 1
     if durability != "default" and not is_disk and durability not in offered:
         raise InvalidRequest(
-            f"durability {durability!r} is not offered by this node: {' and '.join(offered)} are",
+            f"durability {durability!r} is not available on this node; use {' or '.join(offered)}",
             code="durability_unavailable",
             location="/durability",
             members={"offered": list(offered)},
@@ -41,7 +44,7 @@ def put_topic(
     if durability == "quorum" and not engine.ask_quorum():
         # Older versions could not read the topic.
         raise Unavailable(
-            "the cluster begins with level quorum now, once every node has a version that knows it",
+            "durability level quorum is being enabled; retry once every node supports it",
             location="/durability",
             retry_after_s=1,
         )
@@ -49,7 +52,7 @@ def put_topic(
 
 
 def _without_nulls(config: Mapping[str, object]) -> dict[str, object]:
-    """``null`` in ``retention`` is *no bound*, which the engine knows as 0."""
+    """Replace null retention limits with 0, the engine's value for unlimited."""
     retention = config.get("retention")
     if retention is None:
         return dict(config)

@@ -1,8 +1,6 @@
-"""What lies in the tiers, summed over topics.
+"""Summarize storage usage by tier.
 
-In: the engine, the disk and the cloud tier. Out: a ``StoreReport``. Invariants: every figure comes from them;
-a message counts in the hottest tier that serves it, so the counts of the tiers add up; a node
-without further tiers says so by their absence.
+Each message is counted in the fastest tier that serves it, so the counts add up to the total.
 """
 
 from collections.abc import Sequence
@@ -11,7 +9,7 @@ from typing import Literal, TypedDict
 
 from msgspec import Struct
 
-from sprawl.broker.engine import Engine, TierHeld, TopicSummary
+from sprawl.broker.engine import Engine, TierUsage, TopicSummary
 from sprawl.broker.find_topic import all_topics
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX
@@ -19,11 +17,14 @@ from sprawl.metrics.registry import gauge
 
 
 class TierReport(Struct, frozen=True, kw_only=True):
-    """One tier; ``topics`` are names, at most ``TOPIC_NAMES_LISTED_MAX`` topics are looked at.
+    """The usage of one tier.
 
-    ``message_count`` and ``used_bytes`` are of what no hotter tier has, ``stored_count`` and
-    ``stored_bytes`` of what physically lies there. The times are None when it is empty. Where more topics exist
-    than are looked at, they are those between which the tier's part of the log was written: messages that are over count there, too.
+    ``message_count`` and ``used_bytes`` exclude data that a faster tier also has; ``stored_count``
+    and ``stored_bytes`` cover everything physically stored. The times are None if the tier is
+    empty.
+
+    Only the first ``TOPIC_NAMES_LISTED_MAX`` topics are examined. If there are more, the times span
+    the tier's part of the log, including expired messages.
     """
 
     message_count: int
@@ -37,7 +38,7 @@ class TierReport(Struct, frozen=True, kw_only=True):
 
 
 class StoreReport(Struct, frozen=True, kw_only=True):
-    """The tiers, None where one is off; ``names`` of all topics, cut as those of a tier."""
+    """The usage of all tiers (None if disabled), and a possibly truncated list of topic names."""
 
     memory: TierReport
     disk: TierReport | None
@@ -47,7 +48,7 @@ class StoreReport(Struct, frozen=True, kw_only=True):
 
     @property
     def tiers(self) -> tuple[TierReport, ...]:
-        """Those that are on, hottest first."""
+        """The enabled tiers, fastest first."""
         tiers = (self.memory, self.disk, self.cloud)
         return tuple(tier for tier in tiers if tier is not None)
 
@@ -64,14 +65,14 @@ class StoreReport(Struct, frozen=True, kw_only=True):
 
     @property
     def is_truncated(self) -> bool:
-        """Whether more topics exist than are looked at."""
+        """Whether some topics are missing from ``names``."""
         return self.topic_count > len(self.names)
 
 
 def store_report(
     engine: Engine, disk: Disk | None, cloud: Cloud | None, *, disk_bytes_max: int
 ) -> StoreReport:
-    """The tiers as they are now; ``disk_bytes_max`` is what the disk tier is set to hold."""
+    """Return the current usage of each tier. ``disk_bytes_max`` is the disk tier's capacity."""
     stats = engine.stats()
     topics = list(islice(all_topics(engine), TOPIC_NAMES_LISTED_MAX))
     topic_count = gauge(stats, "topics")
@@ -80,39 +81,39 @@ def store_report(
     count, moved = gauge(stats, "messages"), gauge(stats, "moved_messages")
     used_bytes = gauge(stats, "log_bytes")
     if disk is None and moved:
-        # They lie in a file that is never synced, which is memory, too.
+        # Without a disk tier, evicted messages are in an unsynced file and count as memory.
         moved = 0
         used_bytes = max(used_bytes, sum(t["tiers"]["memory"]["bytes"] for t in topics))
     cold = gauge(stats, "cold_messages")
     in_memory = count - moved - cold
     memory = TierReport(
         message_count=in_memory,
-        # Records of topics lie in the log, too: they are none of a message's.
+        # The log also contains topic metadata. Report 0 if there are no messages.
         used_bytes=used_bytes if in_memory else 0,
         stored_count=in_memory,
         stored_bytes=used_bytes,
         capacity_bytes=gauge(stats, "memory_bytes_max"),
-        # One without a message lies where its first will.
+        # Empty topics are listed under the memory tier.
         topics=tuple(t["name"] for t in topics if _in_memory(t)),
         **_times([t["tiers"]["memory"] for t in topics], in_memory, in_ring, is_whole=is_whole),
     )
     on_disk = in_cloud = None
     if disk is not None:
-        figures = disk.figures()
-        gone_bytes = figures.first_lsn + figures.cleaned_bytes
-        # The newest window may reach into what memory has.
-        newest_ns = min(figures.newest_ns, in_ring[0] if in_ring else figures.newest_ns)
+        disk_stats = disk.figures()
+        gone_bytes = disk_stats.first_lsn + disk_stats.cleaned_bytes
+        # The newest log window may overlap the memory tier.
+        newest_ns = min(disk_stats.newest_ns, in_ring[0] if in_ring else disk_stats.newest_ns)
         on_disk = TierReport(
             message_count=moved,
             used_bytes=max(0, gauge(stats, "memory_tail") - gone_bytes),
             stored_count=count - cold - gauge(stats, "unsynced_messages"),
-            stored_bytes=figures.used_bytes,
+            stored_bytes=disk_stats.used_bytes,
             capacity_bytes=disk_bytes_max,
-            topics=tuple(t["name"] for t in topics if _held(t, "disk")),
+            topics=tuple(t["name"] for t in topics if _has_messages(t, "disk")),
             **_times(
                 [t["tiers"]["disk"] for t in topics if "disk" in t["tiers"]],
                 moved,
-                (figures.oldest_ns, newest_ns),
+                (disk_stats.oldest_ns, newest_ns),
                 is_whole=is_whole,
             ),
         )
@@ -124,7 +125,7 @@ def store_report(
             stored_count=cold,
             stored_bytes=segments.stored_bytes,
             capacity_bytes=0,
-            topics=tuple(t["name"] for t in topics if _held(t, "cloud")),
+            topics=tuple(t["name"] for t in topics if _has_messages(t, "cloud")),
             **_times(
                 [t["tiers"]["cloud"] for t in topics if "cloud" in t["tiers"]],
                 cold,
@@ -147,21 +148,21 @@ class _Times(TypedDict):
 
 
 def _in_memory(topic: TopicSummary) -> bool:
-    is_colder = _held(topic, "disk") or _held(topic, "cloud")
+    is_colder = _has_messages(topic, "disk") or _has_messages(topic, "cloud")
     return topic["tiers"]["memory"]["records"] > 0 or not is_colder
 
 
-def _held(topic: TopicSummary, tier: Literal["disk", "cloud"]) -> bool:
+def _has_messages(topic: TopicSummary, tier: Literal["disk", "cloud"]) -> bool:
     return tier in topic["tiers"] and topic["tiers"][tier]["records"] > 0
 
 
 def _times(
-    held: Sequence[TierHeld], count: int, written: tuple[int, int] | None, *, is_whole: bool
+    usage: Sequence[TierUsage], count: int, written: tuple[int, int] | None, *, is_whole: bool
 ) -> _Times:
-    """Times of a tier with ``count`` messages: of its topics, or else those between which it was ``written``."""
+    """Return a tier's time range: from its topics if all were examined, else from ``written``."""
     if not is_whole:
         oldest_ns, newest_ns = written if written and count else (None, None)
         return {"oldest_ns": oldest_ns, "newest_ns": newest_ns}
-    oldest = [h["oldest_ns"] for h in held if h["oldest_ns"] is not None]
-    newest = [h["newest_ns"] for h in held if h["newest_ns"] is not None]
+    oldest = [h["oldest_ns"] for h in usage if h["oldest_ns"] is not None]
+    newest = [h["newest_ns"] for h in usage if h["newest_ns"] is not None]
     return {"oldest_ns": min(oldest, default=None), "newest_ns": max(newest, default=None)}

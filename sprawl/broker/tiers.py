@@ -1,8 +1,4 @@
-"""Moves messages between tiers and cleans up behind retention.
-
-In: the engine, the disk and the cloud tier, None where one is off. Out: nothing, or a refusal. Invariant: what
-memory lets go of is on disk before.
-"""
+"""Move messages between tiers and compact storage on request."""
 
 from typing import Final, Protocol
 
@@ -17,47 +13,46 @@ TIERS: Final = ("memory", "disk", "cloud")
 
 
 class Disk(Protocol):
-    """The disk tier, as use cases see it."""
+    """The disk tier operations that the broker uses."""
 
     @property
     def backups(self) -> BackupSource:
         """Return the service that backs up this log."""
 
     def figures(self) -> DiskFigures:
-        """What it says of itself, at once."""
+        """Return the tier's current statistics without blocking."""
 
     async def let_go(self) -> None:
-        """Lets memory go of everything that is on disk now."""
+        """Evict from memory everything that is already on disk."""
 
     async def compact(self, timeout_s: float) -> bool:
-        """Retention and cleaning now; False when they still go on after ``timeout_s``."""
+        """Apply retention and reclaim space. Return False if still running after ``timeout_s``."""
 
 
 class Cloud(Protocol):
-    """The cloud tier, as use cases see it."""
+    """The cloud tier operations that the broker uses."""
 
     def figures(self) -> CloudFigures:
-        """What it says of itself, at once."""
+        """Return the tier's current statistics without blocking."""
 
     async def check_store(self) -> str:
-        """Why the store cannot be used now, empty when it can."""
+        """Probe the object store. Return the failure reason, or an empty string if it works."""
 
     async def fork(self) -> None:
         """Start moving a fenced cluster to a new prefix."""
 
     def ask(self) -> None:
-        """What memory has let go of now is to move, whatever its age."""
+        """Schedule the upload of all data evicted from memory so far, regardless of its age."""
 
 
 async def move_topic(
     engine: Engine, disk: Disk | None, cloud: Cloud | None, topic: str, tier: str
 ) -> None:
-    """Moves what a topic holds now at least as far as ``tier``; memory is where it is at least.
+    """Move a topic's current messages to ``tier`` or a slower one.
 
-    What moves to the cloud has begun to move when this returns.
-
-    Raises InvalidRequest (no such tier), NotFound, NotAvailable (the tier is off), Unavailable when
-    the object store cannot be used now: nothing moves then, and nothing is remembered.
+    A move to the cloud tier continues in the background. Raises InvalidRequest for an unknown tier,
+    NotFound, NotAvailable if the tier is disabled, and Unavailable if the object store is
+    unreachable. In that case nothing is moved or scheduled.
     """
     if tier not in TIERS:
         raise InvalidRequest(
@@ -69,17 +64,17 @@ async def move_topic(
     if disk is None or (tier == "cloud" and cloud is None):
         raise NotAvailable(f"the {tier} tier is off")
     if tier == "cloud" and cloud is not None and (why := await cloud.check_store()):
-        raise Unavailable(f"the cloud tier cannot take anything now: {why}", retry_after_s=1)
-    # The log is one: its oldest part leaves memory as a whole.
+        raise Unavailable(f"the cloud tier is unavailable: {why}", retry_after_s=1)
+    # All topics share one log, so this evicts the messages of other topics too.
     await disk.let_go()
     if tier == "cloud" and cloud is not None:
         cloud.ask()
 
 
 async def compact(disk: Disk | None) -> bool:
-    """Applies retention and drops what nobody needs; False when it goes on in the background.
+    """Apply retention and reclaim disk space. Return False if this continues in the background.
 
-    Raises NotAvailable without a disk tier, Conflict while one goes on.
+    Raises NotAvailable without a disk tier, and Conflict if a compaction is already running.
     """
     if disk is None:
         raise NotAvailable("storage compaction needs the disk tier, which is off")

@@ -1,7 +1,7 @@
-"""The grammar of topic names, checked once at the edge.
+"""Validate topic names and patterns.
 
-In: text. Out: the same text, or InvalidRequest ``invalid_topic``. Invariant: a name that passes is
-safe in logs, paths and object keys. Patterns add ``*`` (one token) and ``>`` (the rest).
+A valid name is safe to use in logs, paths and object keys. Patterns may also contain ``*`` (one
+token) and ``>`` (all remaining tokens).
 """
 
 import re
@@ -17,7 +17,7 @@ _PATTERN: Final = re.compile(
 
 
 def check_topic_name(name: str, *, location: str = "") -> str:
-    """``name`` itself when it is one; ``location`` is where the request has it."""
+    """Return ``name`` if it is valid, else raise InvalidRequest pointing at ``location``."""
     if len(name) > TOPIC_BYTES_MAX:
         raise _invalid(f"topic name of {len(name)} bytes exceeds {TOPIC_BYTES_MAX}", location)
     if _NAME.fullmatch(name) is None:
@@ -29,7 +29,7 @@ def check_topic_name(name: str, *, location: str = "") -> str:
 
 
 def is_pattern(name: str) -> bool:
-    """Whether ``name`` is a valid pattern over several topics."""
+    """Return True if ``name`` is a valid pattern with at least one wildcard."""
     has_wildcard = "*" in name or ">" in name
     return has_wildcard and len(name) <= TOPIC_BYTES_MAX and _PATTERN.fullmatch(name) is not None
 

@@ -1,7 +1,4 @@
-"""What users have on this node, in words: what would be lost if it gave its records up.
-
-In: topics, subscriptions, groups. Out: a phrase, empty when there is nothing.
-"""
+"""Describe the user data that would be lost if this node discarded its log."""
 
 from collections.abc import Sized
 
@@ -9,12 +6,12 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.find_topic import all_topics
 from sprawl.delivery.groups import Groups
 
-_OURS = "$sys."
+_SYSTEM_PREFIX = "$sys."
 
 
 def user_records(engine: Engine, subscriptions: Sized, groups: Groups) -> str:
-    """For example ``3 messages in 1 topic and 2 subscriptions``."""
-    topics = [topic for topic in all_topics(engine) if not topic["name"].startswith(_OURS)]
+    """Return a phrase such as ``3 messages in 1 topic and 2 subscriptions``, empty if no data."""
+    topics = [topic for topic in all_topics(engine) if not topic["name"].startswith(_SYSTEM_PREFIX)]
     messages = sum(topic["records"] for topic in topics)
     parts = [f"{_count(messages, 'message')} in {_count(len(topics), 'topic')}"] if topics else []
     for noun, count in (("subscription", len(subscriptions)), ("group", sum(1 for _ in groups))):

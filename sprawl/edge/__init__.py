@@ -1,8 +1,7 @@
-"""What clients touch, except the hot requests, which compiled code answers by itself.
+"""The Python half of the HTTP and WebSocket API.
 
-In: cold requests and WebSocket handshakes from the compiled protocol (``seam``). Out: HTTP answers
-and WebSocket frames, written through the same connection. Invariants: one table of endpoints
-(``endpoints``) drives routing, the OpenAPI document and the contract tests; every refusal is a
-``SprawlError`` written as problem+json, or in the shape of the original on its routes; nothing here
-waits for anything but a client. Layer: above ``broker``.
+The compiled protocol (``sprawl._hot``) serves publishes and topic reads natively. It passes all
+other requests to ``host``, which dispatches them to ``pull_fast_path``, a WebSocket, or ``app``.
+The application routes by the table in ``endpoints`` to handlers in ``v1`` and ``legacy``, which
+call operations in ``sprawl.broker``.
 """

@@ -1,14 +1,10 @@
-"""Content negotiation.
-
-In: an Accept header and what can be given. Out: the best of it. Invariant: something is always
-given; a client that accepts nothing of it gets the default, as RFC 9110 §12.5.1 allows.
-"""
+"""Content negotiation with the Accept header (RFC 9110)."""
 
 from collections.abc import Iterator, Sequence
 
 
 def best(accept: str, offers: Sequence[str]) -> str:
-    """The offer with the highest quality; the earlier one when two are equal."""
+    """Return the offer that the client prefers. Ties and no match go to the earliest offer."""
     ranges = list(_ranges(accept))
     if not ranges:
         return offers[0]
@@ -18,7 +14,7 @@ def best(accept: str, offers: Sequence[str]) -> str:
 
 
 def _quality(offer: str, ranges: Sequence[tuple[str, float]]) -> float:
-    """The quality of the most specific range that covers ``offer``."""
+    """Return the quality of the most specific media range that matches ``offer``."""
     kind = offer.partition("/")[0]
     for wanted in (offer, f"{kind}/*", "*/*"):
         given = [quality for name, quality in ranges if name == wanted]

@@ -1,9 +1,8 @@
-"""The ASGI application: the table of endpoints, routed.
+"""The ASGI application that routes requests according to the endpoint table.
 
-In: the table and a ``Context``. Out: a starlette router. Invariants: every refusal has the error_format of
-its route; 404 and 405 (with ``Allow``) come from here; a mutating request of a foreign page and a
-destructive one from elsewhere are refused before their handler; HEAD works wherever GET does; on
-the original's routes a trailing slash is tolerated.
+It responds with 404 and 405, applies the origin and local-only checks before calling a handler, and
+formats errors for the route's API. HEAD works wherever GET does. Legacy routes accept a trailing
+slash.
 """
 
 import itertools
@@ -25,7 +24,7 @@ from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.openapi import document
 from sprawl.edge.origin import SAFE_METHODS, check_local, check_origin
-from sprawl.edge.problems import ErrorFormat, refusal
+from sprawl.edge.problems import ErrorFormat, error_response
 from sprawl.errors import InternalError, InvalidRequest, NotFound, SprawlError, TooLarge
 from sprawl.limits import COLD_BODY_BYTES_MAX, KNOWN_PATHS_MAX
 
@@ -36,18 +35,18 @@ _JSON_TYPES: Final = ("application/json",)
 
 @cache
 def openapi_bytes(version: str) -> bytes:
-    """The OpenAPI document of this version."""
+    """Return the OpenAPI document as JSON, building it on first use."""
     return orjson.dumps(document(ENDPOINTS, version), option=orjson.OPT_INDENT_2) + b"\n"
 
 
 def build_app(context: Context) -> "Application":
-    """The application of one port; on the health port only what the table says is there."""
+    """Build the application for one port. The health port serves only a subset of endpoints."""
     served = [e for e in ENDPOINTS if e.ports == "both" or not context.is_health_port]
     return Application(context, served)
 
 
 class Application:
-    """Routes a request to the endpoints of its path, and answers what has none."""
+    """Routes each request to its handler and converts errors to responses."""
 
     def __init__(self, context: Context, endpoints: Iterable[Endpoint]) -> None:
         self._context = context
@@ -57,17 +56,20 @@ class Application:
             methods = by_path.setdefault(endpoint.path, {})
             assert endpoint.method not in methods, f"{endpoint.method} {endpoint.path} twice"
             methods[endpoint.method] = endpoint
-        routes = [Route(path, _PathEndpoint(self, methods)) for path, methods in _specific(by_path)]
+        routes = [
+            Route(path, _PathEndpoint(self, methods))
+            for path, methods in _most_specific_first(by_path)
+        ]
         self._router = Router(routes, redirect_slashes=False, default=self._unknown)
-        # Who answers a path that was asked for before: a router tries one template after another.
-        self._known: dict[str, tuple[_PathEndpoint, dict[str, str]]] = {}
+        # Routes by exact path. This avoids the router's linear search over templates.
+        self._route_cache: dict[str, tuple[_PathEndpoint, dict[str, str]]] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answers one request (ASGI 3.0)."""
+        """Handle one request (ASGI 3.0)."""
         path: str = scope["path"]
         if path.endswith("/") and len(path) > 1 and not path.startswith("/v1"):
             path = scope["path"] = path.rstrip("/") or "/"
-        known = self._known.get(path)
+        known = self._route_cache.get(path)
         if known is None:
             await self._router(scope, receive, send)
             return
@@ -75,17 +77,17 @@ class Application:
         await endpoint(scope, receive, send)
 
     def __contains__(self, path: str) -> bool:
-        return path in self._known
+        return path in self._route_cache
 
     def remember(self, path: str, endpoint: "_PathEndpoint", values: dict[str, str]) -> None:
-        """Keeps who answers a path, some thousands of short ones."""
+        """Cache the route of a short path. The cache is cleared when it is full."""
         if len(path) <= _KNOWN_PATH_LENGTH_MAX:
-            if len(self._known) >= KNOWN_PATHS_MAX:
-                self._known.clear()
-            self._known[path] = endpoint, values
+            if len(self._route_cache) >= KNOWN_PATHS_MAX:
+                self._route_cache.clear()
+            self._route_cache[path] = endpoint, values
 
     async def respond(self, methods: dict[str, Endpoint], request: Request) -> Response:
-        """The answer of one path's endpoints."""
+        """Call the handler for the request's method and return its response or error response."""
         request_id = next(self._ids)
         error_format: ErrorFormat = next(iter(methods.values())).error_format
         try:
@@ -93,30 +95,30 @@ class Application:
             error_format = endpoint.error_format
             call = await _read(endpoint, request, self._context, request_id)
             assert endpoint.handler is not None
-            answer = endpoint.handler(call)
-            return answer if isinstance(answer, Response) else await answer
-        except _MethodRefused as refused:
-            error: SprawlError = refused.error
-            return self._refuse(error, error_format, request, request_id, allow=refused.allow)
+            response = endpoint.handler(call)
+            return response if isinstance(response, Response) else await response
+        except _MethodNotAllowed as rejected:
+            error: SprawlError = rejected.error
+            return self._reject(error, error_format, request, request_id, allow=rejected.allow)
         except SprawlError as raised:
-            return self._refuse(raised, error_format, request, request_id)
-        except Exception:  # noqa: BLE001 - the border: a defect becomes a 500, logged
+            return self._reject(raised, error_format, request, request_id)
+        except Exception:  # noqa: BLE001 - any unexpected error is logged and becomes a 500
             _log.exception(
                 "request failed",
                 extra={"path": request.url.path, "request_id": request_id},
             )
-            defect = InternalError("a defect of this node; its log has the details")
-            return self._refuse(defect, error_format, request, request_id)
+            internal = InternalError("internal error; see the node's log for details")
+            return self._reject(internal, error_format, request, request_id)
 
     async def _unknown(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         path: str = scope["path"]
         error_format: ErrorFormat = "problem" if path.startswith("/v1") else "legacy"
-        error = NotFound(f"nothing is at {path[:256]!r}")
-        response = self._refuse(error, error_format, request, next(self._ids))
+        error = NotFound(f"no endpoint matches {path[:256]!r}")
+        response = self._reject(error, error_format, request, next(self._ids))
         await response(scope, receive, send)
 
-    def _refuse(
+    def _reject(
         self,
         error: SprawlError,
         error_format: ErrorFormat,
@@ -125,11 +127,13 @@ class Application:
         allow: str | None = None,
     ) -> Response:
         path = request.scope["raw_path"].decode("latin-1")[:1024]
-        return refusal(error, error_format, instance=path, request_id=request_id, allow=allow)
+        return error_response(
+            error, error_format, instance=path, request_id=request_id, allow=allow
+        )
 
 
 def request_ids(node_id: str) -> Iterator[str]:
-    """Ids that tell two refusals of one node apart, in its log and in the answer."""
+    """Generate request ids that link an error response to the node's log."""
     return (f"{node_id[:8]}-{number}" for number in itertools.count(1))
 
 
@@ -148,7 +152,7 @@ class _PathEndpoint:
         await response(scope, receive, send)
 
 
-class _MethodRefused(Exception):
+class _MethodNotAllowed(Exception):
     def __init__(self, error: SprawlError, allow: str) -> None:
         super().__init__(error.detail)
         self.error = error
@@ -163,7 +167,7 @@ def _endpoint_for(methods: dict[str, Endpoint], method: str) -> Endpoint:
     allowed = set(methods) | ({"HEAD"} if "GET" in methods else set())
     allow = ", ".join(sorted(allowed))
     detail = f"method {method[:32]} is not one of {allow}"
-    raise _MethodRefused(InvalidRequest(detail, code="method_not_allowed"), allow)
+    raise _MethodNotAllowed(InvalidRequest(detail, code="method_not_allowed"), allow)
 
 
 async def _read(endpoint: Endpoint, request: Request, context: Context, request_id: str) -> Call:
@@ -199,10 +203,13 @@ def _check_strict(endpoint: Endpoint, request: Request, body: bytes) -> None:
         if name not in known and not (is_open and name.startswith("header.")):
             shown = ", ".join(sorted(known)) or "none"
             raise InvalidRequest(
-                f"unknown parameter {name[:64]!r}; known are: {shown}", code="invalid_parameter"
+                f"unknown parameter {name[:64]!r}; allowed parameters: {shown}",
+                code="invalid_parameter",
             )
     if body and endpoint.request is None:
-        raise InvalidRequest(f"{endpoint.method} here takes no body", code="bad_request")
+        raise InvalidRequest(
+            f"{endpoint.method} on this path does not accept a body", code="bad_request"
+        )
     if body and endpoint.request is not None:
         _check_json_type(request.headers)
 
@@ -216,8 +223,8 @@ def _check_json_type(headers: Headers) -> None:
         )
 
 
-def _specific(
+def _most_specific_first(
     by_path: dict[str, dict[str, Endpoint]],
 ) -> Iterator[tuple[str, dict[str, Endpoint]]]:
-    """Templates with a verb before those that would take the verb for part of a name."""
+    """Order ``{name}:verb`` templates first, so that ``{name}`` does not capture the verb."""
     return iter(sorted(by_path.items(), key=lambda item: "}:" not in item[0]))

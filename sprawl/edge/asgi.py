@@ -1,9 +1,7 @@
-"""Runs an ASGI application for the cold requests of the compiled protocol.
+"""Run an ASGI 3.0 application on connections of the compiled protocol.
 
-In: ``ColdRequest`` on a ``Connection``. Out: one answer each, written to that connection, then
-``finish``. Invariants: an exception of the application becomes a 500 if its head was not sent yet,
-else the connection closes, so that a cut answer is never taken for a whole one; a client that goes
-away cancels its task; a HEAD answer has no body. Source: ASGI 3.0, RFC 9110, RFC 9112.
+An exception becomes a 500 if no headers were sent yet. Otherwise the connection is closed, so that
+a truncated response never looks complete. A disconnect cancels the request's task.
 """
 
 import asyncio
@@ -23,13 +21,13 @@ Application = Callable[
 ]
 Clock = Callable[[], int]
 BODY: Final = "sprawl.body"
-"""Extension of the scope: the answer's ``interfaces.Body``."""
+"""The ASGI scope extension that holds the response's ``interfaces.Body``."""
 
 _log: Final = logging.getLogger("sprawl.edge")
 
 
 class AsgiHost:
-    """Answers cold requests with one application; each request is a task of its own."""
+    """Runs an ASGI application, with one task per request."""
 
     def __init__(
         self, application: Application, *, spawn: Spawn, now_ns: Clock, port: int, host: str
@@ -43,25 +41,25 @@ class AsgiHost:
 
     @property
     def open_count(self) -> int:
-        """Cold requests that are not answered yet."""
+        """The number of requests in progress."""
         return len(self._running)
 
     def request(self, protocol: Connection, request: ColdRequest) -> None:
-        """Starts the answer to ``request``; returns at once."""
+        """Start a task that handles ``request``."""
         exchange = _Exchange(protocol, request, self._dates.at(self._now_ns()))
-        task = self._spawn("edge.request", self._answer(exchange))
+        task = self._spawn("edge.request", self._run(exchange))
         if not task.done():
             self._running[protocol] = (task, exchange)
             task.add_done_callback(lambda done: self._forget(protocol, done))
 
     def disconnected(self, protocol: Connection) -> None:
-        """Cancels what runs for a client that is gone."""
+        """Cancel the request of a client that has disconnected."""
         running = self._running.pop(protocol, None)
         if running is not None:
             running[0].cancel()
 
     def ended(self, protocol: Connection) -> None:
-        """Answers a client that sends no more, unless it waits for messages that others would take."""
+        """Handle a half-close: cancel a pull, which would lease messages, but finish others."""
         running = self._running.get(protocol)
         if running is not None and ":pull" in running[1].path:
             self.disconnected(protocol)
@@ -71,16 +69,15 @@ class AsgiHost:
         if running is not None and running[0] is task:
             del self._running[protocol]
 
-    async def _answer(self, exchange: "_Exchange") -> None:
+    async def _run(self, exchange: "_Exchange") -> None:
         try:
             await self._application(exchange.scope(self._server), exchange.receive, exchange.send)
         except asyncio.CancelledError:
             exchange.abort()
-            # A client that goes away ends this task and nothing else; the node's own stop cancels
-            # from outside and must see the cancellation.
+            # Suppress a cancellation caused by a disconnect, but propagate one caused by shutdown.
             if not exchange.is_disconnected:
                 raise
-        except Exception:  # noqa: BLE001 - the border: a defect becomes a 500, logged
+        except Exception:  # noqa: BLE001 - any unexpected error is logged and becomes a 500
             _log.exception("request failed", extra={"path": exchange.path})
             exchange.fail()
         else:
@@ -88,19 +85,19 @@ class AsgiHost:
 
 
 class _Exchange:
-    """One request and the answer to it, in ASGI's messages."""
+    """Translates one request and its response to and from ASGI messages."""
 
     def __init__(self, connection: Connection, request: ColdRequest, date: bytes) -> None:
         self._connection = connection
         self._request = request
         self._date = date
-        self._asks_to_close = _asks_to_close(request)
+        self._should_close = _should_close(request)
         self._was_read = False
         self._is_head_sent = False
         self._is_finished = False
         self._start: Message | None = None
         self._is_chunked = False
-        self._is_broken_off = False
+        self._is_interrupted = False
         self._end = b""
         self._has_body = request.method != "HEAD"
 
@@ -133,24 +130,24 @@ class _Exchange:
 
     @property
     def is_open(self) -> bool:
-        """Whether the client takes more of the body now."""
+        """Whether the response has started and the client can accept more data now."""
         connection = self._connection
         is_begun = self._is_head_sent and self._has_body and not self._is_finished
         return is_begun and not connection.is_paused and not connection.is_closing
 
     def write(self, data: bytes) -> None:
-        """Queues more of the body beside ``send``, which would need a task."""
+        """Append to the response body synchronously, bypassing ``send``."""
         assert self._is_head_sent
         assert not self._is_finished
         self._connection.write(chunk(data) if self._is_chunked else data)
 
     def prepare_end(self, data: bytes) -> None:
-        """Has the body end in order with these bytes, should its task be cancelled while it waits for the client."""
+        """Set the final bytes with which to end the body cleanly if the task is cancelled."""
         self._end = data
 
     def break_off(self) -> None:
-        """Says that this node gives no more of the body: one that reads it for a client asks another for the rest."""
-        self._is_broken_off = self._connection.is_forwarded
+        """Omit the last chunk of a forwarded stream, so that the proxy resumes it elsewhere."""
+        self._is_interrupted = self._connection.is_forwarded
 
     async def receive(self) -> Message:
         if not self._was_read:
@@ -160,7 +157,7 @@ class _Exchange:
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
-            assert self._start is None, "an answer starts once"
+            assert self._start is None, "the response has already started"
             self._start = message
             return
         assert message["type"] == "http.response.body", message["type"]
@@ -177,20 +174,20 @@ class _Exchange:
             await self._connection.drained()
 
     def abort(self) -> None:
-        """The task was cancelled: nobody gets the rest of this answer."""
+        """End a cancelled response with the ``prepare_end`` bytes, or close the connection."""
         if self._is_finished:
             return
         if self._end:
-            # Without its last chunk, a node that forwards it would ask for more.
+            # Send the last chunk too, or a forwarding node would resume the stream.
             self.write(self._end)
-            self._asks_to_close = True
+            self._should_close = True
             self._finish()
         else:
             self._is_finished = True
             self._connection.close()
 
     def fail(self) -> None:
-        """The application raised: a bare 500 if nothing was sent yet, else a cut connection."""
+        """Send an empty 500 if the response has not started, else abort it."""
         if self._is_finished:
             return
         if self._is_head_sent:
@@ -202,9 +199,9 @@ class _Exchange:
         self._connection.finish(True)
 
     def close_if_unfinished(self) -> None:
-        """An application that returns without a whole answer is a defect, answered as one."""
+        """Log and fail the request if the application returned without completing its response."""
         if not self._is_finished:
-            _log.error("answer without an end", extra={"path": self.path})
+            _log.error("handler returned an incomplete response", extra={"path": self.path})
             self.fail()
 
     def _write_first(self, body: bytes, is_last: bool) -> None:
@@ -221,11 +218,11 @@ class _Exchange:
             if is_last:
                 headers.append((b"Content-Length", b"%d" % len(body)))
             elif self._request.http_version == "1.0":
-                self._asks_to_close = True
+                self._should_close = True
             else:
                 self._is_chunked = True
                 headers.append((b"Transfer-Encoding", b"chunked"))
-        if self._asks_to_close:
+        if self._should_close:
             headers.append((b"Connection", b"close"))
         elif self._request.http_version == "1.0":
             headers.append((b"Connection", b"keep-alive"))
@@ -236,13 +233,13 @@ class _Exchange:
         self._connection.write(first)
 
     def _finish(self) -> None:
-        if self._is_chunked and self._has_body and not self._is_broken_off:
+        if self._is_chunked and self._has_body and not self._is_interrupted:
             self._connection.write(LAST_CHUNK)
         self._is_finished = True
-        self._connection.finish(self._asks_to_close or self._is_broken_off)
+        self._connection.finish(self._should_close or self._is_interrupted)
 
 
-def _asks_to_close(request: ColdRequest) -> bool:
+def _should_close(request: ColdRequest) -> bool:
     tokens = {
         token.strip().lower()
         for name, value in request.headers

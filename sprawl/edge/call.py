@@ -1,8 +1,4 @@
-"""One cold request as its handler sees it, and what handlers may use.
-
-In: an ASGI request that the dispatcher has read and checked. Out: ``Call`` and ``Context``.
-Invariant: a handler is a function of its call; it waits for the disk tier and for nothing else.
-"""
+"""The request object and shared dependencies that HTTP handlers receive."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
@@ -31,7 +27,7 @@ from sprawl.predictor.predictor import Predictor
 
 @dataclass(frozen=True, slots=True)
 class ListenerStats:
-    """What the ports measured: durations by stage (counts, sum in ns), and open connections."""
+    """Latency histograms by stage (bucket counts, sum in ns) and the open connection count."""
 
     stages: Mapping[str, tuple[list[int], int]] = field(default_factory=dict)
     connections_count: int = 0
@@ -39,7 +35,7 @@ class ListenerStats:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """What the handlers of one node share; ``document`` is the OpenAPI document as JSON."""
+    """The dependencies of a port's handlers. ``openapi`` returns the OpenAPI document as JSON."""
 
     engine: Engine
     view: NodeView
@@ -58,13 +54,13 @@ class Context:
     peers: Peers | None = None
     upgrade: Upgrade | None = None
     predictor: Predictor | None = None
-    # Opens a connection of this node to itself.
+    # Opens a loopback connection.
     connect: Callable[[], Connection] | None = None
-    # Has a topic made by whoever leads its slot.
+    # Creates a topic on the node that leads its slot.
     make_topic: Callable[[str], Awaitable[None]] | None = None
 
     def stats(self) -> Stats:
-        """The figures of the engine, of the ports and of the tiers together."""
+        """Collect the metrics of the engine, subscriptions, listeners and storage tiers."""
         stats, ports = self.engine.stats(), self.listener_stats()
         counters = stats["counters"] | self.delivery.counters | self.pushing.counters()
         gauges = {
@@ -76,14 +72,14 @@ class Context:
         }
         stages = dict(ports.stages)
         if self.tier is not None:
-            held = self.tier.figures()
-            stages["commit"] = (list(held.commit_counts), held.commit_sum_ns)
-            counters |= disk_counters(held)
-            gauges |= disk_gauges(held)
+            disk = self.tier.figures()
+            stages["commit"] = (list(disk.commit_counts), disk.commit_sum_ns)
+            counters |= disk_counters(disk)
+            gauges |= disk_gauges(disk)
         if self.cloud is not None:
-            moved = self.cloud.figures()
-            counters |= cloud_counters(moved)
-            gauges |= cloud_gauges(moved)
+            cloud = self.cloud.figures()
+            counters |= cloud_counters(cloud)
+            gauges |= cloud_gauges(cloud)
         return {
             "counters": counters,
             "gauges": gauges,
@@ -93,9 +89,10 @@ class Context:
 
 
 class Call(Struct, frozen=True, kw_only=True):
-    """A request whose path, query and body are read; ``path`` holds the values of the template.
+    """A fully read HTTP request.
 
-    ``peer`` is the client's address, empty when it has none; ``answer`` takes more of a stream that has begun.
+    ``path`` contains the path parameters. ``peer`` is the client's address, or empty if unknown.
+    ``response_body`` allows direct writes to a streaming response once it has started.
     """
 
     context: Context
@@ -112,21 +109,18 @@ class Call(Struct, frozen=True, kw_only=True):
 
     @property
     def engine(self) -> Engine:
-        """The log."""
+        """The storage engine."""
         return self.context.engine
 
     @property
     def view(self) -> NodeView:
-        """The node."""
+        """The node's identity, settings and state."""
         return self.context.view
 
     async def wait_durable(self) -> None:
-        """Returns once everything that was done up to now is as durable as this node makes it.
-
-        Raises Timeout when that took too long, unless it ``is_patient``.
-        """
+        """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
         await self.context.disk.synced(self.engine.mark())
 
 
 Handler = Callable[[Call], Response | Awaitable[Response]]
-"""Answers one call, at once or after a wait for the disk, or raises a ``SprawlError``."""
+"""A function or coroutine that returns the response to a call or raises ``SprawlError``."""

@@ -1,9 +1,6 @@
-"""How many connections are open, and from where.
+"""Limit the number of open connections, in total and per client address.
 
-In: an address as each connection opens and closes. Out: whether it is admitted. Invariants: at most
-``CONNECTIONS_MAX`` in all and ``CONNECTIONS_PER_ADDRESS_MAX`` of one address; a connection above
-gets ``REFUSAL`` and is closed, unless it is a probe (``reserve.py``); one entry is held per address that
-has connections, none otherwise.
+An excess connection gets a 503 and is closed, unless it is a liveness probe (see ``reserve``).
 """
 
 import asyncio
@@ -15,7 +12,7 @@ from sprawl.errors import Unavailable
 from sprawl.limits import CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX
 
 
-def _refusal() -> bytes:
+def _busy_response() -> bytes:
     error = Unavailable("too many connections; close some first", code="busy", retry_after_s=1)
     body = orjson.dumps(error.problem) + b"\n"
     return (
@@ -24,14 +21,14 @@ def _refusal() -> bytes:
     )
 
 
-REFUSAL: Final = _refusal()
-"""The whole answer to a connection that is not admitted."""
+BUSY_RESPONSE: Final = _busy_response()
+"""The complete HTTP response for a connection that exceeds a limit."""
 
 
 class ConnectionCaps:
-    """The count of open connections of one port."""
+    """Counts and limits the open connections of one port."""
 
-    refusal: Final = REFUSAL
+    refusal: Final = BUSY_RESPONSE
 
     def __init__(
         self,
@@ -51,27 +48,27 @@ class ConnectionCaps:
         return self._count
 
     def admit(self, address: str, is_forwarded: bool = False) -> bool:
-        """Counts a connection in; False at a bound, and then nothing was counted.
+        """Count a new connection. Return False, without counting it, if a limit is reached.
 
-        One that another node forwards counts for its address there.
+        The per-address limit of a forwarded connection is enforced by the forwarding node.
         """
-        held = 0 if is_forwarded else self._by_address.get(address, 0)
-        if self._count >= self._connections_max or held >= self._per_address_max:
+        count = 0 if is_forwarded else self._by_address.get(address, 0)
+        if self._count >= self._connections_max or count >= self._per_address_max:
             return False
         if not is_forwarded:
-            self._by_address[address] = held + 1
+            self._by_address[address] = count + 1
         self._count += 1
         self._empty.clear()
         return True
 
     def release(self, address: str, is_forwarded: bool = False) -> None:
-        """Counts an admitted connection out."""
+        """Stop counting an admitted connection that has closed."""
         assert self._count > 0
         if not is_forwarded:
-            held = self._by_address[address] - 1
-            assert held >= 0
-            if held:
-                self._by_address[address] = held
+            count = self._by_address[address] - 1
+            assert count >= 0
+            if count:
+                self._by_address[address] = count
             else:
                 del self._by_address[address]
         self._count -= 1
@@ -79,5 +76,5 @@ class ConnectionCaps:
             self._empty.set()
 
     async def until_empty(self) -> None:
-        """Returns once no connection is open."""
+        """Wait until no connection is open."""
         await self._empty.wait()

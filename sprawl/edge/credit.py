@@ -1,7 +1,4 @@
-"""How a client on a WebSocket allows more.
-
-In: grants ``{"messages","bytes"}``. Out: a ``Credit`` that has them. Invariant: a grant that makes no sense changes nothing.
-"""
+"""Flow control for WebSocket clients."""
 
 from msgspec import to_builtins
 
@@ -12,7 +9,7 @@ from sprawl.errors import InvalidRequest
 
 
 def grant(credit: Credit, value: object) -> None:
-    """Adds what the client grants; raises InvalidRequest for what is no grant."""
+    """Add a client's ``credit`` command to ``credit``. Raises InvalidRequest, changing nothing."""
     amounts = to_builtins(convert(value, CreditGrant, "/credit"))
     if not amounts:
         raise InvalidRequest(

@@ -1,9 +1,7 @@
-"""The one table of endpoints.
+"""The table of HTTP endpoints, which drives routing, ``/openapi.json`` and the contract tests.
 
-In: handlers. Out: ``ENDPOINTS``, in the order of the reference. Invariants: method and path are
-unique; hot ones are answered by compiled code and stand here for the document and for 405; what
-this version does not have stands here too, answered 501. Routing, ``/openapi.json`` and the
-contract tests are derived from this table.
+Each method and path pair is unique. Native endpoints have no handler; they are listed for the
+documentation and for 405 responses.
 """
 
 from collections.abc import Iterator
@@ -51,8 +49,8 @@ def _integer(minimum: int, maximum: int) -> Any:
 
 
 _PAGE: Final = (
-    Parameter("limit", _integer(1, TOPICS_PAGE_MAX), "Topics in this page."),
-    Parameter("page_token", str, "`next_page_token` of the page before."),
+    Parameter("limit", _integer(1, TOPICS_PAGE_MAX), "Maximum number of items to return."),
+    Parameter("page_token", str, "The `next_page_token` of the previous page."),
 )
 
 _READ: Final = (
@@ -61,60 +59,65 @@ _READ: Final = (
         str,
         "`earliest` (default), `latest`, `offset:N`, `time:RFC3339`, `time:2026-01-31`, `-10m`, `cursor:C`.",
     ),
-    Parameter("partition", _integer(0, PARTITIONS_MAX - 1), "One partition only."),
-    Parameter("limit", _integer(1, READ_LIMIT_MAX), "Messages in one answer."),
-    Parameter("max_bytes", _integer(1, READ_BYTES_MAX), "Bytes of messages in one answer."),
+    Parameter("partition", _integer(0, PARTITIONS_MAX - 1), "Select a single partition."),
+    Parameter("limit", _integer(1, READ_LIMIT_MAX), "Maximum number of messages to return."),
+    Parameter("max_bytes", _integer(1, READ_BYTES_MAX), "Maximum total size of the messages."),
     Parameter(
         "wait",
         Annotated[float, Meta(ge=0, le=READ_WAIT_S_MAX)],
         "Seconds to wait; also `500ms` or `2m`.",
     ),
-    Parameter("key", str, "Messages of this key only."),
-    Parameter("value", Literal["json"], "JSON values as `json`."),
+    Parameter("key", str, "Return only messages with this key."),
+    Parameter("value", Literal["json"], "Return JSON payloads in a `json` field."),
     Parameter(
         "read",
         Literal["leader", "follower"],
-        "`follower`: any replica in sync may answer, which may be a moment behind.",
+        "`follower` allows any in-sync replica to respond. It may lag slightly.",
     ),
     Parameter(
         "cursors",
         bool,
         "NDJSON and WebSocket: send a cursor after each group of messages.",
     ),
-    Parameter("last_event_id", str, "Cursor to go on from, as the header of this name."),
+    Parameter("last_event_id", str, "Same as the `Last-Event-ID` header."),
     Parameter("Last-Event-ID", str, "Cursor to resume from, in any format.", "header"),
 )
 
 _PUBLISH: Final = (
-    Parameter("atomic", bool, "All messages or none, in one partition."),
-    Parameter("partition", _integer(0, PARTITIONS_MAX - 1), "As `Sprawl-Partition`."),
-    Parameter("durability", str, "As `Sprawl-Durability`."),
-    Parameter("Sprawl-Key", str, "Key: order and partition.", "header"),
+    Parameter("atomic", bool, "Store the whole batch in one partition, or none of it."),
+    Parameter("partition", _integer(0, PARTITIONS_MAX - 1), "Same as `Sprawl-Partition`."),
+    Parameter("durability", str, "Same as `Sprawl-Durability`."),
+    Parameter("Sprawl-Key", str, "Message key, for partitioning and ordering.", "header"),
     Parameter(
         "Sprawl-TTL", _integer(0, 3_162_240_000), "TTL in seconds; also `15m` or `7d`.", "header"
     ),
-    Parameter("Sprawl-Partition", _integer(0, PARTITIONS_MAX - 1), "Partition.", "header"),
+    Parameter("Sprawl-Partition", _integer(0, PARTITIONS_MAX - 1), "Target partition.", "header"),
     Parameter(
         "Sprawl-Durability",
         str,
-        "Level to reach before the answer: `memory`, `disk`, `quorum` or `quorum-disk`.",
+        "Durability to reach before responding: `memory`, `disk`, `quorum` or `quorum-disk`.",
         "header",
     ),
     Parameter(
         "Idempotency-Key",
         str,
-        "Same key again: same receipt, unless partitions were added.",
+        "A retry with the same key returns the same receipt, unless partitions were added.",
         "header",
     ),
-    Parameter("If-Match", str, "Append only behind this offset.", "header"),
+    Parameter("If-Match", str, "Append only directly after this offset.", "header"),
     Parameter("If-None-Match", str, "`*`: append only to an empty partition.", "header"),
-    Parameter("Producer-Id", _integer(0, (1 << 63) - 1), "Id of a counting producer.", "header"),
+    Parameter("Producer-Id", _integer(0, (1 << 63) - 1), "Id of an idempotent producer.", "header"),
     Parameter(
-        "Producer-Epoch", _integer(0, 32_767), "Its epoch; an older one is fenced.", "header"
+        "Producer-Epoch", _integer(0, 32_767), "Producer epoch. Older epochs are fenced.", "header"
     ),
-    Parameter("Producer-Seq", _integer(0, (1 << 31) - 1), "Number of this message.", "header"),
+    Parameter(
+        "Producer-Seq",
+        _integer(0, (1 << 31) - 1),
+        "Producer sequence number of this message.",
+        "header",
+    ),
     Parameter("traceparent", str, "W3C trace context, kept with the message.", "header"),
-    Parameter("Prefer", str, "`respond-async`: do not wait for the level.", "header"),
+    Parameter("Prefer", str, "`respond-async`: do not wait for durability.", "header"),
 )
 
 _PUBLISH_ERRORS: Final = (
@@ -153,10 +156,10 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/topics",
         name="list_topics",
-        summary="List topics in the order of their creation.",
+        summary="List topics in creation order.",
         handler=topics.page,
         parameters=(
-            Parameter("prefix", str, "Names that begin so."),
+            Parameter("prefix", str, "Return only names with this prefix."),
             Parameter("deleted", bool, "List deleted topics instead."),
             *_PAGE,
         ),
@@ -167,7 +170,7 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path=f"{topic}:undelete",
         name="undelete_topic",
-        summary="Bring a deleted topic back within its grace. Answered to this host only.",
+        summary="Restore a deleted topic during its grace period. Local clients only.",
         handler=topics.undelete,
         parameters=(
             Parameter("topic_id", str, "The topic to restore; by default the last one deleted."),
@@ -192,8 +195,8 @@ def _v1() -> Iterator[Endpoint]:
         path=topic,
         name="put_topic",
         summary=(
-            "Create a topic or change its configuration. `replicas` is the least that is wanted: every topic has "
-            "three, or as many as there are nodes that can hold it, and the answer names these."
+            "Create or update a topic. `replicas` is a minimum: every topic has three, or one per "
+            "storage node in a smaller cluster. The response lists them."
         ),
         handler=topics.put,
         request=requests.TopicConfig,
@@ -223,7 +226,7 @@ def _v1() -> Iterator[Endpoint]:
         method="DELETE",
         path=topic,
         name="delete_topic",
-        summary="Delete a topic. Answered to this host only.",
+        summary="Delete a topic. Local clients only.",
         handler=topics.delete,
         responses={204: None},
         errors=("invalid_topic", "topic_not_found", "forbidden"),
@@ -246,9 +249,9 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path=stream,
         name="read",
-        summary="Read messages, as a page, an event stream or over a WebSocket. Offsets that the node"
-        " has lost are named: `gaps` in a JSON page, `Sprawl-Gap: partition;from-to;reason, …` with"
-        " batches, a `gap` in a stream.",
+        summary="Read messages as a page, as an event stream or over a WebSocket. Lost offsets"
+        " are reported as `gaps` in a JSON page, `Sprawl-Gap: partition;from-to;reason, …` with"
+        " batches, and a `gap` in a stream.",
         implementation="native",
         parameters=_READ,
         responses={200: responses.Messages},
@@ -269,7 +272,7 @@ def _v1() -> Iterator[Endpoint]:
         method="HEAD",
         path=stream,
         name="check_read",
-        summary="Whether a read would be answered.",
+        summary="Check whether a read would succeed.",
         handler=messages.head,
         parameters=_READ,
         responses={200: None},
@@ -279,13 +282,13 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/messages/{id}",
         name="get_message",
-        summary="One message by its id, or the newest by the one that its publisher gave, from any tier.",
+        summary="Get a message from any tier by id. A publisher's id returns the newest match.",
         handler=messages.get,
         parameters=(
             Parameter(
                 "value",
                 Literal["text", "base64", "json"],
-                "Form of the value.",
+                "Encoding of the payload.",
             ),
         ),
         responses={200: responses.Message},
@@ -295,7 +298,7 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/node",
         name="get_node",
-        summary="This node.",
+        summary="Show this node's state.",
         handler=v1_node.get,
         responses={200: responses.Node},
     )
@@ -303,7 +306,7 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/node/clock:accept",
         name="accept_clock",
-        summary="Take the wall clock over as node time, whatever it says. Answered to this host only.",
+        summary="Adopt the wall clock as node time unconditionally. Local clients only.",
         handler=v1_node.accept_clock,
         responses={200: responses.Clock},
         errors=("forbidden",),
@@ -313,13 +316,13 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/cluster",
         name="get_cluster",
-        summary="All members, as this node knows them.",
+        summary="List the cluster members known to this node.",
         handler=cluster.get,
         parameters=(
             Parameter(
                 "load",
                 bool,
-                "Also what each member has to do, as it says itself; null: it does not answer.",
+                "Include each member's load, or null if it does not respond.",
             ),
         ),
         responses={200: responses.Cluster},
@@ -328,13 +331,13 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/slots",
         name="get_slots",
-        summary="Who leads and who holds which slots.",
+        summary="List the leader and replicas of each slot.",
         handler=cluster.slots,
         parameters=(
             Parameter(
                 "load",
                 bool,
-                "Also what there is to do for the busiest of them, in messages a second.",
+                "Include the load of the busiest slots, in messages per second.",
             ),
         ),
         responses={200: responses.Slots},
@@ -343,9 +346,9 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster:rebalance",
         name="rebalance",
-        summary="Have busy slots led by nodes with less to do. Answered to this host only.",
+        summary="Transfer leadership of busy slots to less loaded nodes. Local clients only.",
         handler=cluster.rebalance,
-        parameters=(Parameter("dry_run", bool, "Only say what the first step would be."),),
+        parameters=(Parameter("dry_run", bool, "Show the first step without applying it."),),
         responses={200: responses.Rebalance},
         errors=("forbidden", "invalid_parameter", "no_leader"),
         guard="local",
@@ -354,7 +357,7 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster:upgrade",
         name="finish_upgrade",
-        summary="Finish an upgrade: there is no way back to the version before. Answered to this host only.",
+        summary="Finalize an upgrade, which prevents a downgrade. Local clients only.",
         handler=cluster.upgrade,
         responses={200: responses.Upgrade},
         errors=("forbidden", "older_version", "last_replica", "no_leader"),
@@ -364,13 +367,13 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster/members/{id}:remove",
         name="remove_member",
-        summary="Take a member out for good. Answered to this host only.",
+        summary="Remove a member permanently. Local clients only.",
         handler=cluster.remove,
         parameters=(
             Parameter(
                 "force",
                 bool,
-                "The other one of two nodes, which is lost for good: this one goes on alone.",
+                "Remove the permanently lost peer of a two-node cluster and continue alone.",
             ),
         ),
         responses={200: responses.MemberMarked},
@@ -389,7 +392,7 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster/members/{id}:drain",
         name="drain_member",
-        summary="Have others lead what a member leads, until it starts again. Answered to this host only.",
+        summary="Transfer leadership away from a member until it restarts. Local clients only.",
         handler=cluster.drain,
         responses={200: responses.MemberMarked},
         errors=("member_not_found", "last_replica", "unavailable", "publish_timeout"),
@@ -399,7 +402,7 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/node/backup",
         name="run_backup_step",
-        summary="Run one step of `sprawlctl backup create`. Answered to this host only.",
+        summary="Run one step of `sprawlctl backup create`. Local clients only.",
         handler=backup.run_step,
         request=BackupRequest,
         responses={200: str},
@@ -411,7 +414,7 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/tiers",
         name="get_tiers",
-        summary="What lies in each tier that is on.",
+        summary="Show the usage and state of each enabled tier.",
         handler=v1_tiers.get,
         responses={200: responses.Tiers},
     )
@@ -419,7 +422,7 @@ def _v1() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/tiers/cloud:fork",
         name="fork_cloud_tier",
-        summary="Start copying a fenced cloud tier to a new prefix. Accepted from this host only.",
+        summary="Start copying a fenced cloud tier to a new prefix. Local clients only.",
         handler=v1_tiers.fork,
         responses={200: responses.ForkStarted},
         errors=("invalid_parameter", "not_available", "unavailable"),
@@ -429,7 +432,7 @@ def _v1() -> Iterator[Endpoint]:
         method="GET",
         path="/openapi.json",
         name="get_openapi",
-        summary="This document.",
+        summary="Get the OpenAPI document.",
         handler=openapi.get,
         responses={200: JsonObject},
     )
@@ -441,9 +444,9 @@ def _subscriptions() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/subscriptions",
         name="list_subscriptions",
-        summary="List subscriptions by their names.",
+        summary="List subscriptions, ordered by name.",
         handler=v1_subscriptions.page,
-        parameters=(Parameter("prefix", str, "Names that begin so."), *_PAGE),
+        parameters=(Parameter("prefix", str, "Return only names with this prefix."), *_PAGE),
         responses={200: responses.SubscriptionPage},
         errors=("invalid_parameter",),
     )
@@ -451,8 +454,8 @@ def _subscriptions() -> Iterator[Endpoint]:
         method="PUT",
         path=one,
         name="put_subscription",
-        summary="Create a subscription; the same again is the same.",
-        parameters=(Parameter("replace", bool, "Change the one that exists."),),
+        summary="Create a subscription. The request is idempotent.",
+        parameters=(Parameter("replace", bool, "Update the subscription if it exists."),),
         handler=v1_subscriptions.put,
         request=requests.SubscriptionConfig,
         responses={200: responses.Subscription, 201: responses.Subscription},
@@ -473,7 +476,7 @@ def _subscriptions() -> Iterator[Endpoint]:
         method="GET",
         path=one,
         name="get_subscription",
-        summary="Show a subscription and how far it has come.",
+        summary="Show a subscription and its backlog.",
         handler=v1_subscriptions.get,
         responses={200: responses.Subscription},
         errors=("subscription_not_found",),
@@ -482,7 +485,7 @@ def _subscriptions() -> Iterator[Endpoint]:
         method="DELETE",
         path=one,
         name="delete_subscription",
-        summary="Delete a subscription. Answered to this host only.",
+        summary="Delete a subscription. Local clients only.",
         handler=v1_subscriptions.delete,
         responses={204: None},
         errors=("subscription_not_found", "forbidden"),
@@ -492,7 +495,7 @@ def _subscriptions() -> Iterator[Endpoint]:
         method="POST",
         path=f"{one}:pull",
         name="pull",
-        summary="Take messages, each for the time of its lease; what ack_ids name is acknowledged first.",
+        summary="Lease messages, after acknowledging any in `ack_ids`.",
         handler=v1_subscriptions.pull,
         request=requests.Pull,
         responses={200: responses.Deliveries},
@@ -508,11 +511,11 @@ def _subscriptions() -> Iterator[Endpoint]:
         method="GET",
         path=f"{one}:pull",
         name="stream_subscription",
-        summary="Messages as an endless stream of events or lines, or over a WebSocket.",
+        summary="Stream messages as server-sent events, as NDJSON or over a WebSocket.",
         handler=v1_subscriptions.stream,
         parameters=(
-            Parameter("max", _integer(1, PULL_MESSAGES_MAX), "Messages unsettled at once."),
-            Parameter("max_bytes", _integer(1, READ_BYTES_MAX), "Bytes unsettled at once."),
+            Parameter("max", _integer(1, PULL_MESSAGES_MAX), "Maximum unacknowledged messages."),
+            Parameter("max_bytes", _integer(1, READ_BYTES_MAX), "Maximum unacknowledged bytes."),
             Parameter("lease_s", _integer(1, LEASE_S_MAX), "Lease in seconds; also `5m`."),
         ),
         responses={200: responses.Deliveries},
@@ -528,7 +531,7 @@ def _subscriptions() -> Iterator[Endpoint]:
         method="POST",
         path=f"{one}:seek",
         name="seek",
-        summary="Go on from an offset, a time or a cursor; what is in flight there is given up.",
+        summary="Move to an offset, time or cursor, cancelling leases in the affected partitions.",
         handler=v1_subscriptions.seek,
         request=requests.Seek,
         responses={200: responses.Subscription},
@@ -544,8 +547,8 @@ def _subscriptions() -> Iterator[Endpoint]:
         ),
     )
     for verb, summary, handler in (
-        ("pause", "Give nothing until it is resumed.", v1_subscriptions.pause),
-        ("resume", "Give messages again.", v1_subscriptions.resume),
+        ("pause", "Pause delivery.", v1_subscriptions.pause),
+        ("resume", "Resume delivery.", v1_subscriptions.resume),
     ):
         yield Endpoint(
             method="POST",
@@ -558,10 +561,10 @@ def _subscriptions() -> Iterator[Endpoint]:
             errors=("bad_json", "invalid_member", "subscription_not_found"),
         )
     for verb, summary, handler in (
-        ("ack", "Say that messages are done.", v1_subscriptions.ack),
-        ("nack", "Have messages given again.", v1_subscriptions.nack),
-        ("extend", "Keep messages for longer.", v1_subscriptions.extend),
-        ("term", "Give messages up: they become dead letters.", v1_subscriptions.term),
+        ("ack", "Acknowledge messages.", v1_subscriptions.ack),
+        ("nack", "Request redelivery of messages.", v1_subscriptions.nack),
+        ("extend", "Extend the leases of messages.", v1_subscriptions.extend),
+        ("term", "Send messages to the dead-letter topic.", v1_subscriptions.term),
     ):
         yield Endpoint(
             method="POST",
@@ -596,7 +599,7 @@ def _legacy() -> Iterator[Endpoint]:
         "POST",
         "/subscribe",
         "original_subscribe",
-        "Register interest in topics; `pull` says where to read.",
+        "Subscribe to topics. `pull` in the response is the path to pull from.",
         legacy.OriginalSubscription,
         handler=subscriptions.subscribe,
         request=legacy.OriginalSubscribe,
@@ -606,7 +609,7 @@ def _legacy() -> Iterator[Endpoint]:
         "POST",
         "/unsubscribe",
         "original_unsubscribe",
-        "End a subscription.",
+        "Delete a subscription.",
         legacy.OriginalUnsubscribed,
         handler=subscriptions.unsubscribe,
         request=legacy.OriginalUnsubscribe,
@@ -616,7 +619,7 @@ def _legacy() -> Iterator[Endpoint]:
         "DELETE",
         "/subscribe/{id}",
         "original_delete_subscription",
-        "End a subscription.",
+        "Delete a subscription.",
         legacy.OriginalUnsubscribed,
         handler=subscriptions.delete,
         errors=("subscription_not_found", "forbidden"),
@@ -647,7 +650,7 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/consumer-groups",
         "original_groups",
-        "All consumer groups.",
+        "List consumer groups.",
         legacy.OriginalGroups,
         handler=groups.page,
     )
@@ -655,7 +658,7 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/consumer-groups/{group}",
         "original_group",
-        "One consumer group.",
+        "Show a consumer group.",
         legacy.OriginalGroup,
         handler=groups.get,
         errors=("group_not_found",),
@@ -664,7 +667,7 @@ def _legacy() -> Iterator[Endpoint]:
         "DELETE",
         "/consumer-groups/{group}",
         "original_delete_group",
-        "End a consumer group.",
+        "Delete a consumer group.",
         legacy.OriginalGroupDeleted,
         handler=groups.delete,
         errors=("group_not_found",),
@@ -687,7 +690,7 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/offsets/{topic}/{group}",
         "original_offset",
-        "What a group committed.",
+        "Get a group's committed offset.",
         legacy.OriginalOffset,
         handler=groups.offset,
         parameters=(_READ[1],),
@@ -697,7 +700,7 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/messages/{id}",
         "original_get_message",
-        "One message by its id.",
+        "Get a message by id.",
         legacy.OriginalMessage,
         handler=legacy_messages.get,
         errors=("message_not_found", "message_expired"),
@@ -706,11 +709,13 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/topics",
         "original_topics",
-        "All topics.",
+        "List topics.",
         legacy.OriginalTopics,
         handler=legacy_topics.page,
         parameters=(
-            Parameter("limit", _integer(1, TOPICS_ORIGINAL_PAGE_MAX), "Topics in this page."),
+            Parameter(
+                "limit", _integer(1, TOPICS_ORIGINAL_PAGE_MAX), "Maximum number of items to return."
+            ),
             _PAGE[1],
         ),
         errors=("invalid_parameter",),
@@ -719,18 +724,18 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/topics/{topic}",
         "original_topic",
-        "One topic.",
+        "Show a topic.",
         legacy.OriginalTopic,
         handler=legacy_topics.get,
         errors=("invalid_topic", "topic_not_found"),
     )
-    detailed = (Parameter("detailed", bool, "More members."),)
+    detailed = (Parameter("detailed", bool, "Include additional fields."),)
     for path, name in (("/health", "health"), ("/healthz", "healthz")):
         yield route(
             "GET",
             path,
             name,
-            "State of the node.",
+            "Check the node's health.",
             legacy.Health,
             handler=node.health,
             parameters=detailed,
@@ -740,31 +745,38 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/ready",
         "ready",
-        "Whether the node takes publishes.",
+        "Check whether the node accepts publishes.",
         legacy.Ready,
         handler=node.ready,
         errors=("starting", "draining", "no_quorum"),
         ports="both",
     )
-    yield route("GET", "/status", "status", "Who this node is.", legacy.Status, handler=node.status)
+    yield route(
+        "GET",
+        "/status",
+        "status",
+        "Show the node's identity and cluster.",
+        legacy.Status,
+        handler=node.status,
+    )
     yield route(
         "GET",
         "/metrics",
         "metrics",
-        "Figures: JSON, Prometheus text or OpenMetrics.",
+        "Get metrics as JSON, Prometheus text or OpenMetrics.",
         legacy.Metrics,
         handler=metrics.get,
         response_types=("application/json", "text/plain", "application/openmetrics-text"),
         ports="both",
     )
     yield route(
-        "GET", "/store", "store", "What lies in each tier.", legacy.Store, handler=store.get
+        "GET", "/store", "store", "Show storage usage by tier.", legacy.Store, handler=store.get
     )
     yield route(
         "GET",
         "/store/tiers",
         "store_tiers",
-        "Which tiers are on.",
+        "List the enabled tiers.",
         legacy.StoreTiers,
         handler=store.tiers,
     )
@@ -789,7 +801,7 @@ def _legacy() -> Iterator[Endpoint]:
         "POST",
         "/store/compact",
         "compact_store",
-        "Apply retention and drop what nobody needs.",
+        "Apply retention and reclaim disk space.",
         legacy.Compacted,
         handler=store.compact_now,
         errors=("operation_in_progress", "not_available"),
@@ -799,19 +811,24 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/dht",
         "dht",
-        "Where topics lie.",
+        "Show which nodes store each topic.",
         legacy.Dht,
         handler=node.dht,
         parameters=detailed,
     )
     yield route(
-        "GET", "/ai", "ai", "Predictor.", legacy.PredictorOverview, handler=predictor.overview
+        "GET",
+        "/ai",
+        "ai",
+        "Show an overview of the load predictor.",
+        legacy.PredictorOverview,
+        handler=predictor.overview,
     )
     yield route(
         "GET",
         "/ai/status",
         "ai_status",
-        "State of the predictor.",
+        "Show the predictor's status.",
         legacy.PredictorStatus,
         handler=predictor.status,
     )
@@ -820,10 +837,10 @@ def _legacy() -> Iterator[Endpoint]:
             method,
             "/ai/predictions",
             f"{'' if method == 'GET' else 'post_'}ai_predictions",
-            "The next hour of a resource, minute by minute, from a model of this node's own load.",
+            "Forecast this node's use of a resource for each minute of the next hour.",
             legacy.Prediction,
             handler=predictor.predictions,
-            parameters=(Parameter("resource", _Resource, "What to forecast."),),
+            parameters=(Parameter("resource", _Resource, "The resource to forecast."),),
             errors=(
                 "missing_field",
                 "invalid_parameter",
@@ -837,10 +854,10 @@ def _legacy() -> Iterator[Endpoint]:
         "POST",
         "/ai/train",
         "ai_train",
-        "Train models now; all without a name.",
+        "Train models for the named resources, or for all.",
         legacy.Trained,
         handler=predictor.train,
-        parameters=(Parameter("resource", str, "Resources, with commas between them."),),
+        parameters=(Parameter("resource", str, "Comma-separated resource names."),),
         request=legacy.Train,
         errors=(
             "invalid_parameter",
@@ -858,7 +875,7 @@ def _legacy() -> Iterator[Endpoint]:
             method,
             "/ai/anomalies",
             f"{'' if method == 'GET' else 'post_'}ai_anomalies",
-            "What was unusual about the load, the newest first.",
+            "List load anomalies, newest first.",
             legacy.Anomalies,
             handler=predictor.anomalies,
         )
@@ -867,7 +884,7 @@ def _legacy() -> Iterator[Endpoint]:
             "GET",
             f"{path}/thresholds",
             f"{name}_thresholds",
-            "When to scale.",
+            "Show the scaling thresholds.",
             legacy.Thresholds,
             handler=thresholds.get,
             errors=("not_available",),
@@ -877,7 +894,7 @@ def _legacy() -> Iterator[Endpoint]:
                 method,
                 f"{path}/thresholds",
                 f"{method.lower()}_{name}_thresholds",
-                "Change some of them, or none when one is wrong.",
+                "Update scaling thresholds atomically.",
                 legacy.ThresholdsDone,
                 handler=thresholds.put,
                 request=legacy.ThresholdsChange,
@@ -887,7 +904,7 @@ def _legacy() -> Iterator[Endpoint]:
             "POST",
             f"{path}/thresholds/reload",
             f"{name}_thresholds_reload",
-            "Read the thresholds file again.",
+            "Reload the thresholds file.",
             legacy.ThresholdsDone,
             handler=thresholds.reload,
             errors=("not_found", "bad_json", "invalid_member", "unavailable", "not_available"),
@@ -896,7 +913,7 @@ def _legacy() -> Iterator[Endpoint]:
         "GET",
         "/ai/recommendations",
         "ai_recommendations",
-        "Advice on scaling.",
+        "List scaling recommendations.",
         legacy.Recommendations,
         handler=predictor.recommendations,
     )
@@ -924,4 +941,4 @@ ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *_legacy(),
     *_not_implemented(),
 )
-"""Every endpoint; of two templates that fit a path, the earlier one is taken."""
+"""All endpoints. If two templates match a path, the earlier one wins."""

@@ -1,8 +1,4 @@
-"""How values look in answers: times, durations, payloads, JSON bodies.
-
-In: numbers and bytes. Out: text and responses. Invariants: times are RFC 3339 UTC with
-milliseconds; JSON is compact and ends in one newline.
-"""
+"""Format times, durations, payloads and JSON bodies for responses."""
 
 from base64 import b64encode
 from datetime import UTC, datetime
@@ -12,26 +8,26 @@ from starlette.responses import Response
 
 
 def json_response(
-    members: object, status: int = 200, headers: dict[str, str] | None = None
+    document: object, status: int = 200, headers: dict[str, str] | None = None
 ) -> Response:
-    """A compact JSON answer with its newline."""
-    return Response(orjson.dumps(members) + b"\n", status, headers, "application/json")
+    """Return a response with compact JSON and a trailing newline."""
+    return Response(orjson.dumps(document) + b"\n", status, headers, "application/json")
 
 
 def rfc3339(ns: int) -> str:
-    """A time in nanoseconds since the epoch as ``2026-01-01T00:00:00.000Z``."""
+    """Format nanoseconds since the epoch as ``2026-01-01T00:00:00.000Z``."""
     seconds, rest = divmod(ns, 1_000_000_000)
     base = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     return f"{base}.{rest // 1_000_000:03d}Z"
 
 
 def rfc3339_or_none(ns: int | None) -> str | None:
-    """The same for a time that may not exist."""
+    """Format a time like ``rfc3339``, passing None through."""
     return None if ns is None else rfc3339(ns)
 
 
 def go_duration(seconds: float) -> str:
-    """A duration as Go prints it, to the millisecond.
+    """Format a duration as Go does, to the millisecond.
 
     >>> go_duration(12075.2), go_duration(0.25), go_duration(60), go_duration(0)
     ('3h21m15.2s', '250ms', '1m0s', '0s')
@@ -50,7 +46,7 @@ def go_duration(seconds: float) -> str:
 
 
 def text_or_base64(payload: bytes) -> dict[str, str]:
-    """A payload as ``payload`` when it is UTF-8, else as ``base64``."""
+    """Return ``{"payload": text}`` for valid UTF-8, else ``{"base64": encoded}``."""
     try:
         return {"payload": payload.decode("utf-8")}
     except UnicodeDecodeError:

@@ -1,8 +1,7 @@
-"""Who answers what the compiled protocol does not: the application, and WebSocket handshakes.
+"""Dispatch the requests that the native edge passes to Python.
 
-In: cold requests and upgrades of one port. Out: answers, and connections taken over. Invariants: a
-handshake that a foreign page caused, or whose read would be refused, is answered as an ordinary
-request with the problem; every WebSocket is known until its connection is gone.
+They go to the pull fast path, the ASGI application or a WebSocket. A cross-origin or invalid
+WebSocket handshake gets an ordinary HTTP error response.
 """
 
 import asyncio
@@ -24,7 +23,7 @@ from sprawl.edge.heads import DateCache, head
 from sprawl.edge.interfaces import ColdRequest, Connection, Spawn, Watcher
 from sprawl.edge.loopback import Connect
 from sprawl.edge.origin import check_origin
-from sprawl.edge.problems import refusal
+from sprawl.edge.problems import error_response
 from sprawl.edge.pull_fast_path import PullFastPath
 from sprawl.edge.subscription_socket import SubscriptionSocket
 from sprawl.edge.topic_socket import TopicSocket
@@ -32,7 +31,7 @@ from sprawl.edge.websocket import WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
 
 SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
-"""How a client that cannot set ``Accept`` chooses the form of messages; JSON when it does not."""
+"""Message formats for clients that cannot set ``Accept``. The default is JSON."""
 
 _STREAM: Final = re.compile(r"/v1/topics/([^/]+)/messages")
 _PULL: Final = re.compile(r"/v1/subscriptions/([^/:]+):pull")
@@ -40,8 +39,8 @@ _BINARY_TYPE: Final = "application/x-sprawl-batch"
 _GOING_AWAY: Final = 1001
 
 
-class ColdHost:
-    """Answers cold requests by the application and takes over WebSocket connections."""
+class Dispatcher:
+    """Dispatches one port's Python-handled requests and tracks its open WebSockets."""
 
     def __init__(
         self,
@@ -76,7 +75,7 @@ class ColdHost:
             pulls,
             acks,
             spawn=spawn,
-            reject=partial(self._refuse, closes=False),
+            reject=partial(self._reject, closes=False),
             fallback=asgi.request,
             now_ns=now_ns,
             loop=loop,
@@ -88,27 +87,27 @@ class ColdHost:
         return len(self._sockets)
 
     def attach(self, watcher: Watcher, connect: Connect) -> None:
-        """Names who wakes the readers of this host's WebSockets, and who takes what other nodes lead."""
+        """Provide the reader notifications and loopback connections that topic WebSockets need."""
         self._watcher = watcher
         self._connect = connect
 
     def request(self, protocol: Connection, request: ColdRequest) -> None:
-        """Answers what consumers ask all the time; all else is the application's."""
+        """Handle a request on the pull fast path if possible, else in the ASGI application."""
         if self._is_health_port or not self._fast_path.handle(protocol, request):
             self._asgi.request(protocol, request)
 
     def disconnected(self, protocol: Connection) -> None:
-        """Cancels what is done for this client."""
+        """Cancel the request of a client that has disconnected."""
         if not self._fast_path.disconnected(protocol):
             self._asgi.disconnected(protocol)
 
     def ended(self, protocol: Connection) -> None:
-        """Ends what only waits for this client to be given something."""
+        """Cancel the pending pull, if any, of a client that has half-closed its connection."""
         if not self._fast_path.disconnected(protocol):
             self._asgi.ended(protocol)
 
     def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
-        """Opens a WebSocket on a topic or a subscription, or says why not."""
+        """Open a WebSocket on a topic or subscription, or send an error response."""
         path = request.path.partition("?")[0]
         topic, subscription = _STREAM.fullmatch(path), _PULL.fullmatch(path)
         try:
@@ -121,15 +120,15 @@ class ColdHost:
             else:
                 self._asgi.request(protocol, request)
         except SprawlError as error:
-            self._refuse(protocol, request, error)
+            self._reject(protocol, request, error)
 
     def keep_alive(self) -> None:
-        """Pings silent WebSocket clients and drops dead ones."""
+        """Ping idle WebSocket clients and disconnect unresponsive ones."""
         for socket in list(self._sockets):
             socket.keep_alive()
 
     def drain(self) -> None:
-        """Asks WebSocket clients to go; new ones are refused."""
+        """Close all WebSockets and reject new ones."""
         self._is_draining = True
         for socket in list(self._sockets):
             socket.leave(_GOING_AWAY, "the node is stopping")
@@ -144,10 +143,10 @@ class ColdHost:
             raise Unavailable("the node is stopping", code="draining", retry_after_s=1)
         headers = {n.decode("latin-1"): v.decode("latin-1") for n, v in request.headers}
         check_origin(headers)
-        made = application(request, headers)
+        handler = application(request, headers)
         socket = WebSocket(
             protocol,
-            made,
+            handler,
             subprotocols=SUBPROTOCOLS,
             on_closed=self._sockets.discard,
         )
@@ -155,8 +154,8 @@ class ColdHost:
         if response.status_code != 101:
             detail = bytes(response.body or b"").decode("utf-8", "replace").strip()
             raise InvalidRequest(detail, members={"sec_websocket_version": "13"})
-        if isinstance(made, TopicSocket):
-            response.headers["Sprawl-Cursor"] = made.cursor
+        if isinstance(handler, TopicSocket):
+            response.headers["Sprawl-Cursor"] = handler.cursor
         self._sockets.add(socket)
         socket.open(response)
 
@@ -191,16 +190,16 @@ class ColdHost:
     def _consumer(
         self,
         subscription: str,
-        request: ColdRequest,  # noqa: ARG002 # what it asks for comes as credit
+        request: ColdRequest,  # noqa: ARG002 # limits arrive as credit commands
         headers: dict[str, str],  # noqa: ARG002
     ) -> WebSocketApplication:
         return SubscriptionSocket(self._pulls, self._acks, subscription, spawn=self._spawn)
 
-    def _refuse(
+    def _reject(
         self, protocol: Connection, request: ColdRequest, error: SprawlError, *, closes: bool = True
     ) -> None:
         path = request.path[:1024]
-        response = refusal(error, "problem", instance=path, request_id=next(self._ids))
+        response = error_response(error, "problem", instance=path, request_id=next(self._ids))
         headers = [*_titled(response)]
         if closes:
             headers.append((b"Connection", b"close"))

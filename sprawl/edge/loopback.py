@@ -1,8 +1,7 @@
-"""Requests of a node to itself: what it publishes for others goes the way of all publishes.
+"""In-process HTTP connections from a node to itself.
 
-In: for whom. Out: a connection like that of a client, whose requests are served by whoever leads what
-they are about. Invariants: those of a connection; rates and limits are those of the client that it is
-for. Source: docs/design/forwarding.md.
+Their requests are forwarded to the right leader like any client's, and count against the limits of
+the client on whose behalf they are made.
 """
 
 import asyncio
@@ -15,16 +14,16 @@ from sprawl.edge.interfaces import Listener, Stream
 from sprawl.errors import Unavailable
 
 Connect = Callable[[tuple[str, int]], Connection]
-"""Opens a connection of this node to itself, for a client with this address and port."""
+"""Opens a loopback connection on behalf of the client with this address and port."""
 
-NOBODY: Final = ("", 0)
-"""The address of the node itself."""
+NO_CLIENT: Final = ("", 0)
+"""The client address of requests that the node makes on its own behalf."""
 
 _HOPS: Final = 1
 
 
-def own_connections(listener: Listener, node_id: str) -> Connect:
-    """Connections to a node that has a way to others."""
+def loopback_connector(listener: Listener, node_id: str) -> Connect:
+    """Return a factory of loopback connections. It raises Unavailable until there is a cluster."""
     address = Address(url=f"node {node_id}", host="sprawl", port=80, prefix="", tls=None)
 
     def connect(peer: tuple[str, int]) -> Connection:
@@ -41,7 +40,7 @@ def own_connections(listener: Listener, node_id: str) -> Connect:
 
 
 class _Transport(asyncio.Transport):
-    """The client's end of a stream that leads to this node."""
+    """Adapts a forwarding stream to the transport interface of the HTTP client."""
 
     stream: Stream
 
@@ -52,22 +51,22 @@ class _Transport(asyncio.Transport):
         self.write_resumed = connection.resume_writing
         self._lost = connection.connection_lost
 
-    # --- asyncio.Transport, as far as the connection uses it ---
+    # The subset of asyncio.Transport that the client uses.
 
     def writelines(self, list_of_data: Iterable[Any]) -> None:
-        """Sends pieces as one."""
+        """Send the buffers in one write."""
         self.stream.write(b"".join(list_of_data))
 
     def abort(self) -> None:
-        """Closes now."""
+        """Reset the stream."""
         self.stream.reset()
 
-    # --- Sink of the stream ---
+    # The stream's Sink interface.
 
-    def ended(self, unseen: int) -> None:  # noqa: ARG002 # an answer came or did not
-        """The node closed it."""
+    def ended(self, unseen: int) -> None:  # noqa: ARG002 # required by Sink
+        """Report a clean close to the client."""
         self._lost(None)
 
     def cut(self, unseen: int) -> None:  # noqa: ARG002
-        """The same, at once."""
+        """Report a broken stream to the client."""
         self._lost(None)

@@ -1,8 +1,4 @@
-"""What answers need to know about the node they come from.
-
-In: nothing. Out: ``NodeView``, implemented by the composition root. Invariant: everything here is
-known without waiting and reading it has no effect; ``accept_clock`` alone does something.
-"""
+"""The interface through which handlers read the node's state. ``sprawl.node`` implements it."""
 
 from typing import Literal, Protocol
 
@@ -15,7 +11,7 @@ NodeState = Literal["starting", "ready", "draining"]
 
 
 class ClockState(Struct, frozen=True, kw_only=True):
-    """Node time and the wall clock, nanoseconds since the epoch; suspect: they differ too much."""
+    """Node time and wall time in ns since the epoch. ``is_suspect`` if they differ too much."""
 
     node_ns: int
     wall_ns: int
@@ -23,16 +19,11 @@ class ClockState(Struct, frozen=True, kw_only=True):
 
 
 class NodeView(Protocol):
-    """The node as its answers show it.
-
-    ``address`` is what peers are told; ``health_port`` is None when the node runs without one;
-    ``storage_type`` is the type asked for, ``storage_type_effective`` what is on. Sizes are bytes,
-    ages seconds.
-    """
+    """A node's identity, settings and state. Only ``accept_clock`` waits or has side effects."""
 
     @property
     def node_id(self) -> str:
-        """The identity, as written."""
+        """The node's unique id."""
 
     @property
     def version(self) -> str:
@@ -40,7 +31,7 @@ class NodeView(Protocol):
 
     @property
     def address(self) -> str:
-        """What peers are told."""
+        """The address advertised to peers."""
 
     @property
     def bind_port(self) -> int:
@@ -60,23 +51,23 @@ class NodeView(Protocol):
 
     @property
     def state(self) -> NodeState:
-        """Where the node is in its life."""
+        """The node's lifecycle state."""
 
     @property
     def cluster(self) -> ClusterView:
-        """The cluster, as this node knows it now."""
+        """The node's current view of the cluster."""
 
     @property
     def storage_type(self) -> str:
-        """The storage type asked for."""
+        """The configured storage type."""
 
     @property
     def storage_type_effective(self) -> str:
-        """The storage type that is on."""
+        """The storage type actually in use."""
 
     @property
     def memory_bytes_max(self) -> int:
-        """Bytes of the memory tier."""
+        """The capacity of the memory tier."""
 
     @property
     def memory_to_disk_age_s(self) -> int:
@@ -84,11 +75,11 @@ class NodeView(Protocol):
 
     @property
     def disk_path(self) -> str:
-        """Directory of the disk tier, as it would be used."""
+        """The configured directory of the disk tier, even if the tier is disabled."""
 
     @property
     def disk_bytes_max(self) -> int:
-        """Bytes of local log before the cloud."""
+        """The local log size above which data moves to the cloud tier."""
 
     @property
     def disk_to_cloud_age_s(self) -> int:
@@ -103,16 +94,16 @@ class NodeView(Protocol):
         """Whether log lines may show payloads."""
 
     def now_ns(self) -> int:
-        """Node time: nanoseconds since the Unix epoch."""
+        """Return node time in nanoseconds since the Unix epoch."""
 
     def clock_state(self) -> ClockState:
-        """Node time and the wall clock."""
+        """Compare node time with the wall clock."""
 
     async def accept_clock(self) -> None:
-        """Takes the wall clock over, whatever it says; returns once that is durable."""
+        """Adopt the wall clock as node time unconditionally, and persist the change."""
 
     def uptime_s(self) -> float:
-        """Seconds since the node started, by the monotone clock."""
+        """Return the seconds since startup, measured by the monotonic clock."""
 
     def system(self) -> SystemSample:
-        """The newest sample of the machine and the process."""
+        """Return the latest sample of host and process metrics."""

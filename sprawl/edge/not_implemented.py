@@ -1,7 +1,4 @@
-"""The answer of endpoints that this version knows but does not have: 501 ``not_available``.
-
-In: a call. Out: always ``NotAvailable``. Invariant: certainly nothing was done.
-"""
+"""The handler for endpoints that are reserved but not implemented."""
 
 from starlette.responses import Response
 
@@ -10,5 +7,5 @@ from sprawl.errors import NotAvailable
 
 
 def not_available(call: Call) -> Response:
-    """Raises; the detail names what was asked for."""
+    """Raise NotAvailable (501), naming the requested method and path."""
     raise NotAvailable(f"{call.method} {call.url_path[:256]} is not available in this version")

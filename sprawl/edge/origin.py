@@ -1,9 +1,6 @@
-"""Keeps web pages of others away from a node in reach of a browser.
+"""Reject cross-origin requests, and restrict destructive operations to the node's own host.
 
-In: headers and the peer's address. Out: nothing, or ``NotAllowed`` (403). Invariants: a mutating
-request, or a WebSocket handshake, that a foreign page caused is refused; what destroys is answered
-to this host only, addressed by IP or as localhost (a page can rebind a name of its own to 127.0.0.1).
-Source: Fetch metadata, RFC 6454.
+The origin check (RFC 6454, Fetch metadata) applies to mutating requests and WebSocket handshakes.
 """
 
 import ipaddress
@@ -25,16 +22,17 @@ _PROXY_HEADERS: Final = (
 
 
 def check_origin(headers: Mapping[str, str]) -> None:
-    """Raises when a page of another site caused this request."""
+    """Raise NotAllowed (``foreign_origin``) if a web page of another origin sent the request."""
     if headers.get("sec-fetch-site", "").strip().lower() == "cross-site":
-        raise error_for("foreign_origin", "a page of another site may not change this node")
+        raise error_for("foreign_origin", "cross-site requests may not modify this node")
     origin = headers.get("origin")
     if origin is None:
         return
     host = headers.get("host", "").strip().lower()
     if _authority(origin) != host or not host:
         raise error_for(
-            "foreign_origin", f"origin {origin[:256]!r} is not this node's own {host[:256]!r}"
+            "foreign_origin",
+            f"origin {origin[:256]!r} does not match the request's host {host[:256]!r}",
         )
 
 
@@ -52,8 +50,8 @@ def check_local(peer: str, headers: Mapping[str, str]) -> None:
             )
     if not is_loopback(peer):
         raise NotAllowed(
-            f"answered to clients on this host only, not to {peer or 'an unknown peer'}: in a container "
-            "use docker exec or kubectl exec"
+            f"this operation is allowed from this host only, not from {peer or 'an unknown peer'}; "
+            "in a container, use docker exec or kubectl exec"
         )
     name = _hostname(headers.get("host", ""))
     # DNS rebinding needs a host name, so any IP address is safe.
@@ -83,7 +81,7 @@ def is_loopback(address: str) -> bool:
 
 
 def _authority(origin: str) -> str:
-    """The ``host:port`` of an origin as a Host header writes it; empty for ``null``."""
+    """Return an origin's ``host:port`` in Host header form, or an empty string if invalid."""
     try:
         parts = urlsplit(origin.strip().lower())
         port = parts.port

@@ -1,7 +1,4 @@
-"""What answers need of the other nodes beyond what is known without waiting.
-
-In: nothing. Out: ``Peers`` and ``Upgrade``, implemented by the composition root.
-"""
+"""The cluster operations that handlers use. ``sprawl.node`` supplies the implementations."""
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol
@@ -11,46 +8,58 @@ from sprawl.cluster.load import Load
 
 
 class Peers(Protocol):
-    """The cluster, as somebody who asks it."""
+    """Queries and administrative operations that involve other nodes."""
 
     @property
     def missing_quorum(self) -> str | None:
-        """Why this node refuses publishes for want of others; None while it does not."""
+        """The reason this node lacks a write quorum, or None if it has one."""
 
     @property
     def obstacle(self) -> str:
-        """Why this node has no cluster yet, or whom its cluster misses, as far as that is known; else empty."""
+        """The reason this node cannot join a cluster or reach its members. Empty if unknown."""
 
     async def topics(self) -> tuple[int, Sequence[str]]:
-        """How many topics the cluster has, and names of them, up to ``topic_names_listed_max``."""
+        """Return the cluster's topic count and up to ``TOPIC_NAMES_LISTED_MAX`` topic names."""
 
     async def let_go(self) -> None:
-        """Has memory of all other nodes let go of what it has now; raises Unavailable where one does not answer."""
+        """Make all other nodes evict their memory tiers.
+
+        Raises Unavailable if one is unreachable.
+        """
 
     async def loads(self) -> Mapping[str, Load]:
-        """What each member has to do now, by its id; without those that do not answer soon."""
+        """Return each member's current load by node id, omitting members that time out."""
 
     async def remove(self, node_id: str, *, is_forced: bool = False) -> None:
-        """Takes a member out for good; raises NotFound, Conflict, and Unavailable without a quorum.
+        """Remove a member permanently.
 
-        With ``is_forced`` the other one of two voters, which is lost: then this node goes on alone.
+        Raises NotFound, Conflict, or Unavailable without a quorum.
+
+        ``is_forced`` removes the lost peer of a two-voter cluster, so that this node continues
+        alone.
         """
 
     async def drain(self, node_id: str) -> None:
-        """Has others lead what a member leads, until it starts again; raises as ``remove`` does."""
+        """Transfer leadership away from a member until it restarts. Raises like ``remove``."""
 
     async def finish_upgrade(self) -> bool:
-        """Has more than three holders keep three copies from now on; whether it had to be done. Raises Conflict."""
+        """Enable pruning to three copies. Return False if already enabled. Raises Conflict."""
 
     def rebalance(self, *, is_dry: bool) -> Plan:
-        """As the home: which slots would get another leader, and why; without ``is_dry`` they do."""
+        """Plan leadership transfers and start them unless ``is_dry``. Runs on the coordinator."""
 
 
 class Upgrade(Protocol):
-    """Has subscriptions lie in the slots of their names, which ends the way back to earlier versions; asked of the home."""
+    """The irreversible switch to per-slot subscription storage, run by the coordinator."""
 
     async def begin_if_unused(self) -> bool:
-        """Where there is none yet, and all members can; whether a request for one may belong to another node now."""
+        """Switch if no subscription exists and all members support it.
+
+        Returns True if the current request may now belong to another node.
+        """
 
     async def finish(self) -> bool:
-        """Whatever there is; whether it had to be done, which lasts with the next mark. Raises Conflict, Unavailable."""
+        """Switch, including existing subscriptions. Return True if anything changed.
+
+        The change is durable after the next sync. Raises Conflict or Unavailable.
+        """

@@ -1,8 +1,4 @@
-"""Refusals as answers: RFC 9457 under ``/v1``, the original's error_format on its routes.
-
-In: a ``SprawlError`` and where it happened. Out: a response. Invariants: status, code, retryable
-and outcome are those of the registry; 429 and 503 carry ``Retry-After``; 405 carries ``Allow``.
-"""
+"""Convert errors to HTTP responses: RFC 9457 problems for ``/v1``, or the legacy format."""
 
 from typing import Literal
 
@@ -12,11 +8,10 @@ from starlette.responses import Response
 from sprawl.errors import InternalError, SprawlError, Timeout, Unavailable
 
 ErrorFormat = Literal["problem", "legacy", "legacy-error-first", "legacy-success-first"]
-"""Who is answered: a v1 client, or one of the original (with its ``success`` member second or
-first)."""
+"""The layout of an error body. The last two add ``"success": false`` after or before ``error``."""
 
 
-def refusal(
+def error_response(
     error: SprawlError,
     error_format: ErrorFormat,
     *,
@@ -24,9 +19,9 @@ def refusal(
     request_id: str,
     allow: str | None = None,
 ) -> Response:
-    """The answer that tells a client why it was refused."""
+    """Build the HTTP response for ``error``. Statuses 429 and 503 always carry ``Retry-After``."""
     if not error.status:
-        error = _told(error)
+        error = _with_status(error)
     headers: dict[str, str] = {}
     if allow is not None:
         headers["Allow"] = allow
@@ -36,17 +31,17 @@ def refusal(
     if retry_after_s is not None:
         headers["Retry-After"] = str(retry_after_s)
     if error_format == "problem":
-        members = _problem(error, instance, request_id)
+        fields = _problem(error, instance, request_id)
         media_type = "application/problem+json"
     else:
-        members = _original(error, error_format, retry_after_s)
+        fields = _legacy(error, error_format, retry_after_s)
         media_type = "application/json"
-    body = orjson.dumps(members, default=str) + b"\n"
+    body = orjson.dumps(fields, default=str) + b"\n"
     return Response(body, error.status, headers, media_type)
 
 
-def _told(error: SprawlError) -> SprawlError:
-    """What a client is told of an error that is met below the edges, and has no status."""
+def _with_status(error: SprawlError) -> SprawlError:
+    """Map an internal error that has no HTTP status to one that has."""
     if isinstance(error, Timeout):
         return Timeout(error.detail, code="publish_timeout")
     if error.outcome == "unknown":
@@ -55,30 +50,30 @@ def _told(error: SprawlError) -> SprawlError:
 
 
 def _problem(error: SprawlError, instance: str, request_id: str) -> dict[str, object]:
-    members: dict[str, object] = {}
+    fields: dict[str, object] = {}
     for name, value in error.problem.items():
-        members[name] = value
+        fields[name] = value
         if name == "detail":
-            members["instance"] = instance
-    members["request_id"] = request_id
-    return members
+            fields["instance"] = instance
+    fields["request_id"] = request_id
+    return fields
 
 
-def _original(
+def _legacy(
     error: SprawlError, error_format: ErrorFormat, retry_after_s: int | None
 ) -> dict[str, object]:
-    members: dict[str, object] = {}
+    fields: dict[str, object] = {}
     if error_format == "legacy-success-first":
-        members["success"] = False
-    members["error"] = error.detail
+        fields["success"] = False
+    fields["error"] = error.detail
     if error_format == "legacy-error-first":
-        members["success"] = False
-    members |= {
+        fields["success"] = False
+    fields |= {
         "code": error.code,
         "status": error.status,
         "retryable": error.retryable,
         "outcome": error.outcome,
     }
     if retry_after_s is not None:
-        members["retry_after"] = str(retry_after_s)
-    return members | dict(error.members)
+        fields["retry_after"] = str(retry_after_s)
+    return fields | dict(error.members)

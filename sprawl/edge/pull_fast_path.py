@@ -14,7 +14,7 @@ from sprawl.broker.pull import Pulls
 from sprawl.delivery.live import Ask, Given, Live
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.consumer_requests import encode_pull_response, open_consumer
-from sprawl.edge.heads import DateCache, json_answer
+from sprawl.edge.heads import DateCache, encode_json_response
 from sprawl.edge.interfaces import ColdRequest, Connection, Spawn
 from sprawl.edge.schemas.requests import Pull
 from sprawl.edge.validation import decode
@@ -76,7 +76,7 @@ class PullFastPath:
 
     def respond(self, connection: Connection, body: bytes) -> None:
         """Finish the connection's current request with a 200 response and a JSON body."""
-        connection.write(json_answer(body, self._dates.at(self._now_ns())))
+        connection.write(encode_json_response(body, self._dates.at(self._now_ns())))
         was_finishing, self._is_finishing = self._is_finishing, True
         try:
             connection.finish(False)

@@ -1,8 +1,4 @@
-"""Reading query parameters.
-
-In: parsed parameters. Out: values, or InvalidRequest ``invalid_parameter`` naming the parameter,
-the bound and the value.
-"""
+"""Parse query parameters. Invalid values raise InvalidRequest (``invalid_parameter``)."""
 
 from contextlib import suppress
 
@@ -13,7 +9,7 @@ from sprawl.units import parse_seconds
 
 
 def integer(query: QueryParams, name: str, default: int, minimum: int, maximum: int) -> int:
-    """A whole number in decimal digits within the bounds, ``default`` when it is not given."""
+    """Parse a decimal integer within inclusive bounds. Return ``default`` if it is absent."""
     text = query.get(name)
     if text is None:
         return default
@@ -42,7 +38,7 @@ def duration_s(query: QueryParams, name: str, minimum: int, maximum: int) -> flo
 
 
 def choice(query: QueryParams, name: str, default: str, values: tuple[str, ...]) -> str:
-    """One of some words, ``default`` when it is not given."""
+    """Parse a parameter that must be one of ``values``. Return ``default`` if it is absent."""
     text = query.get(name, default)
     if text not in values:
         raise InvalidRequest(
@@ -53,7 +49,7 @@ def choice(query: QueryParams, name: str, default: str, values: tuple[str, ...])
 
 
 def flag(query: QueryParams, name: str) -> bool:
-    """Whether a switch is on: ``true``, ``1``, or its name alone; off is ``false`` or ``0``, and the default."""
+    """Parse a boolean: ``true``, ``1`` or no value is True; ``false``, ``0`` or absent is False."""
     text = query.get(name, "false").lower()
     if text not in ("true", "1", "", "false", "0"):
         raise InvalidRequest(

@@ -1,9 +1,8 @@
-"""Connections above the bounds, kept for a moment: a probe is told that a full node lives.
+"""Serve liveness probes on a node that has reached its connection limit.
 
-In: connections that ``ConnectionCaps`` did not admit. Out: one answer each, the status to
-``GET /status`` and ``REFUSAL`` to all else. Invariants: at most ``RESERVE_CONNECTIONS_MAX``, each for
-``RESERVE_TIMEOUT_S`` at most; the newest always gets a place; nothing that they send reaches the
-engine. Source: ADR 0047.
+Up to ``RESERVE_CONNECTIONS_MAX`` excess connections are kept for at most ``RESERVE_TIMEOUT_S``.
+``GET /status`` gets its normal response and anything else gets a 503. Their requests never reach
+the engine.
 """
 
 import asyncio
@@ -11,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from sprawl.edge.caps import REFUSAL
+from sprawl.edge.caps import BUSY_RESPONSE
 from sprawl.edge.heads import DateCache, head
 from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX, RESERVE_TIMEOUT_S
 
@@ -20,31 +19,38 @@ _HEAD_END: Final = b"\r\n\r\n"
 
 
 class Reserve:
-    """That of one port; ``status()`` gives the body of the answer to a probe."""
+    """The excess connections of one port. ``status()`` returns the body of a probe response."""
 
     def __init__(self, status: Callable[[], bytes], now_ns: Callable[[], int]) -> None:
         self._status: Final = status
         self._now_ns: Final = now_ns
         self._dates: Final = DateCache()
-        # With their addresses, the oldest first.
-        self._guests: Final[dict[_Guest, str]] = {}
+        # Maps each connection to its client address, oldest first.
+        self._connections: Final[dict[_ExcessConnection, str]] = {}
 
     def take(self, transport: asyncio.Transport) -> None:
-        """Takes over a connection of which nothing was read; at the bound the oldest of the address that has most is refused for it."""
-        if len(self._guests) >= RESERVE_CONNECTIONS_MAX:
-            # Clients that come again and again push out each other, and not a probe from elsewhere.
-            counts = Counter(self._guests.values())
-            max(self._guests, key=lambda guest: counts[self._guests[guest]]).end()
-        guest = _Guest(transport, self._answer, lambda gone: self._guests.pop(gone, None))
-        self._guests[guest] = (transport.get_extra_info("peername") or ("",))[0]
-        transport.set_protocol(guest)
+        """Take over a new connection.
+
+        If the reserve is full, first evict the oldest connection of the address that has the most.
+        """
+        if len(self._connections) >= RESERVE_CONNECTIONS_MAX:
+            # A client that keeps reconnecting evicts itself, not a probe from another address.
+            counts = Counter(self._connections.values())
+            max(
+                self._connections, key=lambda connection: counts[self._connections[connection]]
+            ).end()
+        connection = _ExcessConnection(
+            transport, self._probe_response, lambda gone: self._connections.pop(gone, None)
+        )
+        self._connections[connection] = (transport.get_extra_info("peername") or ("",))[0]
+        transport.set_protocol(connection)
 
     def clear(self) -> None:
-        """Refuses all that are there."""
-        for guest in tuple(self._guests):
-            guest.end()
+        """Reject all connections in the reserve."""
+        for connection in tuple(self._connections):
+            connection.end()
 
-    def _answer(self) -> bytes:
+    def _probe_response(self) -> bytes:
         body = self._status()
         headers = (
             (b"Content-Length", b"%d" % len(body)),
@@ -54,49 +60,49 @@ class Reserve:
         return head(200, headers, self._dates.at(self._now_ns())) + body
 
 
-class _Guest(asyncio.Protocol):
-    """One connection of the reserve; it calls ``leave`` when it needs its place no more."""
+class _ExcessConnection(asyncio.Protocol):
+    """One excess connection. Calls ``leave`` when it no longer occupies the reserve."""
 
     def __init__(
         self,
         transport: asyncio.Transport,
-        answer: Callable[[], bytes],
-        leave: Callable[["_Guest"], object],
+        response: Callable[[], bytes],
+        leave: Callable[["_ExcessConnection"], object],
     ) -> None:
         self._transport: Final = transport
-        self._answer: Final = answer
+        self._probe_response: Final = response
         self._leave: Final = leave
         self._received: Final = bytearray()
         self._timer: Final = asyncio.get_running_loop().call_later(RESERVE_TIMEOUT_S, self.end)
 
     def data_received(self, data: bytes) -> None:
-        """Answers as soon as it is known what is asked."""
+        """Respond as soon as it is clear whether the request is a probe."""
         received = self._received
         received += data[: HEAD_BYTES_MAX - len(received)]
         if not _PROBE.startswith(received[: len(_PROBE)]):
-            self._say(REFUSAL)
+            self._respond(BUSY_RESPONSE)
         elif _HEAD_END in received:
-            self._say(self._answer())
+            self._respond(self._probe_response())
         elif len(received) == HEAD_BYTES_MAX:
-            self._say(REFUSAL)
+            self._respond(BUSY_RESPONSE)
 
     def eof_received(self) -> None:
-        """It has not asked, and will not."""
-        self._say(REFUSAL)
+        """Reject a client that closed without completing a request."""
+        self._respond(BUSY_RESPONSE)
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 # gone either way
-        """Its place is free."""
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 # required by asyncio
+        """Remove the connection from the reserve."""
         self._timer.cancel()
         self._leave(self)
 
     def end(self) -> None:
-        """Frees its place now: it is refused, or loses what it has not taken of its answer."""
+        """Evict the connection: reject it, or abort it if a response is still being sent."""
         self._leave(self)
         if self._transport.is_closing():
             self._transport.abort()
         else:
-            self._say(REFUSAL)
+            self._respond(BUSY_RESPONSE)
 
-    def _say(self, answer: bytes) -> None:
-        self._transport.write(answer)
+    def _respond(self, response: bytes) -> None:
+        self._transport.write(response)
         self._transport.close()

@@ -1,9 +1,7 @@
-"""The edge of a node: its ports, what answers on them, and how they stop.
+"""Start and stop a node's HTTP and health ports, and run their periodic tasks.
 
-In: an engine, a view of the node, sockets that are bound already. Out: a node that answers.
-Invariants: client connections are capped; those of the health port apart, so that a full or stopping
-node still says how it is; stopping first stops accepting clients, then lets open answers end within
-the time it is given, then closes what is left, and the health port last.
+The health port has its own connection limit and closes last, so that a full or stopping node still
+reports its state.
 """
 
 import asyncio
@@ -31,11 +29,11 @@ from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.asgi import AsgiHost
 from sprawl.edge.call import Context, ListenerStats
 from sprawl.edge.caps import ConnectionCaps
-from sprawl.edge.host import ColdHost
+from sprawl.edge.host import Dispatcher
 from sprawl.edge.interfaces import Listener, NewListener, Spawn
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.legacy.subscriptions import log_delivery
-from sprawl.edge.loopback import NOBODY, own_connections
+from sprawl.edge.loopback import NO_CLIENT, loopback_connector
 from sprawl.edge.node_view import NodeView
 from sprawl.edge.peers import Peers, Upgrade
 from sprawl.edge.reserve import Reserve
@@ -51,19 +49,19 @@ from sprawl.predictor.predictor import Predictor
 from sprawl.security import Here
 
 TICK_S: Final = 0.1
-"""Seconds between two looks at what is due by time: the precision of waits and heartbeats."""
+"""Interval of the periodic tick, which is the resolution of timeouts and heartbeats."""
 
 DEAD_LETTER_S: Final = 1.0
-"""Seconds between two looks for messages that subscriptions gave up."""
+"""Interval between scans for pending dead letters."""
 
-# Subscriptions that one turn of the loop looks at for them.
-_DEAD_LOOKS_MAX: Final = 100
+# Subscriptions scanned per event loop iteration.
+_DEAD_LETTER_SCAN_BATCH: Final = 100
 
 _log: Final = logging.getLogger("sprawl.edge")
 
 
 class EdgeServer:
-    """All ports of one node."""
+    """Serves the HTTP and health ports of one node."""
 
     def __init__(
         self,
@@ -117,19 +115,19 @@ class EdgeServer:
         return self._caps.count + self._health_caps.count
 
     def stats(self) -> ListenerStats:
-        """What the ports measured, all of them together."""
+        """Return the latency histograms and connection count, summed over all ports."""
         stages: dict[str, tuple[list[int], int]] = {}
         for port in self._ports:
             for name, (counts, total) in port.listener.histograms().items():
-                held, so_far = stages.get(name, ([0] * len(counts), 0))
-                summed = [a + b for a, b in zip(held, counts, strict=True)]
+                previous, so_far = stages.get(name, ([0] * len(counts), 0))
+                summed = [a + b for a, b in zip(previous, counts, strict=True)]
                 stages[name] = (summed, so_far + total)
         return ListenerStats(stages, self.connections_count)
 
     async def start(
         self, http_sockets: Sequence[socket], health_sockets: Sequence[socket] = ()
     ) -> None:
-        """Begins to accept on bound sockets; after return a client is answered."""
+        """Start serving on sockets that are already bound."""
         main = self._port(is_health_port=False)
         main.listener.use_reserve(self._reserve.take)
         main.listener.use_client_address(Here().client_address)
@@ -146,11 +144,11 @@ class EdgeServer:
         self._timers = [
             self._spawn("edge.tick", self._tick()),
             self._spawn("edge.keep-alive", self._keep_alive()),
-            self._spawn("edge.dead-letters", self._look_for_dead()),
+            self._spawn("edge.dead-letters", self._scan_dead_letters()),
         ]
 
     async def stop(self, timeout_s: float) -> None:
-        """Stops accepting, waits for open answers at most ``timeout_s``, closes the rest."""
+        """Stop accepting, wait up to ``timeout_s`` for active requests, then close the rest."""
         if not self._ports:
             return
         main, *health = self._ports
@@ -160,18 +158,18 @@ class EdgeServer:
         try:
             async with asyncio.timeout(timeout_s):
                 await self._pushing.drain()
-                # Their verdicts are written; nobody but who stops the node waits for the disk to have them.
+                # Push deliveries write their acks without waiting for a sync, so wait here.
                 await self._disk.synced(self._engine.mark(), is_patient=True)
                 await self._caps.until_empty()
         except TimeoutError:
             _log.warning(
-                "closing %d connections that did not end, and pushes to %d endpoints",
+                "shutdown timed out; aborting %d connections and pushes to %d endpoints",
                 self._caps.count,
                 self._pushing.gauges()["push_endpoints"],
             )
             main.listener.abort()
         for port in health:
-            # Its answers never wait: what is still open is a client that does not read.
+            # Health responses never block, so any remaining client is not reading.
             port.stop_accepting()
             port.listener.abort()
         for timer in self._timers:
@@ -180,11 +178,11 @@ class EdgeServer:
             await port.wait_closed()
 
     async def settled(self) -> None:
-        """Returns once everything that was done up to now is as durable as this node makes it. Raises Timeout."""
+        """Wait until all writes so far are durable. Raises Timeout."""
         await self._disk.synced(self._engine.mark())
 
     async def bury(self, live: Live) -> None:
-        """Stores as dead letters what a subscription has given up here until now. Raises Unavailable and Timeout."""
+        """Store the subscription's pending local dead letters. Raises Unavailable or Timeout."""
         await self._store_dead_letters(
             live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
         )
@@ -219,7 +217,7 @@ class EdgeServer:
             host=self._view.address,
             port=number or 0,
         )
-        host = ColdHost(
+        host = Dispatcher(
             asgi,
             self._engine,
             self._delivery,
@@ -235,7 +233,7 @@ class EdgeServer:
         listener = self._new_listener(
             self._engine, host, self._loop, caps=caps, is_hot=not is_health_port
         )
-        host.attach(listener, own_connections(listener, self._view.node_id))
+        host.attach(listener, loopback_connector(listener, self._view.node_id))
         port = _Port(listener, host)
         self._ports.append(port)
         return port
@@ -243,7 +241,7 @@ class EdgeServer:
     async def _tick(self) -> None:
         while True:
             if self._delivery.tick():
-                # Others have their turn.
+                # Yield to other tasks.
                 await asyncio.sleep(0)
                 continue
             for port in self._ports:
@@ -256,65 +254,66 @@ class EdgeServer:
             for port in self._ports:
                 port.host.keep_alive()
 
-    async def _look_for_dead(self) -> None:
+    async def _scan_dead_letters(self) -> None:
         while True:
             await asyncio.sleep(DEAD_LETTER_S)
             for number, live in enumerate(tuple(self._delivery.active), 1):
-                if number % _DEAD_LOOKS_MAX == 0:
-                    # Others have their turn.
+                if number % _DEAD_LETTER_SCAN_BATCH == 0:
+                    # Yield to other tasks.
                     await asyncio.sleep(0)
                 if not live.native.dead(1):
                     continue
                 try:
                     await self._store_dead_letters(live, DEAD_LETTERS_AT_ONCE)
                 except (Timeout, Unavailable) as error:
-                    # It stays dead, and is looked at again.
-                    _log.warning("dead letters of %s wait: %s", live.name, error.detail)
+                    # They stay pending until the next scan.
+                    _log.warning(
+                        "will retry storing dead letters of %s: %s", live.name, error.detail
+                    )
 
     async def _store_dead_letters(self, live: Live, count_max: int) -> None:
-        """Stores what a subscription has given up until now."""
+        """Store up to ``count_max`` of the subscription's pending dead letters, in batches."""
         dead = live.native.dead(count_max)
         for first in range(0, len(dead), DEAD_LETTERS_AT_ONCE):
-            some, now_ns = dead[first : first + DEAD_LETTERS_AT_ONCE], self._view.now_ns()
-            await store_dead_letters(self._engine, self._disk, live, some, now_ns, self._connect)
-            # Others have their turn.
+            batch, now_ns = dead[first : first + DEAD_LETTERS_AT_ONCE], self._view.now_ns()
+            await store_dead_letters(self._engine, self._disk, live, batch, now_ns, self._connect)
+            # Yield to other tasks.
             await asyncio.sleep(0)
 
     async def _make_topic(self, name: str) -> None:
-        """Has a topic made by whoever leads its slot."""
         await create_remote_topic(self._engine, self._connect(), name)
 
     def _connect(self) -> Connection:
-        return own_connections(self._ports[0].listener, self._view.node_id)(NOBODY)
+        return loopback_connector(self._ports[0].listener, self._view.node_id)(NO_CLIENT)
 
     def _on_delivery(self, delivery: Delivery) -> None:
-        # It may have gone to another node with its slot, and ended there.
+        # The subscription may have moved to another node and been deleted there.
         if delivery.subscription_id in self._delivery:
             log_delivery(delivery, self._view.log_payloads)
 
 
 class _Port:
-    """One listener with its host and its sockets."""
+    """The listener, dispatcher and sockets of one port."""
 
-    def __init__(self, listener: Listener, host: ColdHost) -> None:
+    def __init__(self, listener: Listener, host: Dispatcher) -> None:
         self.listener = listener
         self.host = host
         self._servers: list[asyncio.Server] = []
 
     async def listen(self, loop: asyncio.AbstractEventLoop, sockets: Sequence[socket]) -> None:
-        """Accepts on every socket."""
+        """Start accepting connections on each socket."""
         create = partial(loop.create_server, self.listener.factory, backlog=LISTEN_BACKLOG_MAX)
         for bound in sockets:
             self._servers.append(await create(sock=bound))
 
     def stop_accepting(self) -> None:
-        """Accepts no more and asks open connections to end."""
+        """Close the listening sockets and start draining connections."""
         for server in self._servers:
             server.close()
         self.host.drain()
         self.listener.drain()
 
     async def wait_closed(self) -> None:
-        """Returns once the listening sockets are closed."""
+        """Wait until the listening sockets are closed."""
         for server in self._servers:
             await server.wait_closed()

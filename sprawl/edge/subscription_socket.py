@@ -1,9 +1,9 @@
-"""A consumer of a subscription over a WebSocket.
+"""Consume a subscription over a WebSocket.
 
-In: the client's messages ``{"credit":{"messages","bytes"}}`` and ``{"ack":{"ack_ids":[…]}}``, in the same way ``nack``,
-``extend`` and ``term``. Out: one message per text frame, and ``{"results":[…]}`` or ``{"problem":…}`` in the order of the commands.
-Invariants: nothing is batch without credit; results leave once they are as durable as this node makes anything, and commands
-that came meanwhile share the next sync; what a client that goes away did not settle is batch to others when its leases end.
+The client sends ``credit``, ``ack``, ``nack``, ``extend`` and ``term`` commands. The node sends one
+message per text frame while there is credit, and a ``results`` or ``problem`` response per command,
+in order, once the command is durable. If the client disconnects, its unacknowledged messages are
+redelivered when their leases expire.
 """
 
 import asyncio
@@ -40,10 +40,10 @@ _TRY_AGAIN_LATER: Final = 1013
 
 
 class SubscriptionSocket:
-    """One consumer on one connection: a task that gives, and one that settles."""
+    """One WebSocket consumer, with one task that delivers messages and one that runs commands."""
 
     def __init__(self, pulls: Pulls, acks: Acks, name: str, *, spawn: Spawn) -> None:
-        """Raises NotFound when there is no such subscription."""
+        """Create a consumer of the subscription ``name``. Raises NotFound or Conflict."""
         self._pulls = pulls
         self._acks = acks
         self._name = name
@@ -52,9 +52,9 @@ class SubscriptionSocket:
         )
         self._spawn = spawn
         self._credit = Credit()
-        # Set while there is credit and the client takes what it is sent.
+        # Set while there is credit and the write buffer is not full.
         self._can_deliver = asyncio.Event()
-        # Commands that wait. At the bound of their bytes the client is not read, and what that read brought comes on top.
+        # Queued commands. Reading pauses at the byte limit, which the last read may exceed.
         self._commands: asyncio.Queue[bytes] = asyncio.Queue()
         self._commands_bytes = 0
         self._tasks: list[asyncio.Task[None]] = []
@@ -62,29 +62,29 @@ class SubscriptionSocket:
 
     @property
     def socket(self) -> WebSocket:
-        """The connection this lives on."""
+        """The underlying WebSocket."""
         assert self._socket is not None, "opened is called first"
         return self._socket
 
     def opened(self, socket: WebSocket) -> None:
-        """Begins; nothing is batch before the first credit."""
+        """Start the tasks. No message is delivered before the first credit."""
         self._socket = socket
         self._tasks = [
             self._spawn("edge.give", self._run(self._deliver)),
             self._spawn("edge.settle", self._run(self._process_commands)),
-            # Without credit nobody else notices that the subscription is gone.
+            # Detects a deleted subscription even while the consumer has no credit.
             self._spawn("edge.over", self._run(self._live.over)),
         ]
 
     def text(self, message: bytes) -> None:
-        """One client message; it is done after those before it."""
+        """Queue a command, and pause reading if the queue is full."""
         self._commands.put_nowait(message)
         self._commands_bytes += len(message)
         if self._commands_bytes > PENDING_INPUT_BYTES_MAX:
             self.socket.choke(True)
 
     def binary(self, message: bytes) -> None:
-        """Nothing is taken in binary frames."""
+        """Reject a binary message. Commands must be text."""
         error = InvalidRequest(
             f"binary message of {len(message)} bytes; commands are JSON in text messages",
             code="unsupported_media_type",
@@ -92,11 +92,11 @@ class SubscriptionSocket:
         self._send("problem", error.problem)
 
     def writable(self) -> None:
-        """Goes on where the client's slowness stopped it."""
+        """Resume delivery after the write buffer has drained."""
         self._update_flow()
 
     def ended(self) -> None:
-        """Nothing can be sent any more."""
+        """Unregister the consumer and cancel its tasks."""
         self._live.connections.pop(self._ask.consumer, None)
         for task in self._tasks:
             task.cancel()
@@ -105,11 +105,11 @@ class SubscriptionSocket:
         try:
             await work()
         except Unavailable as error:
-            # It was changed, another node has it, or a colder tier cannot be read.
+            # The subscription was changed or moved, or its messages cannot be read.
             is_moved = error.code == "no_leader"
             self.socket.leave(_SERVICE_RESTART if is_moved else _INTERNAL_ERROR, error.detail)
         except SprawlError as error:
-            # It was deleted.
+            # The subscription was deleted.
             self.socket.close(_INTERNAL_ERROR, error.detail)
 
     async def _deliver(self) -> None:
@@ -145,11 +145,11 @@ class SubscriptionSocket:
             self._commands_bytes -= size
             if self._commands_bytes <= PENDING_INPUT_BYTES_MAX:
                 self.socket.choke(False)
-            # What comes until these last is done together after them.
+            # Commands that arrive during this sync form the next batch.
             await self._execute(messages)
 
     async def _execute(self, messages: list[bytes]) -> None:
-        """Does these commands in one turn, and answers them in their order once what they settled lasts."""
+        """Apply a batch of commands, wait for one sync, and respond to each in order."""
         outcomes = [self._try_apply(message) for message in messages]
         applied = [outcome for outcome in outcomes if isinstance(outcome, tuple)]
         committed = iter(await self._acks.commit(applied))
@@ -161,7 +161,7 @@ class SubscriptionSocket:
                 self._send("results", result)
 
     def _try_apply(self, message: bytes) -> Applied | SprawlError | None:
-        """What a verdict comes to, or what is wrong with a command; None: there is nothing to answer."""
+        """Apply a command and return its pending result, its error, or None for a credit grant."""
         try:
             return self._apply(message)
         except SprawlError as error:
@@ -171,7 +171,7 @@ class SubscriptionSocket:
         command = parse(message)
         if not isinstance(command, dict) or len(command) != 1:
             raise InvalidRequest(
-                f"a message must be an object with one member: credit, {', '.join(ACK_REQUESTS)}",
+                f"a command must be an object with exactly one field: credit, {', '.join(ACK_REQUESTS)}",
                 code="invalid_member",
             )
         ((name, value),) = command.items()
@@ -191,5 +191,5 @@ class SubscriptionSocket:
         else:
             self._can_deliver.clear()
 
-    def _send(self, kind: str, members: object) -> None:
-        self.socket.send_text(orjson.dumps({kind: members}, default=str))
+    def _send(self, kind: str, value: object) -> None:
+        self.socket.send_text(orjson.dumps({kind: value}, default=str))

@@ -1,12 +1,11 @@
-"""Reading and publishing on one topic over a WebSocket.
+"""Read from and publish to one topic over a WebSocket.
 
-In: the client's messages ``{"credit":{"messages","bytes"}}`` and ``{"publish":{…}}``. Out: one
-message per frame, as the engine's reader made it, and ``{"receipt":…}`` or ``{"problem":…}`` as text
-frames, answers in the order of their commands. Invariants: a receipt at level disk leaves once its
-message is synced, and what is answered after it waits behind it, up to a bound of bytes above which
-the connection is closed; nothing is delivered without
-credit; a client that is behind costs its write budget and no more. Where other nodes lead partitions
-of the topic, messages go to these, those that came meanwhile in one request.
+The client sends ``credit`` and ``publish`` commands. The node sends one message per frame while
+there is credit and the write buffer is not full.
+
+``receipt`` and ``problem`` responses keep the order of their commands, so a receipt that waits for
+a sync delays later responses. The connection is closed if too many bytes are waiting. Publishes for
+other leaders are forwarded in batches, one request at a time.
 """
 
 import asyncio
@@ -24,7 +23,7 @@ from sprawl.client.http import Connection, Request, Response
 from sprawl.edge.credit import grant
 from sprawl.edge.interfaces import Watcher
 from sprawl.edge.loopback import Connect
-from sprawl.edge.validation import parse
+from sprawl.edge.validation import parse, unknown_field
 from sprawl.edge.websocket import WebSocket
 from sprawl.errors import InvalidRequest, NotAvailable, SprawlError
 from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX
@@ -32,17 +31,17 @@ from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX
 _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
 _LINES: Final = (("Content-Type", "application/x-ndjson"),)
-_LATER: Final = frozenset({"ack", "nack", "extend", "term"})
+_SUBSCRIPTION_COMMANDS: Final = frozenset({"ack", "nack", "extend", "term"})
 _OK: Final = 200
 _NORMAL_CLOSURE: Final = 1000
 _INTERNAL_ERROR: Final = 1011
 _TRY_AGAIN_LATER: Final = 1013
-# What an answer that waits behind others takes of memory, about.
-_ANSWER_BYTES: Final = 512
+# Approximate memory used by a queued response.
+_RESPONSE_BYTES: Final = 512
 
 
 class TopicSocket:
-    """One reader with credit, and a publisher, on one connection."""
+    """A flow-controlled reader and a publisher that share one WebSocket."""
 
     def __init__(
         self,
@@ -65,72 +64,75 @@ class TopicSocket:
         self._call_soon = call_soon
         self._now_ns = now_ns
         self._credit = Credit()
-        # Of each message, which the client does not get.
+        # Bytes per message that the proxy strips, and that therefore cost no credit.
         self._label_bytes = 0
         self._is_scheduled = False
         self._is_fetching = False
-        # Answers that wait for the disk or for other nodes, each with its mark, and marks that are reached and
-        # wait behind others.
-        self._owed: deque[tuple[int, bytes]] = deque()
+        # Responses that wait for durability, each with its commit sequence, and the sequences that
+        # were reached out of order.
+        self._unsynced: deque[tuple[int, bytes]] = deque()
         self._reached: set[int] = set()
-        self._owed_bytes = 0
-        # Messages for other nodes, and answers that are known already and wait behind theirs.
-        self._behind: deque[bytes | tuple[str, object]] = deque()
-        self._behind_bytes = 0
-        self._others: Connection | None = None
-        self._is_away = False
+        self._unsynced_bytes = 0
+        # Messages to forward, interleaved with ready responses that must follow their receipts.
+        self._forward_queue: deque[bytes | tuple[str, object]] = deque()
+        self._forward_queue_bytes = 0
+        self._loopback: Connection | None = None
+        self._is_forwarding = False
         self._socket: WebSocket | None = None
 
     @property
     def cursor(self) -> str:
-        """Where its messages go on."""
+        """The position of the next message to deliver."""
         return self._reader.cursor
 
     @property
     def socket(self) -> WebSocket:
-        """The connection this lives on."""
+        """The underlying WebSocket."""
         assert self._socket is not None, "opened is called first"
         return self._socket
 
     def opened(self, socket: WebSocket) -> None:
-        """Begins to watch; delivers nothing before the first credit."""
+        """Start watching the topic. No message is delivered before the first credit."""
         self._socket = socket
         if socket.is_forwarded:
             self._label_bytes = self._reader.label()
         self._watcher.watch(self._reader, self._pump)
 
     def text(self, message: bytes) -> None:
-        """One client message; a bad one is answered and does not end the connection."""
+        """Execute a command.
+
+        An invalid one gets an error response and the connection stays open.
+        """
         try:
-            self._act(message)
+            self._execute(message)
         except SprawlError as error:
-            self._answer("problem", error.problem)
+            self._respond("problem", error.problem)
 
     def binary(self, message: bytes) -> None:
-        """Nothing is taken in binary frames."""
+        """Reject a binary message. Commands must be text."""
         error = InvalidRequest(
             f"binary message of {len(message)} bytes; commands are JSON in text messages",
             code="unsupported_media_type",
         )
-        self._answer("problem", error.problem)
+        self._respond("problem", error.problem)
 
     def writable(self) -> None:
-        """Goes on where the client's slowness stopped it."""
+        """Resume delivery after the write buffer has drained."""
         self._pump()
 
     def ended(self) -> None:
-        """Stops reading; nobody takes the answers that still wait."""
+        """Stop watching the topic and discard queued messages and responses."""
         self._watcher.unwatch(self._reader)
-        self._owed.clear()
-        self._behind.clear()
-        if self._others is not None:
-            self._others.close()
+        self._unsynced.clear()
+        self._forward_queue.clear()
+        if self._loopback is not None:
+            self._loopback.close()
 
-    def _act(self, message: bytes) -> None:
+    def _execute(self, message: bytes) -> None:
         command = parse(message)
         if not isinstance(command, dict) or len(command) != 1:
             raise InvalidRequest(
-                "a message must be an object with one member: credit or publish",
+                "a command must be an object with exactly one field: credit or publish",
                 code="invalid_member",
             )
         ((name, value),) = command.items()
@@ -139,116 +141,112 @@ class TopicSocket:
             self._pump()
         elif name == "publish":
             self._publish(value)
-        elif name in _LATER:
-            raise NotAvailable(f"{name} needs a subscription: /v1/subscriptions/{name}:pull")
+        elif name in _SUBSCRIPTION_COMMANDS:
+            raise NotAvailable(f"{name} needs a subscription: /v1/subscriptions/NAME:pull")
         else:
-            raise InvalidRequest(
-                f"unknown member {name[:64]!r}; known are credit and publish",
-                code="invalid_member",
-                location="/" + name[:64].replace("~", "~0").replace("/", "~1"),
-            )
+            raise unknown_field(name[:64], ["credit", "publish"])
 
     def _publish(self, value: object) -> None:
         line = orjson.dumps(value)
-        if self._is_away or not self._engine.leads_topic(self._topic):
-            self._behind.append(line)
-            self._behind_bytes += len(line)
-            if self._behind_bytes > PENDING_INPUT_BYTES_MAX:
+        if self._is_forwarding or not self._engine.leads_topic(self._topic):
+            self._forward_queue.append(line)
+            self._forward_queue_bytes += len(line)
+            if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
                 self.socket.choke(True)
-            self._send_away()
+            self._forward()
             return
-        answer, mark = self._engine.publish_json(self._topic, line, self._now_ns(), self._peer[0])
-        self._tell(answer, mark)
+        reply, mark = self._engine.publish_json(self._topic, line, self._now_ns(), self._peer[0])
+        self._send_result(reply, mark)
 
-    def _tell(self, answer: bytes, mark: int = 0) -> None:
-        result = orjson.loads(answer)
+    def _send_result(self, reply: bytes, mark: int = 0) -> None:
+        result = orjson.loads(reply)
         # A problem has a type (RFC 9457), a receipt has none.
-        self._answer_now("problem" if "type" in result else "receipt", result, mark)
+        self._respond_when_synced("problem" if "type" in result else "receipt", result, mark)
 
-    def _send_away(self) -> None:
-        """Gives the messages that wait to the leaders of their partitions, unless some are on their way."""
-        if self._is_away:
+    def _forward(self) -> None:
+        """Forward the queued messages to their leaders, unless a request is already in flight."""
+        if self._is_forwarding:
             return
         lines: list[bytes] = []
-        while self._behind:
-            entry = self._behind[0]
+        while self._forward_queue:
+            entry = self._forward_queue[0]
             if isinstance(entry, bytes):
                 lines.append(entry)
             elif lines:
                 break
             else:
-                self._behind_bytes -= _ANSWER_BYTES
-                self._answer_now(*entry)
-            self._behind.popleft()
+                self._forward_queue_bytes -= _RESPONSE_BYTES
+                self._respond_when_synced(*entry)
+            self._forward_queue.popleft()
         if not lines:
             return
-        self._is_away = True
-        self._behind_bytes -= sum(map(len, lines))
-        if self._others is None or not self._others.is_open:
-            self._others = self._connect(self._peer)
+        self._is_forwarding = True
+        self._forward_queue_bytes -= sum(map(len, lines))
+        if self._loopback is None or not self._loopback.is_open:
+            self._loopback = self._connect(self._peer)
         target = f"/v1/topics/{quote(self._topic, safe='')}/messages"
-        answer = self._others.send(Request("POST", target, _LINES, b"\n".join(lines)))
-        answer.add_done_callback(partial(self._came_back, len(lines)))
+        reply = self._loopback.send(Request("POST", target, _LINES, b"\n".join(lines)))
+        reply.add_done_callback(partial(self._on_forwarded, len(lines)))
 
-    def _came_back(self, count: int, answer: "asyncio.Future[Response]") -> None:
-        """Answers so many messages that were sent away."""
-        self._is_away = False
-        error = answer.exception()
+    def _on_forwarded(self, count: int, reply: "asyncio.Future[Response]") -> None:
+        """Relay the results of ``count`` forwarded messages, then forward the next batch."""
+        self._is_forwarding = False
+        error = reply.exception()
         if not self.socket.is_open:
             return
         results: list[bytes] = []
         if error is None:
-            response = answer.result()
-            is_taken = response.status == _OK
-            results = response.body.splitlines() if is_taken else [response.body] * count
+            response = reply.result()
+            is_accepted = response.status == _OK
+            results = response.body.splitlines() if is_accepted else [response.body] * count
         if len(results) != count:
             self.socket.close(_TRY_AGAIN_LATER, "the leader of a partition was lost")
             return
         for result in results:
-            self._tell(result)
-        self._send_away()
-        if self._behind_bytes <= PENDING_INPUT_BYTES_MAX:
+            self._send_result(result)
+        self._forward()
+        if self._forward_queue_bytes <= PENDING_INPUT_BYTES_MAX:
             self.socket.choke(False)
 
-    def _answer(self, kind: str, members: object) -> None:
-        """Sends an answer behind those of all commands before."""
-        if self._is_away:
-            self._behind.append((kind, members))
-            self._behind_bytes += _ANSWER_BYTES
-            if self._behind_bytes > PENDING_INPUT_BYTES_MAX:
+    def _respond(self, kind: str, value: object) -> None:
+        """Send a response after the responses to all earlier commands."""
+        if self._is_forwarding:
+            self._forward_queue.append((kind, value))
+            self._forward_queue_bytes += _RESPONSE_BYTES
+            if self._forward_queue_bytes > PENDING_INPUT_BYTES_MAX:
                 self.socket.choke(True)
         else:
-            self._answer_now(kind, members)
+            self._respond_when_synced(kind, value)
 
-    def _answer_now(self, kind: str, members: object, mark: int = 0) -> None:
-        """Sends an answer once ``mark`` (0: nothing) is reached, behind those that wait already."""
-        text = orjson.dumps({kind: members}, default=str)
-        newest = self._owed[-1][0] if self._owed else 0
+    def _respond_when_synced(self, kind: str, value: object, mark: int = 0) -> None:
+        """Send a response, in order, once commit sequence ``mark`` is durable (0: no wait)."""
+        text = orjson.dumps({kind: value}, default=str)
+        newest = self._unsynced[-1][0] if self._unsynced else 0
         due = mark or newest
         if due == 0:
             self.socket.send_text(text)
             return
-        self._owed_bytes += len(text)
-        if self._owed_bytes > WRITE_BUFFER_BYTES_MAX:
-            self.socket.close(_TRY_AGAIN_LATER, "the disk is behind")
+        self._unsynced_bytes += len(text)
+        if self._unsynced_bytes > WRITE_BUFFER_BYTES_MAX:
+            self.socket.close(_TRY_AGAIN_LATER, "too many receipts are waiting for a disk sync")
             return
-        self._owed.append((due, text))
+        self._unsynced.append((due, text))
         if due != newest:
             self._watcher.when_synced(due, partial(self._synced, due))
 
-    def _synced(self, mark: int, is_kept: bool) -> None:
-        if not is_kept:
-            self.socket.close(_TRY_AGAIN_LATER, "another node leads now")
+    def _synced(self, mark: int, is_durable: bool) -> None:
+        if not is_durable:
+            self.socket.close(_TRY_AGAIN_LATER, "the leader changed")
             return
         self._reached.add(mark)
-        while self._owed and self._owed[0][0] in self._reached:
-            _, text = self._owed.popleft()
-            self._owed_bytes -= len(text)
+        while self._unsynced and self._unsynced[0][0] in self._reached:
+            _, text = self._unsynced.popleft()
+            self._unsynced_bytes -= len(text)
             self.socket.send_text(text)
-        self._reached.intersection_update(due for due, _ in self._owed)
+        self._reached.intersection_update(due for due, _ in self._unsynced)
 
     def _pump(self) -> None:
-        """Sends one bounded piece, then lets others have the loop before the next."""
+        """Send one batch within the credit, and schedule the next for a later loop iteration."""
         socket = self.socket
         messages, size = self._credit.left()
         if min(messages, size) <= 0:
@@ -264,18 +262,18 @@ class TopicSocket:
             self._credit.spend(count, len(frames) - count * self._label_bytes)
             socket.send_frames(frames)
         if reader.ended:
-            socket.close(_NORMAL_CLOSURE, "nothing will follow")
+            socket.close(_NORMAL_CLOSURE, "end of stream")
         elif frames is None and reader.more:
-            # It passed over what it looked at, or what follows lies on disk.
+            # Either every message examined was filtered out, or the next ones are on disk.
             self._is_fetching = self._watcher.fetch(reader, self._fetched)
             if not self._is_fetching:
                 self._schedule()
         elif reader.more:
             self._schedule()
 
-    def _fetched(self, is_fed: bool) -> None:
+    def _fetched(self, succeeded: bool) -> None:
         self._is_fetching = False
-        if is_fed:
+        if succeeded:
             self._pump()
         else:
             self.socket.close(_INTERNAL_ERROR, "the disk cannot be read now")
@@ -283,8 +281,8 @@ class TopicSocket:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._call_soon(self._go_on)
+            self._call_soon(self._run_scheduled)
 
-    def _go_on(self) -> None:
+    def _run_scheduled(self) -> None:
         self._is_scheduled = False
         self._pump()

@@ -6,7 +6,7 @@ or ``invalid_member`` with the JSON pointer (RFC 6901) of the field, its constra
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator, Sized
-from typing import Annotated, Any, Final, TypeVar, cast, get_args, get_origin
+from typing import Annotated, Any, Final, TypeGuard, TypeVar, get_args, get_origin
 
 import msgspec
 import orjson
@@ -103,16 +103,14 @@ def _join(pointer: str, name: str) -> str:
 
 
 def _invalid_value(value: object, info: inspect.Type, pointer: str) -> InvalidRequest:
-    actual = repr(value)
+    actual = repr(len(value) if _is_too_long(value, info) else value)
     if len(actual) > 64:
         actual = actual[:61] + "..."
-    if _is_too_long(value, info):
-        actual = f"{actual} (length {len(cast('Sized', value))})"
     detail = f"{pointer or 'the body'} must be {_describe(info)}, not {actual}"
     return InvalidRequest(detail, code="invalid_member", location=pointer)
 
 
-def _is_too_long(value: object, info: inspect.Type) -> bool:
+def _is_too_long(value: object, info: inspect.Type) -> TypeGuard[Sized]:
     length_max = getattr(info, "max_length", None)
     return length_max is not None and isinstance(value, Sized) and len(value) > length_max
 

@@ -1,12 +1,11 @@
-"""One WebSocket connection over a connection of the compiled protocol.
+"""The server side of a WebSocket (RFC 6455), built on the sans-I/O core of ``websockets``.
 
-In: bytes from the client. Out: whole messages to an application, frames to the client. Invariants:
-a message is at most ``PAYLOAD_BYTES_MAX`` bytes, refused by its header before memory is taken; text
-is valid UTF-8, checked as it arrives; a compressed message inflates to that bound at most, and to
-100:1 above 1 MiB; nothing is written after the closing handshake; ``ended`` is called once.
-Compression is negotiated without context takeover on both sides and used for own messages from
-1 KiB; frames that readers share are sent as they are, uncompressed. Source: RFC 6455, RFC 7692; the
-sans-IO core of the websockets package.
+Messages above ``PAYLOAD_BYTES_MAX`` are rejected from the frame header, before allocation. Text is
+validated as UTF-8 while it arrives. Nothing is written after the closing handshake.
+
+Compression (RFC 7692) is negotiated without context takeover. A compressed message may inflate to
+the same size limit, and by at most 100:1 above 1 MiB. Frames shared between readers are sent
+uncompressed.
 """
 
 import codecs
@@ -31,7 +30,7 @@ from sprawl.errors import InvalidRequest
 from sprawl.limits import INFLATED_RATIO_MAX, KIB, MIB, PAYLOAD_BYTES_MAX
 
 COMPRESSED_BYTES_MIN: Final = KIB
-"""Own messages below this are sent as they are: compression would cost more than it saves."""
+"""Smaller outgoing messages are not worth compressing."""
 
 _RATIO_FREE_BYTES: Final = MIB
 _HANDSHAKE_HEADERS: Final = frozenset(
@@ -47,31 +46,31 @@ _HANDSHAKE_HEADERS: Final = frozenset(
     }
 )
 _log: Final = logging.getLogger("sprawl.edge.websocket")
-# The core tells of every connection at INFO; clients decide how many those are.
+# The library logs every connection at INFO, which would let clients flood the log.
 _log.setLevel(logging.WARNING)
 
 
 class WebSocketApplication(Protocol):
-    """What lives on a WebSocket connection."""
+    """The callbacks of the application on a WebSocket."""
 
     def opened(self, socket: "WebSocket") -> None:
-        """The handshake is done; ``socket`` takes messages from now on."""
+        """Handle a completed handshake. Messages can now be sent on ``socket``."""
 
     def text(self, message: bytes) -> None:
-        """A whole text message: valid UTF-8."""
+        """Handle a complete text message, which is valid UTF-8."""
 
     def binary(self, message: bytes) -> None:
-        """A whole binary message."""
+        """Handle a complete binary message."""
 
     def writable(self) -> None:
-        """The write buffer is below its budget again."""
+        """Resume sending, because the write buffer has drained."""
 
     def ended(self) -> None:
-        """The connection is gone or closing; nothing can be sent any more. Called once."""
+        """Clean up, because the connection is closed or closing. Called once."""
 
 
 class WebSocket:
-    """The protocol of one connection; ``feed`` and ``closed`` are called by the compiled side."""
+    """One WebSocket connection. Implements ``UpgradeHandler`` for the compiled protocol."""
 
     def __init__(
         self,
@@ -92,7 +91,7 @@ class WebSocket:
         self._has_ended = False
         self._is_gone = False
         self._is_paused = False
-        self._was_heard = True
+        self._has_received = True
         self._has_pinged = False
 
     @property
@@ -102,29 +101,29 @@ class WebSocket:
 
     @property
     def is_paused(self) -> bool:
-        """Whether the client is behind: what is written now would only be buffered."""
+        """Whether the write buffer is full because the client reads slowly."""
         return self._is_paused
 
     @property
     def is_forwarded(self) -> bool:
-        """Whether another node passes it on to its client."""
+        """Whether another node is proxying this connection for the client."""
         return self._connection.is_forwarded
 
     @property
     def subprotocol(self) -> str | None:
-        """The subprotocol that was agreed on, known after ``handshake``."""
+        """The negotiated subprotocol, available after ``handshake``."""
         return self._core.subprotocol
 
     def handshake(self, request: ColdRequest) -> Response:
-        """The answer to the handshake, not sent yet: 101, or a refusal with its reason.
+        """Build the handshake response, 101 or an error, without sending it.
 
-        Raises InvalidRequest for headers that the library does not take, as one of more than 8 KiB.
+        Raises InvalidRequest for headers that the library cannot parse, such as one above 8 KiB.
         """
         headers = Headers()
         for name, value in request.headers:
             if name in _HANDSHAKE_HEADERS:
                 headers[name.decode("latin-1")] = value.decode("latin-1")
-        # Only what the handshake reads is given on: the head was checked by the HTTP parser.
+        # Pass only the handshake headers. The HTTP parser has already validated the request.
         self._core.receive_data(Request("/", headers).serialize())
         for parsed in self._core.events_received():
             assert isinstance(parsed, Request)
@@ -132,7 +131,7 @@ class WebSocket:
         raise InvalidRequest(f"the WebSocket handshake cannot be read: {self._core.handshake_exc}")
 
     def open(self, response: Response) -> None:
-        """Takes the connection over and sends the 101 of ``handshake``."""
+        """Take over the connection and send the 101 response from ``handshake``."""
         assert response.status_code == 101, response.status_code
         self._connection.take_over(self)
         self._core.send_response(response)
@@ -140,11 +139,11 @@ class WebSocket:
         self._application.opened(self)
 
     def feed(self, data: bytes) -> None:
-        """Bytes from the client; what they cause to be sent leaves in one write."""
+        """Process bytes from the client and send all resulting output in one write."""
         if self._is_gone:
             return
-        # Also while closing: the client's answer to our close ends the connection.
-        self._was_heard = True
+        # Keep reading while closing: the client's close frame completes the handshake.
+        self._has_received = True
         self._is_feeding = True
         self._core.receive_data(data)
         self._core.events_received()
@@ -152,71 +151,71 @@ class WebSocket:
         self._flush()
 
     def closed(self) -> None:
-        """The connection is gone."""
+        """Notify the application and ``on_closed`` that the connection is lost."""
         self._is_gone = True
         self._end()
         if self._on_closed is not None:
             self._on_closed(self)
 
     def write_paused(self) -> None:
-        """The write buffer is above its budget."""
+        """Record that the write buffer is full."""
         self._is_paused = True
 
     def write_resumed(self) -> None:
-        """The write buffer is below its budget again."""
+        """Tell the application that the write buffer has drained."""
         self._is_paused = False
         if self.is_open:
             self._application.writable()
 
     def send_text(self, message: bytes) -> None:
-        """Sends a text message, which must be UTF-8; dropped when the connection is closing."""
+        """Send a UTF-8 text message. It is dropped if the connection is closing."""
         self._send(Frame(Opcode.TEXT, message))
 
     def send_binary(self, message: bytes) -> None:
-        """Sends a binary message; dropped when the connection is closing."""
+        """Send a binary message. It is dropped if the connection is closing."""
         self._send(Frame(Opcode.BINARY, message))
 
     def send_frames(self, frames: bytes) -> None:
-        """Sends ready-made unmasked frames, shared with other connections."""
+        """Send already encoded, unmasked frames, which other connections may share."""
         if not self.is_open:
             return
         if self._is_feeding or self._core.writes:
-            # Behind what the core has written and not given out yet.
+            # Keep the order with output that the library has not flushed yet.
             self._core.writes.append(frames)
             self._flush()
         else:
             self._connection.write(frames)
 
     def choke(self, is_choked: bool) -> None:
-        """Stops reading the client, until it is called with false."""
+        """Pause reading from the client if ``is_choked`` is true, else resume it."""
         self._connection.choke(is_choked)
 
     def keep_alive(self) -> None:
-        """To be called at intervals: asks a silent client for a sign of life, drops a dead one.
+        """Ping an idle client, or disconnect an unresponsive one. Call this periodically.
 
-        A client that was silent for a whole interval after a ping, or does not answer a close, is
-        taken for dead.
+        A client is unresponsive if it sends nothing for a whole interval after a ping or close
+        frame.
         """
-        if not self._was_heard and (self._has_pinged or not self.is_open):
+        if not self._has_received and (self._has_pinged or not self.is_open):
             self._connection.dismiss()
             return
-        self._has_pinged = not self._was_heard
-        self._was_heard = False
+        self._has_pinged = not self._has_received
+        self._has_received = False
         if self._has_pinged:
             self._core.send_ping(b"")
             self._flush()
 
     def close(self, code: int, reason: str = "") -> None:
-        """Starts the closing handshake; ``reason`` is cut to what a close frame holds."""
+        """Start the closing handshake, truncating ``reason`` to fit a close frame."""
         if self.is_open:
-            cut = reason.encode()[:120].decode("utf-8", "ignore")
-            self._core.send_close(code, cut)
+            truncated = reason.encode()[:120].decode("utf-8", "ignore")
+            self._core.send_close(code, truncated)
             self._flush()
 
     def leave(self, code: int, reason: str) -> None:
-        """Closes because this node does not serve it any more.
+        """Close because this node can no longer serve the connection.
 
-        One that passes it on to its client asks another node to go on, unless it is told that it is over.
+        A forwarded connection gets no close frame, which makes the proxy resume it on another node.
         """
         if self.is_forwarded:
             self._connection.close()
@@ -231,7 +230,7 @@ class WebSocket:
             self._flush()
 
     def _receive(self, frame: Frame) -> None:
-        """One data frame, in order and checked; UnicodeDecodeError closes with 1007."""
+        """Add a data frame to the current message. Invalid UTF-8 closes with code 1007."""
         if frame.opcode is not Opcode.CONT:
             self._is_text = frame.opcode is Opcode.TEXT
             self._message.clear()
@@ -265,11 +264,10 @@ class WebSocket:
 
 
 class _Core(ServerProtocol):
-    """The sans-IO core, giving out each data frame before it reads the next.
+    """The library's protocol, changed to deliver each data frame before parsing the next.
 
-    A close between the fragments of a message is a close, not an error: RFC 6455 §5.5.1 lets a
-    close frame come at any time, §5.4 lets control frames come between fragments; the message that
-    was begun is dropped.
+    It also accepts a close frame between the fragments of a message, as RFC 6455 allows, and
+    discards the partial message.
     """
 
     def __init__(self, deliver: Callable[[Frame], None], subprotocols: Sequence[str]) -> None:
@@ -295,7 +293,7 @@ class _Core(ServerProtocol):
 
 
 class _BoundedDeflate(PerMessageDeflate):
-    """Bounds what a frame may inflate to by its own size, too."""
+    """Per-message deflate that also limits each frame's compression ratio."""
 
     def decode(self, frame: Frame, *, max_size: int | None = None) -> Frame:
         by_ratio = max(_RATIO_FREE_BYTES, INFLATED_RATIO_MAX * len(frame.data))
@@ -304,7 +302,7 @@ class _BoundedDeflate(PerMessageDeflate):
 
 
 class _BoundedDeflateFactory(ServerPerMessageDeflateFactory):
-    """Negotiates compression without a context that would outlive a message."""
+    """Negotiates ``_BoundedDeflate`` without context takeover."""
 
     def __init__(self) -> None:
         super().__init__(

@@ -123,7 +123,7 @@ def test_a_rejected_dead_letter_is_logged_once_and_stored_later(broker):
         post(broker, f"{queue.path}:seek", {"offsets": []}).raise_for_status()
     put(broker, "large.dead", max_message_bytes=1_000)
     assert len(queue.dead_letters()) == 1
-    assert broker.log.read_text().count("is not stored in large.dead") == 1
+    assert broker.log.read_text().count("was rejected by topic large.dead") == 1
 
 
 @pytest.mark.parametrize("count", [2, pytest.param(5, marks=pytest.mark.long)])

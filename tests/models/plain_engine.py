@@ -14,7 +14,7 @@ from sprawl.broker.engine import (
     PartitionInfo,
     Stats,
     StoredMessage,
-    TierHeld,
+    TierUsage,
     TopicInfo,
     TopicSummary,
 )
@@ -180,7 +180,7 @@ class PlainEngine:
 
     def _partition(self, held: PlainTopic, number: int) -> PartitionInfo:
         messages = held.messages if number == 0 else []
-        in_memory: TierHeld = {
+        in_memory: TierUsage = {
             "records": len(messages),
             "bytes": sum(len(message["payload"]) for message in messages),
             "oldest_ns": messages[0]["append_ns"] if messages else None,

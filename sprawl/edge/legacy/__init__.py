@@ -1,6 +1,5 @@
-"""Every route, field name and log line of the original, as thin aliases of our use cases.
+"""Handlers of the legacy API: the unversioned routes of an earlier project that Sprawl emulates.
 
-In: calls. Out: responses in the shapes that clients of the original read. Invariants: unknown
-members of a request are ignored here; JSON is compact, keys in a fixed order, one newline; a figure
-that we do not have is derived from a real one or left out. Nothing elsewhere knows these spellings.
+Unknown request fields are ignored. Responses are compact JSON with a fixed key order and a trailing
+newline. A statistic with no direct equivalent is derived from a real measurement or omitted.
 """

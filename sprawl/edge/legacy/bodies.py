@@ -1,14 +1,11 @@
-"""Reading request bodies as the original did: any content type, unknown members ignored.
-
-In: bytes. Out: the members, or a refusal in the original's words.
-"""
+"""Lenient body parsing for the legacy API: any content type, and unknown fields are ignored."""
 
 from sprawl.edge.validation import parse
 from sprawl.errors import InvalidRequest, SprawlError, error_for
 
 
-def members_of(body: bytes) -> dict[str, object]:
-    """The members of a JSON object; ``Invalid request body`` for anything else."""
+def parse_fields(body: bytes) -> dict[str, object]:
+    """Parse a JSON object. Raises ``Invalid request body`` for anything else."""
     try:
         document = parse(body)
     except InvalidRequest as error:
@@ -18,9 +15,9 @@ def members_of(body: bytes) -> dict[str, object]:
     return document
 
 
-def text_member(members: dict[str, object], name: str) -> str | None:
-    """A string member, None when it is absent, null or empty."""
-    value = members.get(name)
+def text_field(fields: dict[str, object], name: str) -> str | None:
+    """Return a string field, or None if it is absent, null or empty."""
+    value = fields.get(name)
     if value is None:
         return None
     if not isinstance(value, str):
@@ -29,10 +26,10 @@ def text_member(members: dict[str, object], name: str) -> str | None:
 
 
 def invalid_body() -> SprawlError:
-    """The original's answer to a body it cannot use."""
+    """Return the legacy error for a malformed body."""
     return error_for("bad_json", "Invalid request body")
 
 
 def missing(detail: str) -> SprawlError:
-    """The original's answer to a member that is not there."""
+    """Return the legacy error for a missing field."""
     return error_for("missing_field", detail)

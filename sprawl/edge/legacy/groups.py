@@ -1,7 +1,4 @@
-"""``/consumer-groups`` and ``/offsets``.
-
-In: calls. Out: groups with who reads what, and committed offsets, once they are as durable as this node makes anything.
-"""
+"""Handlers for ``/consumer-groups`` and ``/offsets``. Changes are durable before the response."""
 
 from starlette.responses import Response
 
@@ -9,9 +6,9 @@ from sprawl.broker.group_offsets import commit_offset, reset_offset
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.groups import Committed, Group, Groups, Place, subscription_of
 from sprawl.edge.call import Call
-from sprawl.edge.first_use import answer_as_first
+from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response, rfc3339
-from sprawl.edge.legacy.bodies import invalid_body, members_of, missing, text_member
+from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.query import integer
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
@@ -25,48 +22,50 @@ from sprawl.limits import (
 
 
 async def put(call: Call) -> Response:
-    """Makes or replaces a group: the one of the path, or of ``group_id``."""
-    members = members_of(call.body)
-    name = _group_name(call, members)
+    """Create or replace the consumer group named by the path or by ``group_id``."""
+    fields = parse_fields(call.body)
+    name = _group_name(call, fields)
     if name is None:
         raise missing("Missing required field: group_id")
-    topics = _texts(members, "topics", SUBSCRIPTION_TOPICS_MAX)
-    if (single := text_member(members, "topic")) is not None and single not in topics:
+    topics = _texts(fields, "topics", SUBSCRIPTION_TOPICS_MAX)
+    if (single := text_field(fields, "topic")) is not None and single not in topics:
         topics.append(single)
     if not topics:
         raise missing("Missing required field: topic")
     for topic in topics:
         check_topic_name(topic)
-    consumers = _texts(members, "members", GROUP_MEMBERS_MAX)
-    metadata = members.get("metadata")
+    consumers = _texts(fields, "members", GROUP_MEMBERS_MAX)
+    metadata = fields.get("metadata")
     if len(call.body) > GROUP_METADATA_BYTES_MAX:
-        raise _refused("the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body))
-    if (answer := await answer_as_first(call)) is not None:
-        return answer
+        raise _invalid_field(
+            "the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body)
+        )
+    if (response := await reroute_on_first_use(call)) is not None:
+        return response
     count = call.context.delivery.registry.groups_count
     outcome = _groups(call, name).put(name, topics, consumers, metadata, registered_count=count)
-    # Before the wait, in which others may change or delete the group, and its slot may go.
-    shown = _shown(call, _groups(call, name).get(name))
+    # Build the response first: the group may change, move or be deleted during the wait.
+    shown = _describe(call, _groups(call, name).get(name))
     await call.wait_durable()
     return json_response(shown, 201 if outcome == "created" else 200)
 
 
 def get(call: Call) -> Response:
-    """One group."""
+    """Return one consumer group."""
     name = call.path["group"]
-    return json_response(_shown(call, _groups(call, name).get(name)))
+    return json_response(_describe(call, _groups(call, name).get(name)))
 
 
 def page(call: Call) -> Response:
-    """All groups, by their names."""
+    """List all consumer groups, ordered by name."""
     delivery = call.context.delivery
     found = (*call.context.groups, *delivery.registry.groups(delivery.slots))
-    groups = [_shown(call, group) for group in sorted(found, key=lambda group: group.name)]
+    groups = [_describe(call, group) for group in sorted(found, key=lambda group: group.name)]
     return json_response({"count": len(groups), "groups": groups})
 
 
 async def delete(call: Call) -> Response:
-    """Ends a group."""
+    """Delete a consumer group."""
     name = call.path["group"]
     _groups(call, name).delete(name)
     await call.wait_durable()
@@ -74,22 +73,22 @@ async def delete(call: Call) -> Response:
 
 
 async def commit(call: Call) -> Response:
-    """Commits an offset, or resets it when no generation is named."""
-    members = members_of(call.body)
-    topic = call.path.get("topic") or text_member(members, "topic")
-    group = _group_name(call, members)
+    """Commit a group's offset, or reset it if the request has no generation."""
+    fields = parse_fields(call.body)
+    topic = call.path.get("topic") or text_field(fields, "topic")
+    group = _group_name(call, fields)
     if topic is None or group is None:
         raise missing(f"Missing required field: {'topic' if topic is None else 'group_id'}")
     check_topic_name(topic)
-    offset = _number(members, "offset", OFFSET_MAX)
+    offset = _number(fields, "offset", OFFSET_MAX)
     if offset is None:
         raise missing("Missing required field: offset")
-    place = (group, topic, _number(members, "partition", PARTITIONS_MAX - 1) or 0)
-    generation = _number(members, "generation", OFFSET_MAX)
+    place = (group, topic, _number(fields, "partition", PARTITIONS_MAX - 1) or 0)
+    generation = _number(fields, "generation", OFFSET_MAX)
     delivery, groups = call.context.delivery, call.context.groups
     if generation is None:
-        if (answer := await answer_as_first(call)) is not None:
-            return answer
+        if (response := await reroute_on_first_use(call)) is not None:
+            return response
         committed = await reset_offset(call.engine, delivery, groups, place, offset)
     else:
         try:
@@ -104,37 +103,37 @@ async def commit(call: Call) -> Response:
 
 
 def offset(call: Call) -> Response:
-    """What a group committed."""
+    """Return a group's committed offset for one partition."""
     partition = integer(call.query, "partition", 0, 0, PARTITIONS_MAX - 1)
     place = (call.path["group"], call.path["topic"], partition)
     return json_response(_offset(place, _groups(call, place[0]).committed(place)))
 
 
 def _groups(call: Call, name: str) -> Groups:
-    """The groups of this node; raises Unavailable unless it has the slot of this one, which may go while a request waits."""
+    """Return the local groups. Raises Unavailable if the slot of group ``name`` is not led here."""
     call.context.delivery.check_here(subscription_of(name))
     return call.context.groups
 
 
-def _group_name(call: Call, members: dict[str, object]) -> str | None:
-    """The group that a request names; each can be named by a path, too."""
-    name = call.path.get("group") or text_member(members, "group_id")
+def _group_name(call: Call, fields: dict[str, object]) -> str | None:
+    """Return the validated group name from the path or the body, or None."""
+    name = call.path.get("group") or text_field(fields, "group_id")
     if name is not None:
         check_group_name(name)
     return name
 
 
 def check_group_name(name: str) -> None:
-    """Raises InvalidRequest for a name that is too long, or that no path can have."""
+    """Raise InvalidRequest if a group name is too long or contains a slash."""
     if len(name) > GROUP_NAME_LENGTH_MAX or "/" in name:
         wanted = f"at most {GROUP_NAME_LENGTH_MAX} characters without '/'"
-        raise _refused("group_id", wanted, name)
+        raise _invalid_field("group_id", wanted, name)
 
 
-def _shown(call: Call, group: Group) -> dict[str, object]:
+def _describe(call: Call, group: Group) -> dict[str, object]:
     def partitions(topic: str) -> int:
         found = call.engine.topic_get(topic)
-        # A topic that is made by its first publish has one.
+        # A topic that does not exist yet will be auto-created with one partition.
         return 1 if found is None else len(found["partitions"])
 
     return {
@@ -164,27 +163,27 @@ def _offset(place: Place, committed: Committed) -> dict[str, object]:
     }
 
 
-def _texts(members: dict[str, object], name: str, count_max: int) -> list[str]:
-    values = members.get(name)
+def _texts(fields: dict[str, object], name: str, count_max: int) -> list[str]:
+    values = fields.get(name)
     if values is None:
         return []
     if not isinstance(values, list) or not all(isinstance(v, str) and v for v in values):
         raise invalid_body()
     if len(values) > count_max:
-        raise _refused(name, f"at most {count_max} items", len(values))
+        raise _invalid_field(name, f"at most {count_max} items", len(values))
     return list(dict.fromkeys(values))
 
 
-def _number(members: dict[str, object], name: str, maximum: int) -> int | None:
-    value = members.get(name)
+def _number(fields: dict[str, object], name: str, maximum: int) -> int | None:
+    value = fields.get(name)
     if value is None:
         return None
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= maximum:
-        raise _refused(name, f"a whole number from 0 to {maximum}", value)
+        raise _invalid_field(name, f"a whole number from 0 to {maximum}", value)
     return value
 
 
-def _refused(name: str, wanted: str, value: object) -> InvalidRequest:
+def _invalid_field(name: str, wanted: str, value: object) -> InvalidRequest:
     shown = repr(value)[:64]
     return InvalidRequest(
         f"{name} must be {wanted}, not {shown}", code="invalid_member", location=f"/{name}"

@@ -1,7 +1,4 @@
-"""``GET /messages/{id}``.
-
-In: a call. Out: the message in the original's shape.
-"""
+"""Handler for ``GET /messages/{id}``."""
 
 from starlette.responses import Response
 
@@ -11,7 +8,7 @@ from sprawl.edge.formats import json_response, rfc3339, text_or_base64
 
 
 async def get(call: Call) -> Response:
-    """One message; takes our id and one that its publisher gave."""
+    """Return one message by its broker-assigned or publisher-assigned id."""
     asked = call.path["id"]
     found = await await_message(call.engine, call.context.disk, asked)
     stored = found.stored

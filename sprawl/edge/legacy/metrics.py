@@ -1,8 +1,4 @@
-"""``GET /metrics``: the original's JSON, Prometheus text or OpenMetrics, as ``Accept`` decides.
-
-In: a call. Out: one of three forms of the same figures; the HTTP port gives JSON by default, the
-health port Prometheus text.
-"""
+"""Handler for ``GET /metrics``."""
 
 from starlette.responses import Response
 
@@ -22,7 +18,10 @@ _JSON, _TEXT, _OPEN = "application/json", "text/plain", "application/openmetrics
 
 
 def get(call: Call) -> Response:
-    """The node's figures."""
+    """Return the node's metrics as JSON, Prometheus text or OpenMetrics, according to ``Accept``.
+
+    The default is JSON on the HTTP port and Prometheus text on the health port.
+    """
     offers = (_TEXT, _OPEN, _JSON) if call.context.is_health_port else (_JSON, _TEXT, _OPEN)
     form = best(call.headers.get("accept", ""), offers)
     if form == _JSON:
@@ -31,7 +30,7 @@ def get(call: Call) -> Response:
     node = {"node_id": view.node_id, "version": view.version}
     predictor = call.context.predictor
     scaling = None if predictor is None else predictor.scaling.advisor.figures(view.now_ns())
-    held = families(
+    report = families(
         call.context.stats(),
         view.system(),
         node,
@@ -40,8 +39,8 @@ def get(call: Call) -> Response:
         call.context.delivery.losses.times_s(),
     )
     if form == _OPEN:
-        return Response(openmetrics(held), headers={"Content-Type": OPENMETRICS_TYPE})
-    return Response(prometheus(held), headers={"Content-Type": PROMETHEUS_TYPE})
+        return Response(openmetrics(report), headers={"Content-Type": OPENMETRICS_TYPE})
+    return Response(prometheus(report), headers={"Content-Type": PROMETHEUS_TYPE})
 
 
 def _json(call: Call) -> dict[str, object]:
@@ -50,7 +49,7 @@ def _json(call: Call) -> dict[str, object]:
     received = stored + counter(stats, "duplicates")
     sent = counter(stats, "messages_delivered")
     sample = view.system()
-    held = store_report(
+    report = store_report(
         call.engine,
         call.context.tier,
         call.context.cloud,
@@ -61,13 +60,13 @@ def _json(call: Call) -> dict[str, object]:
     mean_ms = round(receive.mean_ns() / 1e6, 6)
     storage: dict[str, object] = {
         "bytes_stored": size,
-        "last_write_time": rfc3339_or_none(held.newest_ns),
+        "last_write_time": rfc3339_or_none(report.newest_ns),
         "messages_received": received,
         "messages_stored": stored,
         "storage_type": view.storage_type,
-        "topics": list(held.names),
+        "topics": list(report.names),
     }
-    if held.is_truncated:
+    if report.is_truncated:
         storage["topics_truncated"] = True
     return {
         "cluster": view.cluster.node_ids,
@@ -79,14 +78,14 @@ def _json(call: Call) -> dict[str, object]:
             "cache_hit_count": hits,
             "cache_hit_rate": round(100.0 * hits / (hits + misses), 3) if hits + misses else 0.0,
             "cache_miss_count": misses,
-            # One cache, and one way to each node, without a circuit that could open.
+            # Sprawl has a single route cache and no circuit breakers between nodes.
             "cache_shard_count": 1,
             "cache_size": gauge(stats, "route_cache_size"),
             "load_balancer_open_circuits": 0,
             "load_balancer_tracked_nodes": len(view.cluster.members),
             "max_latency_ms": receive.max_ns() / 1e6,
             "messages_received": received,
-            # Those of others, too, a batch as one.
+            # Includes forwarded publishes, with each batch counted once.
             "messages_routed": received + counter(stats, "forwarded_publishes"),
             "messages_sent": sent,
             "messages_stored": stored,
@@ -112,7 +111,7 @@ def _json(call: Call) -> dict[str, object]:
             "message_rate": sample.message_rate,
             "messages_received": received,
             "messages_sent": sent,
-            "topic_count": held.topic_count,
+            "topic_count": report.topic_count,
             "total_allocated_bytes": sample.allocated_bytes,
         },
     }

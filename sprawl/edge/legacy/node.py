@@ -1,7 +1,4 @@
-"""``/health``, ``/healthz``, ``/ready``, ``/status``, ``/dht``.
-
-In: calls. Out: the node, and its cluster as it knows it.
-"""
+"""Handlers for ``/health``, ``/healthz``, ``/ready``, ``/status`` and ``/dht``."""
 
 from collections.abc import Sequence
 from functools import lru_cache
@@ -25,14 +22,15 @@ WARNING_PERCENT = 90.0
 
 
 def health(call: Call) -> Response:
-    """``ok``, ``warning`` when processor or memory are nearly used up, or, 503, ``critical``.
+    """Report the node's health.
 
-    That is when less than half of the members that vote are well.
+    The status is ``critical`` (503) if fewer than half of the Raft voters are alive, ``warning`` if
+    CPU or memory is nearly exhausted, and otherwise ``ok``.
     """
     view = call.view
     sample, uptime_s = view.system(), view.uptime_s()
     status = "critical" if _is_critical(view.cluster) else _status_word(sample)
-    members: dict[str, object] = {
+    fields: dict[str, object] = {
         "cluster_size": len(view.cluster.members),
         "nodeId": view.node_id,
         "node_id": view.node_id,
@@ -43,12 +41,12 @@ def health(call: Call) -> Response:
         "version": view.version,
     }
     if flag(call.query, "detailed"):
-        members |= _details(call, sample)
-    return json_response(members, 503 if status == "critical" else 200)
+        fields |= _details(call, sample)
+    return json_response(fields, 503 if status == "critical" else 200)
 
 
 def ready(call: Call) -> Response:
-    """200 while the node takes publishes, else 503."""
+    """Respond with 200 if the node accepts publishes, else with 503 and the reason."""
     view = call.view
     if view.state != "ready":
         detail = f"node {view.node_id} is {view.state}"
@@ -56,7 +54,7 @@ def ready(call: Call) -> Response:
             detail += f" and has no cluster yet; {obstacle}"
         raise error_for(view.state, detail, retry_after_s=1)
     if view.cluster.leader_id is None:
-        detail = f"node {view.node_id} knows no leader of its cluster"
+        detail = f"node {view.node_id} has no known cluster leader"
         if call.context.peers is not None and (obstacle := call.context.peers.obstacle):
             detail += f"; {obstacle}"
         raise error_for("no_quorum", detail, retry_after_s=1)
@@ -69,12 +67,12 @@ def ready(call: Call) -> Response:
 
 
 def status(call: Call) -> Response:
-    """Who this node is and who leads the agreement of the cluster."""
+    """Return the node's identity, the cluster members and the Raft leader."""
     return status_of(call.view)
 
 
 def status_of(view: NodeView) -> Response:
-    """The answer to ``GET /status``, which depends on nothing in the request."""
+    """Build the ``GET /status`` response, which does not depend on the request."""
     cluster = view.cluster
     return json_response(
         {
@@ -91,20 +89,20 @@ def status_of(view: NodeView) -> Response:
 
 
 async def dht(call: Call) -> Response:
-    """Where topics lie: on the nodes that hold their slots."""
+    """Return the nodes that store each topic."""
     view, cluster = call.view, call.view.cluster
     peers = call.context.peers
     count, names = listed_topics(call.engine) if peers is None else await peers.topics()
     slots = cluster.slots()
     known = islice(all_topics(call.engine), TOPIC_NAMES_LISTED_MAX)
     partitions = {topic["name"]: topic["partitions"] for topic in known}
-    held = {name: _nodes_of(name, partitions.get(name, 1), slots) for name in names}
-    hashed = {sha256(name.encode()).hexdigest(): nodes for name, nodes in held.items()}
-    members: dict[str, object] = {
+    replicas = {name: _nodes_of(name, partitions.get(name, 1), slots) for name in names}
+    hashed = {sha256(name.encode()).hexdigest(): nodes for name, nodes in replicas.items()}
+    fields: dict[str, object] = {
         "node_id": view.node_id,
         "node_count": len(cluster.members),
         "topic_count": count,
-        "topics": held,
+        "topics": replicas,
         "topic_map": hashed,
         "finger_table": {
             str(at): [node_id] for at, node_id in enumerate(_in_ring_order(tuple(cluster.node_ids)))
@@ -113,9 +111,9 @@ async def dht(call: Call) -> Response:
         "epoch": cluster.table_epoch,
     }
     if count > len(names):
-        members["topics_truncated"] = True
+        fields["topics_truncated"] = True
     if flag(call.query, "detailed"):
-        members["nodes"] = [
+        fields["nodes"] = [
             {
                 "ID": member.node_id,
                 "Address": member.host,
@@ -125,13 +123,13 @@ async def dht(call: Call) -> Response:
             }
             for member in cluster.members
         ]
-    return json_response(members)
+    return json_response(fields)
 
 
 def _nodes_of(topic: str, count: int, slots: Sequence[SlotView]) -> list[str]:
-    """Who holds any of so many partitions of a topic."""
-    held = (slots[slot_of(topic, at)].replicas for at in range(count))
-    return list(dict.fromkeys(chain.from_iterable(held)))
+    """Return the replicas of all ``count`` partitions of a topic, without duplicates."""
+    replicas = (slots[slot_of(topic, at)].replicas for at in range(count))
+    return list(dict.fromkeys(chain.from_iterable(replicas)))
 
 
 def _status_word(sample: SystemSample) -> str:
@@ -171,7 +169,7 @@ def _details(call: Call, sample: SystemSample) -> dict[str, object]:
 
 @lru_cache(maxsize=1)
 def _in_ring_order(node_ids: tuple[str, ...]) -> list[str]:
-    """Members as a walk of the ring from slot 0 meets them."""
+    """Order the members by their first appearance on the hash ring, starting at slot 0."""
     ring = HashRing([(node_id, RING_WEIGHT) for node_id in node_ids])
-    met = chain.from_iterable(ring.placement(1, epsilon_permille=0))
-    return [node_ids[at] for at in dict.fromkeys(chain(met, range(len(node_ids))))]
+    visited = chain.from_iterable(ring.placement(1, epsilon_permille=0))
+    return [node_ids[at] for at in dict.fromkeys(chain(visited, range(len(node_ids))))]

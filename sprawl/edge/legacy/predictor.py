@@ -1,7 +1,6 @@
-"""``/ai`` and below: the load now, its next hour, and what follows from it.
+"""Handlers for ``/ai``: load measurements, forecasts, anomalies and scaling recommendations.
 
-In: calls. Out: what the predictor says. Invariants: every figure is measured or comes from a model that was
-trained on this node's own load; a node whose predictor is off says so, and invents nothing.
+Every value is measured or comes from a model trained on this node's own load.
 """
 
 from collections.abc import Sequence
@@ -11,14 +10,14 @@ from starlette.responses import Response
 
 from sprawl.edge.call import Call
 from sprawl.edge.formats import go_duration, json_response, rfc3339
-from sprawl.edge.legacy.bodies import invalid_body, members_of, missing, text_member
+from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound
 from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.forecast import Forecast, Learnt
 from sprawl.predictor.predictor import Predictor
 from sprawl.predictor.resources import RESOURCES
 
-# Seconds that a training right after the start waits for its points.
+# How long a training request waits for enough samples just after startup.
 _POINTS_TIMEOUT_S: Final = 5.0
 _STEP_S: Final = 60
 _LOOKBACK_H_MAX: Final = 24 * 366
@@ -34,7 +33,7 @@ _ENDPOINTS: Final = (
 
 
 def overview(call: Call) -> Response:
-    """The endpoints, the state, and the newest sample."""
+    """Return the predictor's endpoints, its status and the latest load sample."""
     sample = call.view.system()
     return json_response(
         {
@@ -54,44 +53,44 @@ def overview(call: Call) -> Response:
 
 
 def status(call: Call) -> Response:
-    """Whether it is on and which models are trained."""
+    """Report whether the predictor is enabled and which models are trained."""
     return json_response(_status(call))
 
 
 async def predictions(call: Call) -> Response:
-    """The next hour of one resource; ``prediction`` is what is expected at its end."""
+    """Forecast one resource for the next hour. ``prediction`` is the value at the hour's end."""
     name = call.query.get("resource")
     if not name and call.body:
-        name = text_member(members_of(call.body), "resource")
+        name = text_field(parse_fields(call.body), "resource")
     if not name:
         raise missing("Missing resource parameter")
     _check(name)
-    return json_response(_shown(await running(call).forecast(name)))
+    return json_response(_describe(await require_predictor(call).forecast(name)))
 
 
 async def train(call: Call) -> Response:
-    """Learns now, from everything that was measured or the last ``lookback`` hours."""
-    predictor = running(call)
-    members = members_of(call.body) if call.body.strip() else {}
-    names = _named(call.query.get("resource"), members)
-    lookback_s = _lookback_s(members.get("lookback"))
-    node_id = text_member(members, "node_id")
+    """Train models now, on all samples or on those of the last ``lookback`` hours."""
+    predictor = require_predictor(call)
+    fields = parse_fields(call.body) if call.body.strip() else {}
+    names = _requested_resources(call.query.get("resource"), fields)
+    lookback_s = _lookback_s(fields.get("lookback"))
+    node_id = text_field(fields, "node_id")
     if node_id not in {None, call.view.node_id}:
         raise NotFound(
-            f"this is node {call.view.node_id}, not {node_id}: ask that one",
+            f"this is node {call.view.node_id}, not {node_id}; send the request to that node",
             code="member_not_found",
         )
     points = await predictor.points(_POINTS_TIMEOUT_S)
     if points < PREDICTOR_POINTS_MIN:
         raise Conflict(
-            f"{points} points are there, {PREDICTOR_POINTS_MIN} are needed",
+            f"training needs {PREDICTOR_POINTS_MIN} data points, but only {points} exist",
             code="not_enough_points",
             members={"points": points, "needed": PREDICTOR_POINTS_MIN},
         )
     results = []
     for name in names:
-        learnt = await predictor.train(name, lookback_s)
-        results.append({"resource": name, "success": True, **_learnt(learnt)})
+        model = await predictor.train(name, lookback_s)
+        results.append({"resource": name, "success": True, **_describe_model(model)})
     return json_response(
         {
             "success": True,
@@ -102,10 +101,10 @@ async def train(call: Call) -> Response:
 
 
 def anomalies(call: Call) -> Response:
-    """What was unusual, the newest first; none while nobody looks."""
+    """List load anomalies, newest first. The list is empty if the predictor is disabled."""
     predictor = call.context.predictor
     found = [] if predictor is None else reversed(predictor.anomalies)
-    shown = [
+    entries = [
         {
             "resource": anomaly.resource,
             "name": anomaly.topic,
@@ -117,14 +116,14 @@ def anomalies(call: Call) -> Response:
         }
         for anomaly in found
     ]
-    return json_response({"anomalies": shown, "enabled": predictor is not None})
+    return json_response({"anomalies": entries, "enabled": predictor is not None})
 
 
 async def recommendations(call: Call) -> Response:
-    """What to do about each resource that has thresholds; none while nobody forecasts."""
+    """List scaling advice for each resource with thresholds. Empty if the predictor is disabled."""
     predictor = call.context.predictor
     advice = {} if predictor is None else await predictor.advise()
-    shown = [
+    entries = [
         {
             "resource": found.resource,
             "current_value": _rounded(found.current),
@@ -139,15 +138,15 @@ async def recommendations(call: Call) -> Response:
     return json_response(
         {
             "node_id": call.view.node_id,
-            "recommendations": shown,
+            "recommendations": entries,
             "timestamp": rfc3339(call.view.now_ns()),
             "enabled": predictor is not None,
         }
     )
 
 
-def running(call: Call) -> Predictor:
-    """The predictor; NotAvailable when it is off."""
+def require_predictor(call: Call) -> Predictor:
+    """Return the predictor. Raises NotAvailable if it is disabled."""
     predictor = call.context.predictor
     if predictor is None:
         raise NotAvailable("the predictor of this node is off (SPRAWL_ENABLE_AI)")
@@ -163,10 +162,10 @@ def _status(call: Call) -> dict[str, object]:
     }
 
 
-def _shown(forecast: Forecast) -> dict[str, object]:
-    learnt = forecast.learnt
+def _describe(forecast: Forecast) -> dict[str, object]:
+    model = forecast.learnt
     return {
-        "confidence": learnt.confidence,
+        "confidence": model.confidence,
         "prediction": _rounded(forecast.values[-1]),
         "resource": forecast.resource,
         "success": True,
@@ -182,36 +181,35 @@ def _shown(forecast: Forecast) -> dict[str, object]:
                 forecast.values, forecast.lower, forecast.upper, strict=True
             )
         ],
-        **_learnt(learnt),
+        **_describe_model(model),
     }
 
 
-def _learnt(learnt: Learnt) -> dict[str, object]:
+def _describe_model(model: Learnt) -> dict[str, object]:
     return {
-        "points": learnt.points,
-        "model": learnt.model,
-        "trained_at": rfc3339(learnt.trained_ns),
+        "points": model.points,
+        "model": model.model,
+        "trained_at": rfc3339(model.trained_ns),
         "backtest": {
-            "origins": learnt.origins,
-            "error": _rounded(learnt.error),
-            "naive_error": _rounded(learnt.naive_error),
+            "origins": model.origins,
+            "error": _rounded(model.error),
+            "naive_error": _rounded(model.naive_error),
         },
     }
 
 
 def _rounded(value: float) -> float:
-    """To what is worth reading: four digits behind the point."""
     return round(value, 4)
 
 
-def _named(query: str | None, members: dict[str, object]) -> Sequence[str]:
-    """Resources from the query, the body or both, each once; all when none is named."""
-    listed = members.get("resources") or []
+def _requested_resources(query: str | None, fields: dict[str, object]) -> Sequence[str]:
+    """Return the distinct resources named in the query and body, or all if none is named."""
+    listed = fields.get("resources") or []
     if not isinstance(listed, list) or not all(isinstance(name, str) for name in listed):
         raise invalid_body()
     words = [
         *(query or "").split(","),
-        *(text_member(members, "resource") or "").split(","),
+        *(text_field(fields, "resource") or "").split(","),
         *listed,
     ]
     names = list(dict.fromkeys(word.strip() for word in words if word.strip()))
@@ -223,7 +221,7 @@ def _named(query: str | None, members: dict[str, object]) -> Sequence[str]:
 def _check(name: str) -> None:
     if name not in RESOURCES:
         raise InvalidRequest(
-            f"unknown resource {name[:64]!r}: there are {', '.join(RESOURCES)}",
+            f"unknown resource {name[:64]!r}; valid resources: {', '.join(RESOURCES)}",
             code="invalid_parameter",
         )
 

@@ -1,8 +1,4 @@
-"""``/store``, ``/store/tiers``, ``/store/compact``.
-
-In: calls. Out: the tiers in the original's shape. Invariant: a tier that is off shows
-``"enabled":false`` and zeros; what needs it is 501.
-"""
+"""Handlers for ``/store``. A disabled tier reports zeros, and operations on it return 501."""
 
 from starlette.responses import Response
 
@@ -11,37 +7,37 @@ from sprawl.broker.tiers import compact, move_topic
 from sprawl.clock import SECOND_NS
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339, rfc3339_or_none
-from sprawl.edge.legacy.bodies import members_of, missing, text_member
+from sprawl.edge.legacy.bodies import missing, parse_fields, text_field
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable, error_for
 from sprawl.limits import COMPACT_WAIT_S
 
 
 def get(call: Call) -> Response:
-    """What lies in each tier."""
+    """Return the usage of each tier."""
     view, context = call.view, call.context
-    held = store_report(
+    report = store_report(
         call.engine, context.tier, context.cloud, disk_bytes_max=view.disk_bytes_max
     )
     disk: dict[str, object] = {"enabled": False, "path": view.disk_path} | _off()
-    if held.disk is not None:
-        disk = {"enabled": True, "path": view.disk_path} | _tier(held, held.disk)
+    if report.disk is not None:
+        disk = {"enabled": True, "path": view.disk_path} | _tier(report, report.disk)
     cloud: dict[str, object] = {"enabled": False, "endpoint": "", "bucket": "", "degraded": False}
-    if held.cloud is None or call.context.cloud is None:
+    if report.cloud is None or call.context.cloud is None:
         cloud |= _off()
     else:
-        figures = call.context.cloud.figures()
+        stats = call.context.cloud.figures()
         cloud = {
             "enabled": True,
-            "endpoint": figures.endpoint,
-            "bucket": figures.bucket,
-            "degraded": figures.is_degraded,
-        } | _tier(held, held.cloud)
-        if figures.error:
-            cloud["last_error"] = figures.error
+            "endpoint": stats.endpoint,
+            "bucket": stats.bucket,
+            "degraded": stats.is_degraded,
+        } | _tier(report, report.cloud)
+        if stats.error:
+            cloud["last_error"] = stats.error
     return json_response(
         {
             "storage_type": view.storage_type,
-            "memory": {"enabled": True} | _tier(held, held.memory),
+            "memory": {"enabled": True} | _tier(report, report.memory),
             "disk": disk,
             "cloud": cloud,
             "storage_type_effective": view.storage_type_effective,
@@ -50,7 +46,7 @@ def get(call: Call) -> Response:
 
 
 def tiers(call: Call) -> Response:
-    """Which tiers are on, and when messages move on."""
+    """Return the enabled tiers and the thresholds for moving data between them."""
     view = call.view
     policies = {
         "memory_to_disk_threshold_bytes": view.memory_bytes_max,
@@ -73,9 +69,9 @@ def tiers(call: Call) -> Response:
 
 
 async def set_tier(call: Call) -> Response:
-    """Moves what a topic holds now at least as far as a tier."""
-    members = members_of(call.body)
-    topic, tier = text_member(members, "topic"), text_member(members, "tier")
+    """Move a topic's current messages to the requested tier or a slower one."""
+    fields = parse_fields(call.body)
+    topic, tier = text_field(fields, "topic"), text_field(fields, "tier")
     if topic is None:
         raise missing("Topic is required")
     if tier is None:
@@ -93,7 +89,7 @@ async def set_tier(call: Call) -> Response:
 
 
 async def compact_now(call: Call) -> Response:
-    """Retention and cleaning; after 30 s they go on without this request."""
+    """Apply retention and reclaim space. After 30 s, respond and continue in the background."""
     is_done = await compact(call.context.tier)
     estimate_ns = call.view.now_ns() + (0 if is_done else int(COMPACT_WAIT_S * SECOND_NS))
     done = ("Storage compaction completed successfully", "compaction_completed")
@@ -109,8 +105,8 @@ async def compact_now(call: Call) -> Response:
     )
 
 
-def _tier(held: StoreReport, tier: TierReport) -> dict[str, object]:
-    members: dict[str, object] = {
+def _tier(report: StoreReport, tier: TierReport) -> dict[str, object]:
+    fields: dict[str, object] = {
         "messages": tier.message_count,
         "message_count": tier.message_count,
         "bytes_used": tier.used_bytes,
@@ -122,9 +118,9 @@ def _tier(held: StoreReport, tier: TierReport) -> dict[str, object]:
         "stored_messages": tier.stored_count,
         "stored_bytes": tier.stored_bytes,
     }
-    if held.is_truncated:
-        members["topics_truncated"] = True
-    return members
+    if report.is_truncated:
+        fields["topics_truncated"] = True
+    return fields
 
 
 def _off() -> dict[str, object]:

@@ -1,8 +1,4 @@
-"""``POST /subscribe``, ``POST /unsubscribe``, ``DELETE /subscribe/{id}``.
-
-In: calls. Out: the id of a subscription that begins with what comes next, where to read it, and the log
-line that people of the original search for.
-"""
+"""Handlers for ``/subscribe`` and ``/unsubscribe``, and the legacy delivery log line."""
 
 import logging
 from contextlib import suppress
@@ -18,45 +14,45 @@ from sprawl.delivery.config import check_name, read_config
 from sprawl.delivery.groups import is_shared, subscription_of
 from sprawl.delivery.live import led_elsewhere
 from sprawl.edge.call import Call
-from sprawl.edge.first_use import answer_as_first
+from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response
-from sprawl.edge.legacy.bodies import invalid_body, members_of, missing, text_member
+from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.legacy.groups import check_group_name
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 
-_NEW: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
-"""What is settled once it was sent, and ends by itself."""
+_DEFAULTS: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
+"""Settings of a new legacy subscription: acknowledged on send, and deleted when idle."""
 
 _log: Final = logging.getLogger("sprawl.subscribe")
 
 
 async def subscribe(call: Call) -> Response:
-    """Interest in some topics; the same id again is the same subscription, with these topics, too.
+    """Create a subscription, or add topics to the one with the given id.
 
-    Its messages can be pulled, and are settled once they were sent. It ends when nobody asked for an hour.
-    One that was made by ``PUT /v1/subscriptions/{name}`` keeps its other settings. Without an id, all who name a
-    group share one subscription, which begins at what the group committed.
+    A new subscription acknowledges messages when they are sent and expires after an idle hour. An
+    existing one keeps its settings. Requests with a ``group_id`` and no ``id`` share one
+    subscription, which starts at the group's committed offsets.
     """
-    members = members_of(call.body)
-    subscription_id, group = text_member(members, "id"), text_member(members, "group_id")
+    fields = parse_fields(call.body)
+    subscription_id, group = text_field(fields, "id"), text_field(fields, "group_id")
     if subscription_id:
         check_name(subscription_id)
         group = None
     elif group:
         check_group_name(group)
         subscription_id = subscription_of(group)
-    topics = _topics(members)
+    topics = _topics(fields)
     for topic in topics:
-        if _is_made_elsewhere(call, topic) and call.context.make_topic is not None:
+        if _needs_remote_creation(call, topic) and call.context.make_topic is not None:
             await call.context.make_topic(topic)
-    if (answer := await answer_as_first(call)) is not None:
-        return answer
+    if (response := await reroute_on_first_use(call)) is not None:
+        return response
     delivery = call.context.delivery
     if subscription_id:
         delivery.check_here(subscription_id)
-    held = call.context.subscriptions.subscribe(topics, subscription_id or _new_id(call))
-    name = held.subscription_id
+    subscription = call.context.subscriptions.subscribe(topics, subscription_id or _new_id(call))
+    name = subscription.subscription_id
     if group:
         known_already = delivery.get(name).config.topics if name in delivery else ()
         new_topics = set(topics) - set(known_already)
@@ -67,7 +63,7 @@ async def subscribe(call: Call) -> Response:
         known_topics = known.topics
         config = replace(known, topics=tuple(dict.fromkeys((*known.topics, *topics))))
     else:
-        config = read_config(name, {"topics": tuple(dict.fromkeys(topics)), **_NEW})
+        config = read_config(name, {"topics": tuple(dict.fromkeys(topics)), **_DEFAULTS})
     new_topics = set(config.topics) - set(known_topics)
     committed = call.context.groups.committed_in(group, new_topics) if group else ()
     delivery.put(name, config, replaces=True, offsets=clamp_offsets(call.engine, committed))
@@ -85,20 +81,20 @@ async def subscribe(call: Call) -> Response:
 
 
 async def unsubscribe(call: Call) -> Response:
-    """Ends the subscription named in the body."""
-    subscription_id = text_member(members_of(call.body), "id")
+    """Delete the subscription named in the body."""
+    subscription_id = text_field(parse_fields(call.body), "id")
     if subscription_id is None:
         raise missing("Missing required field: id")
-    return await _ended(call, subscription_id)
+    return await _unsubscribe(call, subscription_id)
 
 
 async def delete(call: Call) -> Response:
-    """Ends the subscription named in the path."""
-    return await _ended(call, call.path["id"])
+    """Delete the subscription named in the path."""
+    return await _unsubscribe(call, call.path["id"])
 
 
 def log_delivery(delivery: Delivery, shows_payload: bool) -> None:
-    """The original's line for one delivery; the payload only when the node is told to show it."""
+    """Log a delivery in the legacy format, with the payload only if ``shows_payload``."""
     if shows_payload:
         shown = delivery.payload[:256].encode("unicode_escape").decode("ascii")
         _log.info("Received message on topic %s: %s", delivery.topic, shown)
@@ -111,20 +107,20 @@ def log_delivery(delivery: Delivery, shows_payload: bool) -> None:
     )
 
 
-async def _ended(call: Call, subscription_id: str) -> Response:
+async def _unsubscribe(call: Call, subscription_id: str) -> Response:
     delivery = call.context.delivery
     delivery.check_here(subscription_id)
     if subscription_id in delivery and is_shared(subscription_id):
-        # Others may read it; it ends when nobody asks any more.
+        # Other group members may still use it. It expires when idle.
         pass
     elif subscription_id in delivery:
         if not delivery.get(subscription_id).config.idle_expiry_s:
             raise NotAllowed(
-                f"subscription {subscription_id!r} is made to last: "
-                f"DELETE /v1/subscriptions/{subscription_id} ends it"
+                f"subscription {subscription_id!r} is permanent; delete it with "
+                f"DELETE /v1/subscriptions/{subscription_id}"
             )
         delivery.delete(subscription_id)
-        # After a restart nothing of it is logged any more.
+        # The logging state is in memory, so it is missing after a restart.
         with suppress(NotFound):
             call.context.subscriptions.unsubscribe(subscription_id)
     else:
@@ -134,29 +130,29 @@ async def _ended(call: Call, subscription_id: str) -> Response:
 
 
 def _new_id(call: Call) -> str:
-    """An id whose slot this node has; it was asked as the home, which has one at least."""
+    """Generate a subscription id that hashes to a slot led by this node, the coordinator."""
     delivery = call.context.delivery
     if not delivery.slots:
         raise led_elsewhere()
     return next(filter(delivery.serves, iter(call.context.subscriptions.new_id, None)))
 
 
-def _is_made_elsewhere(call: Call, topic: str) -> bool:
-    """Whether a topic is to be made, and by another node."""
+def _needs_remote_creation(call: Call, topic: str) -> bool:
+    """Return True if the topic does not exist and another node must create it."""
     if is_pattern(topic):
         return False
     check_topic_name(topic)
     return call.engine.topic_get(topic) is None and not call.engine.leads_topic(topic)
 
 
-def _topics(members: dict[str, object]) -> list[str]:
-    listed = members.get("topics")
+def _topics(fields: dict[str, object]) -> list[str]:
+    listed = fields.get("topics")
     if listed is not None and not isinstance(listed, list):
         raise invalid_body()
     topics = list(listed or [])
     if not all(isinstance(topic, str) for topic in topics):
         raise invalid_body()
-    single = text_member(members, "topic")
+    single = text_field(fields, "topic")
     if single is not None and single not in topics:
         topics.append(single)
     topics = [topic for topic in topics if topic]

@@ -1,7 +1,4 @@
-"""``GET /topics`` and ``GET /topics/{topic}``.
-
-In: calls. Out: topics in the original's shape; each readable message counts once.
-"""
+"""Handlers for ``GET /topics`` and ``GET /topics/{topic}``."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -9,7 +6,7 @@ from functools import partial
 from starlette.responses import Response
 
 from sprawl._native import slot_of
-from sprawl.broker.engine import PartitionInfo, TierHeld, TiersHeld, TopicSummary
+from sprawl.broker.engine import PartitionInfo, TierUsage, TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, topics_page
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
@@ -18,7 +15,7 @@ from sprawl.limits import TOPICS_ORIGINAL_PAGE_MAX, TOPICS_PAGE_MAX
 
 
 def page(call: Call) -> Response:
-    """All topics; above 10,000 a page with ``next_page_token``."""
+    """List topics. Above the limit (10,000), the response includes ``next_page_token``."""
     maximum = TOPICS_ORIGINAL_PAGE_MAX
     limit = integer(call.query, "limit", maximum, 1, maximum)
     topics: list[TopicSummary] = []
@@ -27,41 +24,41 @@ def page(call: Call) -> Response:
         wanted = min(TOPICS_PAGE_MAX, limit - len(topics))
         part, token = topics_page(call.engine, "", wanted, token)
         topics += part
-    members: dict[str, object] = {
+    fields: dict[str, object] = {
         "count": len(topics),
-        "topics": _shown(call, topics),
+        "topics": _describe(call, topics),
     }
     if token is not None:
-        members["next_page_token"] = token
-    return json_response(members)
+        fields["next_page_token"] = token
+    return json_response(fields)
 
 
 def get(call: Call) -> Response:
-    """One topic."""
+    """Return one topic's totals."""
     found = find_topic(call.engine, call.path["topic"])
-    held = found["partitions"]
-    oldest = [p["oldest_ns"] for p in held if p["oldest_ns"] is not None]
-    newest = [p["newest_ns"] for p in held if p["newest_ns"] is not None]
+    entries = found["partitions"]
+    oldest = [p["oldest_ns"] for p in entries if p["oldest_ns"] is not None]
+    newest = [p["newest_ns"] for p in entries if p["newest_ns"] is not None]
     summary: TopicSummary = {
         "name": found["name"],
         "topic_id": found["topic_id"],
-        "partitions": len(held),
-        "records": sum(p["records"] for p in held),
-        "bytes": sum(p["bytes"] for p in held),
+        "partitions": len(entries),
+        "records": sum(p["records"] for p in entries),
+        "bytes": sum(p["bytes"] for p in entries),
         "oldest_ns": min(oldest, default=None),
         "newest_ns": max(newest, default=None),
         "created_ns": found["created_ns"],
-        "tiers": _tiers(held),
+        "tiers": _tiers(entries),
     }
-    return json_response(_shown(call, [summary])[0])
+    return json_response(_describe(call, [summary])[0])
 
 
-def _shown(call: Call, topics: Sequence[TopicSummary]) -> list[dict[str, object]]:
+def _describe(call: Call, topics: Sequence[TopicSummary]) -> list[dict[str, object]]:
     slots = [{slot_of(topic["name"], at) for at in range(topic["partitions"])} for topic in topics]
-    # The slot table is looked at once, whatever the number of topics.
+    # Read the slot table once for all topics.
     wanted = set[int]().union(*slots)
-    held = dict(zip(wanted, call.view.cluster.slots(wanted), strict=True))
-    nodes = [sorted({name for slot in own for name in held[slot].replicas}) for own in slots]
+    entries = dict(zip(wanted, call.view.cluster.slots(wanted), strict=True))
+    nodes = [sorted({name for slot in own for name in entries[slot].replicas}) for own in slots]
     return list(map(partial(_topic, call), topics, nodes))
 
 
@@ -81,15 +78,15 @@ def _topic(call: Call, topic: TopicSummary, nodes: list[str]) -> dict[str, objec
     }
 
 
-def _coldest(tiers: TiersHeld) -> str:
-    """The coldest tier that holds a message; memory when none does."""
+def _coldest(tiers: UsageByTier) -> str:
+    """Return the slowest tier that contains a message, or ``memory`` if there are none."""
     if "cloud" in tiers and tiers["cloud"]["records"] > 0:
         return "cloud"
     return "disk" if "disk" in tiers and tiers["disk"]["records"] > 0 else "memory"
 
 
-def _tiers(partitions: Sequence[PartitionInfo]) -> TiersHeld:
-    tiers: TiersHeld = {"memory": _sum([p["tiers"]["memory"] for p in partitions])}
+def _tiers(partitions: Sequence[PartitionInfo]) -> UsageByTier:
+    tiers: UsageByTier = {"memory": _sum([p["tiers"]["memory"] for p in partitions])}
     if on_disk := [p["tiers"]["disk"] for p in partitions if "disk" in p["tiers"]]:
         tiers["disk"] = _sum(on_disk)
     if in_cloud := [p["tiers"]["cloud"] for p in partitions if "cloud" in p["tiers"]]:
@@ -97,12 +94,12 @@ def _tiers(partitions: Sequence[PartitionInfo]) -> TiersHeld:
     return tiers
 
 
-def _sum(held: Sequence[TierHeld]) -> TierHeld:
-    oldest = [h["oldest_ns"] for h in held if h["oldest_ns"] is not None]
-    newest = [h["newest_ns"] for h in held if h["newest_ns"] is not None]
+def _sum(entries: Sequence[TierUsage]) -> TierUsage:
+    oldest = [h["oldest_ns"] for h in entries if h["oldest_ns"] is not None]
+    newest = [h["newest_ns"] for h in entries if h["newest_ns"] is not None]
     return {
-        "records": sum(h["records"] for h in held),
-        "bytes": sum(h["bytes"] for h in held),
+        "records": sum(h["records"] for h in entries),
+        "bytes": sum(h["bytes"] for h in entries),
         "oldest_ns": min(oldest, default=None),
         "newest_ns": max(newest, default=None),
     }

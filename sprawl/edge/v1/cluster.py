@@ -1,7 +1,4 @@
-"""``GET /v1/cluster``, ``GET /v1/slots``, ``POST /v1/cluster/members/{id}:drain|:remove``, ``:rebalance`` and ``:upgrade``.
-
-In: calls. Out: the cluster as this node knows it, what became of a member, and who shall lead what.
-"""
+"""Handlers for ``/v1/cluster`` and ``/v1/slots``."""
 
 from collections import defaultdict
 from collections.abc import Mapping
@@ -22,9 +19,9 @@ from sprawl.model import start_of
 
 
 async def get(call: Call) -> Response:
-    """All members: what was agreed on about each, and what gossip hears of it.
+    """List the members with their Raft-recorded state and gossip liveness.
 
-    With ``load`` also what each says of itself, null for one that does not answer.
+    With ``?load``, includes each member's load, or null if it does not respond.
     """
     loads = await _loads(call)
     cluster = call.view.cluster
@@ -41,16 +38,16 @@ async def get(call: Call) -> Response:
 
 
 async def _loads(call: Call) -> Mapping[str, Load] | None:
-    """What each member has to do, where that is asked for."""
+    """Fetch each member's load if the request has ``?load``, else return None."""
     if not flag(call.query, "load"):
         return None
     return await _peers(call).loads()
 
 
 def _peers(call: Call) -> Peers:
-    """The cluster, for those who ask it; raises NotAvailable where there is none."""
+    """Return the cluster interface. Raises NotAvailable if the node has no cluster."""
     if call.context.peers is None:
-        raise NotAvailable("this node is in no cluster")
+        raise NotAvailable("this node is not part of a cluster")
     return call.context.peers
 
 
@@ -74,24 +71,24 @@ def _members(cluster: ClusterView, loads: Mapping[str, Load] | None) -> list[dic
     if loads is not None:
         for row, member in zip(members, cluster.members, strict=True):
             load = loads.get(member.node_id)
-            row["load"] = None if load is None else _shown(load)
+            row["load"] = None if load is None else _describe(load)
     return members
 
 
-def _shown(load: Load) -> dict[str, object]:
+def _describe(load: Load) -> dict[str, object]:
     members = structs.asdict(load)
-    # What the nodes need of each other.
+    # These fields are internal to the peer protocol.
     del members["node_time_ns"], members["slots"], members["is_in_sync"]
     return members
 
 
 async def slots(call: Call) -> Response:
-    """The slot table, neighbours that are equal in one row; ``end`` is not in it any more."""
+    """Return the slot table, merging equal adjacent slots into ranges with an exclusive end."""
     loads = await _loads(call)
     cluster = call.view.cluster
     work = defaultdict[int, float](float)
-    for told in chain.from_iterable(load.slots for load in (loads or {}).values()):
-        work[told.slot] += told.work
+    for slot_load in chain.from_iterable(load.slots for load in (loads or {}).values()):
+        work[slot_load.slot] += slot_load.work
     rows: list[dict[str, object]] = []
     start = 0
     for slot, same in groupby(cluster.slots()):
@@ -112,21 +109,21 @@ async def slots(call: Call) -> Response:
 
 
 async def remove(call: Call) -> Response:
-    """Takes a member out for good; it can join again as a new node only."""
+    """Remove a member permanently. It can rejoin only as a new node."""
     node_id = call.path["id"]
     await _peers(call).remove(node_id, is_forced=flag(call.query, "force"))
     return json_response({"node_id": node_id, "status": "removed"})
 
 
 async def drain(call: Call) -> Response:
-    """Has others lead what a member leads, before somebody works on its machine."""
+    """Transfer all slot leadership away from a member, for maintenance."""
     node_id = call.path["id"]
     await _peers(call).drain(node_id)
     return json_response({"node_id": node_id, "status": "draining"})
 
 
 async def upgrade(call: Call) -> Response:
-    """Has the cluster write what earlier versions cannot read."""
+    """Finalize an upgrade by enabling formats that earlier versions cannot read."""
     is_raised = call.context.peers is not None and await call.context.peers.finish_upgrade()
     is_changed = call.context.upgrade is not None and await call.context.upgrade.finish()
     await call.wait_durable()
@@ -134,7 +131,7 @@ async def upgrade(call: Call) -> Response:
 
 
 async def rebalance(call: Call) -> Response:
-    """Which slots get another leader, so that no node has much more to do than others."""
+    """Transfer slot leadership to even out the load, or only plan it with ``?dry_run``."""
     is_dry = flag(call.query, "dry_run")
     plan = _peers(call).rebalance(is_dry=is_dry)
     return json_response(

@@ -1,7 +1,4 @@
-"""``GET /v1/messages/{id}``, and what is cold about reading a topic: HEAD.
-
-In: calls. Out: responses. Invariant: a message looks here as in a read of its topic.
-"""
+"""Handlers for message lookup and HEAD on a topic. Publishing and reading are native."""
 
 from base64 import b64encode
 
@@ -15,19 +12,19 @@ from sprawl.edge.query import choice
 
 
 async def get(call: Call) -> Response:
-    """``GET /v1/messages/{id}``."""
+    """Return one message by id, in the same format as a topic read."""
     form = choice(call.query, "value", "text", ("text", "base64", "json"))
     found = await await_message(call.engine, call.context.disk, call.path["id"])
-    return json_response(_members(found, form))
+    return json_response(_describe(found, form))
 
 
 def head(call: Call) -> Response:
-    """``HEAD /v1/topics/{topic}/messages``: whether the read would be answered."""
+    """Check that a topic read would succeed, without returning messages."""
     call.engine.reader(call.path["topic"], call.raw_query, "json", None, call.view.now_ns())
     return Response(media_type="application/json")
 
 
-def _members(found: FoundMessage, form: str) -> dict[str, object]:
+def _describe(found: FoundMessage, form: str) -> dict[str, object]:
     stored = found.stored
     key = stored["key"]
     return {
@@ -45,7 +42,7 @@ def _members(found: FoundMessage, form: str) -> dict[str, object]:
 
 
 def _headers(headers: list[tuple[str | bytes, str | bytes]]) -> dict[str, str]:
-    """Headers by name; of one name twice the first counts, as in a read."""
+    """Convert headers to a dict. As in a topic read, the first of duplicate names wins."""
     pairs = [(_text(name), _text(value)) for name, value in reversed(headers)]
     return dict(pairs)
 
@@ -61,7 +58,7 @@ def _value(payload: bytes, form: str) -> dict[str, object]:
         try:
             orjson.loads(payload)
         except orjson.JSONDecodeError:
-            # As in a read: what is not JSON keeps its plain form.
+            # As in a topic read, a payload that is not JSON falls back to text or base64.
             return {**text_or_base64(payload)}
         # Re-encoding would round large numbers and fail on deep nesting.
         return {"json": orjson.Fragment(payload)}

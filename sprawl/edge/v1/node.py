@@ -1,7 +1,4 @@
-"""``GET /v1/node``: this node as it is; ``POST /v1/node/clock:accept``: what its clock shall be.
-
-In: a call. Out: a response. Invariant: no secret and no setting that could hold one is shown.
-"""
+"""Handlers for ``/v1/node``. They never expose a setting that could contain a secret."""
 
 from starlette.responses import Response
 
@@ -14,15 +11,15 @@ from sprawl.metrics.registry import gauge
 
 
 def get(call: Call) -> Response:
-    """``GET /v1/node``."""
+    """Return the node's identity, clock, ports and storage usage."""
     view, stats = call.view, call.context.stats()
-    held = store_report(
+    report = store_report(
         call.engine,
         call.context.tier,
         call.context.cloud,
         disk_bytes_max=view.disk_bytes_max,
     )
-    tiers = {"memory": held.memory, "disk": held.disk, "cloud": held.cloud}
+    tiers = {"memory": report.memory, "disk": report.disk, "cloud": report.cloud}
     return json_response(
         {
             "node_id": view.node_id,
@@ -43,14 +40,14 @@ def get(call: Call) -> Response:
                 "tiers": [name for name, tier in tiers.items() if tier is not None],
                 **{name: _tier(tier) for name, tier in tiers.items() if tier is not None},
             },
-            "topics": held.topic_count,
+            "topics": report.topic_count,
             "connections": gauge(stats, "connections"),
         }
     )
 
 
 async def accept_clock(call: Call) -> Response:
-    """``POST /v1/node/clock:accept``."""
+    """Adopt the wall clock as node time and return the new clock state."""
     await call.view.accept_clock()
     return json_response(_clock(call.view.clock_state()))
 

@@ -42,7 +42,7 @@ def stream_response(call: Call, form: Form, request: requests.Pull) -> Response:
     kind = next(kind for kind, known in _STREAMS.items() if known == form)
     headers = {"Cache-Control": "no-store"}
     if call.method == "HEAD":
-        # Whoever asks for the head alone takes no messages.
+        # A HEAD request must not lease messages.
         return Response(headers=headers, media_type=kind)
     return StreamingResponse(
         _chunks_until_stalled(call, live, ask), headers=headers, media_type=kind
@@ -58,7 +58,7 @@ async def _chunks_until_stalled(call: Call, live: Live, ask: Ask) -> AsyncIterat
         timeout.reschedule(loop.time())
 
     try:
-        # Its end comes when the consumer stalls, if the subscription wants that.
+        # With `on_full: disconnect`, a stalled consumer triggers this timeout.
         async with asyncio.timeout(None) as timeout:
             live.connections[ask.consumer] = disconnect
             async for chunk in _chunks(call, live, ask):
@@ -74,7 +74,7 @@ def _stalled_problem(form: Form) -> bytes:
 
 
 class _Outlet:
-    """Writes messages into the body of a stream the moment they are there."""
+    """Writes messages to a stream as they arrive, without waking its task."""
 
     def __init__(self, body: Body, live: Live, ask: Ask) -> None:
         self._body = body
@@ -83,7 +83,7 @@ class _Outlet:
 
     @property
     def is_open(self) -> bool:
-        # Whose stream is about to end because it stalls is among the connections no more.
+        # A stalled consumer is removed from `connections` before its stream ends.
         return self._body.is_open and self._ask.consumer in self._live.connections
 
     def give(self, given: Given) -> None:
@@ -99,18 +99,18 @@ def _encode(given: Given, form: Form) -> bytes:
 async def _chunks(call: Call, live: Live, ask: Ask) -> AsyncIterator[bytes]:
     pulls = call.context.pulls
     outlet = None if call.response_body is None else _Outlet(call.response_body, live, ask)
-    # The head leaves at once: a client knows then that it is connected.
+    # Flush the headers, so that the client knows it is connected.
     yield _HEARTBEATS[ask.form]
     while not pulls.is_draining:
         try:
             given = await pulls.pull(live, ask, HEARTBEAT_S, outlet=outlet)
         except NotFound:
-            return  # The subscription was deleted: asked again, the node says so.
+            return  # The subscription was deleted. The client gets 404 when it reconnects.
         except Unavailable:
-            break  # It was changed, or another node has it.
+            break  # The subscription was changed or has moved to another node.
         yield _encode(given, ask.form) if given else _HEARTBEATS[ask.form]
         if given:
-            # Asked for the next chunk, the client's connection has taken this one.
+            # The generator resumes only after the connection has accepted the chunk.
             pulls.confirm_sent(live, ask)
     if call.response_body is not None:
         call.response_body.break_off()

@@ -1,8 +1,4 @@
-"""``/v1/subscriptions``: make, show, list, delete; pull, and say what became of each message.
-
-In: calls. Out: responses. Invariants: the fields of a configuration, their bounds and their schema stand
-once, in ``CONFIG``; an ack is answered once it is as durable as this node makes anything.
-"""
+"""Handlers for ``/v1/subscriptions``. Changes and acks are durable before the response."""
 
 import orjson
 from msgspec import UNSET
@@ -24,7 +20,7 @@ from sprawl.delivery.standings import Standings
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.consumer_requests import ack_command, encode_pull_response, open_consumer
-from sprawl.edge.first_use import answer_as_first
+from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.edge.origin import check_origin
 from sprawl.edge.query import duration_s, flag, integer
@@ -41,7 +37,7 @@ from sprawl.limits import (
 
 
 async def put(call: Call) -> Response:
-    """``PUT /v1/subscriptions/{name}``: 201 when new, else 200."""
+    """Create (201) or update (200) a subscription."""
     name = call.path["name"]
     check_name(name)
     fields = decode_fields(call.body, requests.SubscriptionConfig)
@@ -51,8 +47,8 @@ async def put(call: Call) -> Response:
     replaces = flag(call.query, "replace")
     if config.push is not None:
         await call.context.pushing.check(name, config.push)
-    if (answer := await answer_as_first(call)) is not None:
-        return answer
+    if (response := await reroute_on_first_use(call)) is not None:
+        return response
     is_new = await put_subscription(
         call.engine, call.context.delivery, call.context.pushing, name, config, replaces=replaces
     )
@@ -60,12 +56,12 @@ async def put(call: Call) -> Response:
 
 
 async def get(call: Call) -> Response:
-    """``GET /v1/subscriptions/{name}``."""
+    """Return a subscription's configuration and statistics."""
     return await _describe(call)
 
 
 def page(call: Call) -> Response:
-    """``GET /v1/subscriptions``."""
+    """Return one page of subscriptions, ordered by name."""
     limit = integer(call.query, "limit", SUBSCRIPTIONS_PAGE_MAX, 1, SUBSCRIPTIONS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
     found, next_token = call.context.delivery.page(prefix, limit, token)
@@ -74,16 +70,17 @@ def page(call: Call) -> Response:
 
 
 async def delete(call: Call) -> Response:
-    """``DELETE /v1/subscriptions/{name}``: 204."""
+    """Delete a subscription."""
     delete_subscription(call.context.delivery, call.context.pushing, call.path["name"])
     await call.wait_durable()
     return Response(status_code=204)
 
 
 async def pull(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:pull``: messages, each the caller's until its lease ends.
+    """Acknowledge the request's ``ack_ids``, then lease a batch of messages.
 
-    What it acknowledges is settled first. A stream of messages where ``Accept`` names one.
+    Responds with a stream if ``Accept`` requests one. Most plain pulls do not get here; see
+    ``pull_fast_path``.
     """
     request = decode(call.body, requests.Pull)
     if (form := stream_format(call)) is not None:
@@ -112,15 +109,15 @@ async def pull(call: Call) -> Response:
 
 
 def stream(call: Call) -> Response:
-    """``GET /v1/subscriptions/{name}:pull``: messages as a stream, for what can only GET.
+    """Stream messages to a client that can only send GET, such as EventSource.
 
-    Who is given messages takes them from others, so that no page of another site may ask.
+    Leasing messages changes state, so cross-origin requests are rejected.
     """
     check_origin(call.headers)
     form = stream_format(call)
     if form is None:
         raise InvalidRequest(
-            "a pull takes messages, so it is a POST; a GET streams them: "
+            "use POST to pull a batch; GET only streams and requires "
             "Accept text/event-stream or application/x-ndjson, or a WebSocket",
             code="not_acceptable",
         )
@@ -133,7 +130,7 @@ def stream(call: Call) -> Response:
 
 
 async def seek(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:seek``: goes on elsewhere."""
+    """Move a subscription to a new position."""
     start = _seek_target(decode(call.body, requests.Seek))
     await flush_dead_letters(call.context.delivery, call.path["name"])
     await seek_subscription(call.engine, call.context.delivery, call.path["name"], start)
@@ -159,12 +156,12 @@ def _seek_target(request: requests.Seek) -> str | Offsets:
 
 
 async def pause(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:pause``: gives nothing until it is resumed."""
+    """Suspend delivery until the subscription is resumed."""
     return await _pause(call, is_paused=True)
 
 
 async def resume(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:resume``: gives again."""
+    """Resume delivery on a paused subscription."""
     return await _pause(call, is_paused=False)
 
 
@@ -179,30 +176,28 @@ async def _describe_when_durable(call: Call, status: int = 200) -> Response:
     try:
         return await _describe(call, status)
     except (NotFound, Unavailable) as error:
-        # Either would say that nothing was done.
-        detail = (
-            f"it was stored, but how the subscription stands since is not known: {error.detail}"
-        )
+        # Both errors would wrongly tell the client that nothing changed.
+        detail = f"the change was stored, but the subscription's current state is unknown: {error.detail}"
         raise Timeout(detail, code="publish_timeout") from error
 
 
 async def ack(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:ack``: they are done."""
+    """Acknowledge messages."""
     return await _execute_ack(call, requests.Ack)
 
 
 async def nack(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:nack``: they are to be given again."""
+    """Schedule messages for redelivery."""
     return await _execute_ack(call, requests.Nack)
 
 
 async def extend(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:extend``: they are the caller's for longer."""
+    """Extend the leases of messages."""
     return await _execute_ack(call, requests.Extend)
 
 
 async def term(call: Call) -> Response:
-    """``POST /v1/subscriptions/{name}:term``: they are dead letters."""
+    """Send messages to the dead-letter topic without further retries."""
     return await _execute_ack(call, requests.Term)
 
 

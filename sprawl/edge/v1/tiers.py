@@ -1,7 +1,4 @@
-"""``GET /v1/tiers``: the tiers that are on, what lies in them, and what is wrong there.
-
-In: a call. Out: a response. Invariant: the counts of the tiers add up to what can be read.
-"""
+"""Handlers for ``/v1/tiers``."""
 
 from starlette.responses import Response
 
@@ -15,50 +12,50 @@ from sprawl.metrics.registry import gauge
 
 
 def get(call: Call) -> Response:
-    """``GET /v1/tiers``."""
+    """Return the usage, state and corrupt ranges of each enabled tier."""
     disk, cloud, view = call.context.tier, call.context.cloud, call.view
-    held = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
-    shown = [{"tier": "memory"} | _tier(held.memory) | {"age_s": view.memory_to_disk_age_s}]
-    if disk is not None and held.disk is not None:
-        figures, stats = disk.figures(), call.engine.stats()
-        shown.append(
+    report = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
+    tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
+    if disk is not None and report.disk is not None:
+        tier_stats, stats = disk.figures(), call.engine.stats()
+        tiers.append(
             {"tier": "disk"}
-            | _tier(held.disk)
+            | _tier(report.disk)
             | {
-                "path": figures.path,
-                "state": figures.state,
-                "windows": figures.windows_count,
+                "path": tier_stats.path,
+                "state": tier_stats.state,
+                "windows": tier_stats.windows_count,
                 "unsynced_messages": gauge(stats, "unsynced_messages"),
                 "unsynced_bytes": gauge(stats, "unsynced_bytes"),
-                "shed_bytes": figures.shed_bytes,
-                "lacking_slots": figures.lacking_slots,
-                "verified_bytes": figures.scrubbed_bytes,
+                "shed_bytes": tier_stats.shed_bytes,
+                "lacking_slots": tier_stats.lacking_slots,
+                "verified_bytes": tier_stats.scrubbed_bytes,
             }
-            | _damage(figures)
+            | _corruption(tier_stats)
         )
-    if cloud is not None and held.cloud is not None:
-        moved = cloud.figures()
-        shown.append(
+    if cloud is not None and report.cloud is not None:
+        cloud_stats = cloud.figures()
+        tiers.append(
             {"tier": "cloud"}
-            | _tier(held.cloud)
+            | _tier(report.cloud)
             | {
-                "endpoint": moved.endpoint,
-                "bucket": moved.bucket,
-                "prefix": moved.prefix,
-                "state": moved.state,
-                "fork_status": moved.fork_status or None,
-                "last_error": moved.error or None,
-                "segments": moved.segments_count,
-                "waiting_windows": moved.waiting_windows,
-                "lag_s": round(moved.lag_s, 3),
-                "moved_windows": moved.moved_windows,
-                "uploaded_bytes": moved.uploaded_bytes,
-                "reads": moved.reads,
-                "requests": moved.requests,
+                "endpoint": cloud_stats.endpoint,
+                "bucket": cloud_stats.bucket,
+                "prefix": cloud_stats.prefix,
+                "state": cloud_stats.state,
+                "fork_status": cloud_stats.fork_status or None,
+                "last_error": cloud_stats.error or None,
+                "segments": cloud_stats.segments_count,
+                "waiting_windows": cloud_stats.waiting_windows,
+                "lag_s": round(cloud_stats.lag_s, 3),
+                "moved_windows": cloud_stats.moved_windows,
+                "uploaded_bytes": cloud_stats.uploaded_bytes,
+                "reads": cloud_stats.reads,
+                "requests": cloud_stats.requests,
             }
-            | _damage(moved)
+            | _corruption(cloud_stats)
         )
-    return json_response({"tiers": shown})
+    return json_response({"tiers": tiers})
 
 
 async def fork(call: Call) -> Response:
@@ -81,9 +78,9 @@ def _tier(tier: TierReport) -> dict[str, object]:
     }
 
 
-def _damage(figures: DiskFigures | CloudFigures) -> dict[str, object]:
+def _corruption(tier_stats: DiskFigures | CloudFigures) -> dict[str, object]:
     return {
-        "damaged_count": figures.damaged_count,
+        "damaged_count": tier_stats.damaged_count,
         "damaged": [
             {
                 "topic_id": topic_id_text(found.topic_id),
@@ -92,6 +89,6 @@ def _damage(figures: DiskFigures | CloudFigures) -> dict[str, object]:
                 "to": found.end,
                 "reason": found.why,
             }
-            for found in figures.damaged
+            for found in tier_stats.damaged
         ],
     }

@@ -1,13 +1,9 @@
-"""``/v1/topics``: create, change, show, list, delete, bring back.
-
-In: calls. Out: responses. Invariant: the configuration's members, their bounds and their schema
-stand once, in ``CONFIG``.
-"""
+"""Handlers for ``/v1/topics``. Changes are durable before the response."""
 
 from starlette.responses import Response
 
 from sprawl.broker.delete_topic import delete_topic, undelete_topic
-from sprawl.broker.engine import PartitionInfo, TierHeld, TiersHeld, TopicInfo, TopicSummary
+from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.find_topic import find_topic, topics_page
 from sprawl.broker.put_topic import put_topic
 from sprawl.cluster.view import ClusterView, SlotView
@@ -23,7 +19,7 @@ from sprawl.limits import (
 
 
 async def put(call: Call) -> Response:
-    """``PUT /v1/topics/{topic}``: 201 when new, else 200; with a disk tier, once it is synced."""
+    """Create (201) or update (200) a topic."""
     name = call.path["topic"]
     outcome = put_topic(call.engine, name, decode_fields(call.body, TopicConfig))
     details = _details(find_topic(call.engine, name), call.view.cluster)
@@ -32,30 +28,30 @@ async def put(call: Call) -> Response:
 
 
 def get(call: Call) -> Response:
-    """``GET /v1/topics/{topic}``."""
+    """Return a topic with its partitions."""
     found = find_topic(call.engine, call.path["topic"])
     return json_response(_details(found, call.view.cluster))
 
 
 def page(call: Call) -> Response:
-    """``GET /v1/topics``."""
+    """Return one page of topics, in creation order."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
     deleted = flag(call.query, "deleted")
     topics, next_token = topics_page(call.engine, prefix, limit, token, deleted=deleted)
-    members = {"topics": [_summary(topic) for topic in topics], "next_page_token": next_token}
-    return json_response(members)
+    fields = {"topics": [_summary(topic) for topic in topics], "next_page_token": next_token}
+    return json_response(fields)
 
 
 async def delete(call: Call) -> Response:
-    """``DELETE /v1/topics/{topic}``: 204; with a disk tier, once it is synced."""
+    """Delete a topic."""
     delete_topic(call.engine, call.path["topic"], call.view.now_ns())
     await call.wait_durable()
     return Response(status_code=204)
 
 
 async def undelete(call: Call) -> Response:
-    """``POST /v1/topics/{topic}:undelete``: the topic as it is again, once that is synced."""
+    """Restore a deleted topic and return it."""
     topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
     name = undelete_topic(call.engine, call.path["topic"], topic_id, rename=rename)
     details = _details(find_topic(call.engine, name), call.view.cluster)
@@ -93,18 +89,18 @@ def _partition(partition: PartitionInfo, slot: SlotView) -> dict[str, object]:
     }
 
 
-def _tiers(tiers: TiersHeld) -> dict[str, object]:
-    def shown(held: TierHeld) -> dict[str, object]:
+def _tiers(tiers: UsageByTier) -> dict[str, object]:
+    def describe(usage: TierUsage) -> dict[str, object]:
         return {
-            "messages": held["records"],
-            "bytes": held["bytes"],
-            "oldest": rfc3339_or_none(held["oldest_ns"]),
-            "newest": rfc3339_or_none(held["newest_ns"]),
+            "messages": usage["records"],
+            "bytes": usage["bytes"],
+            "oldest": rfc3339_or_none(usage["oldest_ns"]),
+            "newest": rfc3339_or_none(usage["newest_ns"]),
         }
 
-    on_disk = {"disk": shown(tiers["disk"])} if "disk" in tiers else {}
-    in_cloud = {"cloud": shown(tiers["cloud"])} if "cloud" in tiers else {}
-    return {"memory": shown(tiers["memory"]), **on_disk, **in_cloud}
+    on_disk = {"disk": describe(tiers["disk"])} if "disk" in tiers else {}
+    in_cloud = {"cloud": describe(tiers["cloud"])} if "cloud" in tiers else {}
+    return {"memory": describe(tiers["memory"]), **on_disk, **in_cloud}
 
 
 def _summary(topic: TopicSummary) -> dict[str, object]:

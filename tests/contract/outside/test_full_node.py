@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from sprawl.edge.caps import REFUSAL
+from sprawl.edge.caps import BUSY_RESPONSE
 from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX
 from tests.contract.outside.conftest import StartNode
 from tests.contract.outside.running_node import RunningNode, until
@@ -57,7 +57,7 @@ def test_all_else_is_refused(full: Full) -> None:
     for request in (PUBLISH, READ, PROBE.replace(b"status", b"statuses"), endless, PROBE[:-1], b""):
         with Wire(node.port) as wire:
             wire.send(request)
-            assert wire.rest() == REFUSAL
+            assert wire.rest() == BUSY_RESPONSE
 
 
 def test_silent_connections_do_not_keep_a_probe_out(full: Full) -> None:
@@ -69,9 +69,9 @@ def test_silent_connections_do_not_keep_a_probe_out(full: Full) -> None:
         # The oldest made room, and did not wait for their time to end.
         for wire in silent[:-RESERVE_CONNECTIONS_MAX]:
             wire.socket.setblocking(False)
-            assert wire.socket.recv(len(REFUSAL)) == REFUSAL
+            assert wire.socket.recv(len(BUSY_RESPONSE)) == BUSY_RESPONSE
         assert node.stop() == 0
-        assert silent[-1].rest() == REFUSAL
+        assert silent[-1].rest() == BUSY_RESPONSE
 
 
 def test_clients_that_come_again_and_again_push_out_no_probe_from_elsewhere(full: Full) -> None:
@@ -80,6 +80,6 @@ def test_clients_that_come_again_and_again_push_out_no_probe_from_elsewhere(full
         place = "127.0.0.1", node.port
         probe = stack.enter_context(socket.create_connection(place, 60, ("127.0.0.2", 0)))
         others = [stack.enter_context(Wire(node.port)) for _ in range(2 * RESERVE_CONNECTIONS_MAX)]
-        assert others[0].rest() == REFUSAL
+        assert others[0].rest() == BUSY_RESPONSE
         probe.sendall(PROBE)
         assert probe.recv(12) == b"HTTP/1.1 200"

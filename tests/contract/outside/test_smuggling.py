@@ -261,7 +261,7 @@ def test_ten_thousand_pipelined_requests_are_answered_in_order(node: RunningNode
         int(o) for o in re.findall(rb'"topic":"piped","partition":0,"offset":(\d+)', received)
     ]
     assert offsets == sorted(offsets)
-    named = [int(n) for n in re.findall(rb"nothing is at '/none-(\d+)'", received)]
+    named = [int(n) for n in re.findall(rb"no endpoint matches '/none-(\d+)'", received)]
     assert named == list(range(2, count, 4))
     assert node.stored() == stored + count // 4
 

@@ -213,7 +213,7 @@ async def test_an_offset_is_reached_once_its_leader_tells_of_it(
         with pytest.raises(InvalidRequest, match="above its end 3"):
             await await_offset(home.engine, partial(home.all.seek, "work", start))
     log.agree({JOBS: "b"})
-    with pytest.raises(Unavailable, match="another node leads"):
+    with pytest.raises(Unavailable, match="leader is unreachable"):
         await await_offset(home.engine, partial(home.all.seek, "work", [("jobs", 0, 4)]))
 
 

@@ -1,4 +1,4 @@
-"""The application of a node over the plain engine."""
+"""Fixtures that run the ASGI application on the Python model of the engine."""
 
 from collections.abc import AsyncIterator
 from random import Random
@@ -30,7 +30,7 @@ class Unwritten(Records):
     in_slots = False
 
     def __init__(self) -> None:
-        """Needs no engine: nothing is written."""
+        """Skip the base initializer, because nothing is written."""
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def subscriptions(
 
 @pytest.fixture
 def delivery(view: PlainView, watcher: PlainWatcher) -> Delivering:
-    """Over a log of its own: what it gives is tested with the compiled engine."""
+    """Subscriptions on a separate native engine. Delivery itself is tested elsewhere."""
     engine = Engine(
         memory_bytes_max=16 << 20,
         chunk_bytes=1 << 20,

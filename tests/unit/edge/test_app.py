@@ -1,4 +1,4 @@
-"""Routing and refusals: what every endpoint has in common."""
+"""Routing and error handling common to all endpoints."""
 
 import dataclasses
 
@@ -10,11 +10,11 @@ from sprawl.edge.app import build_app
 from sprawl.edge.call import Context
 from sprawl.edge.endpoint import Endpoint
 from sprawl.edge.endpoints import ENDPOINTS
-from sprawl.edge.problems import refusal
+from sprawl.edge.problems import error_response
 from sprawl.errors import Closed, LinkBroken, SprawlError, Timeout
 from tests.models.plain_engine import PlainEngine
 
-LATER = [e for e in ENDPOINTS if e.implementation == "none"]
+NOT_IMPLEMENTED = [e for e in ENDPOINTS if e.implementation == "none"]
 
 
 def filled(endpoint: Endpoint) -> str:
@@ -30,20 +30,20 @@ def test_every_endpoint_has_its_own_method_and_path() -> None:
     assert len({e.name for e in ENDPOINTS}) == len(ENDPOINTS)
 
 
-def test_hot_endpoints_have_no_handler_and_all_others_have_one() -> None:
+def test_only_native_endpoints_have_no_handler() -> None:
     assert all((e.handler is None) == (e.implementation == "native") for e in ENDPOINTS)
 
 
-@pytest.mark.parametrize("endpoint", LATER, ids=lambda e: f"{e.method} {e.path}")
-async def test_later_endpoints_are_501_in_their_shape(
+@pytest.mark.parametrize("endpoint", NOT_IMPLEMENTED, ids=lambda e: f"{e.method} {e.path}")
+async def test_unimplemented_endpoints_return_501(
     client: httpx.AsyncClient, endpoint: Endpoint
 ) -> None:
-    answer = await client.request(endpoint.method, filled(endpoint))
-    assert answer.status_code == 501
-    body = answer.json()
+    response = await client.request(endpoint.method, filled(endpoint))
+    assert response.status_code == 501
+    body = response.json()
     assert (body["code"], body["status"], body["outcome"]) == ("not_available", 501, "none")
     if endpoint.error_format == "problem":
-        assert answer.headers["content-type"] == "application/problem+json"
+        assert response.headers["content-type"] == "application/problem+json"
         assert body["instance"] == filled(endpoint)
     else:
         assert "error" in body
@@ -51,22 +51,22 @@ async def test_later_endpoints_are_501_in_their_shape(
 
 
 @pytest.mark.parametrize(
-    ("met", "status", "outcome"),
+    ("raised", "status", "outcome"),
     [(Timeout, 504, "unknown"), (LinkBroken, 500, "unknown"), (Closed, 503, "none")],
 )
-def test_what_is_met_below_the_edge_is_answered_with_a_status(
-    met: type[SprawlError], status: int, outcome: str
+def test_internal_errors_map_to_an_http_status(
+    raised: type[SprawlError], status: int, outcome: str
 ) -> None:
-    answer = refusal(met("why"), "problem", instance="/v1/x", request_id="1")
-    body = orjson.loads(answer.body)
-    assert answer.status_code == body["status"] == status
+    response = error_response(raised("why"), "problem", instance="/v1/x", request_id="1")
+    body = orjson.loads(response.body)
+    assert response.status_code == body["status"] == status
     assert (body["detail"], body["outcome"]) == ("why", outcome)
 
 
 async def test_unknown_path_under_v1_is_a_problem(client: httpx.AsyncClient) -> None:
-    answer = await client.get("/v1/nothing")
-    assert answer.status_code == 404
-    assert list(answer.json()) == [
+    response = await client.get("/v1/nothing")
+    assert response.status_code == 404
+    assert list(response.json()) == [
         "type",
         "title",
         "status",
@@ -79,13 +79,13 @@ async def test_unknown_path_under_v1_is_a_problem(client: httpx.AsyncClient) -> 
     ]
 
 
-async def test_unknown_path_elsewhere_has_the_shape_of_the_original(
+async def test_unknown_path_outside_v1_uses_the_legacy_error_format(
     client: httpx.AsyncClient,
 ) -> None:
-    answer = await client.get("/nothing")
-    assert answer.status_code == 404
-    assert list(answer.json()) == ["error", "code", "status", "retryable", "outcome"]
-    assert answer.headers["content-type"] == "application/json"
+    response = await client.get("/nothing")
+    assert response.status_code == 404
+    assert list(response.json()) == ["error", "code", "status", "retryable", "outcome"]
+    assert response.headers["content-type"] == "application/json"
 
 
 @pytest.mark.parametrize(
@@ -98,13 +98,13 @@ async def test_unknown_path_elsewhere_has_the_shape_of_the_original(
         ("POST", "/health", "GET, HEAD"),
     ],
 )
-async def test_wrong_method_names_the_right_ones(
+async def test_wrong_method_returns_405_with_allow(
     client: httpx.AsyncClient, method: str, path: str, allow: str
 ) -> None:
-    answer = await client.request(method, path)
-    assert answer.status_code == 405
-    assert answer.headers["allow"] == allow
-    assert answer.json()["code"] == "method_not_allowed"
+    response = await client.request(method, path)
+    assert response.status_code == 405
+    assert response.headers["allow"] == allow
+    assert response.json()["code"] == "method_not_allowed"
 
 
 async def test_head_has_the_headers_of_get(client: httpx.AsyncClient) -> None:
@@ -113,7 +113,7 @@ async def test_head_has_the_headers_of_get(client: httpx.AsyncClient) -> None:
     assert head.headers["content-length"] == got.headers["content-length"]
 
 
-async def test_trailing_slash_is_tolerated_on_original_routes_only(
+async def test_trailing_slash_is_accepted_on_legacy_routes_only(
     client: httpx.AsyncClient,
 ) -> None:
     assert (await client.get("/status/")).status_code == 200
@@ -129,38 +129,38 @@ async def test_trailing_slash_is_tolerated_on_original_routes_only(
         {"sec-fetch-site": "cross-site"},
     ],
 )
-async def test_mutation_by_a_foreign_page_is_403(
+async def test_cross_origin_mutation_is_403(
     client: httpx.AsyncClient, engine: PlainEngine, headers: dict[str, str]
 ) -> None:
-    answer = await client.put("/v1/topics/t", headers=headers)
-    assert answer.status_code == 403
-    assert answer.json()["code"] == "foreign_origin"
+    response = await client.put("/v1/topics/t", headers=headers)
+    assert response.status_code == 403
+    assert response.json()["code"] == "foreign_origin"
     assert engine.topics == {}
     assert (await client.get("/v1/topics", headers=headers)).status_code == 200
 
 
-async def test_mutation_by_an_own_page_is_answered(client: httpx.AsyncClient) -> None:
+async def test_same_origin_mutation_succeeds(client: httpx.AsyncClient) -> None:
     headers = {"origin": "http://localhost:8080", "sec-fetch-site": "same-origin"}
     assert (await client.put("/v1/topics/t", headers=headers)).status_code == 201
 
 
-async def test_body_above_its_bound_is_413(client: httpx.AsyncClient) -> None:
-    answer = await client.post("/subscribe", content=b" " * (1024 * 1024 + 1))
-    assert answer.status_code == 413
-    assert answer.json()["code"] == "too_large"
+async def test_oversized_body_is_413(client: httpx.AsyncClient) -> None:
+    response = await client.post("/subscribe", content=b" " * (1024 * 1024 + 1))
+    assert response.status_code == 413
+    assert response.json()["code"] == "too_large"
 
 
-async def test_defect_of_a_handler_is_500_with_unknown_outcome(
+async def test_handler_exception_is_500_with_unknown_outcome(
     client: httpx.AsyncClient, engine: PlainEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken() -> None:
         raise RuntimeError("secret")
 
     monkeypatch.setattr(engine, "stats", broken)
-    answer = await client.get("/v1/node")
-    assert answer.status_code == 500
-    assert answer.json()["outcome"] == "unknown"
-    assert "secret" not in answer.text
+    response = await client.get("/v1/node")
+    assert response.status_code == 500
+    assert response.json()["outcome"] == "unknown"
+    assert "secret" not in response.text
 
 
 async def test_health_port_has_health_ready_and_metrics_only(context: Context) -> None:

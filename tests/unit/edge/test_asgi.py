@@ -17,7 +17,7 @@ def host_of(application: Application) -> AsgiHost:
     return AsgiHost(application, spawn=spawn, now_ns=lambda: START_NS, host="h", port=1)
 
 
-def answering(*pieces: bytes, status: int = 200) -> Application:
+def responding(*pieces: bytes, status: int = 200) -> Application:
     async def application(scope: Any, receive: Any, send: Send) -> None:
         await send({"type": "http.response.start", "status": status, "headers": []})
         for number, piece in enumerate(pieces, 1):
@@ -38,14 +38,14 @@ async def run(
     return bytes(connection.written), connection.finished
 
 
-async def test_whole_body_has_its_length() -> None:
-    written, close = await run(answering(b"hello"))
+async def test_single_part_body_has_content_length() -> None:
+    written, close = await run(responding(b"hello"))
     assert written == b"HTTP/1.1 200 OK\r\n" + DATE + b"Content-Length: 5\r\n\r\nhello"
     assert close is False
 
 
 async def test_streamed_body_is_chunked() -> None:
-    written, close = await run(answering(b"he", b"", b"llo"))
+    written, close = await run(responding(b"he", b"", b"llo"))
     assert written.endswith(b"Transfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n")
     assert close is False
 
@@ -53,7 +53,7 @@ async def test_streamed_body_is_chunked() -> None:
 async def test_streamed_body_to_http_1_0_ends_with_the_connection() -> None:
     headers = [(b"connection", b"keep-alive")]
     written, close = await run(
-        answering(b"he", b"llo"), PlainRequest(http_version="1.0", headers=headers)
+        responding(b"he", b"llo"), PlainRequest(http_version="1.0", headers=headers)
     )
     assert written.endswith(b"Connection: close\r\n\r\nhello")
     assert close is True
@@ -69,26 +69,28 @@ async def test_streamed_body_to_http_1_0_ends_with_the_connection() -> None:
         ("1.0", b"keep-alive", False),
     ],
 )
-async def test_connection_is_kept_as_the_client_asks(
+async def test_connection_header_controls_keep_alive(
     version: str, connection: bytes, closes: bool
 ) -> None:
     headers = [(b"connection", connection)] if connection else []
-    written, close = await run(answering(b"x"), PlainRequest(http_version=version, headers=headers))
+    written, close = await run(
+        responding(b"x"), PlainRequest(http_version=version, headers=headers)
+    )
     assert close is closes
     assert (b"Connection: close" in written) is closes
 
 
 async def test_head_has_no_body() -> None:
-    written, _ = await run(answering(b"hello"), PlainRequest(method="HEAD"))
+    written, _ = await run(responding(b"hello"), PlainRequest(method="HEAD"))
     assert written.endswith(b"Content-Length: 5\r\n\r\n")
 
 
 async def test_204_has_neither_length_nor_body() -> None:
-    written, _ = await run(answering(b"", status=204))
+    written, _ = await run(responding(b"", status=204))
     assert written == b"HTTP/1.1 204 No Content\r\n" + DATE + b"\r\n"
 
 
-async def test_exception_before_the_head_is_a_500_and_close() -> None:
+async def test_exception_before_headers_sends_500_and_closes() -> None:
     async def application(scope: Any, receive: Any, send: Send) -> None:
         raise RuntimeError("defect")
 
@@ -97,7 +99,7 @@ async def test_exception_before_the_head_is_a_500_and_close() -> None:
     assert close is True
 
 
-async def test_exception_after_the_head_cuts_the_connection() -> None:
+async def test_exception_after_headers_closes_the_connection() -> None:
     async def application(scope: Any, receive: Any, send: Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": b"he", "more_body": True})
@@ -113,7 +115,7 @@ async def test_exception_after_the_head_cuts_the_connection() -> None:
     assert not connection.written.endswith(b"0\r\n\r\n")
 
 
-async def test_answer_without_an_end_is_a_500() -> None:
+async def test_incomplete_response_is_500() -> None:
     async def application(scope: Any, receive: Any, send: Send) -> None:
         return
 
@@ -122,10 +124,10 @@ async def test_answer_without_an_end_is_a_500() -> None:
     assert close is True
 
 
-async def test_streaming_waits_for_a_slow_client_and_ends_when_it_goes() -> None:
+async def test_stream_applies_backpressure_and_stops_on_disconnect() -> None:
     connection = PlainConnection()
     connection.may_write.clear()
-    host = host_of(answering(b"he", b"llo"))
+    host = host_of(responding(b"he", b"llo"))
     host.request(connection, PlainRequest())
     await asyncio.sleep(0)
     assert connection.written.endswith(b"he\r\n")
@@ -144,7 +146,7 @@ async def test_scope_is_asgi() -> None:
     async def application(scope: Any, receive: Any, send: Send) -> None:
         seen.update(scope)
         seen["body"] = (await receive())["body"]
-        await answering(b"")(scope, receive, send)
+        await responding(b"")(scope, receive, send)
 
     request = PlainRequest("POST", "/a%20b/%C3%A4", b"x=%20", [(b"host", b"h")], b"data")
     await run(application, request)
@@ -153,7 +155,7 @@ async def test_scope_is_asgi() -> None:
     assert seen["client"] == ("127.0.0.1", 40_000)
 
 
-async def test_a_body_takes_more_beside_its_task_while_it_is_open() -> None:
+async def test_open_body_accepts_direct_writes() -> None:
     connection = PlainConnection()
     seen: list[bool] = []
 

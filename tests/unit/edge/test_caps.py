@@ -1,11 +1,11 @@
-"""How many connections are let in."""
+"""Connection limits."""
 
 import asyncio
 
-from sprawl.edge.caps import REFUSAL, ConnectionCaps
+from sprawl.edge.caps import BUSY_RESPONSE, ConnectionCaps
 
 
-def test_one_address_cannot_take_more_than_its_share() -> None:
+def test_per_address_limit() -> None:
     caps = ConnectionCaps(10, 2)
     assert [caps.admit("a") for _ in range(3)] == [True, True, False]
     assert caps.admit("b")
@@ -14,12 +14,12 @@ def test_one_address_cannot_take_more_than_its_share() -> None:
     assert caps.count == 3
 
 
-def test_all_together_are_bounded() -> None:
+def test_total_limit() -> None:
     caps = ConnectionCaps(2, 2)
     assert [caps.admit(name) for name in "abc"] == [True, True, False]
 
 
-async def test_empty_is_told_when_the_last_one_goes() -> None:
+async def test_until_empty_returns_after_the_last_release() -> None:
     caps = ConnectionCaps()
     await caps.until_empty()
     caps.admit("a")
@@ -30,8 +30,8 @@ async def test_empty_is_told_when_the_last_one_goes() -> None:
     await waiter
 
 
-def test_refusal_is_a_whole_answer() -> None:
-    head, _, body = REFUSAL.partition(b"\r\n\r\n")
+def test_rejection_is_a_complete_http_response() -> None:
+    head, _, body = BUSY_RESPONSE.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 503 ")
     assert b"Content-Length: %d" % len(body) in head
     assert b"Connection: close" in head

@@ -1,4 +1,4 @@
-"""What waits for the disk tier: topic changes, and messages that memory let go of."""
+"""Requests that wait for the disk tier: topic changes and reads of evicted messages."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -13,10 +13,10 @@ from tests.models.plain_engine import PlainEngine
 from tests.models.plain_node import PlainWatcher
 
 
-async def begun(
+async def started(
     request: Coroutine[Any, Any, httpx.Response], waits: Callable[[], object]
 ) -> asyncio.Task[httpx.Response]:
-    """The request as a task that has come to its wait."""
+    """Start the request in a task and return the task once ``waits()`` is true."""
     task = asyncio.create_task(request)
     async with asyncio.timeout(60):
         while not waits():
@@ -34,7 +34,7 @@ async def begun(
         ("POST", "/v1/topics/gone:undelete", 200),
     ],
 )
-async def test_a_topic_change_is_answered_once_it_is_synced(
+async def test_topic_change_responds_after_sync(
     client: httpx.AsyncClient,
     engine: PlainEngine,
     watcher: PlainWatcher,
@@ -46,14 +46,14 @@ async def test_a_topic_change_is_answered_once_it_is_synced(
         engine.topic_put(name, {})
     engine.topic_delete("gone", 0)
     engine.mark_now = 3
-    task = await begun(client.request(method, path), lambda: watcher.unsynced)
+    task = await started(client.request(method, path), lambda: watcher.unsynced)
     watcher.sync(2)
     assert not task.done()
     watcher.sync(3)
     assert (await task).status_code == status
 
 
-async def test_a_refused_change_waits_for_nothing(
+async def test_rejected_change_does_not_wait_for_sync(
     client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher
 ) -> None:
     engine.mark_now = 3
@@ -62,12 +62,12 @@ async def test_a_refused_change_waits_for_nothing(
 
 
 @pytest.mark.parametrize("path", ["/messages/mine", "/v1/messages/mine", "/messages/{}"])
-async def test_a_message_that_memory_let_go_of_is_read_from_disk(
+async def test_evicted_message_is_read_from_disk(
     client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher, path: str
 ) -> None:
     message_id = engine.publish("t", b"old", key="mine")
     engine.cold.add((engine.topics["t"].topic_id, 0))
-    task = await begun(client.get(path.format(message_id)), lambda: watcher.reading)
+    task = await started(client.get(path.format(message_id)), lambda: watcher.reading)
     ((want, done),) = watcher.reading
     assert want[1:] == (0, 0, 0, 1, 1)
     done(Page(want, want[4], [], []))
@@ -81,18 +81,18 @@ async def test_a_disk_that_cannot_be_read_is_503(
 ) -> None:
     message_id = engine.publish("t", b"old")
     engine.cold.add((engine.topics["t"].topic_id, 0))
-    task = await begun(client.get(f"/v1/messages/{message_id}"), lambda: watcher.reading)
+    task = await started(client.get(f"/v1/messages/{message_id}"), lambda: watcher.reading)
     watcher.reading[0][1](None)
-    answer = await task
-    assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")
-    assert answer.headers["retry-after"] == "1"
+    response = await task
+    assert (response.status_code, response.json()["code"]) == (503, "unavailable")
+    assert response.headers["retry-after"] == "1"
 
 
-async def test_a_client_that_left_is_not_answered(
+async def test_change_survives_a_disconnect_during_sync(
     client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher
 ) -> None:
     engine.mark_now = 3
-    task = await begun(client.put("/v1/topics/t"), lambda: watcher.unsynced)
+    task = await started(client.put("/v1/topics/t"), lambda: watcher.unsynced)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
@@ -100,7 +100,7 @@ async def test_a_client_that_left_is_not_answered(
     assert "t" in engine.topics
 
 
-def test_a_subscription_that_fell_behind_memory_goes_on_from_the_disk(
+def test_lagging_legacy_subscription_reads_from_disk(
     engine: PlainEngine,
     subscriptions: Subscriptions,
     watcher: PlainWatcher,
@@ -119,7 +119,7 @@ def test_a_subscription_that_fell_behind_memory_goes_on_from_the_disk(
     assert [delivery.payload for delivery in deliveries] == ["m"]
 
 
-def test_what_the_disk_cannot_give_a_subscription_is_skipped(
+def test_legacy_subscription_skips_unreadable_messages(
     engine: PlainEngine,
     subscriptions: Subscriptions,
     watcher: PlainWatcher,

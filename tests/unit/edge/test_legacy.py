@@ -1,4 +1,4 @@
-"""The original's routes: fields, order, words."""
+"""The legacy API's fields, field order and error texts."""
 
 import asyncio
 import logging
@@ -26,15 +26,15 @@ NOW = "2026-01-01T03:21:15.200Z"
 T0 = "2026-01-01T00:00:00.000Z"
 
 
-async def test_health_is_exactly_so(client: httpx.AsyncClient) -> None:
-    answer = await client.get("/health")
-    assert answer.text == (
+async def test_health_exact_body(client: httpx.AsyncClient) -> None:
+    response = await client.get("/health")
+    assert response.text == (
         '{"cluster_size":1,"nodeId":"N1","node_id":"N1","status":"ok",'
         f'"timestamp":"{NOW}","uptime":"3h21m15.2s","uptime_seconds":12075.2,'
         '"version":"0.1.0"}\n'
     )
-    assert answer.headers["content-type"] == "application/json"
-    assert (await client.get("/healthz")).text == answer.text
+    assert response.headers["content-type"] == "application/json"
+    assert (await client.get("/healthz")).text == response.text
 
 
 async def test_detailed_health_adds_three_parts(client: httpx.AsyncClient) -> None:
@@ -49,20 +49,20 @@ async def test_detailed_health_adds_three_parts(client: httpx.AsyncClient) -> No
     assert set(body["features"]) == {"metrics", "failure_detection", "health_monitoring"}
 
 
-async def test_health_is_critical_when_most_are_gone_that_vote(
+async def test_health_is_critical_when_most_voters_are_dead(
     client: httpx.AsyncClient, view: PlainView
 ) -> None:
     sight = view.cluster
     (member,) = sight.members
     gone = [replace(member, node_id=name, liveness="dead") for name in ("N2", "N3")]
     view.sight = replace(sight, members=(member, *gone))
-    answer = await client.get("/health")
-    assert (answer.status_code, answer.json()["status"]) == (503, "critical")
-    voteless = [replace(member, node_id=name, is_voter=False) for name in ("N4", "N5")]
-    view.sight = replace(sight, members=(member, *gone, *voteless))
+    response = await client.get("/health")
+    assert (response.status_code, response.json()["status"]) == (503, "critical")
+    non_voters = [replace(member, node_id=name, is_voter=False) for name in ("N4", "N5")]
+    view.sight = replace(sight, members=(member, *gone, *non_voters))
     assert (await client.get("/health")).json()["status"] == "critical"
-    doors = [replace(other, is_voter=False) for other in gone]
-    view.sight = replace(sight, members=(member, *doors))
+    proxies = [replace(other, is_voter=False) for other in gone]
+    view.sight = replace(sight, members=(member, *proxies))
     assert (await client.get("/health")).json()["status"] == "ok"
 
 
@@ -71,32 +71,32 @@ async def test_ready_is_503_unless_the_node_is_ready(
 ) -> None:
     assert (await client.get("/ready")).status_code == 200
     view.state = "draining"
-    answer = await client.get("/ready")
-    assert (answer.status_code, answer.headers["retry-after"]) == (503, "1")
-    assert answer.json()["code"] == "draining"
-    assert answer.json()["retry_after"] == "1"
+    response = await client.get("/ready")
+    assert (response.status_code, response.headers["retry-after"]) == (503, "1")
+    assert response.json()["code"] == "draining"
+    assert response.json()["retry_after"] == "1"
     assert (await client.get("/health")).status_code == 200
 
 
-async def test_who_knows_a_leader_and_refuses_publishes_is_not_ready(context: Context) -> None:
+async def test_node_with_a_leader_but_no_write_quorum_is_not_ready(context: Context) -> None:
     peers = SimpleNamespace(missing_quorum="node b cannot be reached")
     transport = httpx.ASGITransport(build_app(replace(context, peers=peers)))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost:8080") as client:
-        answer = await client.get("/ready")
-        assert (answer.status_code, answer.json()["code"]) == (503, "no_quorum")
-        assert answer.json()["error"] == "node b cannot be reached"
+        response = await client.get("/ready")
+        assert (response.status_code, response.json()["code"]) == (503, "no_quorum")
+        assert response.json()["error"] == "node b cannot be reached"
         peers.missing_quorum = None
         assert (await client.get("/ready")).status_code == 200
 
 
-async def test_status_is_exactly_so(client: httpx.AsyncClient) -> None:
+async def test_status_exact_body(client: httpx.AsyncClient) -> None:
     assert (await client.get("/status")).text == (
         '{"address":"127.0.0.1","cluster_members":["N1"],"http_port":8080,"is_leader":true,'
         '"leader":"N1","node_id":"N1","bind_port":7946,"health_port":8081}\n'
     )
 
 
-async def test_message_is_exactly_so(client: httpx.AsyncClient, engine: PlainEngine) -> None:
+async def test_message_exact_body(client: httpx.AsyncClient, engine: PlainEngine) -> None:
     message_id = engine.publish("my-topic", b"Test message")
     assert (await client.get(f"/messages/{message_id}")).text == (
         f'{{"id":"{message_id}","topic":"my-topic","payload":"Test message",'
@@ -105,7 +105,7 @@ async def test_message_is_exactly_so(client: httpx.AsyncClient, engine: PlainEng
     )
 
 
-async def test_message_by_a_given_id_keeps_that_id(
+async def test_lookup_by_publisher_id_echoes_that_id(
     client: httpx.AsyncClient, engine: PlainEngine
 ) -> None:
     message_id = engine.publish("t", b"x", key="mine")
@@ -113,7 +113,7 @@ async def test_message_by_a_given_id_keeps_that_id(
     assert (body["id"], body["message_id"]) == ("mine", message_id)
 
 
-async def test_topics_are_exactly_so(client: httpx.AsyncClient, engine: PlainEngine) -> None:
+async def test_topics_exact_body(client: httpx.AsyncClient, engine: PlainEngine) -> None:
     engine.publish("test-topic", b"x")
     engine.topic_put("empty", {})
     await client.post("/subscribe", json={"topic": "test-topic"})
@@ -129,10 +129,10 @@ async def test_topics_are_exactly_so(client: httpx.AsyncClient, engine: PlainEng
     )
     assert (await client.get("/topics")).text == f'{{"count":2,"topics":[{one},{empty}]}}\n'
     assert (await client.get("/topics/test-topic")).text == one + "\n"
-    assert (await client.get("/topics/nobody")).status_code == 404
+    assert (await client.get("/topics/unknown")).status_code == 404
 
 
-async def test_topics_name_the_nodes_that_hold_them(
+async def test_topics_list_their_replicas(
     client: httpx.AsyncClient, engine: PlainEngine, view: PlainView
 ) -> None:
     engine.topic_put("wide", {"partitions": 2})
@@ -149,7 +149,7 @@ async def test_topics_name_the_nodes_that_hold_them(
     assert (await client.get("/topics/wide")).json()["nodes"] == ["N1", "N2", "N3"]
 
 
-async def test_topics_pages_when_asked(client: httpx.AsyncClient, engine: PlainEngine) -> None:
+async def test_topics_pagination(client: httpx.AsyncClient, engine: PlainEngine) -> None:
     for number in range(3):
         engine.topic_put(f"t{number}", {})
     first = (await client.get("/topics?limit=2")).json()
@@ -162,9 +162,9 @@ async def test_store_shows_tiers_that_are_off(
     client: httpx.AsyncClient, engine: PlainEngine
 ) -> None:
     engine.publish("topic1", b"four")
-    answer = await client.get("/store")
-    body = answer.json()
-    assert answer.text.startswith('{"storage_type":"memory","memory":{"enabled":true,')
+    response = await client.get("/store")
+    body = response.json()
+    assert response.text.startswith('{"storage_type":"memory","memory":{"enabled":true,')
     memory = body["memory"]
     assert (memory["messages"], memory["message_count"]) == (1, 1)
     assert (memory["bytes_used"], memory["used_bytes"]) == (4, 4)
@@ -175,7 +175,7 @@ async def test_store_shows_tiers_that_are_off(
     assert body["disk"]["path"] == "./data/7946"
 
 
-async def test_store_tiers_is_exactly_so(client: httpx.AsyncClient) -> None:
+async def test_store_tiers_exact_body(client: httpx.AsyncClient) -> None:
     members = (
         '"memory_to_disk_threshold_bytes":104857600,"memory_to_disk_age_seconds":3600,'
         '"disk_to_cloud_age_seconds":86400,"disk_to_cloud_threshold_bytes":1073741824'
@@ -193,25 +193,23 @@ async def test_store_tiers_is_exactly_so(client: httpx.AsyncClient) -> None:
         ({"topic": "t"}, 400, "Tier is required"),
         ({"topic": "t", "tier": "tape"}, 400, "Failed to set storage tier: "),
         ({"topic": "t", "tier": "disk"}, 501, "Failed to set storage tier: "),
-        ({"topic": "nobody", "tier": "memory"}, 404, "topic 'nobody' does not exist"),
+        ({"topic": "unknown", "tier": "memory"}, 404, "topic 'unknown' does not exist"),
         ("x", 400, "Invalid request body"),
     ],
 )
-async def test_set_tier_refuses_in_the_originals_words(
+async def test_set_tier_uses_legacy_error_texts(
     client: httpx.AsyncClient, engine: PlainEngine, body: object, status: int, error: str
 ) -> None:
     engine.topic_put("t", {})
-    answer = await client.post("/store/tiers", json=body)
-    assert answer.status_code == status
-    assert answer.json()["error"].startswith(error)
+    response = await client.post("/store/tiers", json=body)
+    assert response.status_code == status
+    assert response.json()["error"].startswith(error)
 
 
-async def test_set_tier_to_memory_is_done_already(
-    client: httpx.AsyncClient, engine: PlainEngine
-) -> None:
+async def test_set_tier_to_memory_succeeds(client: httpx.AsyncClient, engine: PlainEngine) -> None:
     engine.topic_put("my-topic", {})
-    answer = await client.post("/store/tiers", json={"topic": "my-topic", "tier": "memory"})
-    assert answer.text == '{"status":"success","tier":"memory","topic":"my-topic"}\n'
+    response = await client.post("/store/tiers", json={"topic": "my-topic", "tier": "memory"})
+    assert response.text == '{"status":"success","tier":"memory","topic":"my-topic"}\n'
 
 
 async def test_dht_is_a_cluster_of_one(client: httpx.AsyncClient, engine: PlainEngine) -> None:
@@ -247,20 +245,22 @@ async def test_predictor_is_off(client: httpx.AsyncClient) -> None:
     assert (await client.get("/ai/recommendations")).json()["recommendations"] == []
 
 
-async def test_predictions_refuse_with_success_false(client: httpx.AsyncClient) -> None:
+async def test_prediction_and_compaction_errors_order_the_success_field(
+    client: httpx.AsyncClient,
+) -> None:
     body = (await client.get("/ai/predictions?resource=cpu")).json()
     assert list(body)[:2] == ["error", "success"]
     compact = (await client.post("/store/compact")).json()
     assert list(compact)[:2] == ["success", "error"]
 
 
-async def test_subscribe_answers_an_id_and_again_the_same(client: httpx.AsyncClient) -> None:
-    answer = await client.post("/subscribe", content=b'{"topics":["test-topic"],"other":1}')
-    assert answer.text == (
+async def test_subscribe_with_the_same_id_is_idempotent(client: httpx.AsyncClient) -> None:
+    response = await client.post("/subscribe", content=b'{"topics":["test-topic"],"other":1}')
+    assert response.text == (
         '{"id":"s1","node_id":"N1","status":"subscribed","topics":["test-topic"],"pull":"/v1/subscriptions/s1:pull"}\n'
     )
     again = await client.post("/subscribe", json={"topic": "test-topic", "id": "s1"})
-    assert again.text == answer.text
+    assert again.text == response.text
     assert (await client.get("/topics/test-topic")).json()["subscriber_count"] == 1
 
 
@@ -277,16 +277,16 @@ async def test_subscribe_answers_an_id_and_again_the_same(client: httpx.AsyncCli
         (b'{"topic":"a b"}', "topic name 'a b' must be"),
     ],
 )
-async def test_subscribe_refuses_in_the_originals_words(
+async def test_subscribe_uses_legacy_error_texts(
     client: httpx.AsyncClient, content: bytes, error: str
 ) -> None:
-    answer = await client.post("/subscribe", content=content)
-    assert answer.status_code == 400
-    assert answer.json()["error"].startswith(error)
+    response = await client.post("/subscribe", content=content)
+    assert response.status_code == 400
+    assert response.json()["error"].startswith(error)
 
 
 @pytest.mark.parametrize("way", ["body", "path"])
-async def test_unsubscribe_ends_it_once(
+async def test_second_unsubscribe_is_404(
     client: httpx.AsyncClient, watcher: PlainWatcher, way: str
 ) -> None:
     await client.post("/subscribe", json={"topic": "t", "id": "mine"})
@@ -298,13 +298,13 @@ async def test_unsubscribe_ends_it_once(
 
     assert (await end()).text == '{"id":"mine","status":"unsubscribed"}\n'
     assert watcher.watched == {}
-    assert ((answer := await end()).status_code, answer.json()["code"]) == (
+    assert ((response := await end()).status_code, response.json()["code"]) == (
         404,
         "subscription_not_found",
     )
 
 
-async def test_delivery_is_told_per_subscription_within_its_rate(
+async def test_deliveries_are_reported_per_subscription_and_rate_limited(
     client: httpx.AsyncClient,
     engine: PlainEngine,
     view: PlainView,
@@ -346,7 +346,7 @@ async def test_idle_subscription_ends_after_an_hour(
         (True, r"Received message on topic t: a\nb\x1b[31m"),
     ],
 )
-def test_log_line_is_the_originals(
+def test_delivery_log_line_has_the_legacy_format(
     caplog: pytest.LogCaptureFixture, shows: bool, line: str
 ) -> None:
     with caplog.at_level(logging.INFO):
@@ -361,33 +361,33 @@ async def test_openapi_is_valid_and_names_every_endpoint(client: httpx.AsyncClie
     assert document["paths"]["/v1/subscriptions/{name}:redrive"]["post"]["x-available"] is False
 
 
-async def test_a_compaction_that_takes_long_goes_on_by_itself_and_alone(
+async def test_slow_compaction_continues_in_background_and_blocks_another(
     context: Context, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house = House(tmp_path, 1)
     house.open()
     transport = httpx.ASGITransport(build_app(replace(context, tier=house.tier)))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
-        # As while the index of a window is built again.
+        # Block compaction, as an index rebuild would.
         async with house.tier.windows.rewriting:
             with monkeypatch.context() as patch:
                 patch.setattr(tiers, "COMPACT_WAIT_S", 0.01)
-                begun = await client.post("/store/compact")
-            refused = await client.post("/store/compact")
-        assert begun.text == (
+                started = await client.post("/store/compact")
+            rejected = await client.post("/store/compact")
+        assert started.text == (
             '{"success":true,"message":"Storage compaction started","status":"compaction_started",'
             '"tiers":["disk"],"estimated_completion":"2026-01-01T03:21:45.200Z"}\n'
         )
-        assert refused.status_code == 409
-        assert refused.json()["success"] is False
-        assert refused.json()["error"] == "compaction already in progress"
-        while (answer := await client.post("/store/compact")).status_code == 409:
+        assert rejected.status_code == 409
+        assert rejected.json()["success"] is False
+        assert rejected.json()["error"] == "compaction already in progress"
+        while (response := await client.post("/store/compact")).status_code == 409:
             await asyncio.sleep(0.01)
-        assert answer.json()["status"] == "compaction_completed"
+        assert response.json()["status"] == "compaction_completed"
     await house.tier.stop()
 
 
-async def test_a_subscription_that_is_refused_leaves_the_topics_to_others(
+async def test_rejected_subscribe_does_not_affect_other_subscriptions(
     client: httpx.AsyncClient,
     engine: PlainEngine,
     watcher: PlainWatcher,
@@ -401,14 +401,14 @@ async def test_a_subscription_that_is_refused_leaves_the_topics_to_others(
             raise InvalidRequest("1,025 partitions", code="too_many_partitions")
 
         patch.setattr(engine, "reader", reader)
-        refused = await client.post("/subscribe", json={"topics": ["t", "large"]})
-    assert refused.status_code == 400
+        rejected = await client.post("/subscribe", json={"topics": ["t", "large"]})
+    assert rejected.status_code == 400
     message_id = engine.publish("t", b"m")
     watcher.wake()
     assert [(d.subscription_id, d.message_id) for d in deliveries] == [("a", message_id)]
 
 
-async def test_a_subscription_that_was_deleted_gives_no_topics_to_the_next_one(
+async def test_reused_subscription_id_does_not_inherit_topics(
     client: httpx.AsyncClient,
 ) -> None:
     await client.post("/subscribe", json={"topic": "old", "id": "a"})

@@ -10,7 +10,7 @@ from tests.models.plain_node import PlainView
 
 
 @pytest.mark.parametrize(("peer", "status"), [("127.0.0.1", 200), ("10.0.0.7", 403)])
-async def test_a_suspect_clock_is_shown_and_accepted_from_this_host_only(
+async def test_suspect_clock_is_reported_and_only_accepted_locally(
     context: Context, view: PlainView, peer: str, status: int
 ) -> None:
     view.wall_ns = view.clock_ns + 600 * SECOND_NS
@@ -21,9 +21,9 @@ async def test_a_suspect_clock_is_shown_and_accepted_from_this_host_only(
         assert (await http.get("/metrics")).json()["node_id"]
         text = (await http.get("/metrics", headers={"accept": "text/plain"})).text
         assert "sprawl_clock_suspect 1" in text
-        answer = await http.post("/v1/node/clock:accept")
-        assert answer.status_code == status
+        response = await http.post("/v1/node/clock:accept")
+        assert response.status_code == status
         after = (await http.get("/v1/node")).json()["clock"]
     assert after["suspect"] == (status == 403)
     if status == 200:
-        assert answer.json() == after
+        assert response.json() == after

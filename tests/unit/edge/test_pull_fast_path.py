@@ -1,4 +1,4 @@
-"""Pulls and acks that are answered without a task: who waits, who goes, and what is left to the application."""
+"""The pull fast path: waiting, disconnects, acks and fallback to the application."""
 
 import asyncio
 import json
@@ -21,18 +21,19 @@ from tests.unit.delivery.test_delivery import Desk
 WAIT_S: Final = 60
 
 
-class Counter:
-    """A subscription ``work`` and those who ask it.
+class Harness:
+    """A fast path serving the subscription ``work``.
 
-    ``refused`` has what they were refused for, ``left`` those whom the application answers later.
+    ``rejected`` collects error responses, and ``fallbacks`` the connections passed to the
+    application.
     """
 
     def __init__(self, **settings: Any) -> None:
         self.desk = Desk()
         self.desk.put("work", order="none", **settings)
-        self.refused: list[SprawlError] = []
-        self.left: list[Connection] = []
-        # What is done now waits for this mark; 0: for nothing.
+        self.rejected: list[SprawlError] = []
+        self.fallbacks: list[Connection] = []
+        # The commit sequence that writes wait for. 0 means no wait.
         self.mark = 0
         self.disk = PlainWatcher()
         waits = DiskWaits()
@@ -42,26 +43,26 @@ class Counter:
             Pulls(self.desk.all, waits, lambda: self.mark),
             Acks(self.desk.all, waits, lambda: self.mark),
             spawn=spawn,
-            reject=self._refuse,
-            fallback=lambda connection, _: self.left.append(connection),
+            reject=self._reject,
+            fallback=lambda connection, _: self.fallbacks.append(connection),
             now_ns=lambda: self.desk.now_ns,
             loop=asyncio.get_running_loop(),
         )
 
-    def _refuse(self, connection: Connection, request: ColdRequest, error: SprawlError) -> None:
-        self.refused.append(error)
+    def _reject(self, connection: Connection, request: ColdRequest, error: SprawlError) -> None:
+        self.rejected.append(error)
 
-    def ask(self, verb: str, body: object, connection: PlainConnection | None = None) -> Any:
-        """The connection that has the answer, or waits for it; None when this is left to others."""
+    def send(self, verb: str, body: object, connection: PlainConnection | None = None) -> Any:
+        """Send a request. Return its connection, or None if the fast path declines it."""
         connection = connection or PlainConnection()
         request = PlainRequest(body=json.dumps(body).encode(), consumer_call=("work", verb))
         return connection if self.fast_path.handle(connection, request) else None
 
     async def ack(self, body: object) -> Any:
-        """The answer; None when this is left to others, or refused."""
-        connection = self.ask("ack", body)
+        """Send an ack. Return the response body, or None after a fallback or an error."""
+        connection = self.send("ack", body)
         async with asyncio.timeout(WAIT_S):
-            while not (connection.finished is not None or self.left or self.refused):
+            while not (connection.finished is not None or self.fallbacks or self.rejected):
                 await asyncio.sleep(0)
         return None if connection.finished is None else _body(connection)
 
@@ -71,7 +72,7 @@ class Counter:
 
 
 def _body(connection: PlainConnection) -> Any:
-    assert connection.finished is False, "the answer has ended, the connection has not"
+    assert connection.finished is False, "the response must finish without closing"
     head, _, body = bytes(connection.written).partition(b"\r\n\r\n")
     assert b"Content-Length: %d\r\n" % len(body) in head
     return json.loads(body)
@@ -81,121 +82,121 @@ def _texts(connection: PlainConnection) -> list[str]:
     return [message["payload"] for message in _body(connection)["messages"]]
 
 
-async def test_a_pull_is_answered_the_moment_a_message_comes_and_its_ack_settles() -> None:
-    counter = Counter()
-    waiting = counter.ask("pull", {"wait_s": WAIT_S})
+async def test_waiting_pull_gets_a_new_message_and_ack_settles_it() -> None:
+    harness = Harness()
+    waiting = harness.send("pull", {"wait_s": WAIT_S})
     assert waiting.finished is None
-    counter.desk.publish("jobs", {"payload": "1"})
+    harness.desk.publish("jobs", {"payload": "1"})
     assert _texts(waiting) == ["1"]
-    assert counter.waiting_count == 0 and not counter.fast_path.waiting
+    assert harness.waiting_count == 0 and not harness.fast_path.waiting
     ack_id = _body(waiting)["messages"][0]["ack_id"]
-    assert await counter.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
-    assert await counter.ack({"ack_ids": [ack_id]}) == {"results": ["stale"]}
+    assert await harness.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
+    assert await harness.ack({"ack_ids": [ack_id]}) == {"results": ["stale"]}
 
 
-async def test_an_ack_lets_those_have_messages_who_waited_for_it() -> None:
-    counter = Counter(max_in_flight=1)
+async def test_ack_unblocks_a_pull_at_the_in_flight_limit() -> None:
+    harness = Harness(max_in_flight=1)
     for text in "12":
-        counter.desk.publish("jobs", {"payload": text})
-    taken = _body(counter.ask("pull", {"wait_s": WAIT_S}))["messages"]
-    waiting = [counter.ask("pull", {"wait_s": WAIT_S}) for _ in range(2)]
+        harness.desk.publish("jobs", {"payload": text})
+    leased = _body(harness.send("pull", {"wait_s": WAIT_S}))["messages"]
+    waiting = [harness.send("pull", {"wait_s": WAIT_S}) for _ in range(2)]
     assert [connection.finished for connection in waiting] == [None, None]
-    assert await counter.ack({"ack_ids": [taken[0]["ack_id"]]}) == {"results": ["ok"]}
+    assert await harness.ack({"ack_ids": [leased[0]["ack_id"]]}) == {"results": ["ok"]}
     assert _texts(waiting[0]) == ["2"]
     assert waiting[1].finished is None
 
 
-async def test_an_ack_comes_behind_the_pull_that_came_with_it() -> None:
-    counter = Counter()
-    counter.desk.publish("jobs", {"payload": "1"})
-    taken = _body(counter.ask("pull", {}))["messages"]
-    acking = asyncio.ensure_future(counter.ack({"ack_ids": [taken[0]["ack_id"]]}))
+async def test_ack_runs_after_a_simultaneous_pull() -> None:
+    harness = Harness()
+    harness.desk.publish("jobs", {"payload": "1"})
+    leased = _body(harness.send("pull", {}))["messages"]
+    acking = asyncio.ensure_future(harness.ack({"ack_ids": [leased[0]["ack_id"]]}))
     await asyncio.sleep(0)
-    waiting = counter.ask("pull", {"wait_s": WAIT_S})
-    counter.desk.publish("jobs", {"payload": "2"})
+    waiting = harness.send("pull", {"wait_s": WAIT_S})
+    harness.desk.publish("jobs", {"payload": "2"})
     assert (_texts(waiting), acking.done()) == (["2"], False)
     assert await acking == {"results": ["ok"]}
 
 
-async def test_an_ack_that_cannot_be_written_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    counter = Counter(hold_retention=True)
-    counter.desk.publish("jobs", {"payload": "1"})
-    ack_id = _body(counter.ask("pull", {}))["messages"][0]["ack_id"]
+async def test_ack_fails_if_progress_cannot_be_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness(hold_retention=True)
+    harness.desk.publish("jobs", {"payload": "1"})
+    ack_id = _body(harness.send("pull", {}))["messages"][0]["ack_id"]
     error = Unavailable("this node does not lead the slot any more")
     monkeypatch.setattr(subscriptions, "write_progress", Mock(side_effect=error))
-    assert await counter.ack({"ack_ids": [ack_id]}) is None
-    assert counter.refused == [error]
+    assert await harness.ack({"ack_ids": [ack_id]}) is None
+    assert harness.rejected == [error]
 
 
-def _taken(counter: Counter, *texts: str) -> list[str]:
-    """The ack ids of these messages, which somebody has."""
-    counter.desk.publish("jobs", *({"payload": text} for text in texts))
-    messages = _body(counter.ask("pull", {"max": len(texts)}))["messages"]
+def _lease(harness: Harness, *texts: str) -> list[str]:
+    """Publish and lease these messages, and return their ack ids."""
+    harness.desk.publish("jobs", *({"payload": text} for text in texts))
+    messages = _body(harness.send("pull", {"max": len(texts)}))["messages"]
     assert [message["payload"] for message in messages] == list(texts)
     return [message["ack_id"] for message in messages]
 
 
-async def test_a_pull_settles_the_acks_it_brings_and_gives_what_they_let_go() -> None:
-    counter = Counter(max_in_flight=2)
-    first, second = _taken(counter, "1", "2")
-    counter.desk.publish("jobs", {"payload": "3"})
-    assert _texts(counter.ask("pull", {})) == []
-    given = _body(counter.ask("pull", {"max": 9, "ack_ids": [first, "bent", first], "wait_s": 5}))
+async def test_pull_applies_its_acks_before_leasing() -> None:
+    harness = Harness(max_in_flight=2)
+    first, second = _lease(harness, "1", "2")
+    harness.desk.publish("jobs", {"payload": "3"})
+    assert _texts(harness.send("pull", {})) == []
+    given = _body(harness.send("pull", {"max": 9, "ack_ids": [first, "bent", first], "wait_s": 5}))
     assert given["results"] == ["ok", "forged", "stale"]
     assert [message["payload"] for message in given["messages"]] == ["3"]
-    assert await counter.ack({"ack_ids": [second]}) == {"results": ["ok"]}
+    assert await harness.ack({"ack_ids": [second]}) == {"results": ["ok"]}
 
 
-async def test_a_pull_that_waits_tells_of_its_acks_with_the_message_that_comes() -> None:
-    counter = Counter()
-    waiting = counter.ask("pull", {"ack_ids": _taken(counter, "1"), "wait_s": WAIT_S})
-    assert waiting.finished is None and counter.desk.all.get("work").native.in_flight_count == 0
-    counter.desk.publish("jobs", {"payload": "2"})
+async def test_waiting_pull_returns_ack_results_with_the_next_message() -> None:
+    harness = Harness()
+    waiting = harness.send("pull", {"ack_ids": _lease(harness, "1"), "wait_s": WAIT_S})
+    assert waiting.finished is None and harness.desk.all.get("work").native.in_flight_count == 0
+    harness.desk.publish("jobs", {"payload": "2"})
     assert _texts(waiting) == ["2"] and _body(waiting)["results"] == ["ok"]
 
 
-async def test_a_pull_gives_nothing_before_its_acks_are_synced() -> None:
-    counter = Counter()
-    ids = _taken(counter, "1", "2")
-    counter.mark = 7
-    stays, goes = (counter.ask("pull", {"ack_ids": [ack_id], "wait_s": WAIT_S}) for ack_id in ids)
-    counter.desk.publish("jobs", {"payload": "3"}, {"payload": "4"})
-    assert (stays.finished, goes.finished, counter.waiting_count) == (None, None, 0)
-    assert counter.fast_path.disconnected(goes)
-    counter.disk.sync(7)
+async def test_pull_leases_nothing_until_its_acks_are_synced() -> None:
+    harness = Harness()
+    ids = _lease(harness, "1", "2")
+    harness.mark = 7
+    stays, goes = (harness.send("pull", {"ack_ids": [ack_id], "wait_s": WAIT_S}) for ack_id in ids)
+    harness.desk.publish("jobs", {"payload": "3"}, {"payload": "4"})
+    assert (stays.finished, goes.finished, harness.waiting_count) == (None, None, 0)
+    assert harness.fast_path.disconnected(goes)
+    harness.disk.sync(7)
     assert _texts(stays) == ["3", "4"] and _body(stays)["results"] == ["ok"]
-    assert not goes.written and not counter.fast_path.waiting
+    assert not goes.written and not harness.fast_path.waiting
 
 
-async def test_a_pull_whose_acks_cannot_be_written_is_refused_and_gives_nothing(
+async def test_pull_fails_without_leasing_if_its_acks_cannot_be_written(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    counter = Counter(hold_retention=True)
-    ids = _taken(counter, "1")
-    counter.desk.publish("jobs", {"payload": "2"})
+    harness = Harness(hold_retention=True)
+    ids = _lease(harness, "1")
+    harness.desk.publish("jobs", {"payload": "2"})
     error = Unavailable("this node does not lead the slot any more")
     monkeypatch.setattr(subscriptions, "write_progress", Mock(side_effect=error))
-    assert counter.ask("pull", {"ack_ids": ids}) is not None
+    assert harness.send("pull", {"ack_ids": ids}) is not None
     async with asyncio.timeout(WAIT_S):
-        while not counter.refused:
+        while not harness.rejected:
             await asyncio.sleep(0)
-    assert counter.refused == [error] and not counter.fast_path.waiting
-    assert _texts(counter.ask("pull", {})) == ["2"]
+    assert harness.rejected == [error] and not harness.fast_path.waiting
+    assert _texts(harness.send("pull", {})) == ["2"]
 
 
-async def test_acks_that_count_are_told_though_the_subscription_is_gone() -> None:
-    counter = Counter()
-    waiting = counter.ask("pull", {"ack_ids": _taken(counter, "1"), "wait_s": WAIT_S})
-    counter.desk.all.delete("work")
+async def test_ack_results_are_returned_after_the_subscription_is_deleted() -> None:
+    harness = Harness()
+    waiting = harness.send("pull", {"ack_ids": _lease(harness, "1"), "wait_s": WAIT_S})
+    harness.desk.all.delete("work")
     async with asyncio.timeout(WAIT_S):
         while waiting.finished is None:
             await asyncio.sleep(0)
     assert _body(waiting) == {"messages": [], "results": ["ok"]}
 
 
-async def test_a_pull_with_acks_that_are_written_unusually_is_left_whole() -> None:
-    counter = Counter()
-    (ack_id,) = _taken(counter, "1")
+async def test_pull_with_unusual_ack_syntax_falls_back_without_effect() -> None:
+    harness = Harness()
+    (ack_id,) = _lease(harness, "1")
     bodies = (
         '{"ack_ids":[]}',
         '{"ack_ids":["%s",1]}',
@@ -212,109 +213,109 @@ async def test_a_pull_with_acks_that_are_written_unusually_is_left_whole() -> No
     for body in bodies:
         text = body.replace("%s", ack_id).encode()
         request = PlainRequest(body=text, consumer_call=("work", "pull"))
-        assert not counter.fast_path.handle(PlainConnection(), request), body
-    assert not counter.fast_path.waiting
-    assert await counter.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
+        assert not harness.fast_path.handle(PlainConnection(), request), body
+    assert not harness.fast_path.waiting
+    assert await harness.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
 
 
-async def test_a_pull_that_does_not_wait_is_answered_with_nothing() -> None:
-    counter = Counter()
-    assert _texts(counter.ask("pull", {})) == []
-    assert counter.waiting_count == 0
+async def test_pull_without_wait_returns_empty() -> None:
+    harness = Harness()
+    assert _texts(harness.send("pull", {})) == []
+    assert harness.waiting_count == 0
 
 
-async def test_a_pull_ends_with_its_time() -> None:
-    counter = Counter()
-    waiting = counter.ask("pull", {"wait_s": 0.01})
+async def test_pull_times_out() -> None:
+    harness = Harness()
+    waiting = harness.send("pull", {"wait_s": 0.01})
     async with asyncio.timeout(WAIT_S):
         while waiting.finished is None:
             await asyncio.sleep(0.001)
-    assert _texts(waiting) == [] and counter.waiting_count == 0
+    assert _texts(waiting) == [] and harness.waiting_count == 0
 
 
-async def test_who_goes_is_given_nothing_and_the_next_one_is() -> None:
-    counter = Counter()
-    gone, stays = (counter.ask("pull", {"wait_s": WAIT_S}) for _ in range(2))
-    assert counter.fast_path.disconnected(gone) and not counter.fast_path.disconnected(gone)
-    counter.desk.publish("jobs", {"payload": "1"})
+async def test_disconnected_client_is_skipped() -> None:
+    harness = Harness()
+    gone, stays = (harness.send("pull", {"wait_s": WAIT_S}) for _ in range(2))
+    assert harness.fast_path.disconnected(gone) and not harness.fast_path.disconnected(gone)
+    harness.desk.publish("jobs", {"payload": "1"})
     assert not gone.written and gone.is_closed
     assert _texts(stays) == ["1"]
 
 
-async def test_a_pull_that_waits_in_a_pause_goes_on_after_it() -> None:
-    counter = Counter()
-    counter.desk.all.pause("work", is_paused=True)
-    counter.desk.publish("jobs", {"payload": "1"})
-    waiting = counter.ask("pull", {"wait_s": WAIT_S})
+async def test_pull_on_a_paused_subscription_completes_after_resume() -> None:
+    harness = Harness()
+    harness.desk.all.pause("work", is_paused=True)
+    harness.desk.publish("jobs", {"payload": "1"})
+    waiting = harness.send("pull", {"wait_s": WAIT_S})
     async with asyncio.timeout(WAIT_S):
-        while not counter.waiting_count:
+        while not harness.waiting_count:
             await asyncio.sleep(0)
-        counter.desk.all.pause("work", is_paused=False)
+        harness.desk.all.pause("work", is_paused=False)
         while waiting.finished is None:
             await asyncio.sleep(0)
     assert _texts(waiting) == ["1"]
 
 
 @pytest.mark.parametrize("end", ["delete", "drain"])
-async def test_a_pull_ends_with_its_subscription_and_with_the_node(end: str) -> None:
-    counter = Counter()
-    waiting = counter.ask("pull", {"wait_s": WAIT_S})
+async def test_pull_ends_on_delete_and_on_shutdown(end: str) -> None:
+    harness = Harness()
+    waiting = harness.send("pull", {"wait_s": WAIT_S})
     if end == "delete":
-        counter.desk.all.delete("work")
+        harness.desk.all.delete("work")
     else:
-        counter.desk.all.drain()
+        harness.desk.all.drain()
     async with asyncio.timeout(WAIT_S):
-        while not counter.refused and waiting.finished is None:
+        while not harness.rejected and waiting.finished is None:
             await asyncio.sleep(0)
     if end == "delete":
-        assert [error.code for error in counter.refused] == ["subscription_not_found"]
-        assert counter.ask("pull", {}) is None
+        assert [error.code for error in harness.rejected] == ["subscription_not_found"]
+        assert harness.send("pull", {}) is None
     else:
         assert _texts(waiting) == []
 
 
-async def test_what_is_unusual_is_left_to_the_application() -> None:
-    counter = Counter()
+async def test_unusual_requests_fall_back_to_the_application() -> None:
+    harness = Harness()
     for verb, body in (
         ("pull", {"max": 0}),
         ("pull", {"other": 1}),
         ("nack", {"ack_ids": ["x"]}),
     ):
-        assert counter.ask(verb, body) is None, (verb, body)
+        assert harness.send(verb, body) is None, (verb, body)
     for body in ({}, {"ack_ids": [1]}):
-        assert await counter.ack(body) is None
-        assert counter.left.pop()
-    counter.desk.put("auto", ack="auto")
+        assert await harness.ack(body) is None
+        assert harness.fallbacks.pop()
+    harness.desk.put("auto", ack="auto")
     request = PlainRequest(consumer_call=("auto", "pull"))
-    assert not counter.fast_path.handle(PlainConnection(), request)
-    assert not counter.fast_path.handle(PlainConnection(), PlainRequest())
+    assert not harness.fast_path.handle(PlainConnection(), request)
+    assert not harness.fast_path.handle(PlainConnection(), PlainRequest())
 
 
 class _Pipelined(PlainConnection):
-    """The end of an answer brings the next request at once."""
+    """A connection that sends its next request as soon as a response finishes."""
 
-    def __init__(self, counter: Counter) -> None:
+    def __init__(self, harness: Harness) -> None:
         super().__init__()
-        self._counter = counter
-        self.left: list[bool] = []
+        self._harness = harness
+        self.fallbacks: list[bool] = []
 
     def finish(self, close: bool) -> None:
-        self.left.append(self._counter.ask("pull", {}) is None)
+        self.fallbacks.append(self._harness.send("pull", {}) is None)
 
 
-async def test_an_answer_does_not_begin_inside_another() -> None:
-    counter = Counter()
-    connection = _Pipelined(counter)
-    assert counter.ask("pull", {}, connection) is connection
-    assert connection.left == [True]
-    assert counter.ask("pull", {}) is not None
+async def test_pipelined_requests_do_not_recurse() -> None:
+    harness = Harness()
+    connection = _Pipelined(harness)
+    assert harness.send("pull", {}, connection) is connection
+    assert connection.fallbacks == [True]
+    assert harness.send("pull", {}) is not None
 
 
-async def test_the_same_body_asks_for_the_same_after_a_change() -> None:
-    counter = Counter()
-    assert _texts(counter.ask("pull", {"max": 1})) == []
-    counter.desk.put("work", replaces=True, order="none", lease_s=5)
-    counter.desk.publish("jobs", {"payload": "1"}, {"payload": "2"})
-    assert _texts(counter.ask("pull", {"max": 1})) == ["1"]
-    counter.desk.now_ns += 6 * SECOND_NS
-    assert _texts(counter.ask("pull", {"max": 1})) == ["1"], "its lease is the new one"
+async def test_config_change_invalidates_cached_pull_requests() -> None:
+    harness = Harness()
+    assert _texts(harness.send("pull", {"max": 1})) == []
+    harness.desk.put("work", replaces=True, order="none", lease_s=5)
+    harness.desk.publish("jobs", {"payload": "1"}, {"payload": "2"})
+    assert _texts(harness.send("pull", {"max": 1})) == ["1"]
+    harness.desk.now_ns += 6 * SECOND_NS
+    assert _texts(harness.send("pull", {"max": 1})) == ["1"], "its lease is the new one"

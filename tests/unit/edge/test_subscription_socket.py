@@ -1,4 +1,4 @@
-"""Commands on a subscription's WebSocket: what is settled and synced together, and how each is answered."""
+"""Batching, durability and responses of commands on a subscription WebSocket."""
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ WAIT_S: Final = 60
 
 
 class Session:
-    """One consumer of a subscription ``work``; what it settles waits for ``mark``."""
+    """A consumer of the subscription ``work``. Its acks wait for commit sequence ``mark``."""
 
     def __init__(self) -> None:
         self.desk = Desk()
@@ -49,26 +49,26 @@ class Session:
         ]
         self.socket.open(self.socket.handshake(PlainRequest(headers=headers)))
         self.read()
-        self._heard: list[Any] = []
+        self._received: list[Any] = []
 
-    def say(self, *commands: object) -> None:
-        """Sends these at once."""
+    def send(self, *commands: object) -> None:
+        """Send the commands in one write."""
         for command in commands:
             self.client.send_text(json.dumps(command).encode())
         self.socket.feed(b"".join(self.client.data_to_send()))
 
-    async def hear(self, count: int) -> list[Any]:
-        """The next messages, and no more than these."""
+    async def receive(self, count: int) -> list[Any]:
+        """Wait for exactly ``count`` messages and return them."""
         async with asyncio.timeout(WAIT_S):
-            while len(self._heard) < count:
+            while len(self._received) < count:
                 await asyncio.sleep(0)
-                self._heard += self.read()
-        assert len(self._heard) == count, self._heard
-        heard, self._heard = self._heard, []
-        return heard
+                self._received += self.read()
+        assert len(self._received) == count, self._received
+        received, self._received = self._received, []
+        return received
 
     def read(self) -> list[Any]:
-        """What has come since the last look."""
+        """Return the messages received since the last call."""
         data = bytes(self.connection.written)
         self.connection.written.clear()
         if data:
@@ -77,13 +77,13 @@ class Session:
         return [json.loads(bytes(frame.data)) for frame in frames if frame.opcode is Opcode.TEXT]
 
     async def take(self, count: int) -> list[str]:
-        """The ack ids of so many new messages."""
+        """Publish and receive ``count`` messages, and return their ack ids."""
         self.desk.publish("jobs", *({"payload": f"{number}"} for number in range(count)))
-        self.say({"credit": {"messages": count}})
-        return [message["ack_id"] for message in await self.hear(count)]
+        self.send({"credit": {"messages": count}})
+        return [message["ack_id"] for message in await self.receive(count)]
 
     async def syncs(self) -> list[int]:
-        """The marks that are waited for, once there is one."""
+        """Wait until a sync is pending, and return the awaited commit sequences."""
         async with asyncio.timeout(WAIT_S):
             while not self.disk.unsynced:
                 await asyncio.sleep(0)
@@ -98,71 +98,71 @@ async def test_acks_that_come_during_a_sync_share_the_next_one() -> None:
     session = Session()
     first, second, third = await session.take(3)
     session.mark = 1
-    session.say(_ack(first))
+    session.send(_ack(first))
     assert await session.syncs() == [1]
-    session.say(_ack(second), {"ack": {}}, {"nack": {"ack_ids": [third]}}, _ack(first))
+    session.send(_ack(second), {"ack": {}}, {"nack": {"ack_ids": [third]}}, _ack(first))
     session.mark = 2
     session.disk.sync(1)
-    assert await session.hear(1) == [{"results": ["ok"]}]
+    assert await session.receive(1) == [{"results": ["ok"]}]
     assert await session.syncs() == [2]
     session.disk.sync(2)
-    settled, wrong, refused, late = await session.hear(4)
-    assert [settled, refused, late] == [{"results": [word]} for word in ("ok", "ok", "stale")]
+    settled, wrong, rejected, late = await session.receive(4)
+    assert [settled, rejected, late] == [{"results": [word]} for word in ("ok", "ok", "stale")]
     assert wrong["problem"]["location"] == "/ack/ack_ids"
     assert not session.disk.unsynced
 
 
-async def test_each_command_is_told_when_what_it_settled_may_not_last() -> None:
+async def test_failed_sync_is_reported_to_each_command() -> None:
     session = Session()
     ids = await session.take(2)
     session.mark = 1
-    session.say(_ack(ids[0]), {"surprise": 1}, _ack(ids[1]))
+    session.send(_ack(ids[0]), {"surprise": 1}, _ack(ids[1]))
     assert await session.syncs() == [1]
     ((_, lose),) = session.disk.unsynced
     lose(False)
-    codes = [answer["problem"]["code"] for answer in await session.hear(3)]
+    codes = [response["problem"]["code"] for response in await session.receive(3)]
     assert codes == ["leader_lost", "invalid_member", "leader_lost"]
 
 
 @pytest.mark.parametrize(
     ("bound", "value"), [("COMMANDS_AT_ONCE_MAX", 2), ("COMMANDS_AT_ONCE_BYTES_MAX", 150)]
 )
-async def test_a_sync_is_for_so_many_commands(
+async def test_commands_per_sync_are_limited(
     monkeypatch: pytest.MonkeyPatch, bound: str, value: int
 ) -> None:
     monkeypatch.setattr(subscription_socket, bound, value)
     session = Session()
     ids = await session.take(3)
     session.mark = 1
-    session.say(*map(_ack, ids))
+    session.send(*map(_ack, ids))
     for count in (2, 1):
         assert await session.syncs() == [1]
         session.disk.sync(1)
-        assert await session.hear(count) == [{"results": ["ok"]}] * count
+        assert await session.receive(count) == [{"results": ["ok"]}] * count
 
 
-async def test_a_client_is_not_read_while_too_many_of_its_commands_wait(
+async def test_reading_pauses_while_the_command_queue_is_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(subscription_socket, "PENDING_INPUT_BYTES_MAX", 150)
     session = Session()
     ids = await session.take(4)
     session.mark = 1
-    session.say(_ack(ids[0]))
+    session.send(_ack(ids[0]))
     assert await session.syncs() == [1]
-    session.say(_ack(ids[1]))
+    session.send(_ack(ids[1]))
     assert not session.connection.is_choked
-    session.say(*map(_ack, ids[2:]))
+    session.send(*map(_ack, ids[2:]))
     assert session.connection.is_choked
     session.disk.sync(1)
-    assert await session.hear(1) == [{"results": ["ok"]}]
+    assert await session.receive(1) == [{"results": ["ok"]}]
     assert await session.syncs() == [1]
     assert not session.connection.is_choked
     session.disk.sync(1)
-    assert await session.hear(3) == [{"results": ["ok"]}] * 3
+    assert await session.receive(3) == [{"results": ["ok"]}] * 3
 
 
-async def test_a_client_of_who_has_its_slot_no_more_is_told_to_come_again() -> None:
+async def test_losing_the_slot_closes_with_service_restart() -> None:
     session = Session()
     session.desk.all.give_up(range(SLOTS_COUNT))
     async with asyncio.timeout(WAIT_S):

@@ -1,4 +1,4 @@
-"""What a change of a subscription answers when others come between it and its sync."""
+"""Subscription changes that race with other requests while waiting for a sync."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from tests.models.plain_engine import PlainEngine
 from tests.models.plain_node import PlainWatcher
 
 
-async def test_a_change_that_was_stored_is_not_answered_as_if_it_was_not(
+async def test_put_followed_by_a_concurrent_delete_reports_unknown_outcome(
     client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher, delivery: Subscriptions
 ) -> None:
     engine.mark_now = 3
@@ -20,6 +20,6 @@ async def test_a_change_that_was_stored_is_not_answered_as_if_it_was_not(
     delivery.delete("work")
     ((_, synced),) = watcher.unsynced
     synced(True)
-    answer = await asked
-    assert (answer.status_code, answer.json()["outcome"]) == (504, "unknown")
-    assert "it was stored" in answer.json()["detail"]
+    response = await asked
+    assert (response.status_code, response.json()["outcome"]) == (504, "unknown")
+    assert "the change was stored" in response.json()["detail"]

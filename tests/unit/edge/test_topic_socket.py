@@ -1,4 +1,4 @@
-"""Credit, publishing and refusals on a topic's WebSocket, over the plain engine."""
+"""Credit, publishing and errors on a topic WebSocket, using the Python model of the engine."""
 
 import json
 from collections.abc import Callable
@@ -53,7 +53,7 @@ class Session:
         frames = [event for event in self.client.events_received() if isinstance(event, Frame)]
         return [json.loads(bytes(frame.data)) for frame in frames if frame.opcode == 1]
 
-    def say(self, message: object) -> list[dict[str, object]]:
+    def send(self, message: object) -> list[dict[str, object]]:
         self.client.send_text(json.dumps(message).encode())
         self.socket.feed(b"".join(self.client.data_to_send()))
         return self.received()
@@ -70,96 +70,96 @@ def payloads(messages: list[dict[str, object]]) -> list[object]:
     return [message["payload"] for message in messages]
 
 
-def test_nothing_comes_before_the_first_credit(session: Session, watcher: PlainWatcher) -> None:
+def test_no_delivery_before_the_first_credit(session: Session, watcher: PlainWatcher) -> None:
     watcher.wake()
     assert session.received() == []
 
 
-def test_as_many_come_as_were_granted_and_grants_add_up(session: Session) -> None:
-    assert payloads(session.say({"credit": {"messages": 2}})) == ["0", "1"]
-    assert payloads(session.say({"credit": {"messages": 1}})) == ["2"]
-    assert payloads(session.say({"credit": {"messages": 9}})) == ["3", "4"]
+def test_credit_limits_delivery_and_accumulates(session: Session) -> None:
+    assert payloads(session.send({"credit": {"messages": 2}})) == ["0", "1"]
+    assert payloads(session.send({"credit": {"messages": 1}})) == ["2"]
+    assert payloads(session.send({"credit": {"messages": 9}})) == ["3", "4"]
 
 
-def test_credit_left_over_takes_what_comes_later(
+def test_unused_credit_applies_to_later_messages(
     session: Session, engine: PlainEngine, watcher: PlainWatcher
 ) -> None:
-    session.say({"credit": {"messages": 6}})
+    session.send({"credit": {"messages": 6}})
     engine.publish("t", b"5")
     engine.publish("t", b"6")
     watcher.wake()
     assert payloads(session.received()) == ["5"]
 
 
-def test_bytes_are_a_credit_of_their_own(session: Session) -> None:
-    assert len(session.say({"credit": {"bytes": 1}})) == 1
+def test_byte_credit_limits_delivery(session: Session) -> None:
+    assert len(session.send({"credit": {"bytes": 1}})) == 1
     # The first overdrew the credit; one byte more does not make it positive.
-    assert session.say({"credit": {"bytes": 1}}) == []
-    assert len(session.say({"credit": {"bytes": 10_000}})) == 4
+    assert session.send({"credit": {"bytes": 1}}) == []
+    assert len(session.send({"credit": {"bytes": 10_000}})) == 4
 
 
-def test_the_smaller_credit_rules(session: Session) -> None:
-    assert len(session.say({"credit": {"messages": 4, "bytes": 1}})) == 1
+def test_the_smaller_credit_applies(session: Session) -> None:
+    assert len(session.send({"credit": {"messages": 4, "bytes": 1}})) == 1
 
 
-def test_a_client_that_is_behind_gets_nothing_until_it_reads(session: Session) -> None:
+def test_delivery_pauses_while_the_write_buffer_is_full(session: Session) -> None:
     session.socket.write_paused()
-    assert session.say({"credit": {"messages": 5}}) == []
+    assert session.send({"credit": {"messages": 5}}) == []
     session.socket.write_resumed()
     assert len(session.received()) == 5
 
 
-def test_publish_is_answered_with_its_receipt(session: Session, engine: PlainEngine) -> None:
-    (answer,) = session.say({"publish": {"payload": "hi"}})
-    assert answer["receipt"]["topic"] == "t"  # type: ignore[index]
+def test_publish_returns_a_receipt(session: Session, engine: PlainEngine) -> None:
+    (response,) = session.send({"publish": {"payload": "hi"}})
+    assert response["receipt"]["topic"] == "t"  # type: ignore[index]
     assert engine.topics["t"].messages[-1]["payload"] == b"hi"
 
 
-def test_a_receipt_leaves_once_its_message_is_synced(
+def test_receipt_waits_for_sync(
     session: Session, engine: PlainEngine, watcher: PlainWatcher
 ) -> None:
     engine.mark_now = 7
-    assert session.say({"publish": {"payload": "a"}}) == []
+    assert session.send({"publish": {"payload": "a"}}) == []
     watcher.sync(6)
     assert session.received() == []
     watcher.sync(7)
-    assert [list(answer) for answer in session.received()] == [["receipt"]]
+    assert [list(response) for response in session.received()] == [["receipt"]]
 
 
-def test_answers_keep_the_order_of_their_commands(
+def test_responses_keep_command_order(
     session: Session, engine: PlainEngine, watcher: PlainWatcher
 ) -> None:
     engine.mark_now = 7
-    session.say({"publish": {"payload": "a"}})
+    session.send({"publish": {"payload": "a"}})
     engine.mark_now = 0
     # Neither waits for the disk itself, but the receipt before it does.
-    assert session.say({"publish": {"payload": "b"}}) == []
-    assert session.say({"publish": {}}) == []
+    assert session.send({"publish": {"payload": "b"}}) == []
+    assert session.send({"publish": {}}) == []
     engine.mark_now = 8
-    session.say({"publish": {"payload": "c"}})
+    session.send({"publish": {"payload": "c"}})
     watcher.sync(7)
-    assert [list(answer) for answer in session.received()] == [
+    assert [list(response) for response in session.received()] == [
         ["receipt"],
         ["receipt"],
         ["problem"],
     ]
     watcher.sync(8)
-    assert [list(answer) for answer in session.received()] == [["receipt"]]
+    assert [list(response) for response in session.received()] == [["receipt"]]
     engine.mark_now = 0
-    assert [list(a) for a in session.say({"publish": {"payload": "d"}})] == [["receipt"]]
+    assert [list(a) for a in session.send({"publish": {"payload": "d"}})] == [["receipt"]]
 
 
 def test_a_receipt_for_a_client_that_left_is_dropped(
     session: Session, engine: PlainEngine, watcher: PlainWatcher
 ) -> None:
     engine.mark_now = 7
-    session.say({"publish": {"payload": "a"}})
+    session.send({"publish": {"payload": "a"}})
     session.socket.closed()
     watcher.sync(7)
     assert session.received() == []
 
 
-def test_answers_that_wait_for_the_disk_are_bounded(
+def test_too_many_unsynced_responses_close_the_connection(
     session: Session,
     engine: PlainEngine,
     watcher: PlainWatcher,
@@ -169,18 +169,18 @@ def test_answers_that_wait_for_the_disk_are_bounded(
     engine.mark_now = 7
     for _ in range(100):
         if session.client.close_rcvd is None:
-            assert session.say({"publish": {"payload": "a"}}) == []
+            assert session.send({"publish": {"payload": "a"}}) == []
     assert len(watcher.unsynced) == 1
     assert session.client.close_rcvd is not None
     assert session.client.close_rcvd.code == 1013
 
 
-def test_what_memory_let_go_of_is_fetched_and_sent(session: Session, watcher: PlainWatcher) -> None:
+def test_evicted_messages_are_read_from_disk(session: Session, watcher: PlainWatcher) -> None:
     session.reader.is_cold = True
     watcher.cold.add(session.reader)
-    assert session.say({"credit": {"messages": 5}}) == []
-    # More credit and new messages do not ask the disk again.
-    assert session.say({"credit": {"messages": 5}}) == []
+    assert session.send({"credit": {"messages": 5}}) == []
+    # More credit and new messages do not start a second disk read.
+    assert session.send({"credit": {"messages": 5}}) == []
     watcher.wake()
     assert len(watcher.fetching) == 1
     session.reader.is_cold = False
@@ -193,7 +193,7 @@ def test_a_disk_that_cannot_be_read_ends_the_connection(
 ) -> None:
     session.reader.is_cold = True
     watcher.cold.add(session.reader)
-    session.say({"credit": {"messages": 5}})
+    session.send({"credit": {"messages": 5}})
     watcher.give(False)
     session.received()
     assert session.client.close_rcvd is not None
@@ -217,26 +217,26 @@ def test_a_disk_that_cannot_be_read_ends_the_connection(
         ([], "invalid_member", None),
     ],
 )
-def test_bad_message_is_answered_and_the_connection_stays(
+def test_invalid_command_returns_a_problem_without_closing(
     session: Session, message: object, code: str | None, location: str | None
 ) -> None:
-    (answer,) = session.say(message)
-    problem = answer["problem"]
+    (response,) = session.send(message)
+    problem = response["problem"]
     assert isinstance(problem, dict)
     assert (problem.get("code"), problem.get("location")) == (code, location)
     assert session.socket.is_open
 
 
-def test_binary_message_is_refused(session: Session) -> None:
+def test_binary_message_is_rejected(session: Session) -> None:
     session.client.send_binary(b"x")
     session.socket.feed(b"".join(session.client.data_to_send()))
-    (answer,) = session.received()
-    assert answer["problem"]["code"] == "unsupported_media_type"  # type: ignore[index]
+    (response,) = session.received()
+    assert response["problem"]["code"] == "unsupported_media_type"  # type: ignore[index]
 
 
 def test_read_with_a_limit_ends_the_connection(session: Session) -> None:
     session.reader.limit = 5
-    assert len(session.say({"credit": {"messages": 9}})) == 5
+    assert len(session.send({"credit": {"messages": 9}})) == 5
     assert session.client.close_rcvd is not None
     assert session.client.close_rcvd.code == 1000
 

@@ -8,7 +8,7 @@ from sprawl.edge.call import Context
 from tests.models.plain_engine import PlainEngine
 
 
-async def test_put_makes_a_topic_and_again_changes_nothing(client: httpx.AsyncClient) -> None:
+async def test_put_creates_a_topic_idempotently(client: httpx.AsyncClient) -> None:
     first = await client.put("/v1/topics/orders", json={"partitions": 2, "ttl_s": 60})
     assert first.status_code == 201
     assert [p["partition"] for p in first.json()["partitions"]] == [0, 1]
@@ -19,15 +19,15 @@ async def test_put_makes_a_topic_and_again_changes_nothing(client: httpx.AsyncCl
 
 
 async def test_put_without_a_body_takes_the_defaults(client: httpx.AsyncClient) -> None:
-    answer = await client.put("/v1/topics/t")
-    assert answer.status_code == 201
-    assert answer.json()["config"]["partitions"] == 1
+    response = await client.put("/v1/topics/t")
+    assert response.status_code == 201
+    assert response.json()["config"]["partitions"] == 1
 
 
 async def test_fewer_partitions_is_409(client: httpx.AsyncClient) -> None:
     await client.put("/v1/topics/t", json={"partitions": 2})
-    answer = await client.put("/v1/topics/t", json={"partitions": 1})
-    assert (answer.status_code, answer.json()["code"]) == (409, "topic_conflict")
+    response = await client.put("/v1/topics/t", json={"partitions": 1})
+    assert (response.status_code, response.json()["code"]) == (409, "topic_conflict")
 
 
 @pytest.mark.parametrize(
@@ -45,16 +45,16 @@ async def test_fewer_partitions_is_409(client: httpx.AsyncClient) -> None:
         ([], "invalid_member", None),
     ],
 )
-async def test_bad_member_is_400_with_its_pointer(
+async def test_invalid_field_is_400_with_its_pointer(
     client: httpx.AsyncClient,
     engine: PlainEngine,
     body: object,
     code: str,
     location: str | None,
 ) -> None:
-    answer = await client.put("/v1/topics/t", json=body)
-    assert answer.status_code == 400
-    assert (answer.json()["code"], answer.json().get("location")) == (code, location)
+    response = await client.put("/v1/topics/t", json=body)
+    assert response.status_code == 400
+    assert (response.json()["code"], response.json().get("location")) == (code, location)
     assert engine.topics == {}
 
 
@@ -66,33 +66,33 @@ async def test_bad_member_is_400_with_its_pointer(
         ({"durability": "quorum"}, 422, "durability_unavailable"),
     ],
 )
-async def test_what_this_node_cannot_keep_is_refused(
+async def test_unsupported_settings_are_rejected(
     client: httpx.AsyncClient, body: dict[str, object], status: int, code: str
 ) -> None:
-    answer = await client.put("/v1/topics/t", json=body)
-    assert (answer.status_code, answer.json()["code"]) == (status, code)
+    response = await client.put("/v1/topics/t", json=body)
+    assert (response.status_code, response.json()["code"]) == (status, code)
 
 
 async def test_malformed_json_is_400(client: httpx.AsyncClient) -> None:
     headers = {"content-type": "application/json"}
-    answer = await client.put("/v1/topics/t", content=b'{"partitions":', headers=headers)
-    assert (answer.status_code, answer.json()["code"]) == (400, "bad_json")
+    response = await client.put("/v1/topics/t", content=b'{"partitions":', headers=headers)
+    assert (response.status_code, response.json()["code"]) == (400, "bad_json")
 
 
 async def test_another_content_type_is_415(client: httpx.AsyncClient) -> None:
     headers = {"content-type": "application/x-www-form-urlencoded"}
-    answer = await client.put("/v1/topics/t", content=b"{}", headers=headers)
-    assert (answer.status_code, answer.json()["code"]) == (415, "unsupported_media_type")
+    response = await client.put("/v1/topics/t", content=b"{}", headers=headers)
+    assert (response.status_code, response.json()["code"]) == (415, "unsupported_media_type")
 
 
 @pytest.mark.parametrize("name", ["a..b", ".a", "a.", "a b", "$sys.x", "ä", "a*", "x" * 250])
 async def test_name_outside_the_grammar_is_400(client: httpx.AsyncClient, name: str) -> None:
-    answer = await client.put(f"/v1/topics/{name}")
-    assert (answer.status_code, answer.json()["code"]) == (400, "invalid_topic")
+    response = await client.put(f"/v1/topics/{name}")
+    assert (response.status_code, response.json()["code"]) == (400, "invalid_topic")
 
 
 @pytest.mark.parametrize("name", ["a", "a.b-c_d~e", "A.1.2", "x" * 249])
-async def test_name_inside_the_grammar_is_taken(client: httpx.AsyncClient, name: str) -> None:
+async def test_valid_name_is_accepted(client: httpx.AsyncClient, name: str) -> None:
     assert (await client.put(f"/v1/topics/{name}")).status_code == 201
 
 
@@ -122,11 +122,11 @@ async def test_list_pages_through_every_topic_once(client: httpx.AsyncClient) ->
     ],
 )
 async def test_bad_parameter_is_400(client: httpx.AsyncClient, query: str) -> None:
-    answer = await client.get(f"/v1/topics?{query}")
-    assert (answer.status_code, answer.json()["code"]) == (400, "invalid_parameter")
+    response = await client.get(f"/v1/topics?{query}")
+    assert (response.status_code, response.json()["code"]) == (400, "invalid_parameter")
 
 
-async def test_deleted_topic_is_404_until_it_is_brought_back(client: httpx.AsyncClient) -> None:
+async def test_deleted_topic_is_404_until_restored(client: httpx.AsyncClient) -> None:
     await client.put("/v1/topics/t")
     assert (await client.delete("/v1/topics/t")).status_code == 204
     assert (await client.get("/v1/topics/t")).json()["code"] == "topic_not_found"
@@ -148,18 +148,18 @@ async def test_deleted_topic_is_404_until_it_is_brought_back(client: httpx.Async
         ("127.0.0.1", "", 403),
     ],
 )
-async def test_delete_is_answered_to_this_host_only(
+async def test_delete_is_local_only(
     context: Context, engine: PlainEngine, peer: str, host: str, status: int
 ) -> None:
     engine.topic_put("t", {})
     transport = httpx.ASGITransport(build_app(context), client=(peer, 1))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:
-        answer = await http.delete("/v1/topics/t", headers={"host": host})
-    assert answer.status_code == status
+        response = await http.delete("/v1/topics/t", headers={"host": host})
+    assert response.status_code == status
     assert ("t" in engine.topics) == (status == 403)
 
 
-async def test_message_is_found_by_our_id_and_by_the_given_one(
+async def test_message_is_found_by_broker_id_and_publisher_id(
     client: httpx.AsyncClient, engine: PlainEngine
 ) -> None:
     message_id = engine.publish("t", b"hello", key="mine")
@@ -168,7 +168,7 @@ async def test_message_is_found_by_our_id_and_by_the_given_one(
     assert (await client.get("/v1/messages/mine")).json() == ours
 
 
-async def test_bytes_that_are_not_text_come_as_base64(
+async def test_binary_payload_is_returned_as_base64(
     client: httpx.AsyncClient, engine: PlainEngine
 ) -> None:
     message_id = engine.publish("t", b"\xff\x00")
@@ -183,26 +183,26 @@ async def test_json_value_only_when_asked(client: httpx.AsyncClient, engine: Pla
     assert (await client.get(f"/v1/messages/{message_id}")).json()["payload"] == '{"a":1}'
 
 
-@pytest.mark.parametrize("name", ["aaaaaaaaaaaaa-0-99", "nobody", "aaaaaaaaaaaaa-0--1", "x" * 300])
+@pytest.mark.parametrize("name", ["aaaaaaaaaaaaa-0-99", "unknown", "aaaaaaaaaaaaa-0--1", "x" * 300])
 async def test_unknown_message_is_404(
     client: httpx.AsyncClient, engine: PlainEngine, name: str
 ) -> None:
     engine.publish("t", b"x")
-    answer = await client.get(f"/v1/messages/{name}")
-    assert (answer.status_code, answer.json()["code"]) == (404, "message_not_found")
+    response = await client.get(f"/v1/messages/{name}")
+    assert (response.status_code, response.json()["code"]) == (404, "message_not_found")
 
 
 async def test_expired_message_is_410(client: httpx.AsyncClient, engine: PlainEngine) -> None:
     message_id = engine.publish("t", b"x")
     engine.expired.add((engine.topics["t"].topic_id, 0))
-    answer = await client.get(f"/v1/messages/{message_id}")
-    assert (answer.status_code, answer.json()["code"]) == (410, "message_expired")
+    response = await client.get(f"/v1/messages/{message_id}")
+    assert (response.status_code, response.json()["code"]) == (410, "message_expired")
 
 
-async def test_head_of_a_read_tells_whether_it_would_be_answered(
+async def test_head_returns_the_status_of_the_read(
     client: httpx.AsyncClient, engine: PlainEngine
 ) -> None:
     assert (await client.head("/v1/topics/t/messages")).status_code == 404
     engine.publish("t", b"x")
-    answer = await client.head("/v1/topics/t/messages?from=latest")
-    assert (answer.status_code, answer.content) == (200, b"")
+    response = await client.head("/v1/topics/t/messages?from=latest")
+    assert (response.status_code, response.content) == (200, b"")

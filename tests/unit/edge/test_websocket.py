@@ -16,7 +16,7 @@ from tests.models.plain_node import PlainConnection, PlainRequest
 
 
 class Echo:
-    """Sends back what it gets."""
+    """Echoes every message."""
 
     def __init__(self) -> None:
         self.socket: WebSocket | None = None
@@ -61,24 +61,24 @@ class Pair:
         response = self.socket.handshake(PlainRequest("GET", "/x", b"", headers))
         assert response.status_code == 101
         self.socket.open(response)
-        self.answers()
+        self.responses()
 
-    def answers(self) -> list[Frame]:
-        """What we sent since the last call."""
+    def responses(self) -> list[Frame]:
+        """Return the frames that the server has sent since the last call."""
         data = bytes(self.connection.written)
         self.connection.written.clear()
         if data:
             self.client.receive_data(data)
         return [event for event in self.client.events_received() if isinstance(event, Frame)]
 
-    def say(self) -> list[Frame]:
-        """Gives what the client has to send to our side in one read; what comes back."""
+    def send(self) -> list[Frame]:
+        """Feed the client's pending output to the server and return the response frames."""
         self.socket.feed(b"".join(self.client.data_to_send()))
-        return self.answers()
+        return self.responses()
 
     def raw(self, data: bytes) -> list[Frame]:
         self.socket.feed(data)
-        return self.answers()
+        return self.responses()
 
     def close_code(self) -> int | None:
         return self.client.close_rcvd.code if self.client.close_rcvd else None
@@ -96,16 +96,16 @@ def masked(opcode: int, data: bytes, *, fin: bool = True, rsv1: bool = False) ->
     return head + bytes(4) + data
 
 
-def test_text_and_binary_come_back() -> None:
+def test_text_and_binary_are_echoed() -> None:
     pair = Pair()
     pair.client.send_text(b"h\xc3\xa9")
     pair.client.send_binary(b"\xff\x00")
-    first, second = pair.say()
+    first, second = pair.send()
     assert (first.opcode, bytes(first.data)) == (Opcode.TEXT, b"h\xc3\xa9")
     assert (second.opcode, bytes(second.data)) == (Opcode.BINARY, b"\xff\x00")
 
 
-def test_byte_by_byte_is_the_same() -> None:
+def test_frame_can_arrive_byte_by_byte() -> None:
     pair = Pair()
     got: list[Frame] = []
     for byte in masked(1, b"slow"):
@@ -121,7 +121,7 @@ def test_fragments_are_one_message_with_control_frames_between() -> None:
     assert bytes(text.data) == b"ab"
 
 
-def test_messages_before_a_close_in_one_read_are_answered_first() -> None:
+def test_messages_before_a_close_frame_are_processed() -> None:
     pair = Pair()
     frames = pair.raw(masked(1, b"one") + masked(1, b"two") + masked(8, b"\x03\xe8"))
     assert [bytes(f.data) for f in frames[:2]] == [b"one", b"two"]
@@ -171,14 +171,14 @@ def test_violation_closes_with_its_code(data: bytes, code: int) -> None:
     assert pair.echo.ends == 1
 
 
-def test_too_large_a_message_is_refused_by_its_header() -> None:
+def test_oversized_message_is_rejected_from_its_header() -> None:
     pair = Pair()
     size = (PAYLOAD_BYTES_MAX + 1).to_bytes(8, "big")
     pair.raw(b"\x82\xff" + size)
     assert pair.close_code() == 1009
 
 
-def test_too_large_a_message_in_fragments_is_refused() -> None:
+def test_oversized_fragmented_message_is_rejected() -> None:
     pair = Pair()
     piece = bytes(PAYLOAD_BYTES_MAX // 2)
     pair.raw(masked(2, piece, fin=False))
@@ -192,7 +192,7 @@ def deflated(data: bytes) -> bytes:
     return (core.compress(data) + core.flush(zlib.Z_SYNC_FLUSH))[:-4]
 
 
-def test_large_answers_are_compressed_and_small_ones_are_not() -> None:
+def test_only_large_messages_are_compressed() -> None:
     pair = Pair(compress=True)
     extension: Any = pair.client.extensions[0]
     assert extension.remote_no_context_takeover
@@ -200,11 +200,11 @@ def test_large_answers_are_compressed_and_small_ones_are_not() -> None:
     for size, is_compressed in ((1023, False), (1024, True)):
         pair.socket.feed(masked(1, deflated(b"a" * size), rsv1=True))
         assert bool(pair.connection.written[0] & 0x40) is is_compressed
-        (frame,) = pair.answers()
+        (frame,) = pair.responses()
         assert bytes(frame.data) == b"a" * size
 
 
-def test_message_that_inflates_too_far_is_refused() -> None:
+def test_message_that_inflates_past_the_limit_is_rejected() -> None:
     pair = Pair(compress=True)
     pair.raw(masked(2, deflated(bytes(PAYLOAD_BYTES_MAX + 1)), rsv1=True))
     assert pair.close_code() == 1009
@@ -228,7 +228,7 @@ def test_shared_frames_are_sent_as_they_are() -> None:
 def test_nothing_is_sent_after_the_close() -> None:
     pair = Pair()
     pair.socket.close(1001, "é" * 200)
-    frames = pair.answers()
+    frames = pair.responses()
     assert pair.close_code() == 1001
     assert len(frames[0].data) <= 125
     pair.socket.send_text(b"late")
@@ -237,12 +237,12 @@ def test_nothing_is_sent_after_the_close() -> None:
     assert pair.connection.written == b""
 
 
-def test_client_that_answers_our_close_ends_the_connection() -> None:
+def test_close_reply_ends_the_connection() -> None:
     pair = Pair()
     pair.socket.close(1000)
-    pair.answers()
+    pair.responses()
     assert not pair.connection.is_closed
-    pair.say()
+    pair.send()
     assert pair.connection.is_closed
     assert pair.echo.ends == 1
 
@@ -251,9 +251,9 @@ def test_silent_client_is_pinged_and_then_dropped() -> None:
     pair = Pair()
     pair.socket.keep_alive()
     pair.socket.keep_alive()
-    (ping,) = pair.answers()
+    (ping,) = pair.responses()
     assert ping.opcode is Opcode.PING
-    pair.say()
+    pair.send()
     pair.socket.keep_alive()
     assert not pair.connection.is_aborted
     pair.socket.keep_alive()
@@ -261,7 +261,7 @@ def test_silent_client_is_pinged_and_then_dropped() -> None:
     assert pair.connection.is_aborted
 
 
-def test_client_that_does_not_answer_a_close_is_dropped() -> None:
+def test_client_that_ignores_a_close_frame_is_dropped() -> None:
     pair = Pair()
     pair.socket.close(1001)
     pair.socket.keep_alive()
@@ -278,7 +278,7 @@ def test_lost_connection_ends_once() -> None:
     assert pair.connection.written == b""
 
 
-def test_handshake_with_a_line_that_is_too_long_is_refused() -> None:
+def test_handshake_with_an_oversized_header_is_rejected() -> None:
     headers = [(b"upgrade", b"websocket"), (b"sec-websocket-protocol", b"a" * 9_000)]
     with pytest.raises(InvalidRequest, match="cannot be read"):
         WebSocket(PlainConnection(), Echo()).handshake(PlainRequest(headers=headers))
@@ -287,7 +287,7 @@ def test_handshake_with_a_line_that_is_too_long_is_refused() -> None:
 @pytest.mark.parametrize(
     "missing", [b"sec-websocket-key", b"sec-websocket-version", b"upgrade", b"connection"]
 )
-def test_handshake_without_a_part_of_it_is_refused(missing: bytes) -> None:
+def test_handshake_with_a_missing_header_is_rejected(missing: bytes) -> None:
     headers = [
         (b"host", b"localhost"),
         (b"upgrade", b"websocket"),

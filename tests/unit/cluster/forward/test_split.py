@@ -10,7 +10,7 @@ import websockets
 
 from sprawl._native import SlotTable, encode_batch, partition_of_key
 from sprawl.broker.publish_remote import publish_remote
-from sprawl.edge.loopback import NOBODY, own_connections
+from sprawl.edge.loopback import NO_CLIENT, loopback_connector
 from sprawl.limits import SLOTS_COUNT
 from tests.models.ids import slot_of
 from tests.models.two_nodes import A, B, Pair, make_table, topic_of, until
@@ -147,11 +147,11 @@ async def test_a_lost_leader_leaves_its_messages_unknown(pair: Pair) -> None:
 
 @pytest.mark.parametrize("topic", [TOPIC, topic_of(B)])
 async def test_what_a_node_publishes_itself_reaches_other_leaders(pair: Pair, topic: str) -> None:
-    connect = own_connections(pair.a.listener, A)
+    connect = loopback_connector(pair.a.listener, A)
     for duplicate in (None, True):
         receipt = await publish_remote(
             pair.a.engine,
-            connect(NOBODY),
+            connect(NO_CLIENT),
             topic,
             next(keys(B)).encode(),
             b"\xff",
