@@ -207,7 +207,7 @@ def test_a_node_that_lost_its_disk_founds_no_second_cluster(nodes: Nodes) -> Non
     three[0].kill()
     shutil.rmtree(three[0].directory)
     three[0].spawn()
-    until(lambda: "without its disk" in three[0].log.read_text())
+    until(lambda: "started without its data" in three[0].log.read_text())
     assert not three[0].is_ready()
     assert publish(three[0], "t", "lost").status_code == 503
     until(lambda: remove(three[1], "one").status_code == 200)
@@ -228,7 +228,7 @@ def test_a_seed_that_lost_its_disk_is_refused_at_another_address_too(nodes: Node
     first.bind_address = first.settings["SPRAWL_ADVERTISE_ADDR"] = "127.0.0.1"
     first.settings["SPRAWL_CLUSTER_SEEDS"] = f"localhost:{first.bind_port}"
     first.spawn()
-    until(lambda: "without its disk" in first.log.read_text() or first.is_ready())
+    until(lambda: "started without its data" in first.log.read_text() or first.is_ready())
     assert publish(first, "t", "lost").status_code == 503
 
 

@@ -20,7 +20,7 @@ def lose_memory(node: NodeProcess) -> None:
 
 def has_recalled(node: NodeProcess) -> bool:
     """Whether it counts again as one that has all: before that the others wait for who else may have it."""
-    return "has again what went with its memory" in node.log.read_text()
+    return "Recovered the lost in-memory log" in node.log.read_text()
 
 
 def lose_directory(node: NodeProcess) -> None:

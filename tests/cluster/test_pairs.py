@@ -273,7 +273,7 @@ def test_who_left_its_places_does_not_go_on_with_what_it_has(pair: Pair) -> None
     gone.kill()
     left.start("/health")
     refused = until(lambda: (answer := remove(left, "two")).status_code == 409 and answer)
-    assert "two went on without this node" in refused.json()["detail"]
+    assert "two continued without this node" in refused.json()["detail"]
     gone.start()
     until(left.is_ready)
     assert payloads(left, "t") == ["0"]
@@ -320,7 +320,7 @@ def test_one_finds_its_log_damaged_and_the_other_one_goes_on_alone(
     node.kill()
     start_damaged(node)
     until(lambda: publish(sound, "t", "1").status_code == 201)
-    until(lambda: "starting again: the log of node" in node.log.read_text())
+    until(lambda: "starting again: received a snapshot" in node.log.read_text())
     until_both_hold(pair)
     assert payloads(node, "t") == ["here it is damaged", "1"]
 

@@ -530,11 +530,11 @@ def test_a_replica_that_meets_damage_gets_a_sound_log_once_it_can_be_spared(
     third.program = "wary"
     second.kill()
     third.start()
-    until(lambda: "This log is damaged, and is not copied anew yet" in third.log.read_text())
+    until(lambda: "The log is corrupt, but its repair is postponed" in third.log.read_text())
     publisher.publish(first)
-    assert "Getting a copy of the log" not in third.log.read_text()
+    assert "Fetching a snapshot" not in third.log.read_text()
     second.start()
-    until(lambda: "starting again: the log of node" in third.log.read_text())
+    until(lambda: "starting again: received a snapshot" in third.log.read_text())
     takes_part(three, publisher, third)
     assert payloads(third, "other") == ["here it is damaged"]
 
@@ -564,7 +564,7 @@ def test_a_replica_that_was_away_for_too_long_gets_everything_anew(
     publisher, third = Publisher(), three[2]
     outrun(three, publisher)
     third.start()
-    until(lambda: "starting again: the log of node" in third.log.read_text())
+    until(lambda: "starting again: received a snapshot" in third.log.read_text())
     takes_part(three, publisher, third)
 
 

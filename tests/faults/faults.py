@@ -165,7 +165,7 @@ class Removal(Fault[NodeProcess]):
                 run(*command, "--yes", f"--nodes={url}", target.node_id)
                 break
             except OSError as error:
-                if "is no member" in str(error):
+                if "is not a member" in str(error):
                     # The answer to an earlier try was lost.
                     break
                 # Now and then nobody leads the agreement, or a replica has yet to get something.

@@ -16,7 +16,7 @@ from tests.faults.scene import per_form
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("namespaces")]
 
 _ACKS: Final = 20
-_REFUSAL: Final = "without its disk"
+_REFUSAL: Final = "started without its data"
 
 
 @pytest.mark.P4

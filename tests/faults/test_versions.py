@@ -71,7 +71,7 @@ def test_a_version_that_can_do_less_than_was_agreed_on_is_refused(
         node.program = "former"
         node.spawn()
         assert node.wait(60) == 1
-        assert "the cluster writes level 3, the node can do 2" in node.log.read_text()
+        assert "feature level 3, but the node supports only 2" in node.log.read_text()
         node.program = "sprawl"
         cluster.start_all()
         cluster.wait_for(_ACKS)
@@ -110,7 +110,13 @@ def _go_and_come_back(
                 cluster.start_all([home])
             cluster.wait_until_agreed()
     cluster.wait_for(_ACKS)
-    refusals = ("message between replicas", "no version", "Traceback")
+    refusals = (
+        "message between replicas",
+        "invalid replication message",
+        "request type",
+        "no version",
+        "Traceback",
+    )
     for node in cluster.nodes:
         lines = node.log.read_text().splitlines()
         assert not [line for line in lines if any(refusal in line for refusal in refusals)]

@@ -47,7 +47,7 @@ from sprawl.cluster.load import decode_load
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
-from sprawl.cluster.replication.snapshot_rpc import Database, Entries, answer
+from sprawl.cluster.replication.snapshot_rpc import Database, Entries, handle_request
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.delivery import part_calls
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
@@ -329,7 +329,7 @@ def _ends(work: Coroutine[Any, Any, T]) -> T:
 
 def copy(data: bytes) -> bool:
     """A question of who copies the log."""
-    return _is_read(lambda body: _ends(answer(_Log(), "node-b", body)), LinkBroken, data)
+    return _is_read(lambda body: _ends(handle_request(_Log(), "node-b", body)), LinkBroken, data)
 
 
 def cloud(data: bytes) -> bool:

@@ -46,8 +46,8 @@ def _move(home: "Host", own: Rates) -> None:
     loads = {name: rates for name, body in reports.items() if (rates := decode_rates(body))}
     loads[home.name] = own
     if world.rng.random() < 0.3:
-        plan = home.balancer.look(loads, table, world.now_ns)
-    elif (plan := home.balancer.ask(loads, table)).moves:
+        plan = home.balancer.next_step(loads, table, world.now_ns)
+    elif (plan := home.balancer.plan_manual(loads, table)).moves:
         home.balancer.begin(plan, world.now_ns)
     for move in plan.moves:
         home.replicator.leadership.move(move.slots, move.target)

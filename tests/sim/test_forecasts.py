@@ -52,7 +52,7 @@ async def _live(worker: Worker | None = None) -> tuple[float, float]:
             forecasts.add(_work(world.time_s))
             if world.time_s % 60 == 0:
                 await forecasts.look()
-        world.look()
+        world.step()
         clock.advance(int(BALANCE_LOOK_S * SECOND_NS))
     return statistics.fmean(excesses), most
 

@@ -91,7 +91,7 @@ def remove(
             if dry_run or not yes:
                 known = read(await client.get("/v1/cluster"), _Cluster).members
                 if all(member.node_id != node_id for member in known):
-                    raise NotFound(f"{node_id} is no member", code="member_not_found")
+                    raise NotFound(f"{node_id} is not a member", code="member_not_found")
                 table = read(await client.get("/v1/slots"), _Slots).slots
                 effect = what_goes(node_id, table)
                 if is_forced:

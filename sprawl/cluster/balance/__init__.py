@@ -1,8 +1,7 @@
-"""Balancing: who shall lead which slots, so that no node has much more to do than others.
+"""Load balancing: moves slot leadership from busy nodes to less busy ones.
 
-In: what each node has to do, the slot table, the time. Out: at most one bounded step of moves.
-Invariants: decisions know no clock and no I/O; a step never makes a node busier than the one it takes from. Layer:
-cluster, above ``load``. Source: docs/design/leaders.md.
+Each node measures its own load (``meter``). The coordinator (``driver``) decides when to rebalance
+(``balancer``) and which slots to move (``planning``). See docs/design/replication.md.
 """
 
 from sprawl.cluster.balance.balancer import Balancer

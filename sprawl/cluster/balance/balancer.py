@@ -1,15 +1,14 @@
-"""When something is moved: not for little, not at once, not again and again.
+"""Decides when to rebalance, using thresholds and cooldowns to avoid oscillation.
 
-In: what each node reports, the slot table, the time. Out: one ``Plan`` for each look. Invariants:
-slot 0 is never moved, since its leader is the home; nothing is moved while there is little to do; what
-was moved stays for a while.
+Rebalancing starts only under significant load and a sustained imbalance. Slot 0 is never moved,
+because its leader is the coordinator.
 """
 
 from collections.abc import Container, Mapping
 from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.balance.planning import Duty, Plan, excess, moves
+from sprawl.cluster.balance.planning import Plan, Workload, excess, moves
 from sprawl.cluster.load import DELIVERY_WORK, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import (
@@ -26,33 +25,33 @@ from sprawl.model import HOME_SLOT
 if TYPE_CHECKING:
     from sprawl._native import SlotTable
 
-# A step that moves less than this share of the mean is not worth the moment without publishes.
+# A step that moves less than this fraction of the mean load is not worth pausing publishes.
 _GAIN_MIN: Final = 0.02
-# What has begun goes on so long, however little there is to do by then.
-_GOES_ON_NS: Final = int(BALANCE_ASKED_S * SECOND_NS)
+# Once started, rebalancing continues for this long even if the load falls below the minimum.
+_CONTINUE_NS: Final = int(BALANCE_ASKED_S * SECOND_NS)
 
 
 class Balancer:
-    """What the home knows of its last steps; times are those of a clock that never goes back."""
+    """The coordinator's rebalancing state. All times come from a monotonic clock."""
 
     def __init__(self) -> None:
         self._since_ns: int | None = None
         self._step_ns: int | None = None
-        self._rests: dict[int, int] = {}
-        self._goes_on_until_ns = 0
+        self._cooldowns: dict[int, int] = {}
+        self._continue_until_ns = 0
 
-    def look(self, loads: Mapping[str, Rates], table: "SlotTable", now_ns: int) -> Plan:
-        """The next step, which the caller takes at once; without moves when nothing is to be done now."""
-        self._rests = {slot: until for slot, until in self._rests.items() if until > now_ns}
+    def next_step(self, loads: Mapping[str, Rates], table: "SlotTable", now_ns: int) -> Plan:
+        """Return the next step, which the caller must execute at once. It may have no moves."""
+        self._cooldowns = {slot: until for slot, until in self._cooldowns.items() if until > now_ns}
         is_moving = self._step_ns is not None
-        duties = _duties(loads, table, self._rests)
-        most = max((duty.total for duty in duties.values()), default=0.0)
-        if most < BALANCE_WORK_MIN and now_ns >= self._goes_on_until_ns:
-            plan = Plan(f"no node has {BALANCE_WORK_MIN} messages a second to deal with")
+        workloads = _workloads(loads, table, self._cooldowns)
+        most = max((workload.total for workload in workloads.values()), default=0.0)
+        if most < BALANCE_WORK_MIN and now_ns >= self._continue_until_ns:
+            plan = Plan(f"every node handles fewer than {BALANCE_WORK_MIN} messages per second")
         else:
-            plan = _plan(duties, BALANCE_EXCESS_END if is_moving else BALANCE_EXCESS_BEGIN)
+            plan = _plan(workloads, BALANCE_EXCESS_END if is_moving else BALANCE_EXCESS_BEGIN)
         if not plan.moves:
-            # What was moved a moment ago may be what fits best: it is looked at again once it has rested.
+            # The best slots may be cooling down. They are considered again afterwards.
             self._since_ns = self._step_ns = None
             return plan
         if self._since_ns is None:
@@ -61,92 +60,98 @@ class Balancer:
         if self._step_ns is not None:
             pause_s, from_ns = BALANCE_STEP_S, self._step_ns
         if now_ns - from_ns < pause_s * SECOND_NS:
-            return Plan(f"{plan.reason}; that may pass", before=plan.before)
-        if not is_moving and now_ns >= self._goes_on_until_ns:
-            self._goes_on_until_ns = now_ns + _GOES_ON_NS
-        self._note(plan, now_ns)
+            return Plan(f"{plan.reason}; waiting to see if it persists", before=plan.before)
+        if not is_moving and now_ns >= self._continue_until_ns:
+            self._continue_until_ns = now_ns + _CONTINUE_NS
+        self._record_step(plan, now_ns)
         return plan
 
     def pause(self) -> None:
-        """Nothing can be moved: what was seen until now says nothing of the time after it."""
+        """Reset the imbalance timers while leadership cannot be moved."""
         self._since_ns = self._step_ns = None
 
-    def ask(self, loads: Mapping[str, Rates], table: "SlotTable") -> Plan:
-        """The first step, however little there is to do, and however short a time ago something was moved."""
-        return _plan(_duties(loads, table, ()), BALANCE_EXCESS_END)
+    def plan_manual(self, loads: Mapping[str, Rates], table: "SlotTable") -> Plan:
+        """Plan the first step of a manual rebalance, ignoring the minimum load and cooldowns."""
+        return _plan(_workloads(loads, table, ()), BALANCE_EXCESS_END)
 
     def begin(self, plan: Plan, now_ns: int) -> None:
-        """The step that was asked for is taken; others follow by ``look``, for some minutes at most."""
+        """Record that a manual step was executed, so that ``next_step`` continues the rebalance."""
         self._since_ns = now_ns
-        self._goes_on_until_ns = now_ns + _GOES_ON_NS
-        self._note(plan, now_ns)
+        self._continue_until_ns = now_ns + _CONTINUE_NS
+        self._record_step(plan, now_ns)
 
-    def _note(self, plan: Plan, now_ns: int) -> None:
+    def _record_step(self, plan: Plan, now_ns: int) -> None:
         self._step_ns = now_ns
         until_ns = now_ns + int(BALANCE_REST_S * SECOND_NS)
-        self._rests |= dict.fromkeys((slot for move in plan.moves for slot in move.slots), until_ns)
+        self._cooldowns |= dict.fromkeys(
+            (slot for move in plan.moves for slot in move.slots), until_ns
+        )
 
 
-def _duties(
-    loads: Mapping[str, Rates], table: "SlotTable", rests: Container[int]
-) -> dict[str, Duty]:
-    """What each holder has to do that says so; slots that rest are not to be moved.
+def _workloads(
+    loads: Mapping[str, Rates], table: "SlotTable", cooldowns: Container[int]
+) -> dict[str, Workload]:
+    """Return the load of each reporting storage node, counting slots in cooldown as fixed.
 
-    A holder has all slots, so it can lead each of them.
+    Storage nodes follow all slots, so any of them can lead any slot.
     """
     names, leader = table.members, table.leader
-    duties: dict[str, Duty] = {}
-    holders = {at for (_, _, replicas, _), _ in table.groups() for at in replicas}
-    taken = _taken(loads, table)
-    for at in sorted(holders):
+    workloads: dict[str, Workload] = {}
+    storage_nodes = {at for (_, _, replicas, _), _ in table.groups() for at in replicas}
+    transferred = _transferred_load(loads, table)
+    for at in sorted(storage_nodes):
         load = loads.get(names[at])
         if load is None:
             continue
-        fixed, movable = taken.get(at, 0.0), {}
-        unnamed = work(load.appended_per_s, load.appended_bytes_per_s)
-        unnamed += load.delivered_per_s * DELIVERY_WORK
-        for told in load.slots:
-            unnamed -= told.work
-            expected = max(told.work, told.peak)
-            if leader(told.slot) != at:
-                # Given away since it counted.
+        fixed, movable = transferred.get(at, 0.0), {}
+        unattributed = work(load.appended_per_s, load.appended_bytes_per_s)
+        unattributed += load.delivered_per_s * DELIVERY_WORK
+        for reported in load.slots:
+            unattributed -= reported.work
+            expected = max(reported.work, reported.peak)
+            if leader(reported.slot) != at:
+                # The slot was transferred after this report.
                 continue
-            if told.slot == HOME_SLOT or told.slot in rests:
+            if reported.slot == HOME_SLOT or reported.slot in cooldowns:
                 fixed += expected
             else:
-                movable[told.slot] = expected
-        duties[names[at]] = Duty(fixed + max(unnamed, 0.0), movable, load.cpu_percent)
-    return duties
+                movable[reported.slot] = expected
+        workloads[names[at]] = Workload(fixed + max(unattributed, 0.0), movable, load.cpu_percent)
+    return workloads
 
 
-def _taken(loads: Mapping[str, Rates], table: "SlotTable") -> dict[int, float]:
-    """By member the work of slots that it was given, and that only who gave them away has counted yet."""
-    told = {told.slot: max(told.work, told.peak) for load in loads.values() for told in load.slots}
+def _transferred_load(loads: Mapping[str, Rates], table: "SlotTable") -> dict[int, float]:
+    """Return, by member index, the load of slots that only their previous leader has reported."""
+    reported = {
+        reported.slot: max(reported.work, reported.peak)
+        for load in loads.values()
+        for reported in load.slots
+    }
     for node_id, load in loads.items():
         for counted in load.slots:
             if table.leader_id(counted.slot) == node_id:
-                told.pop(counted.slot, None)
-    taken: dict[int, float] = {}
-    for slot, work_of_it in told.items():
+                reported.pop(counted.slot, None)
+    transferred: dict[int, float] = {}
+    for slot, slot_work in reported.items():
         if (at := table.leader(slot)) is not None:
-            taken[at] = taken.get(at, 0.0) + work_of_it
-    return taken
+            transferred[at] = transferred.get(at, 0.0) + slot_work
+    return transferred
 
 
-def _plan(duties: Mapping[str, Duty], excess_max: float) -> Plan:
-    if len(duties) < 2:
-        return Plan("no other node holds the slots and says what it has to do")
-    before = {name: duty.total for name, duty in duties.items()}
+def _plan(workloads: Mapping[str, Workload], excess_max: float) -> Plan:
+    if len(workloads) < 2:
+        return Plan("no other storage node has reported its load")
+    before = {name: workload.total for name, workload in workloads.items()}
     if excess(before) <= excess_max:
-        return Plan(f"no node has {excess_max:.0%} more to do than the mean", before=before)
+        return Plan(f"no node is more than {excess_max:.0%} above the mean load", before=before)
     busiest = max(before, key=lambda name: before[name])
-    reason = f"{busiest} has {excess(before):.0%} more to do than the mean"
-    found, after = moves(duties), dict(before)
+    reason = f"{busiest} is {excess(before):.0%} above the mean load"
+    found, after = moves(workloads), dict(before)
     for move in found:
-        moved = sum(duties[move.source].slots[slot] for slot in move.slots)
+        moved = sum(workloads[move.source].slots[slot] for slot in move.slots)
         after[move.source] -= moved
         after[move.target] += moved
     gained = sum(max(before[name] - after[name], 0.0) for name in before)
     if gained < _GAIN_MIN * sum(before.values()) / len(before):
-        return Plan(f"{reason}, and no slots that others could take with profit", before=before)
+        return Plan(f"{reason}, but moving its slots would not help", before=before)
     return Plan(reason, found, before, after)

@@ -1,8 +1,4 @@
-"""Balancing as the home does it: looks, decides, has slots moved.
-
-In: what the nodes report by gossip, the slot table. Out: calls of ``Spreading.move``. Invariant: nothing is moved while
-one node has to lead all slots.
-"""
+"""Runs the balancer on the coordinator, using the load that nodes report by gossip."""
 
 import asyncio
 import logging
@@ -21,56 +17,57 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("sprawl.cluster")
 
 
-class Spreading(Protocol):
-    """What moves slots; ``sprawl.cluster.replication.Replication``."""
+class LeaderMover(Protocol):
+    """Moves slot leadership. Implemented by ``sprawl.cluster.replication.Replication``."""
 
     @property
     def may_spread(self) -> bool:
-        """Whether this node is the home, and slots may have leaders of their own now."""
+        """Whether this node is the coordinator and may distribute leadership across nodes."""
 
     def move(self, slots: Collection[int], to: str) -> None:
-        """Has slots led by another holder; it is seen in the table when that is so."""
+        """Request a leadership transfer to a storage node. Success shows in the slot table."""
 
 
 class Balancing:
-    """What one node does for it, should it be the home."""
+    """Executes automatic and manual rebalancing. It does nothing except on the coordinator."""
 
     def __init__(
         self,
-        spreading: Spreading,
+        mover: LeaderMover,
         *,
         loads: Callable[[], Mapping[str, Rates]],
         table: Callable[[], "SlotTable | None"],
         clock: Clock,
     ) -> None:
-        self._spreading: Final = spreading
+        self._mover: Final = mover
         self._loads: Final = loads
         self._table: Final = table
         self._clock: Final = clock
         self._balancer: Final = Balancer()
 
     async def run(self) -> None:
-        """Looks every few seconds until it is cancelled."""
+        """Check the balance every few seconds until cancelled."""
         while True:
             await asyncio.sleep(BALANCE_LOOK_S)
-            self.look()
+            self.step()
 
-    def look(self) -> None:
-        """Takes the next step, if there is one."""
+    def step(self) -> None:
+        """Execute the next rebalancing step, if one is due."""
         table = self._table()
-        if table is not None and self._spreading.may_spread:
-            self._move(self._balancer.look(self._loads(), table, self._clock.monotonic_ns()))
+        if table is not None and self._mover.may_spread:
+            self._move(self._balancer.next_step(self._loads(), table, self._clock.monotonic_ns()))
         else:
             self._balancer.pause()
 
     def rebalance(self, *, is_dry: bool) -> Plan:
-        """The first step of what can be moved now; without ``is_dry`` it is taken, and others follow."""
+        """Return the first step of a manual rebalance, and start it unless ``is_dry``."""
         loads, table = self._loads(), self._table()
-        if table is None or not self._spreading.may_spread:
+        if table is None or not self._mover.may_spread:
             return Plan(
-                "one node has to lead all slots now, as with fewer than three that hold them, while one of these gets a copy of the log, or two of them have no link to each other"
+                "one node has to lead all slots now: there are fewer than three storage nodes, "
+                "one is receiving a snapshot, or two cannot connect to each other"
             )
-        plan = self._balancer.ask(loads, table)
+        plan = self._balancer.plan_manual(loads, table)
         if plan.moves and not is_dry:
             self._balancer.begin(plan, self._clock.monotonic_ns())
             self._move(plan)
@@ -80,6 +77,6 @@ class Balancing:
         for move in plan.moves:
             count = len(move.slots)
             _log.info(
-                "%s: %s shall lead %d slots of %s", plan.reason, move.target, count, move.source
+                "%s: %s takes over %d slots from %s", plan.reason, move.target, count, move.source
             )
-            self._spreading.move(move.slots, move.target)
+            self._mover.move(move.slots, move.target)

@@ -1,8 +1,4 @@
-"""What a node has to do in a second, measured.
-
-In: the counts of the log, once in a few seconds. Out: ``Rates`` of the last whole interval. Invariant:
-whoever asks gets the same, and costs nothing.
-"""
+"""Samples this node's load every few seconds, and caches the rates of the last interval."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -16,37 +12,41 @@ from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_LOOK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
 
 Slots = list[tuple[int, int, int]]
-"""Slots with messages and bytes."""
+"""A list of (slot, messages, bytes)."""
 
 
-class Appending(Protocol):
-    """The log; ``sprawl._native.Engine``."""
+class AppendCounters(Protocol):
+    """The log's append counters. Implemented by ``sprawl._native.Engine``."""
 
     def take_work(self, count_max: int, record_bytes: int) -> tuple[Slots, Slots, tuple[int, int]]:
-        """What was appended since the last call: the busiest slots led here, those led elsewhere, all led here."""
+        """Return and reset the counters: busiest led slots, followed slots, and total led."""
 
 
-class Forecasting(Protocol):
-    """What knows how busy slots will be soon; ``sprawl.predictor.slots.SlotForecasts``."""
+class Forecaster(Protocol):
+    """Predicts the load of slots. Implemented by ``sprawl.predictor.slots.SlotForecasts``."""
 
     @property
     def peaks(self) -> Mapping[int, float]:
-        """The most work a second of the next minutes, for slots of which that is known."""
+        """The predicted peak work per second in the next minutes, for slots with a forecast."""
 
     def add(self, work: Mapping[int, float]) -> None:
-        """What there is to do a second, by slot."""
+        """Record the current work per second of each slot."""
 
 
 class Meter:
-    """The meter of one node; ``delivered`` counts its deliveries since its start, ``take_delivered`` those of subscriptions by slot since it was called."""
+    """Measures one node's append and delivery rates.
+
+    ``delivered`` returns the total deliveries since startup. ``take_delivered`` returns the
+    subscription deliveries per slot since its previous call.
+    """
 
     def __init__(
         self,
-        log: Appending,
+        log: AppendCounters,
         clock: Clock,
         delivered: Callable[[], int],
         cpu_percent: Callable[[], float],
-        forecasts: Forecasting | None = None,
+        forecasts: Forecaster | None = None,
         take_delivered: Callable[[], Mapping[int, int]] = dict,
     ) -> None:
         self.rates = Rates()
@@ -56,20 +56,20 @@ class Meter:
         self._cpu_percent: Final = cpu_percent
         self._forecasts: Final = forecasts
         self._take_delivered: Final = take_delivered
-        self._looked_ns = clock.monotonic_ns()
+        self._sampled_ns = clock.monotonic_ns()
         self._delivered_count = 0
 
     async def run(self, measured: Callable[[Rates], None]) -> None:
-        """Measures, and tells of it at once, until it is cancelled."""
+        """Sample periodically and pass each result to ``measured``, until cancelled."""
         while True:
             await asyncio.sleep(BALANCE_LOOK_S)
-            self.look()
+            self.sample()
             measured(self.rates)
 
-    def look(self) -> None:
-        """Measures what was done since the last look."""
+    def sample(self) -> None:
+        """Update ``rates`` from the activity since the previous sample."""
         now_ns, delivered = self._clock.monotonic_ns(), self._delivered()
-        seconds = max(now_ns - self._looked_ns, 1) / SECOND_NS
+        seconds = max(now_ns - self._sampled_ns, 1) / SECOND_NS
         led, followed, (messages, size) = self._log.take_work(LOAD_SLOTS_MAX, BALANCE_MESSAGE_BYTES)
         works = {slot: work(*done) for slot, *done in led}
         for slot, count in self._take_delivered().items():
@@ -78,7 +78,7 @@ class Meter:
         rates = {slot: round(done / seconds, 1) for slot, done in busiest if done}
         peaks: Mapping[int, float] = {}
         if self._forecasts is not None:
-            # Who follows a slot may lead it next, and knows its past then.
+            # Include followed slots, so that their history is available after a leader change.
             others = {slot: round(work(*done) / seconds, 1) for slot, *done in followed}
             self._forecasts.add(rates | others)
             peaks = self._forecasts.peaks
@@ -92,4 +92,4 @@ class Meter:
                 for slot in {**rates, **peaks}
             ),
         )
-        self._looked_ns, self._delivered_count = now_ns, delivered
+        self._sampled_ns, self._delivered_count = now_ns, delivered

@@ -1,8 +1,7 @@
-"""One step towards equal work: which slots go from whom to whom.
+"""Plans one bounded rebalancing step.
 
-In: what each node has to do, and with which slots. Out: ``Plan``. Invariants: a slot goes only to a
-node that has no more to do afterwards than the one it leaves, so the busiest node never gets busier,
-and no slot can go to and fro between the same loads; the plan is bounded.
+A slot moves only if its new leader ends up no busier than its old one. The maximum load therefore
+never rises, and slots cannot oscillate under constant load.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,13 +12,13 @@ from msgspec import Struct
 
 from sprawl.limits import BALANCE_CPU_PERCENT_MAX, BALANCE_EXCESS_END, BALANCE_SLOTS_MAX
 
-# A slot with less than this share of the difference between two nodes changes nothing that counts.
-_SHARE_MIN: Final = 1e-4
+# Slots below this fraction of the load gap between two nodes are not worth moving.
+_GAP_FRACTION_MIN: Final = 1e-4
 
 
 @dataclass(frozen=True, slots=True)
-class Duty:
-    """What a node has to do, in ``work`` a second; ``slots`` can be moved, ``fixed`` cannot."""
+class Workload:
+    """A node's load in work units per second: movable ``slots`` and a ``fixed`` remainder."""
 
     fixed: float
     slots: Mapping[int, float] = field(default_factory=dict)
@@ -27,12 +26,12 @@ class Duty:
 
     @property
     def total(self) -> float:
-        """All of it."""
+        """The sum of the fixed and the movable load."""
         return self.fixed + sum(self.slots.values())
 
 
 class Move(Struct, frozen=True):
-    """These slots get ``target`` as their leader instead of ``source``."""
+    """A transfer of the leadership of ``slots`` from ``source`` to ``target``."""
 
     slots: tuple[int, ...]
     source: str
@@ -41,7 +40,7 @@ class Move(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What is to be moved, and why, or why nothing is; ``before`` and ``after`` are work by node."""
+    """A rebalancing step, its explanation, and each node's load before and after it."""
 
     reason: str
     moves: tuple[Move, ...] = ()
@@ -50,60 +49,64 @@ class Plan:
 
 
 def excess(loads: Mapping[str, float]) -> float:
-    """By which share of the mean the busiest node is above it."""
+    """Return how far the busiest node is above the mean load, as a fraction of the mean."""
     mean = sum(loads.values()) / len(loads)
     return max(loads.values()) / mean - 1 if mean > 0 else 0.0
 
 
-def moves(duties: Mapping[str, Duty]) -> tuple[Move, ...]:
-    """The busiest slots that fit go from whoever has most to do to whoever has least.
+def moves(workloads: Mapping[str, Workload]) -> tuple[Move, ...]:
+    """Greedily move the busiest slots that fit from the most to the least loaded nodes.
 
-    A node can give to one other at a time: what others would get comes with a later step.
+    A node can transfer to only one target at a time, so its other moves wait for a later step.
     """
-    loads = {name: duty.total for name, duty in duties.items()}
+    loads = {name: workload.total for name, workload in workloads.items()}
     enough = sum(loads.values()) / len(loads) * (1 + BALANCE_EXCESS_END)
-    left = {name: _busiest_first(duty.slots) for name, duty in duties.items()}
-    found: dict[str, dict[str, list[int]]] = {name: {} for name in duties}
-    givers, count = set(duties), 0
-    while givers and count < BALANCE_SLOTS_MAX:
-        source = max(givers, key=lambda name: (loads[name], name))
+    left = {name: _busiest_first(workload.slots) for name, workload in workloads.items()}
+    found: dict[str, dict[str, list[int]]] = {name: {} for name in workloads}
+    sources, count = set(workloads), 0
+    while sources and count < BALANCE_SLOTS_MAX:
+        source = max(sources, key=lambda name: (loads[name], name))
         if loads[source] <= enough:
             break
-        target = _taker(source, duties, loads)
-        slot = _next(left[source], loads[source] - loads[target])
+        target = _pick_target(source, workloads, loads)
+        slot = _pick_slot(left[source], loads[source] - loads[target])
         if slot is None:
-            givers.remove(source)
+            sources.remove(source)
             continue
-        loads[source] -= duties[source].slots[slot]
-        loads[target] += duties[source].slots[slot]
+        loads[source] -= workloads[source].slots[slot]
+        loads[target] += workloads[source].slots[slot]
         found[source].setdefault(target, []).append(slot)
         count += 1
-    steps = {source: max(ways.items(), key=_count) for source, ways in found.items() if ways}
-    return tuple(Move(tuple(sorted(way[1])), source, way[0]) for source, way in steps.items())
+    steps = {
+        source: max(options.items(), key=_count) for source, options in found.items() if options
+    }
+    return tuple(
+        Move(tuple(sorted(option[1])), source, option[0]) for source, option in steps.items()
+    )
 
 
-def _count(way: tuple[str, list[int]]) -> int:
-    return len(way[1])
+def _count(option: tuple[str, list[int]]) -> int:
+    return len(option[1])
 
 
 def _busiest_first(slots: Mapping[int, float]) -> Iterator[tuple[int, float]]:
     return iter(sorted(slots.items(), key=lambda slot: (-slot[1], slot[0])))
 
 
-def _taker(source: str, duties: Mapping[str, Duty], loads: Mapping[str, float]) -> str:
-    """Who has least to do, without those whose processor has less left than that of ``source``."""
-    bound = max(duties[source].cpu_percent, BALANCE_CPU_PERCENT_MAX)
-    able = [name for name, duty in duties.items() if duty.cpu_percent <= bound]
-    return min(able, key=lambda name: (loads[name], name))
+def _pick_target(source: str, workloads: Mapping[str, Workload], loads: Mapping[str, float]) -> str:
+    """Return the least loaded node, skipping any above both the CPU limit and the source's CPU."""
+    bound = max(workloads[source].cpu_percent, BALANCE_CPU_PERCENT_MAX)
+    eligible = [name for name, workload in workloads.items() if workload.cpu_percent <= bound]
+    return min(eligible, key=lambda name: (loads[name], name))
 
 
-def _next(slots: Iterator[tuple[int, float]], gap: float) -> int | None:
-    """The busiest slot that leaves its next leader no busier than the present one, ``gap`` above it.
+def _pick_slot(slots: Iterator[tuple[int, float]], gap: float) -> int | None:
+    """Return the busiest remaining slot whose load is at most half of ``gap``, if any.
 
-    What is passed over would not fit later either: differences only shrink.
+    Skipped slots are consumed. They would not fit later either, because gaps only shrink.
     """
     for slot, work in slots:
-        if work <= gap * _SHARE_MIN:
+        if work <= gap * _GAP_FRACTION_MIN:
             return None
         if work <= gap / 2:
             return slot

@@ -1,8 +1,8 @@
-"""What all nodes of a cluster agree on: members, the slot table, keys, the feature level.
+"""The metadata Raft group, which stores members, the slot table, keys and the feature level.
 
-In: commands from any node, frames of peers over the links. Out: an immutable ``ClusterState`` and
-the outcome of each command. Invariants: what was answered survives the power loss of all nodes;
-nobody waits for this room to route a message. Source: docs/design/control.md.
+Any node can propose a command, and every node reads the result as an immutable ``ClusterState``. A
+committed command survives a power loss on all nodes. Routing a message never waits for Raft. See
+docs/design/cluster.md.
 """
 
 from sprawl.cluster.control.commands import SlotPlan, change_slots

@@ -1,8 +1,7 @@
-"""The commands that change what all nodes agree on, as values and as bytes.
+"""The Raft commands that change cluster metadata, and their MessagePack encoding.
 
-In: msgpack. Out: frozen values. Invariants: a command's first item is its number, which never
-changes its meaning; sizes are bounded before anything is kept; secrets have no ``repr``. Source:
-docs/design/control.md.
+Tags and field order are stored in the journal and must never change. Decoding enforces all size
+limits, and secrets are omitted from ``repr``.
 """
 
 from collections.abc import Iterable, Sequence
@@ -30,18 +29,18 @@ Port = Annotated[int, Meta(ge=0, le=65_535)]
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Epoch = Annotated[int, Meta(ge=0, le=2**32 - 1)]
 SlotNumber = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
-Place = Annotated[int, Meta(ge=0, lt=MEMBERS_COUNT_MAX)]
+NodeIndex = Annotated[int, Meta(ge=0, lt=MEMBERS_COUNT_MAX)]
 Bits = Annotated[int, Meta(ge=0, lt=1 << REPLICAS_COUNT_MAX)]
-Places = Annotated[tuple[Place, ...], Meta(min_length=1, max_length=REPLICAS_COUNT_MAX)]
+NodeIndexes = Annotated[tuple[NodeIndex, ...], Meta(min_length=1, max_length=REPLICAS_COUNT_MAX)]
 
 MemberState = Literal["active", "draining"]
-"""``draining`` gets no more leaderships."""
+"""A ``draining`` member is not given leadership of any more slots."""
 
 
-# What all members can do from these levels on: follow slots for which they do not count; keep what was
-# answered at `quorum`; leave their places to the other one of two holders when they stop; upload the slots that they
-# lead; serve subscriptions in their slots; read what they have shed, and serve subscriptions in parts. The last one is the highest of this version, and the cluster's own level
-# is never one of the three before it.
+# Feature levels, in order: follow slots without being their replica; support durability level
+# `quorum`; withdraw from a two-node cluster on shutdown; upload from each slot leader; serve
+# subscriptions from their slots; read pruned data from peers and shard subscriptions. Levels 4 to 6
+# describe members only, and are never the level of the cluster.
 FEATURE_HOLDERS: Final = 2
 FEATURE_QUORUM: Final = 3
 FEATURE_PAIRS: Final = 4
@@ -52,7 +51,7 @@ FEATURE_PARTS: Final = 7
 
 
 class Member(Struct, frozen=True, array_like=True):
-    """One node of the cluster; ``feature_level`` is the highest that its version can do."""
+    """A node of the cluster. ``feature_level`` is the highest level that its version supports."""
 
     node_id: NodeId
     host: Host
@@ -74,93 +73,94 @@ class SigningKey(Struct, frozen=True, array_like=True):
 
 
 class Found(Struct, frozen=True, array_like=True, tag=1):
-    """Makes a cluster of one member, which leads every slot at ``epoch``."""
+    """Bootstraps a cluster with one member, which leads every slot at ``epoch``."""
 
     cluster_id: Annotated[str, Meta(min_length=1, max_length=64)]
     member: Member
     key: SigningKey
-    # Half of what 32 bits hold: no slot lives to see the other half used up.
+    # Leaves half of the 32-bit range, which is more epochs than a slot will ever use.
     epoch: Annotated[int, Meta(ge=1, lt=2**31)] = 1
 
 
 class Join(Struct, frozen=True, array_like=True, tag=2):
-    """Takes a node in, which may come again without its log as long as it holds no slot.
+    """Adds a member. A node that lost its log may join again if it is not a replica of any slot.
 
-    With the feature level of holders the next epoch of all slots begins for it: the outcome counts them.
+    From ``FEATURE_HOLDERS`` on, this starts a new epoch in all slots to fence the node's earlier
+    acks. The outcome's ``count`` is the number of slots fenced.
     """
 
     member: Member
 
 
 class Boot(Struct, frozen=True, array_like=True, tag=3):
-    """A member has started, with the boot counter of its directory."""
+    """Records that a member has restarted, with the boot counter from its data directory."""
 
     member: Member
 
 
 class Leave(Struct, frozen=True, array_like=True, tag=4):
-    """Removes a member, and its replicas of slots, for good."""
+    """Permanently removes a member from the cluster and from all replica sets."""
 
     node_id: NodeId
 
 
 class SlotChange(Struct, frozen=True, array_like=True):
-    """What a slot becomes at ``epoch`` + 1; members are places in ``ChangeSlots.nodes``."""
+    """A slot's entry for ``epoch`` + 1. Nodes are indexes into ``ChangeSlots.nodes``."""
 
     slot: SlotNumber
     epoch: Epoch
-    leader: Place | None
-    replicas: Places
+    leader: NodeIndex | None
+    replicas: NodeIndexes
     in_sync: Bits
 
 
 class ChangeSlots(Struct, frozen=True, array_like=True, tag=5):
-    """Changes all of these slots or, when one has another epoch than stated, none."""
+    """Changes slots atomically. It is rejected if any slot is not at the stated epoch."""
 
     nodes: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)]
     changes: Annotated[tuple[SlotChange, ...], Meta(max_length=SLOTS_COUNT)]
 
 
 class BeginFailover(Struct, frozen=True, array_like=True, tag=6):
-    """Ends the leaderships of a node: each of its slots has the next epoch, and no leader."""
+    """Deposes a node by starting a leaderless epoch in every slot that it leads."""
 
     node_id: NodeId
 
 
 class TakeLeadership(Struct, frozen=True, array_like=True, tag=7):
-    """A replica becomes leader of slots that have none, all of (slot, epoch) or nothing."""
+    """Makes a replica the leader of leaderless (slot, epoch) pairs, atomically."""
 
     node_id: NodeId
     slots: Annotated[tuple[tuple[SlotNumber, Epoch], ...], Meta(max_length=SLOTS_COUNT)]
 
 
 class SetInSync(Struct, frozen=True, array_like=True, tag=8):
-    """Says which replicas have what was answered, as (slot, epoch, bits); no leadership changes."""
+    """Sets the in-sync replicas of slots, as (slot, epoch, bit mask), without a new epoch."""
 
     slots: Annotated[tuple[tuple[SlotNumber, Epoch, Bits], ...], Meta(max_length=SLOTS_COUNT)]
 
 
 class PutKey(Struct, frozen=True, array_like=True, tag=9):
-    """Adds a key that signs from now on; the oldest goes when there are too many."""
+    """Adds the new signing key, dropping the oldest key if the limit is exceeded."""
 
     key: SigningKey
 
 
 class SetFeatureLevel(Struct, frozen=True, array_like=True, tag=10):
-    """Allows what all members can do by now; never goes back."""
+    """Raises the cluster's feature level, if all members support it. It can never be lowered."""
 
     level: Count
 
 
 class Mark(Struct, frozen=True, array_like=True, tag=11):
-    """Says that a member drains, or no longer does."""
+    """Marks a member as draining or active."""
 
     node_id: NodeId
     state: Literal["active", "draining"]
 
 
 class Look(Struct, frozen=True, array_like=True, tag=12):
-    """Changes nothing: once it is applied, the snapshot has all that was agreed before it."""
+    """A no-op. Once it is applied, the local state includes every earlier committed command."""
 
 
 Command = (
@@ -180,7 +180,7 @@ Command = (
 
 
 class Request(Struct, frozen=True, array_like=True):
-    """A command under the key by which its repetitions are known."""
+    """A command with the idempotency key that identifies its retries."""
 
     version: Annotated[int, Meta(ge=VERSION, le=VERSION)]
     key: Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
@@ -192,17 +192,17 @@ _decoder: Final = msgspec.msgpack.Decoder(Request)
 
 
 def encode_request(key: bytes, command: Command) -> bytes:
-    """The bytes that the journal and the frames hold. Raises TooLarge."""
+    """Encode a command for the Raft log. Raise TooLarge if it exceeds the size limit."""
     data = _encoder.encode(Request(VERSION, key, command))
     if len(data) > CONTROL_COMMAND_BYTES_MAX:
         raise TooLarge(
-            f"a command of {len(data)} bytes exceeds {CONTROL_COMMAND_BYTES_MAX}: send it in parts"
+            f"Raft command is {len(data)} bytes, which exceeds {CONTROL_COMMAND_BYTES_MAX}; split it"
         )
     return data
 
 
 def decode_request(data: bytes) -> Request | None:
-    """None for bytes that are no command of this version."""
+    """Decode a request, or return None if it is malformed or has an unsupported version."""
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -210,7 +210,7 @@ def decode_request(data: bytes) -> Request | None:
 
 
 class SlotPlan(Struct, frozen=True):
-    """What a slot shall become, with members by name; ``in_sync`` are some of ``replicas``."""
+    """The leader and replicas that a slot at ``epoch`` should have next, given by node id."""
 
     slot: int
     epoch: int
@@ -220,16 +220,16 @@ class SlotPlan(Struct, frozen=True):
 
 
 def change_slots(plans: Iterable[SlotPlan]) -> ChangeSlots:
-    """One command for all of ``plans``. Raises KeyError for a leader that is no replica."""
-    places: dict[str, int] = {}
+    """Combine plans into one command. Raise KeyError if a leader is not among the replicas."""
+    indexes: dict[str, int] = {}
     changes = []
     last = shape = None
     for plan in plans:
-        # Of a thousand slots most become what the one before does.
+        # Consecutive plans usually name the same nodes, so reuse the previous result.
         if (named := (plan.leader, plan.replicas, plan.in_sync)) != last or shape is None:
-            replicas = tuple(places.setdefault(name, len(places)) for name in plan.replicas)
-            leader = None if plan.leader is None else places[plan.leader]
+            replicas = tuple(indexes.setdefault(name, len(indexes)) for name in plan.replicas)
+            leader = None if plan.leader is None else indexes[plan.leader]
             in_sync = sum(1 << i for i, name in enumerate(plan.replicas) if name in plan.in_sync)
             last, shape = named, (leader, replicas, in_sync)
         changes.append(SlotChange(plan.slot, plan.epoch, *shape))
-    return ChangeSlots(tuple(places), tuple(changes))
+    return ChangeSlots(tuple(indexes), tuple(changes))

@@ -1,10 +1,8 @@
-"""One node's part in the agreement, driven step by step.
+"""Combines the Raft engine, its journal and the metadata state machine into one Raft node.
 
-In: frames of peers, commands with their keys, the time. Out: by ``take``, frames, outcomes and a
-new ``ClusterState``. Invariants: what ``take`` gives is synced; without new input and time nothing
-happens; the same input, times and randomness give the same output. It has files and no thread, so
-one loop can drive a whole cluster under a virtual clock. Raises StartError (opening) and
-DiskFailed. Source: docs/design/control.md.
+The caller feeds in frames, proposals and time, then collects the results with ``take``, which syncs
+the journal first. The node is deterministic and has no thread, so one loop can run a whole cluster
+on a virtual clock. Opening raises StartError, and any step may raise DiskFailed.
 """
 
 import dataclasses
@@ -33,16 +31,16 @@ from sprawl.limits import (
 
 _log: Final = logging.getLogger("sprawl.cluster")
 FOLDER_NAME: Final = "raft"
-# A command that was not applied by then may have been lost on the way to the leader.
+# Resend a proposal after this long, because it may have been lost on the way to the leader.
 _RESEND_NS: Final = SECOND_NS // 2
 _FULL_RETRY_NS: Final = SECOND_NS
 _REPORT_NS: Final = 60 * SECOND_NS
 
 
 class Output(NamedTuple):
-    """What a step gave out: frames by node id, outcomes by key, and the state when it is another.
+    """The result of a step: frames by receiver, outcomes by key, and the state if it changed.
 
-    ``is_more``: something was synced that another tick may act upon at once.
+    ``is_more`` means that entries were just synced, so the caller should tick again at once.
     """
 
     frames: tuple[tuple[str, bytes], ...] = ()
@@ -51,8 +49,8 @@ class Output(NamedTuple):
     is_more: bool = False
 
 
-class _Open(Struct):
-    """A command without an outcome; ``sent_term`` is -1 until it was sent."""
+class _Proposal(Struct):
+    """A proposal that has no outcome yet. ``sent_term`` is -1 until it is first sent."""
 
     body: bytes
     sent_term: int = -1
@@ -60,10 +58,10 @@ class _Open(Struct):
 
 
 class Consensus:
-    """Opens or makes the files under ``folder``; a new node starts with the ``voters`` it is given.
+    """A Raft node whose files are in ``folder``.
 
-    ``(node_id,)`` founds a cluster of its own; those of a cluster wait for them to take this node
-    in. What the files say comes first.
+    ``voters`` is used only if there are no files yet. Pass ``(node_id,)`` to bootstrap a cluster,
+    or the voters of an existing cluster to wait until they add this node.
     """
 
     def __init__(
@@ -78,25 +76,31 @@ class Consensus:
     ) -> None:
         self._node_id = node_id
         self._machine = Machine()
-        self._open: dict[bytes, _Open] = {}
+        self._pending: dict[bytes, _Proposal] = {}
         self._outcomes: list[tuple[bytes, Outcome]] = []
         self._now_ns = now_ns
         self._full_until_ns: int | None = None
-        self._refused_count = 0
+        self._invalid_frame_count = 0
         self._report_at_ns = now_ns
         self._revision = -1
         self._wanted_revision = -1
         self._wanted_names: tuple[frozenset[str], frozenset[str]] = frozenset(), frozenset()
         self._published = last = ClusterState(node_id)
-        # What of it comes from the engine.
-        self._shown = last.term, last.leader_id, last.applied_index, last.voters, last.is_writable
+        # The engine's fields of the published state, for detecting changes.
+        self._engine_fields = (
+            last.term,
+            last.leader_id,
+            last.applied_index,
+            last.voters,
+            last.is_writable,
+        )
         folder.mkdir(mode=0o700, exist_ok=True)
         snapshot = load_snapshot(folder)
         if snapshot is not None:
             try:
                 decode_state(snapshot.state)
             except ValueError as error:
-                detail = f"{folder}: its snapshot is of another version: {error}"
+                detail = f"{folder}: the Raft snapshot has an unsupported format: {error}"
                 raise StartError(detail, code="directory_unreadable") from error
         self._journal = Journal(folder, voters, must_exist=snapshot is not None)
         try:
@@ -116,70 +120,74 @@ class Consensus:
 
     @property
     def is_alone(self) -> bool:
-        """Whether nothing happens here by time alone: this node leads, and there is no other."""
+        """Whether this node is the leader and only member, so that it needs no regular ticks."""
         return self._engine.is_leader and len(self._engine.voters | self._wanted()[1]) == 1
 
     def receive(self, node_id: str, body: bytes, now_ns: int) -> None:
-        """Takes what a peer has sent; anything that is no frame is dropped and counted."""
+        """Handle a peer's frame. Malformed frames are counted and dropped."""
         self._now_ns = now_ns
         if self._full_until_ns is not None:
             return
         frame = decode_frame(body)
         if frame is None or node_id == self._node_id:
-            self._refused_count += 1
+            self._invalid_frame_count += 1
             return
-        if isinstance(frame, Propose) and self._is_crowded():
+        if isinstance(frame, Propose) and self._is_journal_full():
             return
         self._engine.receive(node_id, frame, now_ns)
 
     def propose(self, key: bytes, request: bytes) -> None:
-        """Has the command of ``encode_request`` agreed on, under its ``key``.
+        """Propose a request built by ``encode_request`` with the same ``key``.
 
-        It is sent until ``take`` gives its outcome or ``forget`` ends it.
+        It is retried until ``take`` returns its outcome or ``forget`` is called.
         """
-        self._open[key] = _Open(request)
+        self._pending[key] = _Proposal(request)
 
     def forget(self, key: bytes) -> bool:
-        """Ends the wait for an outcome; whether the command may be agreed on all the same."""
-        waiting = self._open.pop(key, None)
-        return waiting is None or waiting.sent_term >= 0
+        """Stop retrying a proposal. Return whether it may have been, or may still be, committed."""
+        proposal = self._pending.pop(key, None)
+        return proposal is None or proposal.sent_term >= 0
 
     def hand_over(self, node_id: str | None = None) -> None:
-        """Asks another voter, or the one named, to lead; in vain while none has caught up."""
+        """Ask ``node_id``, or any voter, to become Raft leader.
+
+        No effect unless it is caught up.
+        """
         self._engine.hand_over(node_id)
 
     def go_on_alone(self, gone: str) -> str:
-        """Has this node agree with itself from now on, where only the vote of ``gone`` is missing; else says why not.
+        """Force this node to be the only voter, after the other of two is permanently lost.
 
-        It has to have all that the two had, by whatever its log says, agreed on or not.
+        Return an empty string on success, or else the reason for rejecting the request. The Raft
+        log, including uncommitted entries, must show that this node is in sync for all slots.
         """
         engine = self._engine
         if engine.leader_id is not None:
             return "a majority of the voters can be reached: remove it without force"
         named = ", ".join(sorted(engine.voters))
         if self._node_id not in engine.voters:
-            return f"{named} went on without this node, and may have messages that are not here"
+            return f"{named} continued without this node and may have messages that it lacks"
         if engine.voters != {self._node_id, gone}:
             return (
-                f"this is for one of two voters whose other one is lost, and here {named} vote: start again "
-                "as many as make a majority, and remove it without force"
+                f"forced removal applies only to one of two voters, but the voters are {named}: "
+                "restart a majority of them, then remove the node without force"
             )
-        later = Machine()
-        later.restore(self._machine.encode())
-        for command in engine.open_commands:
-            later.apply(command)
-        if why := later.objection(gone):
-            return f"this node does not have everything: {why}"
+        projected = Machine()
+        projected.restore(self._machine.encode())
+        for command in engine.unapplied_commands:
+            projected.apply(command)
+        if reason := projected.removal_error(gone):
+            return f"this node may be missing messages: {reason}"
         engine.go_on_alone(gone)
         return ""
 
     def tick(self, now_ns: int) -> None:
-        """Does all that is due."""
+        """Run Raft timers, retry proposals, adjust the voters and compact the journal if needed."""
         self._now_ns = now_ns
         if self._full_until_ns is not None and now_ns < self._full_until_ns:
             return
         if self._full_until_ns is None:
-            self._send_open()
+            self._send_pending()
             self._engine.tick(now_ns)
             self._engine.match_voters(*self._wanted())
             if self._journal.file_bytes > CONTROL_JOURNAL_BYTES_COMPACT:
@@ -187,9 +195,9 @@ class Consensus:
         self._report()
 
     def take(self) -> Output:
-        """Syncs the journal, and then gives out everything since the last call.
+        """Sync the journal, then return all output since the last call.
 
-        On a full disk all of it is held back, but for a state that says so.
+        While the disk is full, the only output is a state with ``is_writable`` false.
         """
         if self._full_until_ns is not None and self._now_ns < self._full_until_ns:
             return Output()
@@ -198,12 +206,14 @@ class Consensus:
             self._journal.sync()
         except DiskFull as error:
             if self._full_until_ns is None:
-                _log.error("%s; this node takes no part until there is room", error.detail)
+                _log.error(
+                    "%s; Raft is paused on this node until disk space is freed", error.detail
+                )
             self._full_until_ns = self._now_ns + _FULL_RETRY_NS
             return Output(state=self._publish(is_writable=False))
         self._full_until_ns = None
         frames, self._engine.frames = self._engine.frames, []
-        # By receiver, each in its order: the engine keeps its peers in sets.
+        # The engine iterates over sets of peers. A stable sort makes the order deterministic.
         frames.sort(key=lambda sent: sent[0])
         outcomes, self._outcomes = self._outcomes, []
         return Output(
@@ -214,56 +224,56 @@ class Consensus:
         )
 
     def close(self) -> None:
-        """Gives the files back; what was not taken is not kept."""
+        """Close the files, discarding changes that ``take`` has not synced."""
         self._engine.close()
 
-    # What the engine calls.
+    # --- Callbacks of the engine ---
 
     def apply(self, command: bytes) -> None:
-        """An agreed command."""
+        """Apply a committed command, and record its outcome if this node proposed it."""
         key, outcome = self._machine.apply(command)
-        self._settle(key, outcome)
+        self._complete(key, outcome)
 
     def capture(self) -> bytes:
-        """The whole state."""
+        """Serialize the state machine for a snapshot."""
         return self._machine.encode()
 
     def check(self, state: bytes) -> None:
-        """Raises ValueError for what is no state."""
+        """Raise ValueError unless the bytes are a valid serialized state."""
         decode_state(state)
 
     def restore(self, state: bytes) -> None:
-        """Becomes a state that was checked."""
+        """Load a validated snapshot, and complete the local proposals that it includes."""
         self._machine.restore(state)
-        for key in list(self._open):
+        for key in list(self._pending):
             outcome = self._machine.outcome(key)
             if outcome is not None:
-                self._settle(key, outcome)
+                self._complete(key, outcome)
 
-    def _settle(self, key: bytes, outcome: Outcome) -> None:
-        if self._open.pop(key, None) is not None:
+    def _complete(self, key: bytes, outcome: Outcome) -> None:
+        if self._pending.pop(key, None) is not None:
             self._outcomes.append((key, outcome))
 
-    def _send_open(self) -> None:
-        """Sends commands that the leader of this term has not had, or may not have had."""
-        if not self._open:
+    def _send_pending(self) -> None:
+        """Send proposals that are new in this term, and resend those that may have been lost."""
+        if not self._pending:
             return
         engine = self._engine
         leader_id, term = engine.leader_id, engine.term
-        if leader_id is None or self._is_crowded():
+        if leader_id is None or self._is_journal_full():
             return
-        for waiting in self._open.values():
-            is_late = self._now_ns - waiting.sent_ns >= _RESEND_NS
-            if waiting.sent_term != term or (is_late and leader_id != self._node_id):
-                waiting.sent_term, waiting.sent_ns = term, self._now_ns
-                engine.propose(waiting.body)
+        for proposal in self._pending.values():
+            is_late = self._now_ns - proposal.sent_ns >= _RESEND_NS
+            if proposal.sent_term != term or (is_late and leader_id != self._node_id):
+                proposal.sent_term, proposal.sent_ns = term, self._now_ns
+                engine.propose(proposal.body)
 
-    def _is_crowded(self) -> bool:
-        """Whether the journal is at its bound: commands wait, here or where they come from."""
+    def _is_journal_full(self) -> bool:
+        """Return whether the journal is at its size limit, so that proposals have to wait."""
         return self._journal.file_bytes > CONTROL_JOURNAL_BYTES_MAX
 
     def _wanted(self) -> tuple[frozenset[str], frozenset[str]]:
-        """Who shall vote, and all members, by the state."""
+        """Return the nodes that should be voters, and all members."""
         if self._wanted_revision != self._machine.revision:
             self._wanted_revision = self._machine.revision
             members = frozenset(self._machine.state.members)
@@ -271,28 +281,28 @@ class Consensus:
         return self._wanted_names
 
     def _publish(self, *, is_writable: bool) -> ClusterState | None:
-        """The state for the others, when it differs from the last one."""
-        engine, agreed, last = self._engine, self._machine.state, self._published
+        """Return a new ``ClusterState``, or None if nothing has changed since the last one."""
+        engine, metadata, last = self._engine, self._machine.state, self._published
         leader_id = engine.leader_id if is_writable else None
         if leader_id == self._node_id and not engine.is_leader:
             leader_id = None
         now = (engine.term, leader_id, engine.applied_index, engine.voters, is_writable)
-        if now == self._shown and self._revision == self._machine.revision:
+        if now == self._engine_fields and self._revision == self._machine.revision:
             return None
-        self._shown = now
+        self._engine_fields = now
         changes: dict[str, Any] = {}
         if self._revision != self._machine.revision:
             self._revision = self._machine.revision
             table = last.table
-            if agreed.table_epoch != last.table_epoch:
-                nodes = [name or f"free place {at}" for at, name in enumerate(agreed.nodes)]
-                table = SlotTable(nodes, agreed.slots, agreed.table_epoch)
+            if metadata.table_epoch != last.table_epoch:
+                nodes = [name or f"free place {at}" for at, name in enumerate(metadata.nodes)]
+                table = SlotTable(nodes, metadata.slots, metadata.table_epoch)
             changes = {
-                "cluster_id": agreed.cluster_id,
-                "members": MappingProxyType(agreed.members),
+                "cluster_id": metadata.cluster_id,
+                "members": MappingProxyType(metadata.members),
                 "table": table,
-                "feature_level": agreed.feature_level,
-                "keys": agreed.keys,
+                "feature_level": metadata.feature_level,
+                "keys": metadata.keys,
             }
         state = dataclasses.replace(
             last,
@@ -307,7 +317,7 @@ class Consensus:
         return state
 
     def _report(self) -> None:
-        if self._refused_count and self._now_ns >= self._report_at_ns:
-            _log.warning("%d frames of peers were no frames: dropped", self._refused_count)
-            self._refused_count = 0
+        if self._invalid_frame_count and self._now_ns >= self._report_at_ns:
+            _log.warning("Dropped %d invalid Raft frames from peers", self._invalid_frame_count)
+            self._invalid_frame_count = 0
             self._report_at_ns = self._now_ns + _REPORT_NS

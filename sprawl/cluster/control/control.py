@@ -1,9 +1,7 @@
-"""The host of the agreement: its thread, and the seam to the event loop.
+"""Runs the Raft node on its own thread and gives it an asyncio interface.
 
-In: frames of the links, commands of the other rooms. Out: frames for the links, outcomes, the
-newest ``ClusterState``. Invariants: the engine, its files and their syncs are touched by one thread
-alone; the loop never waits for it but in ``await``; callbacks run in the loop, and one that raises
-is reported and repeats nothing. Source: docs/design/control.md.
+Only that thread touches the engine and its files, so the event loop never blocks on an fsync. All
+callbacks run on the loop. An exception in ``on_change`` is logged and does not affect Raft.
 """
 
 import asyncio
@@ -36,22 +34,23 @@ from sprawl.log.place import sync_folder
 _log: Final = logging.getLogger("sprawl.cluster")
 _Value = TypeVar("_Value")
 _Work = Callable[[Consensus], object]
-# Seconds that the thread has to say whether a command was sent; it may hang in a sync.
-_ASK_TIMEOUT_S: Final = 0.2
-# Seconds between two looks of a node without others; whatever arrives wakes it.
-_ALONE_S: Final = 1.0
-# Seconds between two requests to another node to lead: it has to catch up first.
-_HAND_OVER_S: Final = 0.1
+# How long to wait for the Raft thread to report whether a proposal was sent. It may be in an fsync.
+_QUERY_TIMEOUT_S: Final = 0.2
+# Tick interval in a single-node cluster. New work wakes the thread earlier.
+_IDLE_TICK_S: Final = 1.0
+# Retry interval of a leadership transfer, whose target may need to catch up first.
+_TRANSFER_RETRY_S: Final = 0.1
 
 
 class Control:
-    """What this node agrees on with the others; made, started and stopped on the loop.
+    """This node's handle on the metadata Raft group. Use it only from the event loop.
 
-    ``founding`` makes a cluster of one where there is none yet; a node without it waits until the
-    ``voters`` of a cluster take it in (``Join``, proposed at one of them). What the directory says
-    about an earlier start comes first. ``send(node_id, body)`` may lose frames, never repeat or
-    change them. ``rng`` names commands, so each start needs another seed. ``on_change`` gets each
-    new state, ``on_failed`` the one error after which this room is dead.
+    With ``founding``, a node without Raft state bootstraps a new cluster. Without it, the node
+    waits until one of ``voters`` proposes its ``Join``. Existing state on disk overrides both.
+
+    ``send(node_id, body)`` may drop frames, but must not duplicate or alter them. ``rng`` generates
+    idempotency keys, so every start needs a new seed. ``on_change`` receives each new state, and
+    ``on_failed`` is called once if a fatal error stops Raft.
     """
 
     def __init__(
@@ -68,7 +67,7 @@ class Control:
         voters: Sequence[str] = (),
         timing: Timing | None = None,
     ) -> None:
-        assert founding is None or not voters, "a node founds a cluster or joins one"
+        assert founding is None or not voters, "a node either bootstraps or joins a cluster"
         self.state = ClusterState(node_id)
         self._folder = directory / FOLDER_NAME
         self._node_id = node_id
@@ -92,14 +91,13 @@ class Control:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads the agreement, as far as it knows; act with ``state.term``."""
+        """Whether this node believes it is the Raft leader. Fence actions with ``state.term``."""
         return self.state.is_leader
 
     async def start(self, timeout_s: float = CONTROL_TIMEOUT_S) -> None:
-        """Opens the files; a node alone leads and has its cluster on return.
+        """Open the Raft files and start the thread. A sole voter is the leader on return.
 
-        Raises StartError for files that cannot be trusted, DiskFull and DiskFailed, and holds
-        nothing then.
+        Raises StartError for corrupt files, DiskFull or DiskFailed, after releasing all resources.
         """
         self._loop = asyncio.get_running_loop()
         self._opened = self._loop.create_future()
@@ -116,7 +114,7 @@ class Control:
             raise
 
     async def stop(self) -> None:
-        """Ends the thread and gives the files back; what waits for an outcome gets ``Closed``."""
+        """Stop the thread and close the files. Pending calls raise ``Closed``."""
         if self._thread.ident is None:
             return
         self._inbox.put(None)
@@ -124,23 +122,23 @@ class Control:
         self._thread.join()
 
     def receive(self, node_id: str, body: bytes) -> None:
-        """A frame of a peer that its link has authenticated; dropped when too many wait."""
+        """Queue a frame from an authenticated peer, or drop it if the inbox is full."""
         if self._inbox.qsize() < CONTROL_INBOX_MAX:
             self._inbox.put(
                 lambda consensus: consensus.receive(node_id, body, self._clock.monotonic_ns())
             )
 
     async def propose(self, command: Command, timeout_s: float = CONTROL_TIMEOUT_S) -> Outcome:
-        """Has a command agreed on, whoever leads; ``state`` shows what it did on return.
+        """Commit a command through the Raft leader. ``state`` includes its effect on return.
 
-        Raises Unavailable when it certainly was not agreed on in time, Timeout when it may be yet,
-        TooLarge, and Closed.
+        Raises Unavailable if the command will certainly not be committed, and Timeout if its
+        outcome is unknown. Also raises TooLarge and Closed.
         """
         key = self._rng.randbytes(KEY_BYTES)
         request = encode_request(key, command)
         if len(self._proposals) >= CONTROL_PROPOSALS_MAX:
             raise Unavailable(
-                f"{CONTROL_PROPOSALS_MAX} commands wait to be agreed on",
+                f"{CONTROL_PROPOSALS_MAX} Raft proposals are already pending",
                 code="busy",
                 retry_after_s=1,
             )
@@ -151,12 +149,12 @@ class Control:
             async with asyncio.timeout(timeout_s):
                 return await outcome
         except TimeoutError:
-            if await self._ask(lambda consensus: consensus.forget(key), default=True):
+            if await self._query(lambda consensus: consensus.forget(key), default=True):
                 name = type(command).__name__
                 raise Timeout(
-                    f"{name} was not agreed on in {timeout_s} s, and may be yet"
+                    f"{name} was not committed within {timeout_s} s, but may still take effect"
                 ) from None
-            raise Unavailable(self._missing(), retry_after_s=1) from None
+            raise Unavailable(self._no_leader_detail(), retry_after_s=1) from None
         except asyncio.CancelledError:
             self._inbox.put(lambda consensus: consensus.forget(key))
             raise
@@ -164,83 +162,90 @@ class Control:
             del self._proposals[key]
 
     async def go_on_alone(self, gone: str) -> str:
-        """Has this node lead without the only other voter, which is lost for good; why not, or nothing once it does.
+        """Force this node to be the only voter, after the other of two is permanently lost.
 
+        Return an empty string once this node leads, or else the reason for rejecting the request.
         Raises Timeout and Closed.
         """
-        answer: asyncio.Future[str] = self._future()
-        self._inbox.put(lambda consensus: self._call(_answer, answer, consensus.go_on_alone(gone)))
+        result: asyncio.Future[str] = self._future()
+        self._inbox.put(lambda consensus: self._call(_resolve, result, consensus.go_on_alone(gone)))
         try:
             async with asyncio.timeout(CONTROL_TIMEOUT_S):
-                why = await answer
+                reason = await result
         except TimeoutError:
-            raise Timeout("the agreement of this node does not answer, and may do it yet") from None
-        if not why:
+            raise Timeout(
+                "the Raft thread did not respond; the removal may still take effect"
+            ) from None
+        if not reason:
             await self.wait(lambda state: state.is_leader)
-        return why
+        return reason
 
     async def wait(
-        self, is_so: Callable[[ClusterState], bool], timeout_s: float = CONTROL_TIMEOUT_S
+        self, predicate: Callable[[ClusterState], bool], timeout_s: float = CONTROL_TIMEOUT_S
     ) -> ClusterState:
-        """The first state of which ``is_so`` holds. Raises Timeout and Closed."""
-        if not is_so(self.state):
+        """Wait until the state satisfies ``predicate`` and return it. Raises Timeout and Closed."""
+        if not predicate(self.state):
             seen: asyncio.Future[None] = self._future()
-            watcher = (is_so, seen)
+            watcher = (predicate, seen)
             self._watchers.append(watcher)
             try:
                 async with asyncio.timeout(timeout_s):
                     await seen
             except TimeoutError:
-                raise Timeout(f"the cluster did not get there within {timeout_s} s") from None
+                raise Timeout(
+                    f"the cluster did not reach the expected state within {timeout_s} s"
+                ) from None
             finally:
                 if watcher in self._watchers:
                     self._watchers.remove(watcher)
         return self.state
 
     def hand_over(self, node_id: str | None = None) -> None:
-        """Asks another voter to lead, or the one named; it may not."""
+        """Ask ``node_id``, or any voter, to become Raft leader, without waiting or retrying."""
         self._inbox.put(lambda consensus: consensus.hand_over(node_id))
 
     async def transfer_leadership(
         self, node_id: str | None = None, timeout_s: float = CONTROL_TIMEOUT_S
     ) -> bool:
-        """Has another voter lead, or the one named; whether this node no longer does."""
+        """Move Raft leadership to ``node_id`` or any voter. Return True if no longer the leader."""
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         while self.state.is_leader and len(self.state.voters) > 1 and loop.time() < end_s:
             self.hand_over(node_id)
             try:
-                await self.wait(lambda state: not state.is_leader, _HAND_OVER_S)
+                await self.wait(lambda state: not state.is_leader, _TRANSFER_RETRY_S)
             except Timeout:
                 continue
         return not self.state.is_leader
 
-    def _missing(self) -> str:
+    def _no_leader_detail(self) -> str:
         count = len(self.state.voters)
-        why = f"nobody leads the cluster: a majority of its {count} voters has to be reached"
+        reason = (
+            f"the cluster has no Raft leader: a majority of its {count} voters must be reachable"
+        )
         if count == 2:
-            why += (
-                "; when one is lost for good, say on the host of the other one: sprawlctl cluster remove "
-                "NODE_ID --force"
+            reason += (
+                "; if one is permanently lost, run this on the other node's host: "
+                "sprawlctl cluster remove NODE_ID --force"
             )
-        return why
+        return reason
 
     def _future(self) -> "asyncio.Future[Any]":
         if self._loop is None or self._ended.is_set():
-            raise self._failure or Closed("the agreement of this node is not running")
+            raise self._failure or Closed("Raft is not running on this node")
         return self._loop.create_future()
 
-    async def _ask(self, question: Callable[[Consensus], bool], *, default: bool) -> bool:
-        """What the thread answers; ``default`` when it does not."""
-        answer: asyncio.Future[bool] = self._future()
+    async def _query(self, query: Callable[[Consensus], bool], *, default: bool) -> bool:
+        """Run ``query`` on the Raft thread and return its result, or ``default`` on timeout."""
+        result: asyncio.Future[bool] = self._future()
 
-        def ask(consensus: Consensus) -> None:
-            self._call(_answer, answer, question(consensus))
+        def run(consensus: Consensus) -> None:
+            self._call(_resolve, result, query(consensus))
 
-        self._inbox.put(ask)
+        self._inbox.put(run)
         try:
-            async with asyncio.timeout(_ASK_TIMEOUT_S):
-                return await answer
+            async with asyncio.timeout(_QUERY_TIMEOUT_S):
+                return await result
         except TimeoutError:
             return default
 
@@ -251,24 +256,24 @@ class Control:
             self._swap(output.state)
         for key, outcome in output.outcomes:
             if key in self._proposals:
-                _answer(self._proposals[key], outcome)
+                _resolve(self._proposals[key], outcome)
 
     def _swap(self, state: ClusterState) -> None:
         self.state = state
         for watcher in list(self._watchers):
             if watcher[0](state):
-                _answer(watcher[1], None)
+                _resolve(watcher[1], None)
         try:
             self._on_change(state)
         except Exception:  # noqa: BLE001 - reported below
-            # What was agreed on stays so: the others must not wait for a defect of one listener.
-            _log.exception("a listener failed at a change of the cluster")
+            # The change is committed, so a bug in the listener must not block its outcomes.
+            _log.exception("Cluster state listener failed")
 
     def _close(self, failure: SprawlError | None) -> None:
-        """The thread has ended: nothing that waits will hear of it again."""
+        """Fail all pending calls after the Raft thread has exited."""
         self._ended.set()
         self._failure = failure
-        closed = failure or Closed("the node stops")
+        closed = failure or Closed("the node is shutting down")
         waiting: list[asyncio.Future[Any]] = [*self._proposals.values()]
         waiting += [seen for _, seen in self._watchers]
         is_open = self._opened is not None and self._opened.done()
@@ -280,7 +285,7 @@ class Control:
         if failure is not None and is_open:
             self._on_failed(failure)
 
-    # --- On the thread. ---
+    # --- Raft thread ---
 
     def _call(self, function: Callable[..., None], *arguments: object) -> None:
         assert self._loop is not None, "the thread is started by the loop"
@@ -293,7 +298,7 @@ class Control:
         except SprawlError as error:
             failure = error
         except BaseException as error:  # noqa: BLE001 - whatever ends this thread ends the node
-            failure = DiskFailed(f"the agreement ended: {type(error).__name__}: {error}")
+            failure = DiskFailed(f"the Raft thread failed: {type(error).__name__}: {error}")
             failure.__cause__ = error
         finally:
             self._call(self._close, failure)
@@ -320,14 +325,14 @@ class Control:
                     self._call(self._deliver, output)
                 if not is_open and self._opened is not None:
                     is_open = True
-                    self._call(functools.partial(_answer, self._opened, None))
+                    self._call(functools.partial(_resolve, self._opened, None))
         finally:
             consensus.close()
 
     def _take_work(self, consensus: Consensus) -> bool:
-        """Waits for something to do, or a moment, and does all of it; False when it is to end."""
+        """Wait up to one tick for work, then drain the inbox. Return False if asked to stop."""
         try:
-            wait_s = _ALONE_S if consensus.is_alone else CONTROL_TICK_S
+            wait_s = _IDLE_TICK_S if consensus.is_alone else CONTROL_TICK_S
             work = self._inbox.get(timeout=wait_s)
             while work is not None:
                 work(consensus)
@@ -338,10 +343,9 @@ class Control:
 
 
 def forget_cluster(directory: Path) -> None:
-    """Makes a node one that was never in a cluster; call it while no ``Control`` runs there.
+    """Atomically delete a node's Raft state. No ``Control`` may be running in ``directory``.
 
-    For a node alone in its cluster that shall join another, and for one that was removed. A crash
-    leaves all of it or nothing. Raises OSError.
+    This lets a removed node, or the only node of a cluster, join as a new member. Raises OSError.
     """
     gone = directory / (FOLDER_NAME + ".gone")
     shutil.rmtree(gone, ignore_errors=True)
@@ -351,6 +355,6 @@ def forget_cluster(directory: Path) -> None:
         shutil.rmtree(gone)
 
 
-def _answer(future: "asyncio.Future[_Value]", value: _Value) -> None:
+def _resolve(future: "asyncio.Future[_Value]", value: _Value) -> None:
     if not future.done():
         future.set_result(value)

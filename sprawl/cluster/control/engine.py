@@ -1,10 +1,8 @@
-"""PySyncObj as the engine of Raft, with journal, codec, clock and randomness of our own.
+"""Wraps PySyncObj as a non-blocking Raft engine with our journal, codec, clock and randomness.
 
-In: frames of peers, commands, the time. Out: frames, and entries to apply in order. Invariants: of
-the library only its module ``syncobj`` runs, as a copy of this engine's own: no socket, thread,
-fork, file or pickle of it is ever used; what it leaves open is closed here and nowhere else, each
-with a test. Nothing here waits. Source: docs/design/control.md,
-docs/adr/0022-pysyncobj-contained.md; Ongaro 2014, chapters 3, 4 and 9.6.
+Each engine runs a private copy of the library's ``syncobj`` module, and never uses its sockets,
+threads, forks, files or pickling. This module adds pre-vote and works around the library's
+deviations from Raft; each workaround has a test. See Ongaro 2014, chapters 3, 4 and 9.6.
 """
 
 from collections.abc import Callable, Iterable
@@ -42,18 +40,18 @@ from sprawl.limits import (
     MEMBERS_COUNT_MAX,
 )
 
-# The library's number for this role.
+# PySyncObj's constant for the follower state.
 _FOLLOWER: Final = 0
 _COMPACT_ENTRIES: Final = 2_000
 _COMPACT_S: Final = 3_600
-# The longest time without a tick of the library: so much later is what it does by time alone, as a snapshot after an hour.
+# The longest gap between library ticks. It bounds the delay of timers such as the hourly snapshot.
 _TICK_S: Final = 10.0
-# A voter that has answered none of so many signs of life may be dead.
+# A voter that misses this many heartbeats is considered unresponsive.
 _SILENT_HEARTBEATS: Final = 3
 
 
 class Timing(Struct, frozen=True):
-    """Seconds of the elections; a leader without a majority for ``fallback_s`` leads no more."""
+    """Raft timeouts. A leader steps down after ``fallback_s`` without hearing from a majority."""
 
     election_min_s: float = 0.5
     election_max_s: float = 1.0
@@ -61,24 +59,24 @@ class Timing(Struct, frozen=True):
     fallback_s: float = 1.0
 
 
-class Applied(Protocol):
-    """What the agreed commands make; only ``check`` raises, and then ValueError."""
+class ReplicatedState(Protocol):
+    """The state machine that Raft replicates. Only ``check`` may raise."""
 
     def apply(self, command: bytes) -> None:
-        """The next agreed command."""
+        """Apply the next committed command."""
 
     def capture(self) -> bytes:
-        """All that the commands so far have made."""
+        """Serialize the current state for a snapshot."""
 
     def check(self, state: bytes) -> None:
-        """Whether these bytes are such a state."""
+        """Raise ValueError unless the bytes are a valid serialized state."""
 
     def restore(self, state: bytes) -> None:
-        """Becomes what ``capture`` gave, which was checked."""
+        """Replace the current state with one that has passed ``check``."""
 
 
 class Engine:
-    """One member's part of Raft. The time is what the last ``receive`` or ``tick`` was given."""
+    """The Raft protocol for one member. Its clock advances only in ``receive`` and ``tick``."""
 
     def __init__(
         self,
@@ -86,7 +84,7 @@ class Engine:
         folder: Path,
         journal: Journal,
         snapshot: Snapshot | None,
-        applied: Applied,
+        applied: ReplicatedState,
         *,
         timing: Timing,
         rng: Random,
@@ -100,23 +98,23 @@ class Engine:
         self._rng = rng
         self._now_s = now_ns / SECOND_NS
         self._leader_heard_s = -1e9
-        self._canvass_at_s = 0.0
-        self._supporters: set[str] = set()
+        self._pre_vote_at_s = 0.0
+        self._pre_votes: set[str] = set()
         self._votes: set[str] = set()
         self._votes_term = -1
-        self._is_agreed = False
-        # Where the logs of followers are known to differ from this leader's, by the term in which they said so.
-        self._differ: dict[str, tuple[int, int]] = {}
+        self._is_duplicate_append = False
+        # For each follower, a term and the lowest index at which its log diverged in that term.
+        self._divergence: dict[str, tuple[int, int]] = {}
         self._known_voters: frozenset[str] | None = None
-        # When a tick is due at the latest; whether something was proposed that the library has not sent.
+        # Deadline of the next library tick, and whether the library has proposals to send.
         self._tick_at_s = 0.0
-        self._is_asked = True
-        # The voters as of the last applied entry; whether this node is one as of the last entry.
+        self._has_proposals = True
+        # The voters as of the last applied entry. `_is_voter` also reflects unapplied entries.
         self._voters = set(journal.voters)
         if snapshot is not None:
             self._voters = set(snapshot.voters)
-        journal.align(None if snapshot is None else _newest(snapshot))
-        voters = self._voters_at_the_end(snapshot.index if snapshot else 0)
+        journal.align(None if snapshot is None else _last_entries(snapshot))
+        voters = self._latest_voters(snapshot.index if snapshot else 0)
         self._is_voter = node_id in voters
         library = own_copy()
         self._snapshots = Snapshots(self, folder, snapshot)
@@ -142,7 +140,7 @@ class Engine:
             self._raft._SyncObj__raftLastApplied = snapshot.index  # noqa: SLF001
             applied.restore(snapshot.state)
         if voters == {node_id}:
-            # Nobody else could lead.
+            # The only voter need not wait for the election timeout.
             self._raft._SyncObj__raftElectionDeadline = -1  # noqa: SLF001
 
     def _conf(self, library: Any) -> Any:
@@ -156,7 +154,7 @@ class Engine:
             connectionTimeout=2 * timing.election_max_s,
             appendEntriesUseBatch=False,
             appendEntriesBatchSizeBytes=CONTROL_BATCH_BYTES_MAX,
-            # Emptied by each tick: all that can come between two.
+            # Each tick drains the queue, so it must hold all that can arrive between two ticks.
             commandsQueueSize=CONTROL_PROPOSALS_MAX + CONTROL_INBOX_MAX,
             commandsWaitLeader=True,
             dynamicMembershipChange=True,
@@ -167,48 +165,48 @@ class Engine:
 
     @property
     def term(self) -> int:
-        """The newest term that this node knows."""
+        """The current Raft term."""
         return int(self._raft._SyncObj__raftCurrentTerm)  # noqa: SLF001
 
     @property
     def applied_index(self) -> int:
-        """The last entry that was applied."""
+        """The index of the last applied entry."""
         return int(self._raft._SyncObj__raftLastApplied)  # noqa: SLF001
 
     @property
     def leader_id(self) -> str | None:
-        """Who leads, as far as this node knows."""
+        """The Raft leader, or None if this node knows of none."""
         leader = self._raft._getLeader()  # noqa: SLF001
         return None if leader is None else str(leader.id)
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads and has applied all that was agreed on before it did."""
+        """Whether this node is the leader and has applied all entries of earlier terms."""
         first_own_index = self._raft._SyncObj__noopIDx or 0  # noqa: SLF001
         return self._leads() and self.applied_index >= first_own_index
 
     @property
     def voters(self) -> frozenset[str]:
-        """Who votes as of the last entry, agreed on or not."""
+        """The voters as of the last log entry, whether or not it is committed."""
         if self._known_voters is None:
             names = {str(node.id) for node in self._raft.otherNodes}
             self._known_voters = frozenset(names | {self.node_id} if self._is_voter else names)
         return self._known_voters
 
     def tick(self, now_ns: int) -> None:
-        """Elections, signs of life, commits, and whatever was proposed."""
+        """Run elections and heartbeats, send proposals and apply committed entries."""
         self._now_s = now_ns / SECOND_NS
         if self._is_due():
             self._tick_at_s = self._now_s + _TICK_S
             self._raft.doTick(0.0)
-            # What was proposed waits until somebody leads.
-            self._is_asked = self._raft._getLeader() is None  # noqa: SLF001
+            # Proposals stay queued until there is a leader.
+            self._has_proposals = self._raft._getLeader() is None  # noqa: SLF001
 
     def _is_due(self) -> bool:
-        """Whether a tick of the library would do anything: of most it makes much work and nothing else."""
+        """Return whether a library tick has work to do. Idle ticks are expensive and skipped."""
         raft, now_s = self._raft, self._now_s
-        is_asked = self._is_asked or raft._SyncObj__forceLogCompaction  # noqa: SLF001
-        if is_asked or self._snapshots.is_made or now_s >= self._tick_at_s:
+        has_work = self._has_proposals or raft._SyncObj__forceLogCompaction  # noqa: SLF001
+        if has_work or self._snapshots.has_result or now_s >= self._tick_at_s:
             return True
         committed = raft._SyncObj__raftCommitIndex  # noqa: SLF001
         if committed > raft._SyncObj__raftLastApplied:  # noqa: SLF001
@@ -219,39 +217,39 @@ class Engine:
             return True
         if self._journal[-1][1] > committed and self._has_majority(committed + 1):
             return True
-        # Without a majority it leads no more.
+        # The leader may have to step down if a voter has been silent.
         heard_s = raft._SyncObj__lastResponseTime  # noqa: SLF001
         silent_s = now_s - self._timing.fallback_s
         return any(heard_s[node] <= silent_s for node in raft._SyncObj__otherNodes)  # noqa: SLF001
 
     def _has_majority(self, index: int) -> bool:
-        """Whether enough others have an entry of this leader to commit it."""
+        """Return whether a majority, counting this leader, has the entry at ``index``."""
         raft = self._raft
         others, matched = raft._SyncObj__otherNodes, raft._SyncObj__raftMatchIndex  # noqa: SLF001
         having = [node for node in others if matched[node] >= index]
         return 2 * len(having) >= len(others)
 
     def compact(self) -> None:
-        """Has the next tick make a snapshot."""
+        """Make the next tick write a snapshot and compact the journal."""
         self._raft.forceLogCompaction()
 
     def propose(self, command: bytes) -> None:
-        """Hands a command to the leader, which may be this node; it may be lost on the way."""
-        self._is_asked = True
+        """Submit a command to the leader, which may be this node. Delivery is not guaranteed."""
+        self._has_proposals = True
         self._raft._applyCommand(REGULAR + command, None)  # noqa: SLF001
 
     def close(self) -> None:
-        """Gives the journal back."""
+        """Shut down the library and close the journal."""
         self._raft.destroy()
 
     def hand_over(self, node_id: str | None) -> None:
-        """Asks a voter that has caught up, or the one named, to be elected now."""
+        """Ask ``node_id``, or any caught-up voter, to start an election immediately."""
         self._raft.transferLeadership(None if node_id is None else self._node(node_id))
 
     def match_voters(self, wanted: frozenset[str], members: frozenset[str]) -> None:
-        """The leader's next step towards the voters of the state, when the last is agreed on.
+        """On the leader, add or remove one voter to approach ``wanted``, one change at a time.
 
-        ``members`` that do not vote are sent the log all the same.
+        The ``members`` that are not voters receive the log as learners.
         """
         raft, voters = self._raft, self.voters
         if wanted == voters == members and not raft._SyncObj__readonlyNodes:  # noqa: SLF001
@@ -265,22 +263,23 @@ class Engine:
                 self._set_learners(members - voters - {self.node_id, name})
                 self._change("add", name)
                 return
-        answering = self._answering()
-        # Who is silent goes first. Nobody goes without whom those that answer are no majority: that would never be agreed on.
-        for name in sorted(voters - wanted, key=lambda name: (name in answering, name)):
+        responsive = self._responsive_voters()
+        # Remove unresponsive voters first. Skip a removal that would leave no responsive majority,
+        # because it could never be committed.
+        for name in sorted(voters - wanted, key=lambda name: (name in responsive, name)):
             if name == self.node_id:
                 self.hand_over(None)
                 return
             left = voters - {name}
-            if 2 * len(left & answering) > len(left):
+            if 2 * len(left & responsive) > len(left):
                 self._change("rem", name)
                 return
 
-    def _answering(self) -> frozenset[str]:
-        """This node, which leads, and the voters that have answered it lately."""
+    def _responsive_voters(self) -> frozenset[str]:
+        """Return this leader and the voters that have responded to it recently."""
         raft = self._raft
         heard_s = raft._SyncObj__lastResponseTime  # noqa: SLF001
-        # The library counts an election as an answer of all; whoever has answered since has a part of the log.
+        # The library resets all response times on election, so also require a match index.
         matched = raft._SyncObj__raftMatchIndex  # noqa: SLF001
         silent_s = self._now_s - _SILENT_HEARTBEATS * self._timing.heartbeat_s
         others = {
@@ -291,12 +290,13 @@ class Engine:
         return frozenset(others | {self.node_id})
 
     def go_on_alone(self, gone: str) -> None:
-        """Takes the vote of the only other voter out of this log, without its consent, and leads in the next tick.
+        """Remove the only other voter without a quorum, and become leader on the next tick.
 
-        No other log has an entry of this term. As all that a step does, it has an effect once it is synced.
+        The change is written in a new term, in which no other log has entries. It takes effect once
+        the journal is synced.
         """
         raft = self._raft
-        self._adopt(self.term + 1)
+        self._adopt_term(self.term + 1)
         raft._SyncObj__setCurrentTerm(self.term, self.node_id)  # noqa: SLF001
         change = ["rem", gone]
         self._journal.add(
@@ -306,41 +306,42 @@ class Engine:
         raft._SyncObj__raftElectionDeadline = -1  # noqa: SLF001
 
     @property
-    def open_commands(self) -> list[bytes]:
-        """Commands of the log that were not applied: whether they are agreed on is not known here."""
-        behind = self._journal[self.applied_index + 1 - self._journal[0][1] :]
-        return [command[1:] for command, _, _ in behind if command[:1] == REGULAR]
+    def unapplied_commands(self) -> list[bytes]:
+        """The commands in the log after the last applied entry, which may be uncommitted."""
+        unapplied = self._journal[self.applied_index + 1 - self._journal[0][1] :]
+        return [command[1:] for command, _, _ in unapplied if command[:1] == REGULAR]
 
     def receive(self, node_id: str, frame: Frame, now_ns: int) -> None:
-        """Takes a frame of a peer that the link has authenticated."""
+        """Validate a frame from an authenticated peer and pass it to the library."""
         self._now_s = now_ns / SECOND_NS
         match frame:
             case Append() | Install():
                 if frame.term < self.term:
-                    # The library says nothing, and a replaced leader would not learn of it.
+                    # The library would not respond, so a deposed leader would miss the new term.
                     self.send(node_id, Appended(self.term, 2, is_reset=False, is_success=False))
                     return
                 self._leader_heard_s = self._now_s
-                self._supporters.clear()
+                self._pre_votes.clear()
                 if isinstance(frame, Append):
                     frame = self._without_known(frame)
                 else:
-                    # Until the snapshot is in, the log ends with what nobody may have agreed on; the library would apply that.
+                    # Until the snapshot is installed, the log may end in uncommitted entries that
+                    # the library would apply.
                     frame = structs.replace(frame, commit_index=0)
             case Appended():
-                answer = self._sound(node_id, frame)
-                if answer is None:
+                response = self._checked_response(node_id, frame)
+                if response is None:
                     return
-                frame = answer
+                frame = response
             case Canvass():
-                self._answer_canvass(node_id, frame)
+                self._handle_pre_vote(node_id, frame)
                 return
             case Support():
-                self._count_support(node_id, frame)
+                self._count_pre_vote(node_id, frame)
                 return
             case VoteRequest():
-                # It may vote in a log that is ahead of ours, or no longer.
-                if node_id not in self.voters and self._is_led():
+                # The sender may have been removed, or added by an entry that has not arrived yet.
+                if node_id not in self.voters and self._has_live_leader():
                     return
             case Vote():
                 if not self._is_first_vote(node_id, frame):
@@ -348,20 +349,20 @@ class Engine:
             case Propose():
                 if not self._leads():
                     return
-                self._is_asked = True
+                self._has_proposals = True
         self._transport.deliver(self._node(node_id), to_engine(frame))
-        self._is_agreed = False
+        self._is_duplicate_append = False
 
     def send(self, node_id: str, frame: Frame) -> None:
-        """Puts a frame among those that leave once the journal is synced."""
+        """Queue a frame, to be sent after the next journal sync."""
         self.frames.append((node_id, frame))
 
-    # What the library calls through `Guards`.
+    # --- Called by the library through `Guards` ---
 
     def may_campaign(self) -> bool:
-        """Whether a majority would vote for this node; asks them when it has not (Ongaro, 9.6).
+        """Run the pre-vote phase (Ongaro, 9.6), and return True once a majority has granted it.
 
-        The library asks once nothing was heard of a leader for a while.
+        The library calls this on every tick after the election timeout has expired.
         """
         self._raft._SyncObj__raftLeader = None  # noqa: SLF001
         others = {str(node.id) for node in self._raft.otherNodes}
@@ -369,57 +370,60 @@ class Engine:
             return False
         if not others or self._raft._SyncObj__transferInProgress:  # noqa: SLF001
             return True
-        if len(self._supporters & others) + 1 > (len(others) + 1) / 2:
-            self._supporters.clear()
+        if len(self._pre_votes & others) + 1 > (len(others) + 1) / 2:
+            self._pre_votes.clear()
             return True
-        if self._now_s >= self._canvass_at_s:
-            self._canvass_at_s = self._now_s + self._rng.uniform(
+        if self._now_s >= self._pre_vote_at_s:
+            self._pre_vote_at_s = self._now_s + self._rng.uniform(
                 self._timing.heartbeat_s, self._timing.election_min_s
             )
-            self._supporters.clear()
+            self._pre_votes.clear()
             _, last_index, last_term = self._journal[-1]
-            # Those without a vote, too: whoever followed this node learns by it that nobody leads.
+            # Include learners, so that they notice when their leader has stepped down.
             learners = {str(node.id) for node in self._raft._SyncObj__readonlyNodes}  # noqa: SLF001
             for name in sorted(others | learners):
                 self.send(name, Canvass(self.term, last_index, last_term))
         return False
 
     def apply_entry(self, command: bytes) -> None:
-        """An agreed entry; the voters of the log were changed when it was appended."""
+        """Apply a committed entry. Raft has already used a voter change since it was appended."""
         kind, body = command[:1], command[1:]
         if kind == REGULAR:
             self._applied.apply(body)
         elif kind == MEMBERSHIP:
-            _change_names(self._voters, body)
+            _apply_voter_change(self._voters, body)
 
-    def note_own_vote(self, kind: str, *, is_undone: bool) -> None:
-        """This node votes from now on, or no longer."""
+    def update_own_voter_status(self, kind: str, *, is_undone: bool) -> None:
+        """Record that a log entry adds or removes this node as a voter, or that it was undone."""
         if kind in ("add", "rem"):
             self._is_voter = (kind == "add") != is_undone
 
-    def forget_voters(self) -> None:
-        """They are others now."""
+    def invalidate_voters(self) -> None:
+        """Clear the cached set of voters after a configuration change."""
         self._known_voters = None
 
-    def entries_kept(self, found: list[Entry]) -> list[Entry]:
-        """What a follower may cut, behind the entry in front: nothing when all entries agreed."""
-        return found[:1] if self._is_agreed else found
+    def truncatable_entries(self, found: list[Entry]) -> list[Entry]:
+        """Hide the log's tail from the library if an append has no new or conflicting entries.
+
+        The library truncates everything after the first of the returned entries.
+        """
+        return found[:1] if self._is_duplicate_append else found
 
     def capture(self, last: Entry, previous: Entry) -> Snapshot:
-        """The state as of ``last``, the newest applied entry."""
+        """Build a snapshot that ends at ``last``, the last applied entry."""
         assert last[1] == self.applied_index, "a snapshot ends with what was applied"
         command, index, term = last
         voters = tuple(sorted(self._voters))
         return Snapshot(index, term, command, previous[2], voters, self._applied.capture())
 
     def check(self, snapshot: Snapshot) -> None:
-        """Raises ValueError when its state is none."""
+        """Raise ValueError if the snapshot's state is invalid."""
         self._applied.check(snapshot.state)
 
     def install(self) -> None:
-        """Becomes what the snapshot says that a leader has sent, and that is durable by now."""
-        snapshot = self._snapshots.taken()
-        self._journal.restart(*_newest(snapshot))
+        """Replace the log and state with the leader's snapshot, which is already on disk."""
+        snapshot = self._snapshots.take_received()
+        self._journal.restart(*_last_entries(snapshot))
         self._applied.restore(snapshot.state)
         self._voters = set(snapshot.voters)
         self._is_voter = self.node_id in self._voters
@@ -428,40 +432,41 @@ class Engine:
         raft._SyncObj__updateClusterConfiguration(  # noqa: SLF001
             [self._node(name) for name in sorted(self._voters - {self.node_id})]
         )
-        self.forget_voters()
+        self.invalidate_voters()
 
     def _leads(self) -> bool:
         return bool(self._raft._isLeader())  # noqa: SLF001
 
-    def _is_led(self) -> bool:
-        """Whether a leader was heard of so lately that nobody needs another."""
+    def _has_live_leader(self) -> bool:
+        """Return whether this node leads, or heard from a leader within the election timeout."""
         silent_s = self._now_s - self._leader_heard_s
         return self._leads() or silent_s < self._timing.election_min_s
 
-    def _adopt(self, term: int) -> None:
-        """Somebody knows a later term: whoever led or stood for this one does not any more."""
+    def _adopt_term(self, term: int) -> None:
+        """Become a follower in a newer term."""
         raft = self._raft
         raft._SyncObj__setCurrentTerm(term, None)  # noqa: SLF001
         raft._SyncObj__setState(_FOLLOWER)  # noqa: SLF001
         raft._SyncObj__raftLeader = None  # noqa: SLF001
 
-    def _answer_canvass(self, node_id: str, frame: Canvass) -> None:
+    def _handle_pre_vote(self, node_id: str, frame: Canvass) -> None:
         if frame.term >= self.term and self._raft._SyncObj__raftLeader == self._node(node_id):  # noqa: SLF001
-            # It has stepped down. In a minority with it, this node would take publishes for a timeout more.
+            # The leader has stepped down. Without this, a node in the same minority would accept
+            # publishes for another election timeout.
             self._raft._SyncObj__raftLeader = None  # noqa: SLF001
         _, last_index, last_term = self._journal[-1]
         is_behind = (frame.last_term, frame.last_index) < (last_term, last_index)
-        is_granted = not self._is_led() and not is_behind and frame.term >= self.term
+        is_granted = not self._has_live_leader() and not is_behind and frame.term >= self.term
         self.send(node_id, Support(frame.term, self.term, is_granted))
 
-    def _count_support(self, node_id: str, frame: Support) -> None:
+    def _count_pre_vote(self, node_id: str, frame: Support) -> None:
         if frame.term > self.term and not self._leads():
-            self._adopt(frame.term)
+            self._adopt_term(frame.term)
         elif frame.is_granted and frame.asked_term == self.term:
-            self._supporters.add(node_id)
+            self._pre_votes.add(node_id)
 
     def _is_first_vote(self, node_id: str, frame: Vote) -> bool:
-        """The library counts votes; this counts voters."""
+        """Return whether a vote is a voter's first in this term. The library counts duplicates."""
         if self._votes_term != self.term:
             self._votes_term = self.term
             self._votes.clear()
@@ -470,38 +475,39 @@ class Engine:
         self._votes.add(node_id)
         return True
 
-    def _sound(self, node_id: str, frame: Appended) -> Appended | None:
-        """What a follower says, when it speaks of this term and of entries that there are."""
+    def _checked_response(self, node_id: str, frame: Appended) -> Appended | None:
+        """Return a follower's response with a usable index, or None if it is stale or invalid."""
         if frame.term > self.term:
-            self._adopt(frame.term)
+            self._adopt_term(frame.term)
             return None
         first, end = self._journal[0][1], self._journal[-1][1] + 1
-        lowest = 2 if self._snapshots.is_there else first + 1
+        lowest = 2 if self._snapshots.exists else first + 1
         is_known = self._node(node_id) in self._raft._SyncObj__raftMatchIndex  # noqa: SLF001
         if frame.term < self.term or not is_known or frame.next_index < lowest:
             return None
         if frame.is_success:
-            self._differ.pop(node_id, None)
+            self._divergence.pop(node_id, None)
             return frame if frame.next_index <= end else None
-        # Where its log is longer than ours, what it has there was never agreed on.
-        begins = min(frame.next_index, end)
+        # Any entries of the follower beyond the end of our log are uncommitted.
+        next_index = min(frame.next_index, end)
         if frame.is_reset:
-            term, differs = self._differ.get(node_id, (-1, begins))
-            # What was sent before its last answer came is refused with the end of its log: the library would begin there again, for ever.
-            begins = min(begins, differs) if term == self.term else begins
-            self._differ[node_id] = self.term, begins
-        return structs.replace(frame, next_index=begins)
+            term, diverges_at = self._divergence.get(node_id, (-1, next_index))
+            # Appends that were already in flight are rejected with the follower's log end. The
+            # library would restart from there forever, so keep the lowest index.
+            next_index = min(next_index, diverges_at) if term == self.term else next_index
+            self._divergence[node_id] = self.term, next_index
+        return structs.replace(frame, next_index=next_index)
 
     def _without_known(self, frame: Append) -> Append:
-        """The same without the entries that are here; the library would cut all behind them.
+        """Strip entries that are already in the log, as the library would truncate after them.
 
-        What is behind the last entry that agreed may be of another leader, so it is not committed
-        by this.
+        Local entries after the last match may come from another leader, so the commit index is
+        capped to exclude them.
         """
         first = self._journal[0][1]
         at = frame.previous_index - first
         if at < 0:
-            # What lies before this journal is in a snapshot: it was agreed on.
+            # Entries before the start of the journal are in a snapshot, and therefore committed.
             rest, first_term = frame.entries[-at:], self._journal[0][2]
             frame, at = Append(frame.term, frame.commit_index, first, first_term, rest), 0
         if not 0 <= at < len(self._journal) or self._journal[at][2] != frame.previous_term:
@@ -515,61 +521,61 @@ class Engine:
         rest = frame.entries[known:]
         index = frame.previous_index + known
         previous_term = frame.entries[known - 1][2] if known else frame.previous_term
-        self._is_agreed = not rest
+        self._is_duplicate_append = not rest
         commit_index = frame.commit_index if rest else min(frame.commit_index, index)
         return Append(frame.term, commit_index, index, previous_term, rest)
 
-    def _voters_at_the_end(self, applied_index: int) -> set[str]:
-        """Who votes as of the last entry: Raft goes by the log, agreed on or not."""
+    def _latest_voters(self, applied_index: int) -> set[str]:
+        """Return the voters as of the last log entry. Raft uses uncommitted configurations too."""
         names = set(self._voters)
         for command, index, _ in self._journal[:]:
             if index > applied_index and command[:1] == MEMBERSHIP:
-                _change_names(names, command[1:])
+                _apply_voter_change(names, command[1:])
         return names
 
     def _is_changing(self) -> bool:
-        """Whether a change of the voters is not agreed on yet; the library would begin the next."""
+        """Return whether a voter change is pending. The library would allow overlapping changes."""
         first = self._journal[0][1]
-        behind = self._journal[self.applied_index + 1 - first :]
-        return any(command[:1] == MEMBERSHIP for command, _, _ in behind)
+        unapplied = self._journal[self.applied_index + 1 - first :]
+        return any(command[:1] == MEMBERSHIP for command, _, _ in unapplied)
 
     def _change(self, kind: str, node_id: str) -> None:
-        self._is_asked = True
+        self._has_proposals = True
         change = MEMBERSHIP + ChangeCodec.dumps([kind, node_id])
         self._raft._applyCommand(change, None)  # noqa: SLF001
 
     def _set_learners(self, names: Iterable[str]) -> None:
-        """Who follows without a vote; the library calls them read-only."""
+        """Set the non-voting members, which the library calls read-only nodes."""
         raft, wanted = self._raft, {self._node(name) for name in names}
-        there = raft._SyncObj__readonlyNodes  # noqa: SLF001
-        # Whose vote was taken back follows still, and the library would send it nothing.
-        dropped = there - raft._SyncObj__connectedNodes  # noqa: SLF001
-        if there == wanted and not dropped:
+        current = raft._SyncObj__readonlyNodes  # noqa: SLF001
+        # The library disconnects a removed voter, but it must keep receiving the log as a learner.
+        dropped = current - raft._SyncObj__connectedNodes  # noqa: SLF001
+        if current == wanted and not dropped:
             return
-        for node in sorted(there - wanted, key=str):
+        for node in sorted(current - wanted, key=str):
             if node in raft.otherNodes:
-                there.discard(node)
+                current.discard(node)
             else:
                 raft._SyncObj__onReadonlyNodeDisconnected(node)  # noqa: SLF001
-        for node in sorted(wanted & dropped | wanted - there, key=str):
+        for node in sorted(wanted & dropped | wanted - current, key=str):
             raft._SyncObj__onReadonlyNodeConnected(node)  # noqa: SLF001
 
 
 @cache
 def _named(node: type) -> type:
-    """The library's nodes as strings: it keeps them in sets, and asks these again and again."""
+    """Return a node class that is also a ``str``, to speed up the library's many set lookups."""
     return type("Named", (str, node), {})
 
 
-def _newest(snapshot: Snapshot) -> tuple[Entry, Entry]:
-    """The two entries with which a journal behind a snapshot begins."""
+def _last_entries(snapshot: Snapshot) -> tuple[Entry, Entry]:
+    """Return the snapshot's last two entries, with which the compacted journal starts."""
     return (
         (NO_OP, snapshot.index - 1, snapshot.previous_term),
         (snapshot.command, snapshot.index, snapshot.term),
     )
 
 
-def _change_names(names: set[str], body: bytes) -> None:
+def _apply_voter_change(names: set[str], body: bytes) -> None:
     kind, node_id = ChangeCodec.loads(body)
     if kind == "add":
         names.add(node_id)

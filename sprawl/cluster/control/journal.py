@@ -1,10 +1,8 @@
-"""The journal of the consensus engine: entries, term and vote in one file that only grows.
+"""The Raft write-ahead log: entries, term and vote in one append-only file.
 
-In: what the engine adds, cuts and votes, kept until ``sync``. Out: the same after a crash at any
-point. Invariants: what ``sync`` returned for is on the disk; a vote is as durable as an entry;
-damage below what was synced is refused (``StartError``), never skipped; a compaction replaces the
-file whole. Raises ``DiskFull`` (everything is kept, ``sync`` may be tried again) and
-``DiskFailed``. Source: docs/design/control.md.
+Changes are buffered until ``sync``, and survive a crash once it returns. Corruption in the synced
+part raises StartError and is never skipped. Compaction replaces the file atomically. After DiskFull
+the buffer is intact and ``sync`` can be retried; other I/O errors raise DiskFailed.
 """
 
 import errno
@@ -28,15 +26,15 @@ JOURNAL_NAME: Final = "journal"
 SYNCED_NAME: Final = "synced"
 _MAGIC: Final = b"SPRJ"
 _VERSION: Final = 1
-_HEAD: Final = struct.Struct("<4sB3xQ")
-_SUM: Final = struct.Struct("<Q")
+_HEADER: Final = struct.Struct("<4sB3xQ")
+_CHECKSUM: Final = struct.Struct("<Q")
 _BATCH: Final = struct.Struct("<IQ")
 _SEED: Final = struct.Struct("<QQ")
-_HEAD_BYTES: Final = _HEAD.size + _SUM.size
+_HEADER_BYTES: Final = _HEADER.size + _CHECKSUM.size
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 Entry = tuple[bytes, int, int]
-"""Command, index and term, in the engine's order."""
+"""A Raft log entry as PySyncObj represents it: command, index and term."""
 
 
 class _Added(Struct, frozen=True, array_like=True, tag=1):
@@ -45,7 +43,7 @@ class _Added(Struct, frozen=True, array_like=True, tag=1):
     command: bytes
 
 
-class _Cut(Struct, frozen=True, array_like=True, tag=2):
+class _Truncated(Struct, frozen=True, array_like=True, tag=2):
     index: int
 
 
@@ -62,13 +60,13 @@ class _Voters(Struct, frozen=True, array_like=True, tag=5):
     names: tuple[str, ...]
 
 
-_Record = _Added | _Cut | _Vote | _Committed | _Voters
+_Record = _Added | _Truncated | _Vote | _Committed | _Voters
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(list[_Record])
 
 
 class Journal:
-    """The engine's view of the file; one that is absent is made, and begins with ``voters``."""
+    """Implements PySyncObj's journal interface. A missing file is created with ``voters``."""
 
     def __init__(
         self,
@@ -94,7 +92,7 @@ class Journal:
         try:
             if self.is_new:
                 if must_exist or (folder / SYNCED_NAME).exists():
-                    raise _damaged(folder / JOURNAL_NAME, "it is gone")
+                    raise _corrupt(folder / JOURNAL_NAME, "the file is missing")
                 self._rewrite()
             else:
                 self._open()
@@ -104,55 +102,56 @@ class Journal:
 
     @property
     def file_bytes(self) -> int:
-        """Bytes of the file."""
+        """The size of the journal file, excluding buffered changes."""
         return self._end
 
     @property
     def is_behind(self) -> bool:
-        """Whether ``sync`` has something to do."""
+        """Whether there are buffered changes that have not been synced."""
         return bool(self._pending)
 
     def sync(self) -> None:
-        """Makes all that was added, cut and voted durable; does nothing when there is nothing."""
+        """Write and fsync the buffered changes, if any."""
         if not self._pending:
             return
         records = [*self._pending, _Committed(self._committed)]
         body = _encoder.encode(records)
-        head = _BATCH.pack(len(body), _sum(self._generation, self._end, body))
-        self._write(self._handle, head + body, self._end)
-        self._end += len(head) + len(body)
+        header = _BATCH.pack(len(body), _checksum(self._generation, self._end, body))
+        self._write(self._handle, header + body, self._end)
+        self._end += len(header) + len(body)
         self._pending.clear()
-        self._note_synced()
+        self._write_marker()
 
     def close(self) -> None:
-        """Gives the file back; what was not synced is not written."""
+        """Close the files, discarding buffered changes."""
         for handle in (self._handle, self._synced_handle):
             if handle >= 0:
                 os.close(handle)
         self._handle = self._synced_handle = -1
 
     def restart(self, previous: Entry, last: Entry) -> None:
-        """Begins anew behind a snapshot whose newest entries these are."""
+        """Replace all entries with the last two entries of a snapshot."""
         self.clear()
         self.add(*previous)
         self.add(*last)
 
     def align(self, newest: tuple[Entry, Entry] | None) -> None:
-        """Begins with the newest entries of the snapshot, as after a compaction. Raises StartError.
+        """Make the journal start at ``newest``, the last two entries of the snapshot, if any.
 
-        A crash may have come between the snapshot and what follows from it. None: there is none.
+        This completes a compaction that a crash interrupted. Raises StartError if there is a gap
+        between the snapshot and the journal.
         """
         first = self._entries[0][1] if self._entries else 0
         if newest is None:
             if first > 1:
-                reason = f"it begins at entry {first}, and there is no snapshot of those before"
-                raise _damaged(self._folder / JOURNAL_NAME, reason)
+                reason = f"it starts at entry {first}, but there is no snapshot of earlier entries"
+                raise _corrupt(self._folder / JOURNAL_NAME, reason)
             return
         previous, last = newest
         if first > previous[1]:
-            raise _damaged(
+            raise _corrupt(
                 self._folder / JOURNAL_NAME,
-                f"it begins at entry {first}, the snapshot ends at {last[1]}: that is an old one",
+                f"it starts at entry {first}, but the snapshot is outdated and ends at {last[1]}",
             )
         at = last[1] - first
         if 0 < at < len(self._entries) and self._entries[at][2] == last[2]:
@@ -160,41 +159,43 @@ class Journal:
         else:
             self.restart(previous, last)
 
-    # What the engine calls; the names are its own.
+    # --- PySyncObj's journal interface ---
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Appends an entry."""
+        """Append an entry."""
         self._entries.append((command, idx, term))
         self._pending.append(_Added(idx, term, command))
 
     def clear(self) -> None:
-        """Voids all entries."""
+        """Delete all entries."""
         self._entries.clear()
-        self._pending.append(_Cut(0))
+        self._pending.append(_Truncated(0))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803
-        """Voids the entries from a place in the list on.
+        """Truncate the log from a list position, which is not a Raft index.
 
-        Raises StartError where that was committed: whoever leads has another history.
+        Raises StartError if that would delete a committed entry, because the leader then has a
+        different history.
         """
         if entryFrom < len(self._entries):
             if self._entries[entryFrom][1] <= self._committed:
                 raise StartError(
-                    f"{self._folder} and the cluster went apart at entry {self._entries[entryFrom][1]}: it is an old copy from "
-                    "when the node was alone; start it with the directory that it had last",
+                    f"{self._folder} diverged from the cluster at Raft entry "
+                    f"{self._entries[entryFrom][1]}: it is an old copy from when the node ran alone; "
+                    "start the node with its most recent data directory",
                     code="cannot_join",
                 )
-            self._pending.append(_Cut(self._entries[entryFrom][1]))
+            self._pending.append(_Truncated(self._entries[entryFrom][1]))
             del self._entries[entryFrom:]
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803
-        """Drops the entries before a place in the list, which a durable snapshot holds."""
+        """Compact away the entries before a list position. A durable snapshot must cover them."""
         del self._entries[:entryTo]
         try:
             self._rewrite()
         except DiskFull as error:
-            # The old file has all of it, and more.
-            _log.warning("%s; it is made shorter later", error.detail)
+            # The old file is still valid, only longer than necessary.
+            _log.warning("%s; compaction will be retried", error.detail)
 
     @overload
     def __getitem__(self, item: int) -> Entry: ...
@@ -210,40 +211,40 @@ class Journal:
         self.close()
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """Notes a lower bound; it becomes durable with whatever is synced next."""
+        """Record the commit index. It is stored with the next change that is synced."""
         self._committed = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
-        """At least so much is committed."""
+        """Return a lower bound for the commit index."""
         newest = self._entries[-1][1] if self._entries else 1
         return max(1, min(self._committed, newest))
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
-        """Notes term and vote; durable once ``sync`` returns, before anybody is told."""
+        """Record the term and vote. They are synced before any frame is sent."""
         self._term, self._voted_for = term, votedForNodeId
         self._pending.append(_Vote(term, votedForNodeId))
 
     def getCurrentTerm(self) -> int:  # noqa: N802
-        """The newest term that this node knows."""
+        """Return the current Raft term."""
         return self._term
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802
-        """Who has this node's vote in that term."""
+        """Return the node that this node voted for in the current term."""
         return self._voted_for
 
     def onOneSecondTimer(self) -> None:  # noqa: N802
-        """The engine's second; nothing waits for it here."""
+        """Do nothing. PySyncObj requires this hook."""
 
     def _rewrite(self) -> None:
-        """Writes what counts into a new file that takes the old one's place."""
+        """Atomically replace the file with one that contains only the current state."""
         generation = self._generation + 1
         records: list[_Record] = [_Voters(self.voters), _Vote(self._term, self._voted_for)]
         records += [_Added(index, term, command) for command, index, term in self._entries]
         records.append(_Committed(self._committed))
-        head = _HEAD.pack(_MAGIC, _VERSION, generation)
-        head += _SUM.pack(xxhash.xxh3_64_intdigest(head))
+        header = _HEADER.pack(_MAGIC, _VERSION, generation)
+        header += _CHECKSUM.pack(xxhash.xxh3_64_intdigest(header))
         body = _encoder.encode(records)
-        data = head + _BATCH.pack(len(body), _sum(generation, len(head), body)) + body
+        data = header + _BATCH.pack(len(body), _checksum(generation, len(header), body)) + body
         fresh = self._folder / (JOURNAL_NAME + ".new")
         handle = _opened(fresh, os.O_CREAT | os.O_TRUNC | os.O_RDWR)
         try:
@@ -260,7 +261,7 @@ class Journal:
             os.close(self._handle)
         self._handle, self._generation, self._end = handle, generation, len(data)
         self._pending.clear()
-        self._note_synced()
+        self._write_marker()
 
     def _write(self, handle: int, data: bytes, position: int) -> None:
         view = memoryview(data)
@@ -272,10 +273,10 @@ class Journal:
         except OSError as error:
             raise _failed(error) from error
 
-    def _note_synced(self) -> None:
-        """Says how much is durable. It is not synced itself, so it is late at worst."""
+    def _write_marker(self) -> None:
+        """Write the synced length to a marker file. Updates are not fsynced, so it may lag."""
         data = _SEED.pack(self._generation, self._end)
-        data += _SUM.pack(xxhash.xxh3_64_intdigest(data))
+        data += _CHECKSUM.pack(xxhash.xxh3_64_intdigest(data))
         try:
             if self._synced_handle >= 0:
                 os.pwrite(self._synced_handle, data, 0)
@@ -283,7 +284,7 @@ class Journal:
             name = self._folder / SYNCED_NAME
             self._synced_handle = os.open(name, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
             os.pwrite(self._synced_handle, data, 0)
-            # That there is one has to last: without it, a longer journal is refused.
+            # The marker's creation must be durable: a non-empty journal without one is rejected.
             portable.fsync(self._synced_handle)
             sync_folder(self._folder)
         except OSError as error:
@@ -294,67 +295,69 @@ class Journal:
         name = self._folder / JOURNAL_NAME
         self._handle = _opened(name, os.O_RDWR)
         data = name.read_bytes()
-        head = data[: _HEAD.size]
-        if len(data) < _HEAD_BYTES or _SUM.unpack_from(data, _HEAD.size)[0] != _hash(head):
-            raise _damaged(name, "its head does not hold its sum")
-        magic, version, self._generation = _HEAD.unpack(head)
+        header = data[: _HEADER.size]
+        if len(data) < _HEADER_BYTES or _CHECKSUM.unpack_from(data, _HEADER.size)[0] != _hash(
+            header
+        ):
+            raise _corrupt(name, "header checksum mismatch")
+        magic, version, self._generation = _HEADER.unpack(header)
         if magic != _MAGIC or version != _VERSION:
-            raise _damaged(name, f"it has version {version}, this node reads {_VERSION}")
+            raise _corrupt(name, f"it has version {version}, this node reads {_VERSION}")
         synced = self._synced(data)
         self._end = self._replay(data)
         if self._end < synced:
-            raise _damaged(
-                name, f"what was synced ends at byte {synced}, what is whole at byte {self._end}"
+            raise _corrupt(
+                name, f"{synced} bytes were synced, but only the first {self._end} are intact"
             )
         if self._end < len(data):
             os.ftruncate(self._handle, self._end)
             self._sync_file(self._handle)
-        self._note_synced()
+        self._write_marker()
 
     def _synced(self, data: bytes) -> int:
-        """Bytes of this file that are known to have been synced."""
+        """Return how many bytes of the journal the marker file says were synced."""
         name = self._folder / SYNCED_NAME
         try:
-            said = name.read_bytes()
+            marker = name.read_bytes()
         except FileNotFoundError:
-            said = b""
-        if not said:
-            if self._generation > 1 or len(data) > _HEAD_BYTES + _first_batch_bytes(data):
-                raise _damaged(name, "it is gone or empty")
+            marker = b""
+        if not marker:
+            if self._generation > 1 or len(data) > _HEADER_BYTES + _first_batch_bytes(data):
+                raise _corrupt(name, "the file is missing or empty")
             return 0
-        if len(said) != _SEED.size + _SUM.size or _SUM.unpack_from(said, _SEED.size)[0] != _hash(
-            said[: _SEED.size]
-        ):
-            raise _damaged(name, "it does not hold its sum")
-        generation, synced = _SEED.unpack_from(said)
+        if len(marker) != _SEED.size + _CHECKSUM.size or _CHECKSUM.unpack_from(marker, _SEED.size)[
+            0
+        ] != _hash(marker[: _SEED.size]):
+            raise _corrupt(name, "checksum mismatch")
+        generation, synced = _SEED.unpack_from(marker)
         if generation > self._generation:
-            raise _damaged(self._folder / JOURNAL_NAME, "it is an old copy")
+            raise _corrupt(self._folder / JOURNAL_NAME, "it is an old copy")
         return int(synced) if generation == self._generation else 0
 
     def _replay(self, data: bytes) -> int:
-        """Takes up all whole batches; where they end."""
-        position = _HEAD_BYTES
+        """Load batches up to the first torn or corrupt one, and return the offset after them."""
+        position = _HEADER_BYTES
         while position + _BATCH.size <= len(data):
             length, checksum = _BATCH.unpack_from(data, position)
             start = position + _BATCH.size
             body = data[start : start + length]
-            if len(body) < length or checksum != _sum(self._generation, position, body):
+            if len(body) < length or checksum != _checksum(self._generation, position, body):
                 break
             try:
                 records = _decoder.decode(body)
             except msgspec.MsgspecError as error:
                 name = self._folder / JOURNAL_NAME
-                raise _damaged(name, f"byte {position} is of another version") from error
+                raise _corrupt(name, f"unsupported record format at byte {position}") from error
             for record in records:
-                self._take(record)
+                self._replay_record(record)
             position = start + length
         return position
 
-    def _take(self, record: _Record) -> None:
+    def _replay_record(self, record: _Record) -> None:
         match record:
             case _Added(index, term, command):
                 self._entries.append((command, index, term))
-            case _Cut(index):
+            case _Truncated(index):
                 first = self._entries[0][1] if self._entries else 0
                 del self._entries[max(0, index - first) :]
             case _Vote(term, voted_for):
@@ -376,29 +379,29 @@ def _hash(data: bytes) -> int:
     return xxhash.xxh3_64_intdigest(data)
 
 
-def _sum(generation: int, position: int, body: bytes) -> int:
-    """A batch holds its sum only in its own file and place."""
+def _checksum(generation: int, position: int, body: bytes) -> int:
+    """Return a batch checksum that is valid only in this file generation and position."""
     state = xxhash.xxh3_64(_SEED.pack(generation, position))
     state.update(body)
     return state.intdigest()
 
 
 def _first_batch_bytes(data: bytes) -> int:
-    if len(data) < _HEAD_BYTES + _BATCH.size:
+    if len(data) < _HEADER_BYTES + _BATCH.size:
         return 0
-    return _BATCH.size + int(_BATCH.unpack_from(data, _HEAD_BYTES)[0])
+    return _BATCH.size + int(_BATCH.unpack_from(data, _HEADER_BYTES)[0])
 
 
 def _failed(error: OSError) -> DiskFull | DiskFailed:
     reason = error.strerror or str(error)
     if error.errno in _FULL:
-        return DiskFull(f"the journal of the cluster cannot grow: {reason}")
-    return DiskFailed(f"the journal of the cluster failed: {reason}")
+        return DiskFull(f"no space for the Raft journal: {reason}")
+    return DiskFailed(f"I/O error in the Raft journal: {reason}")
 
 
-def _damaged(name: Path, reason: str) -> StartError:
+def _corrupt(name: Path, reason: str) -> StartError:
     return StartError(
-        f"{name}: {reason}. Put back a sound copy of the whole directory, or remove the node from "
+        f"{name}: {reason}. Restore an intact copy of the whole directory, or remove the node from "
         "its cluster and start it with an empty one",
         code="directory_unreadable",
     )

@@ -1,8 +1,6 @@
-"""What stands in PySyncObj where it has its own journal, files, sockets and pickles.
+"""Replacements for PySyncObj's transport, serializer and poller, and overrides of its methods.
 
-In: calls of the library, by its names. Out: the same as calls of the engine. Invariants: all that
-is known of the library's inside is here and in ``engine.py``; its module is loaded as a copy for
-each engine, so that nothing changes for others. Source: docs/adr/0022-pysyncobj-contained.md.
+Only this module and ``engine`` depend on the library's internals.
 """
 
 import importlib.util
@@ -24,65 +22,65 @@ from sprawl.cluster.control.wire import Frame, from_engine
 from sprawl.errors import DiskFull
 from sprawl.limits import CONTROL_PIECE_BYTES, CONTROL_SNAPSHOT_BYTES_MAX
 
-# On every system it puts the ``socket.inet_ntop`` of Windows into the process; nothing else asks for it.
+# On every platform, this module would replace `socket.inet_ntop` with a Windows implementation.
 _PATCH: Final = "pysyncobj.win_inet_pton"
 sys.modules.setdefault(_PATCH, ModuleType(_PATCH))
 
 _log: Final = logging.getLogger("sprawl.cluster")
-# The library's numbers for how a snapshot stands.
+# PySyncObj's serializer states.
 _IDLE, _STORED, _NOT_STORED = 0, 2, 3
 
 
-class Host(Protocol):
-    """The engine, as the library's calls reach it."""
+class EngineHooks(Protocol):
+    """The part of ``Engine`` that the adapters call."""
 
     @property
     def node_id(self) -> str:
-        """This node."""
+        """The id of the local node."""
 
     @property
     def term(self) -> int:
-        """The newest term that is known."""
+        """The current Raft term."""
 
     @property
     def applied_index(self) -> int:
-        """The last entry that was applied."""
+        """The index of the last applied entry."""
 
     def send(self, node_id: str, frame: Frame) -> None:
-        """To a peer, once the journal is synced."""
+        """Queue a frame, to be sent after the next journal sync."""
 
     def may_campaign(self) -> bool:
-        """Whether a majority would vote for this node."""
+        """Run the pre-vote phase, and return True once a majority has granted it."""
 
     def apply_entry(self, command: bytes) -> None:
-        """An agreed entry."""
+        """Apply a committed entry."""
 
-    def entries_kept(self, found: list[Entry]) -> list[Entry]:
-        """What a follower may cut, behind the entry in front."""
+    def truncatable_entries(self, found: list[Entry]) -> list[Entry]:
+        """Limit ``found`` so that the library, which keeps only the first, truncates safely."""
 
-    def note_own_vote(self, kind: str, *, is_undone: bool) -> None:
-        """This node votes from now on, or no longer."""
+    def update_own_voter_status(self, kind: str, *, is_undone: bool) -> None:
+        """Record that a log entry adds or removes this node as a voter, or that it was undone."""
 
-    def forget_voters(self) -> None:
-        """They are others now."""
+    def invalidate_voters(self) -> None:
+        """Clear the cached set of voters after a configuration change."""
 
     def capture(self, last: Entry, previous: Entry) -> Snapshot:
-        """The state as of the newest applied entry."""
+        """Build a snapshot that ends at ``last``, the last applied entry."""
 
     def check(self, snapshot: Snapshot) -> None:
-        """Raises ValueError for one whose state is none."""
+        """Raise ValueError if the snapshot's state is invalid."""
 
     def install(self) -> None:
-        """Becomes what the last snapshot of a leader says."""
+        """Replace the log and state with the snapshot last received from the leader."""
 
 
 class Guards:
-    """Methods of the library's class that are replaced; their names are its own."""
+    """Overrides private methods of ``SyncObj``, under their mangled names."""
 
-    engine: Host
+    engine: EngineHooks
 
     def __dir__(self) -> list[str]:
-        # The library looks at each of its attributes, several times, for methods that stand for commands: there are none.
+        # The library repeatedly scans all attributes for replicated methods, and we have none.
         return []
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
@@ -92,67 +90,67 @@ class Guards:
         self.engine.apply_entry(command)
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:  # noqa: N802, N803
-        assert clearJournal, "the start of a node reads its snapshot itself"
+        assert clearJournal, "Engine loads the snapshot at startup"
         self.engine.install()
 
     def _SyncObj__getEntries(  # noqa: N802
         self, first: int, *bounds: int | None
     ) -> list[Entry]:
         found: list[Entry] = super()._SyncObj__getEntries(first, *bounds)  # type: ignore[misc]
-        return found if bounds else self.engine.entries_kept(found)
+        return found if bounds else self.engine.truncatable_entries(found)
 
     def _SyncObj__doChangeCluster(  # noqa: N802
         self, request: tuple[str, str], reverse: bool = False
     ) -> bool:
         if request[1] == self.engine.node_id:
-            self.engine.note_own_vote(request[0], is_undone=reverse)
-        is_other = bool(super()._SyncObj__doChangeCluster(request, reverse))  # type: ignore[misc]
-        self.engine.forget_voters()
-        return is_other
+            self.engine.update_own_voter_status(request[0], is_undone=reverse)
+        is_changed = bool(super()._SyncObj__doChangeCluster(request, reverse))  # type: ignore[misc]
+        self.engine.invalidate_voters()
+        return is_changed
 
 
 class Transport:
-    """Where the library sends and hears; all peers count as connected, since links say nothing."""
+    """A PySyncObj transport that queues frames in the engine and treats all peers as connected."""
 
     ready = True
 
-    def __init__(self, engine: Host) -> None:
+    def __init__(self, engine: EngineHooks) -> None:
         self._engine = engine
-        self._heard: dict[str, Callable[..., None]] = {}
+        self._callbacks: dict[str, Callable[..., None]] = {}
 
     def __getattr__(self, name: str) -> Callable[..., None]:
-        """``setOn…Callback``: keeps the last argument under that name."""
+        """Implement each ``setOn…Callback`` method by storing its callback."""
         if not (name.startswith("setOn") and name.endswith("Callback")):
             raise AttributeError(name)
-        return lambda *given: self._heard.__setitem__(name[3:-8], given[-1])
+        return lambda *args: self._callbacks.__setitem__(name[3:-8], args[-1])
 
     def deliver(self, node: Any, message: dict[str, Any]) -> None:
-        """Hands the library what a peer has sent."""
-        self._heard["OnMessageReceived"](node, message)
+        """Pass a peer's message to the library."""
+        self._callbacks["OnMessageReceived"](node, message)
 
     def send(self, node: Any, message: dict[str, Any]) -> bool:
-        """Whether the message is one for a peer."""
+        """Queue a library message as a frame. Return False if it is not meant to be sent."""
         frame = from_engine(message, self._engine.term)
         if frame is not None:
             self._engine.send(str(node.id), frame)
         return frame is not None
 
     def addNode(self, node: Any) -> None:  # noqa: N802
-        """Somebody votes from now on."""
-        self._heard["OnNodeConnected"](node)
+        """Report a new voter as connected."""
+        self._callbacks["OnNodeConnected"](node)
 
     def dropNode(self, node: Any) -> None:  # noqa: N802
-        """Somebody votes no longer."""
-        self._heard["OnNodeDisconnected"](node)
+        """Report a removed voter as disconnected."""
+        self._callbacks["OnNodeDisconnected"](node)
 
     def destroy(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because this transport has no resources."""
 
 
 class Snapshots:
-    """Where the library has its serializer: makes, keeps, sends and takes snapshots."""
+    """A PySyncObj serializer that creates, stores, sends and receives Raft snapshots."""
 
-    def __init__(self, engine: Host, folder: Path, snapshot: Snapshot | None) -> None:
+    def __init__(self, engine: EngineHooks, folder: Path, snapshot: Snapshot | None) -> None:
         self._engine = engine
         self._folder = folder
         self._data = b"" if snapshot is None else encode_snapshot(snapshot)
@@ -160,26 +158,26 @@ class Snapshots:
         self._index = 0
         self._sent: dict[Any, int] = {}
         self._incoming: bytearray | None = None
-        self._taken: Snapshot | None = None
+        self._received: Snapshot | None = None
 
     @property
-    def is_there(self) -> bool:
-        """Whether there is one to send."""
+    def exists(self) -> bool:
+        """Whether there is a snapshot to send to followers."""
         return bool(self._data)
 
     @property
-    def is_made(self) -> bool:
-        """Whether the library has yet to hear how making one went."""
+    def has_result(self) -> bool:
+        """Whether the library has yet to collect the result of the last ``serialize`` call."""
         return self._state != _IDLE
 
-    def taken(self) -> Snapshot:
-        """The one that came last from a leader."""
-        snapshot, self._taken = self._taken, None
-        assert snapshot is not None, "the library asks once it was told of one"
+    def take_received(self) -> Snapshot:
+        """Return the snapshot last received from the leader, and forget it."""
+        snapshot, self._received = self._received, None
+        assert snapshot is not None, "no snapshot has been received"
         return snapshot
 
     def serialize(self, data: tuple[Any, Entry, Entry, Any], index: int) -> None:
-        """Makes a snapshot, durable on return."""
+        """Write a snapshot to disk. ``checkSerializing`` reports whether that succeeded."""
         _, last, previous, _ = data
         encoded = encode_snapshot(self._engine.capture(last, previous))
         self._index = index
@@ -193,12 +191,12 @@ class Snapshots:
         self._sent.clear()
 
     def checkSerializing(self) -> tuple[int, int]:  # noqa: N802
-        """How the last one went; told once."""
+        """Return the status and index of the last ``serialize`` call, and reset the status."""
         state, self._state = self._state, _IDLE
         return state, self._index
 
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool]:  # noqa: N802
-        """The next piece for a follower, and whether it is the first and the last."""
+        """Return the next snapshot chunk for a follower, as (data, is_first, is_last)."""
         start = self._sent.get(node, 0)
         end = start + CONTROL_PIECE_BYTES
         is_last = end >= len(self._data)
@@ -208,9 +206,9 @@ class Snapshots:
             self._sent[node] = end
         return self._data[start:end], start == 0, is_last
 
-    def setTransmissionData(self, piece: tuple[bytes, bool, bool]) -> bool:  # noqa: N802
-        """Takes a piece; whether with it a newer state than ours is whole and durable."""
-        data, is_first, is_last = piece
+    def setTransmissionData(self, chunk: tuple[bytes, bool, bool]) -> bool:  # noqa: N802
+        """Receive a chunk. Return True once a newer snapshot is complete, valid and on disk."""
+        data, is_first, is_last = chunk
         if is_first:
             self._incoming = bytearray()
         if self._incoming is None:
@@ -228,28 +226,28 @@ class Snapshots:
             self._engine.check(snapshot)
             store_snapshot(self._folder, whole)
         except (ValueError, DiskFull) as error:
-            _log.warning("a snapshot from the leader was not taken: %s", error)
+            _log.warning("Rejected a Raft snapshot from the leader: %s", error)
             return False
-        self._data, self._taken = whole, snapshot
+        self._data, self._received = whole, snapshot
         return True
 
     def cancelTransmisstion(self, node: Any) -> None:  # noqa: N802
-        """Begins anew with that follower."""
+        """Restart the snapshot transfer to a follower from the first chunk."""
         self._sent.pop(node, None)
 
 
 class Poller:
-    """The library polls its sockets here; it has none."""
+    """A no-op replacement for PySyncObj's socket poller."""
 
     def poll(self, _: float) -> None:
-        """Returns at once."""
+        """Return immediately."""
 
 
 def own_copy() -> Any:
-    """The library's module with names of its own: what is put there holds for one engine."""
+    """Load a private copy of the ``syncobj`` module, so that patches affect only one engine."""
     spec = importlib.util.find_spec("pysyncobj.syncobj")
     assert spec is not None, "pysyncobj is installed with the node"
-    assert spec.loader is not None, "it is a file"
+    assert spec.loader is not None, "pysyncobj.syncobj has no loader"
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     return module

@@ -1,9 +1,7 @@
-"""The snapshot of what was agreed: one file, replaced whole.
+"""The Raft snapshot file, which is checksummed and replaced atomically.
 
-In: the state's bytes with the entry that they end with. Out: the same at the next start, or on a
-follower that was too far behind. Invariants: a file is whole or refused (``StartError``), and never
-taken for an empty state; what came from a peer is kept only when its sum holds. Raises ``DiskFull``
-and ``DiskFailed``. Source: docs/design/control.md.
+It is loaded at startup and sent to followers that are too far behind. A corrupt file raises
+StartError and is never treated as an empty state.
 """
 
 import errno
@@ -24,13 +22,13 @@ from sprawl.log.place import sync_folder
 SNAPSHOT_NAME: Final = "snapshot"
 _MAGIC: Final = b"SPRS"
 _VERSION: Final = 1
-_HEAD: Final = struct.Struct("<4sB3xQ")
-_SUM: Final = struct.Struct("<Q")
+_HEADER: Final = struct.Struct("<4sB3xQ")
+_CHECKSUM: Final = struct.Struct("<Q")
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class Snapshot(Struct, frozen=True, array_like=True):
-    """The state once the entry ``index`` was applied; ``voters`` are those of that time."""
+    """The state machine and the voters after the entry at ``index`` was applied."""
 
     index: int
     term: int
@@ -45,31 +43,31 @@ _decoder: Final = msgspec.msgpack.Decoder(Snapshot)
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
-    """The bytes of the file, which are those that a follower gets."""
+    """Encode a snapshot. The same bytes are stored on disk and sent to followers."""
     body = _encoder.encode(snapshot)
-    data = _HEAD.pack(_MAGIC, _VERSION, len(body)) + body
-    return data + _SUM.pack(xxhash.xxh3_64_intdigest(data))
+    data = _HEADER.pack(_MAGIC, _VERSION, len(body)) + body
+    return data + _CHECKSUM.pack(xxhash.xxh3_64_intdigest(data))
 
 
 def decode_snapshot(data: bytes) -> Snapshot:
-    """Raises ValueError that says what is wrong with the bytes."""
-    end = len(data) - _SUM.size
-    if end < _HEAD.size:
-        raise ValueError(f"it has {len(data)} bytes")
-    magic, version, length = _HEAD.unpack_from(data)
+    """Verify and decode a snapshot. Raise ValueError if it is invalid."""
+    end = len(data) - _CHECKSUM.size
+    if end < _HEADER.size:
+        raise ValueError(f"truncated to {len(data)} bytes")
+    magic, version, length = _HEADER.unpack_from(data)
     if magic != _MAGIC:
-        raise ValueError("it is no snapshot")
+        raise ValueError("not a Raft snapshot")
     if version != _VERSION:
         raise ValueError(f"it has version {version}, this node reads {_VERSION}")
-    if _HEAD.size + length != end:
-        raise ValueError(f"it has {len(data)} bytes, not the {length} that it names")
-    if _SUM.unpack_from(data, end)[0] != xxhash.xxh3_64_intdigest(data[:end]):
-        raise ValueError("it does not hold its sum")
-    return _decoder.decode(data[_HEAD.size : end])
+    if _HEADER.size + length != end:
+        raise ValueError(f"size is {len(data)} bytes, but the header declares a body of {length}")
+    if _CHECKSUM.unpack_from(data, end)[0] != xxhash.xxh3_64_intdigest(data[:end]):
+        raise ValueError("checksum mismatch")
+    return _decoder.decode(data[_HEADER.size : end])
 
 
 def load_snapshot(folder: Path) -> Snapshot | None:
-    """None when there is none yet. Raises StartError for one that is not whole."""
+    """Read the snapshot, or return None if there is none. Raise StartError if it is corrupt."""
     name = folder / SNAPSHOT_NAME
     try:
         return decode_snapshot(name.read_bytes())
@@ -77,14 +75,14 @@ def load_snapshot(folder: Path) -> Snapshot | None:
         return None
     except (OSError, ValueError) as error:
         raise StartError(
-            f"{name}: {error}. Put back a sound copy of the whole directory, or remove the node "
+            f"{name}: {error}. Restore an intact copy of the whole directory, or remove the node "
             "from its cluster and start it with an empty one",
             code="directory_unreadable",
         ) from error
 
 
 def store_snapshot(folder: Path, data: bytes) -> None:
-    """Replaces the file; durable on return. Raises DiskFull, DiskFailed: the old one stays."""
+    """Durably replace the snapshot file. On DiskFull or DiskFailed the old file remains."""
     assert len(data) <= CONTROL_SNAPSHOT_BYTES_MAX, "the state is bounded"
     fresh = folder / (SNAPSHOT_NAME + ".new")
     try:
@@ -96,5 +94,5 @@ def store_snapshot(folder: Path, data: bytes) -> None:
         fresh.replace(folder / SNAPSHOT_NAME)
         sync_folder(folder)
     except OSError as error:
-        reason = f"the snapshot of the cluster was not written: {error.strerror or error}"
+        reason = f"cannot write the Raft snapshot: {error.strerror or error}"
         raise (DiskFull if error.errno in _FULL else DiskFailed)(reason) from error

@@ -1,8 +1,6 @@
-"""What the other rooms see of the agreement: one immutable value, swapped by reference.
+"""The immutable view of cluster metadata that the rest of the node reads.
 
-In: the machine's state and the engine's role. Out: ``ClusterState``. Invariant: nothing of it
-changes once it is there; who acts as a leader states its term and lets epochs fence what is late.
-Source: docs/design/control.md.
+It may be stale, so actions based on it must be fenced by the Raft term or a slot epoch.
 """
 
 from collections.abc import Mapping
@@ -13,22 +11,21 @@ from typing import Final
 from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import Member, SigningKey
 
-_NOBODY: Final[Mapping[str, Member]] = MappingProxyType({})
+_NO_MEMBERS: Final[Mapping[str, Member]] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """All that was agreed on as of ``applied_index``, and who leads the agreement.
+    """The cluster metadata as of ``applied_index``, and this node's Raft status.
 
-    ``table`` is None and ``cluster_id`` empty until there is a cluster. ``voters`` are those whose
-    votes count now. ``leader_id`` is None while nobody is known to lead; this node only names
-    itself once it knows all that was agreed before. ``is_writable`` is false while the disk of this
-    node is full.
+    ``table`` is None and ``cluster_id`` is empty until the cluster is bootstrapped. ``leader_id``
+    is None while no Raft leader is known, and names this node only once it has applied all entries
+    of earlier terms. ``is_writable`` is false while the local disk is full.
     """
 
     node_id: str
     cluster_id: str = ""
-    members: Mapping[str, Member] = field(default_factory=lambda: _NOBODY)
+    members: Mapping[str, Member] = field(default_factory=lambda: _NO_MEMBERS)
     table: SlotTable | None = None
     feature_level: int = 1
     keys: tuple[SigningKey, ...] = field(default=(), repr=False)
@@ -40,12 +37,12 @@ class ClusterState:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads the agreement, as far as it knows."""
+        """Whether this node believes it is the Raft leader."""
         return self.leader_id == self.node_id
 
     @property
     def leaders(self) -> frozenset[str | None]:
-        """Who leads slots; None is among them while a slot has no leader."""
+        """The nodes that lead a slot, and None if any slot is leaderless."""
         if self.table is None:
             return frozenset()
         names = self.table.members
@@ -54,7 +51,7 @@ class ClusterState:
 
     @property
     def holders(self) -> frozenset[str]:
-        """Who is a replica of any slot."""
+        """The storage nodes, which are those that are a replica of at least one slot."""
         if self.table is None:
             return frozenset()
         names = self.table.members
@@ -62,10 +59,10 @@ class ClusterState:
 
     @property
     def others(self) -> frozenset[str]:
-        """All other members."""
+        """The ids of all members except this node."""
         return frozenset(self.members.keys() - {self.node_id})
 
     @property
     def table_epoch(self) -> int:
-        """Number of the slot table, 0 before there is one."""
+        """The version of the slot table, or 0 if there is none yet."""
         return 0 if self.table is None else self.table.table_epoch

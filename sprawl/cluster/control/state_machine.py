@@ -1,9 +1,7 @@
-"""The state that all nodes agree on, and what each command makes of it.
+"""The deterministic state machine that applies Raft commands to the cluster metadata.
 
-In: the bytes of commands in the order of the journal. Out: an ``Outcome`` each, and the state.
-Invariants: ``apply`` is total, so that no command holds up those behind it; equal bytes give equal
-states everywhere; a command that is refused changes nothing; the epoch of a slot only grows and has
-one leader at most. No clock, file or randomness. Source: docs/design/control.md.
+Every input gets an outcome, so a bad command cannot block the log, and a rejected command changes
+nothing. A slot's epoch only increases, and each epoch has at most one leader.
 """
 
 import logging
@@ -58,15 +56,14 @@ Code = Literal[
     "conflict",
     "unsupported",
 ]
-"""``ok``, or why nothing changed."""
+"""``ok``, or the reason why a command was rejected."""
 
 Entry = tuple[int | None, int, list[int], int]
-"""Leader, epoch, replicas and their bits in sync, as ``SlotTable`` takes them; never changed in
-place."""
+"""A slot's leader, epoch, replicas and in-sync bit mask. Never modified in place."""
 
 
 class Outcome(Struct, frozen=True, array_like=True):
-    """What became of a command; ``detail`` names what was in its way, ``count`` what it changed."""
+    """The result of a command. ``detail`` explains a rejection; ``count`` is the slots changed."""
 
     code: Code
     detail: str = ""
@@ -74,12 +71,12 @@ class Outcome(Struct, frozen=True, array_like=True):
 
     @property
     def is_ok(self) -> bool:
-        """Whether it was done."""
+        """Whether the command was accepted."""
         return self.code == "ok"
 
 
 class State(Struct, array_like=True):
-    """All that is agreed on; slots mean members by their place in ``nodes``, "" is a free one."""
+    """The replicated metadata. Slots refer to members by index in ``nodes``, where "" is unused."""
 
     cluster_id: str = ""
     members: dict[str, Member] = {}
@@ -94,15 +91,17 @@ class State(Struct, array_like=True):
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(State)
 _REPLICAS: Final = itemgetter(2)
-_INVALID: Final = Outcome("invalid", "no command of this version")
-DEFECT: Final = Outcome("invalid", "the command met a defect; the log of each voter says which")
-"""Of a command whose handler raised."""
+_INVALID: Final = Outcome("invalid", "malformed or unsupported command")
+DEFECT: Final = Outcome(
+    "invalid", "internal error while applying the command; see the log of any voter"
+)
+"""The outcome of a command whose handler raised an exception."""
 
 _log: Final = logging.getLogger("sprawl.cluster.control")
 
 
 class Machine:
-    """Applies commands; ``revision`` grows with each that changed something."""
+    """Applies commands to ``state``, and increments ``revision`` on every change."""
 
     def __init__(self) -> None:
         self.state = State()
@@ -110,7 +109,7 @@ class Machine:
         self._outcomes: OrderedDict[bytes, Outcome] = OrderedDict()
 
     def apply(self, data: bytes) -> tuple[bytes, Outcome]:
-        """The key and outcome of a command; one that was applied before has the outcome of then."""
+        """Apply a request and return its key and outcome. A retry gets the original outcome."""
         request = decode_request(data)
         if request is None:
             return b"", _INVALID
@@ -126,47 +125,54 @@ class Machine:
         return request.key, outcome
 
     def outcome(self, key: bytes) -> Outcome | None:
-        """What became of a command, while it is remembered."""
+        """Return the outcome of a recent request, or None if it is unknown or was evicted."""
         return self._outcomes.get(key)
 
     def encode(self) -> bytes:
-        """The whole state, outcomes included."""
+        """Serialize the state, including the recent outcomes used for deduplication."""
         return _encoder.encode(structs.replace(self.state, outcomes=list(self._outcomes.items())))
 
     def restore(self, data: bytes) -> None:
-        """Takes over what ``encode`` gave. Raises ValueError, and then changes nothing."""
+        """Load the output of ``encode``. If it is invalid, raise ValueError and change nothing."""
         state = decode_state(data)
         self._outcomes = OrderedDict(state.outcomes)
         self.state = structs.replace(state, outcomes=[])
         self.revision += 1
 
-    def objection(self, node_id: str) -> str:
-        """Why a node cannot leave, by this state; empty when it can, or has. This state may not be used after that."""
+    def removal_error(self, node_id: str) -> str:
+        """Try to remove a node, and return why that failed, or "" if it is no longer a member.
+
+        This modifies the state, so call it only on a throwaway copy.
+        """
         outcome = self._leave(node_id)
         return "" if outcome.is_ok or outcome.code == "unknown_member" else outcome.detail
 
     def voters(self) -> list[str]:
-        """The members that shall vote: those that hold slots, by seat when they are too many.
+        """Return the storage nodes that should be Raft voters, preferring low member indexes.
 
-        Three of four do: two that are lost would be too many of four, and need not be of three.
+        Above two, the count is kept odd. Any two failures cost four voters their quorum, whereas
+        three voters survive if one of the failed nodes is the non-voter.
         """
-        held = set(chain.from_iterable(map(_REPLICAS, self.state.slots)))
-        count = min(len(held), CONTROL_VOTERS_MAX)
+        assigned = set(chain.from_iterable(map(_REPLICAS, self.state.slots)))
+        count = min(len(assigned), CONTROL_VOTERS_MAX)
         if count > 2:
             count -= 1 - count % 2
-        return sorted(self.state.nodes[place] for place in sorted(held)[:count])
+        return sorted(self.state.nodes[index] for index in sorted(assigned)[:count])
 
     def _change_or_undo(self, command: Command) -> Outcome:
-        """A committed entry that raised would end all nodes, and each again at every start."""
-        # Handlers replace fields, and change nothing in place.
+        """Run a handler, and roll back if it raises.
+
+        An uncaught exception would crash every node, and again on each replay of the log.
+        """
+        # A shallow copy is enough, because handlers replace fields instead of mutating them.
         before = structs.replace(self.state)
         try:
             return self._change(command)
         except MemoryError:
-            # Of this node alone: the others do the command, so it must not go on without.
+            # Other nodes will apply the command, so continuing without it would diverge.
             raise
-        except Exception:  # noqa: BLE001 # the same on all nodes, as all else here
-            _log.exception("a command of the agreement met a defect, and is refused")
+        except Exception:  # noqa: BLE001 # deterministic, so all nodes reject it
+            _log.exception("Rejected a Raft command because its handler failed")
             self.state = before
             return DEFECT
 
@@ -174,9 +180,9 @@ class Machine:
         if isinstance(command, Look):
             return Outcome("ok")
         if isinstance(command, Found):
-            return self._found(command)
+            return self._bootstrap(command)
         if not self.state.cluster_id:
-            return Outcome("not_founded", "this node is in no cluster yet")
+            return Outcome("not_founded", "this node has not joined a cluster yet")
         match command:
             case Join(member) | Boot(member):
                 return self._start(member, is_new=isinstance(command, Join))
@@ -197,7 +203,7 @@ class Machine:
             case Mark(node_id, state):
                 return self._mark(node_id, state)
 
-    def _found(self, command: Found) -> Outcome:
+    def _bootstrap(self, command: Found) -> Outcome:
         state = self.state
         if state.cluster_id:
             return Outcome("already_founded", f"this is cluster {state.cluster_id}")
@@ -217,48 +223,50 @@ class Machine:
             if not is_new:
                 return _unknown(member.node_id)
             if len(state.members) >= MEMBERS_COUNT_MAX:
-                return Outcome("too_many", f"{len(state.members)} members are the most")
+                return Outcome("too_many", f"the limit of {len(state.members)} members is reached")
         if member.feature_level < state.feature_level:
             return Outcome(
                 "unsupported",
-                f"the cluster writes level {state.feature_level}, the node can do "
+                f"the cluster uses feature level {state.feature_level}, but the node supports only "
                 f"{member.feature_level}",
             )
-        is_held = known is not None and bool(self._slots_of(member.node_id))
-        if known is None or (is_new and not is_held):
-            # It had nothing that it could have lost.
+        has_replicas = known is not None and bool(self._slots_of(member.node_id))
+        if known is None or (is_new and not has_replicas):
+            # The node has no replicas, so it cannot have lost data.
             pass
         elif is_new and state.feature_level >= FEATURE_HOLDERS:
-            # However often it was started since. Older versions look at the starts alone: there whoever takes it in refuses it.
+            # Reject regardless of the boot counter. At lower levels the admitting node checks this.
             return Outcome("stale_boot", lost_disk(member.node_id))
         elif member.boot_count < known.boot_count:
             return Outcome(
                 "stale_boot",
                 f"start {start_of(member.boot_count)} of {member.node_id} follows start "
-                f"{start_of(known.boot_count)}: its disk is an old one",
+                f"{start_of(known.boot_count)}: its data directory is outdated",
             )
-        elif member.boot_count == known.boot_count and _place(member) != _place(known):
+        elif member.boot_count == known.boot_count and _address(member) != _address(known):
             return Outcome("stale_boot", f"{member.node_id} runs at {known.host}:{known.port}")
         started = structs.replace(member, state="active")
         state.members = {**state.members, member.node_id: started}
         if member.node_id not in state.nodes:
-            self._seat(member.node_id)
+            self._assign_index(member.node_id)
         return Outcome("ok", count=self._fence(member.node_id) if is_new else 0)
 
     def _fence(self, node_id: str) -> int:
-        """Begins the next epoch of all slots, for a node that has none of them and may have lost its log.
+        """Start a new epoch in all slots when an unassigned node joins, and return their count.
 
-        What it said before of its log counts for nothing from then on, nor do changes that were asked for
-        because of it. Gives how many slots; older versions follow nothing that they could have lost.
+        The node may have lost its log, so this invalidates its earlier acks and any pending changes
+        based on them. Below ``FEATURE_HOLDERS`` unassigned nodes follow no slots.
         """
         if self.state.feature_level < FEATURE_HOLDERS or self._slots_of(node_id):
             return 0
         entries = self.state.slots
-        self._set_table([(leader, at + 1, seats, bits) for leader, at, seats, bits in entries])
+        self._set_table(
+            [(leader, at + 1, replicas, bits) for leader, at, replicas, bits in entries]
+        )
         return len(entries)
 
-    def _seat(self, node_id: str) -> None:
-        """Gives a member the place by which slots mean it."""
+    def _assign_index(self, node_id: str) -> None:
+        """Give a new member the lowest unused index in ``nodes``."""
         nodes = list(self.state.nodes)
         if "" in nodes:
             nodes[nodes.index("")] = node_id
@@ -268,46 +276,46 @@ class Machine:
         self.state.table_epoch += 1
 
     def _slots_of(self, node_id: str) -> list[int]:
-        """The slots of which a member has a replica."""
-        place = self.state.nodes.index(node_id)
-        return [slot for slot, entry in enumerate(self.state.slots) if place in entry[2]]
+        """Return the slots of which a member is a replica."""
+        index = self.state.nodes.index(node_id)
+        return [slot for slot, entry in enumerate(self.state.slots) if index in entry[2]]
 
     def _leave(self, node_id: str) -> Outcome:
         state = self.state
         if node_id not in state.members:
             return _unknown(node_id)
-        place, held = state.nodes.index(node_id), self._slots_of(node_id)
+        index, assigned = state.nodes.index(node_id), self._slots_of(node_id)
         slots = list(state.slots)
-        for slot in held:
+        for slot in assigned:
             if len(slots[slot][2]) == 1:
                 return Outcome("last_replica", f"{node_id} holds the only replica of slot {slot}")
-            slots[slot] = _without(slots[slot], place)
+            slots[slot] = _without(slots[slot], index)
             _, _, rest, in_sync = slots[slot]
             if len(rest) == 1 and not in_sync:
                 other = state.nodes[rest[0]]
-                what = f"{other} may lack something of slot {slot}"
+                what = f"{other} may be missing messages of slot {slot}"
                 if state.slots[slot][0] is None:
                     return Outcome(
                         "last_replica",
-                        f"{what}, which has no leader: start {node_id} again, with its disk",
+                        f"{what}, which has no leader: restart {node_id} with its data directory",
                     )
                 return Outcome(
                     "last_replica",
-                    f"{what}: remove {node_id} once it has all, or {other} instead",
+                    f"{what}: let it catch up before removing {node_id}, or remove {other} instead",
                 )
         state.members = {name: kept for name, kept in state.members.items() if name != node_id}
         state.nodes = ["" if name == node_id else name for name in state.nodes]
         self._set_table(slots)
-        return Outcome("ok", count=len(held))
+        return Outcome("ok", count=len(assigned))
 
     def _change_slots(self, nodes: Sequence[str], changes: Sequence[SlotChange]) -> Outcome:
         state = self.state
-        places = {name: place for place, name in enumerate(state.nodes) if name}
+        indexes = {name: index for index, name in enumerate(state.nodes) if name}
         for name in nodes:
-            if name not in places:
+            if name not in indexes:
                 return _unknown(name)
         slots = list(state.slots)
-        # Most slots of a command become the same.
+        # Most changes name the same nodes, so validate each combination only once.
         known: dict[tuple[int | None, Sequence[int], int], tuple[int | None, list[int]]] = {}
         for change in changes:
             current = state.slots[change.slot][1]
@@ -317,10 +325,10 @@ class Machine:
                 return Outcome("invalid", f"slot {change.slot} is named twice")
             shape = change.leader, change.replicas, change.in_sync
             if shape not in known:
-                if problem := _misfit(change, len(nodes)):
+                if problem := _change_error(change, len(nodes)):
                     return Outcome("invalid", f"slot {change.slot}: {problem}")
-                leads = None if change.leader is None else places[nodes[change.leader]]
-                known[shape] = leads, [places[nodes[replica]] for replica in change.replicas]
+                leads = None if change.leader is None else indexes[nodes[change.leader]]
+                known[shape] = leads, [indexes[nodes[replica]] for replica in change.replicas]
             leader, replicas = known[shape]
             slots[change.slot] = (leader, current + 1, replicas, change.in_sync)
         self._set_table(slots)
@@ -330,9 +338,9 @@ class Machine:
         state = self.state
         if node_id not in state.nodes:
             return _unknown(node_id)
-        place = state.nodes.index(node_id)
+        index = state.nodes.index(node_id)
         slots = list(state.slots)
-        led = [slot for slot, entry in enumerate(slots) if entry[0] == place]
+        led = [slot for slot, entry in enumerate(slots) if entry[0] == index]
         for slot in led:
             _, epoch, replicas, in_sync = slots[slot]
             slots[slot] = (None, epoch + 1, replicas, in_sync)
@@ -344,7 +352,7 @@ class Machine:
         state = self.state
         if node_id not in state.nodes:
             return _unknown(node_id)
-        place = state.nodes.index(node_id)
+        index = state.nodes.index(node_id)
         slots = list(state.slots)
         for slot, epoch in taken:
             leader, current, replicas, in_sync = slots[slot]
@@ -352,9 +360,9 @@ class Machine:
                 return _stale(slot, epoch, current)
             if leader is not None:
                 return Outcome("conflict", f"slot {slot} has a leader at epoch {epoch}")
-            if place not in replicas:
+            if index not in replicas:
                 return Outcome("conflict", f"{node_id} holds no replica of slot {slot}")
-            slots[slot] = (place, epoch, replicas, in_sync | 1 << replicas.index(place))
+            slots[slot] = (index, epoch, replicas, in_sync | 1 << replicas.index(index))
         self._set_table(slots)
         return Outcome("ok", count=len(taken))
 
@@ -382,7 +390,9 @@ class Machine:
             return Outcome("conflict", f"the level is {self.state.feature_level} already")
         for member in self.state.members.values():
             if member.feature_level < level:
-                return Outcome("unsupported", f"{member.node_id} can do {member.feature_level}")
+                return Outcome(
+                    "unsupported", f"{member.node_id} supports only level {member.feature_level}"
+                )
         self.state.feature_level = level
         return Outcome("ok")
 
@@ -400,75 +410,76 @@ class Machine:
 
 
 def decode_state(data: bytes) -> State:
-    """What ``Machine.encode`` gave. Raises ValueError for what cannot have been agreed on."""
+    """Decode the output of ``Machine.encode``. Raise ValueError if it is inconsistent."""
     state = _decoder.decode(data)
-    if problem := _fault(state):
+    if problem := _state_error(state):
         raise ValueError(problem)
     return state
 
 
 def lost_disk(node_id: str) -> str:
-    """Why a member that holds slots, and comes without its disk, is not taken in."""
+    """Return the error detail for a storage node that tries to rejoin with an empty disk."""
     return (
-        f"{node_id} holds messages, and came without its disk: remove it from the cluster, and it is "
-        "taken in as a new node"
+        f"{node_id} is a storage node but started without its data: remove it from the cluster "
+        "so that it can join as a new node"
     )
 
 
-def _place(member: Member) -> tuple[str, int]:
+def _address(member: Member) -> tuple[str, int]:
     return member.host, member.port
 
 
 def _unknown(node_id: str) -> Outcome:
-    return Outcome("unknown_member", f"{node_id} is no member")
+    return Outcome("unknown_member", f"{node_id} is not a member")
 
 
 def _stale(slot: int, epoch: int, current: int) -> Outcome:
     return Outcome("stale_epoch", f"slot {slot} is at epoch {current}, not {epoch}")
 
 
-def _without(entry: Entry, place: int) -> Entry:
-    """A slot once a replica has left it; one that led it leaves it to a failover.
+def _without(entry: Entry, index: int) -> Entry:
+    """Return a slot's entry with one replica removed. Removing the leader leaves it vacant.
 
-    The next epoch begins: what was answered with the word of the one that left may lack on others,
-    and no more of them change before a majority has it. So of two that are left only the leader is
-    known to have everything.
+    This starts a new epoch, because entries committed with the removed replica's ack must reach a
+    new majority before the set changes again. If two replicas remain, only the leader is in sync.
     """
     leader, epoch, replicas, in_sync = entry
-    seat = replicas.index(place)
-    rest = [replica for replica in replicas if replica != place]
-    bits = in_sync & (1 << seat) - 1 | in_sync >> seat + 1 << seat
+    position = replicas.index(index)
+    rest = [replica for replica in replicas if replica != index]
+    bits = in_sync & (1 << position) - 1 | in_sync >> position + 1 << position
     if len(rest) == 2:
         bits = sum(1 << at for at, replica in enumerate(rest) if replica == leader)
-    return None if leader == place else leader, epoch + 1, rest, bits
+    return None if leader == index else leader, epoch + 1, rest, bits
 
 
-def _misfit(change: SlotChange, nodes_count: int) -> str:
+def _change_error(change: SlotChange, nodes_count: int) -> str:
     if len(set(change.replicas)) != len(change.replicas):
         return "a replica is named twice"
     if max(change.replicas) >= nodes_count:
         return "a replica is not among the nodes"
     if change.leader is not None and change.leader not in change.replicas:
-        return "its leader is no replica"
+        return "the leader is not a replica"
     if change.in_sync >> len(change.replicas):
-        return "more are in sync than there are replicas"
+        return "the in-sync mask has more bits than there are replicas"
     return ""
 
 
-def _fault(state: State) -> str:
-    """What of a decoded state cannot have been agreed on."""
+def _state_error(state: State) -> str:
+    """Return the first inconsistency in a decoded state, or an empty string."""
     if not state.cluster_id:
         return ""
     if len(state.slots) != SLOTS_COUNT:
         return f"{len(state.slots)} slots instead of {SLOTS_COUNT}"
-    seated = _named(state.nodes)
-    if seated != state.members.keys() or not state.keys:
-        return "members and places differ"
-    places = {place for place, name in enumerate(state.nodes) if name}
+    indexed = _named(state.nodes)
+    if indexed != state.members.keys() or not state.keys:
+        return "the member list and node indexes differ, or there is no signing key"
+    indexes = {index for index, name in enumerate(state.nodes) if name}
     for slot, (leader, _, replicas, in_sync) in enumerate(state.slots):
-        is_held = replicas and places.issuperset(replicas) and len(set(replicas)) == len(replicas)
-        if not is_held or in_sync >> len(replicas) or leader not in (None, *replicas):
-            return f"slot {slot} is held by nobody who could"
+        has_replicas = (
+            replicas and indexes.issuperset(replicas) and len(set(replicas)) == len(replicas)
+        )
+        if not has_replicas or in_sync >> len(replicas) or leader not in (None, *replicas):
+            return f"slot {slot} has an invalid leader or replica set"
     return ""
 
 

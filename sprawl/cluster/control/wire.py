@@ -1,8 +1,7 @@
-"""Frames between the nodes that agree, and the one table from and to the messages of the engine.
+"""The Raft wire format, and its conversion to and from PySyncObj's message dicts.
 
-In: messages of PySyncObj, which are dicts; bytes of peers. Out: each other. Invariants: every type
-of message is converted by name and nothing is evaluated; a frame that does not hold the schema is
-None, whatever it is; sizes are bounded by the frame. Source: docs/design/control.md.
+Every message type is converted explicitly, and nothing is unpickled. A frame that is too large or
+does not match the schema is rejected.
 """
 
 from typing import Annotated, Any, Final
@@ -13,7 +12,7 @@ from msgspec import Meta, Struct
 from sprawl.limits import CONTROL_COMMAND_BYTES_MAX, CONTROL_FRAME_BYTES_MAX, CONTROL_PIECE_BYTES
 
 VERSION: Final = 1
-# First bytes of the engine's entries.
+# The first byte of a PySyncObj log entry is its type.
 REGULAR: Final = b"\x00"
 NO_OP: Final = b"\x01"
 MEMBERSHIP: Final = b"\x02"
@@ -23,7 +22,7 @@ _Command = Annotated[bytes, Meta(min_length=1, max_length=CONTROL_COMMAND_BYTES_
 
 
 class VoteRequest(Struct, frozen=True, array_like=True, tag=1):
-    """A candidate asks for a vote."""
+    """Raft's RequestVote request."""
 
     term: _Number
     last_index: _Number
@@ -31,13 +30,13 @@ class VoteRequest(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Vote(Struct, frozen=True, array_like=True, tag=2):
-    """The vote of the sender in ``term``."""
+    """Grants the sender's vote in ``term``."""
 
     term: _Number
 
 
 class Append(Struct, frozen=True, array_like=True, tag=3):
-    """Entries behind the one at ``previous_index``; none is the leader's sign of life."""
+    """Raft's AppendEntries request. Without entries it is a heartbeat."""
 
     term: _Number
     commit_index: _Number
@@ -47,7 +46,7 @@ class Append(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Install(Struct, frozen=True, array_like=True, tag=4):
-    """A piece of a snapshot."""
+    """One chunk of Raft's InstallSnapshot request."""
 
     term: _Number
     commit_index: _Number
@@ -57,7 +56,7 @@ class Install(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Appended(Struct, frozen=True, array_like=True, tag=5):
-    """What a follower has, in the term in which it says so."""
+    """A follower's response to ``Append`` or ``Install``, with the next index that it expects."""
 
     term: _Number
     next_index: _Number
@@ -66,19 +65,19 @@ class Appended(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Propose(Struct, frozen=True, array_like=True, tag=6):
-    """A command for the leader."""
+    """A command that a follower forwards to the leader."""
 
     command: Annotated[bytes, Meta(min_length=1, max_length=CONTROL_COMMAND_BYTES_MAX)]
 
 
 class TakeOver(Struct, frozen=True, array_like=True, tag=7):
-    """The leader of ``term`` asks the receiver to be elected."""
+    """Transfers leadership by telling the receiver to start an election immediately."""
 
     term: _Number
 
 
 class Canvass(Struct, frozen=True, array_like=True, tag=8):
-    """Would the receiver vote for the sender in the term after ``term``? Nothing changes by it."""
+    """Asks whether the receiver would vote for the sender in ``term`` + 1, without side effects."""
 
     term: _Number
     last_index: _Number
@@ -86,7 +85,7 @@ class Canvass(Struct, frozen=True, array_like=True, tag=8):
 
 
 class Support(Struct, frozen=True, array_like=True, tag=9):
-    """The answer to a canvass, with the term that the sender of the answer knows."""
+    """The response to a pre-vote request. ``term`` is the responder's current term."""
 
     asked_term: _Number
     term: _Number
@@ -101,27 +100,27 @@ _PREFIX: Final = bytes([VERSION])
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """The bytes for a peer."""
+    """Encode a frame as a version byte followed by MessagePack."""
     return _PREFIX + _encoder.encode(frame)
 
 
 def decode_frame(data: bytes) -> Frame | None:
-    """None for anything that is not a frame of this version."""
+    """Decode a frame, or return None if it is malformed, too large or of another version."""
     if len(data) > CONTROL_FRAME_BYTES_MAX or data[:1] != _PREFIX:
         return None
     try:
         frame: Frame = _decoder.decode(memoryview(data)[1:])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return None
-    if isinstance(frame, Append) and not _is_row(frame):
+    if isinstance(frame, Append) and not _is_contiguous(frame):
         return None
     return frame
 
 
 def from_engine(message: dict[str, Any], term: int) -> Frame | None:
-    """The frame for a message of the engine, whose term is ``term``; None: it is not to be sent.
+    """Convert a PySyncObj message to a frame, or return None if it must not be sent.
 
-    Raises KeyError for a type that this table does not know.
+    ``term`` is the sender's current term. Raises KeyError for an unknown message type.
     """
     match message["type"]:
         case "request_vote":
@@ -144,7 +143,7 @@ def from_engine(message: dict[str, Any], term: int) -> Frame | None:
         case "next_node_idx":
             return Appended(term, message["next_node_idx"], message["reset"], message["success"])
         case "apply_command" if "request_id" not in message:
-            # A change of the voters is the leader's own; once it leads no more, it is void.
+            # A deposed leader must drop its pending voter changes instead of forwarding them.
             kind, command = message["command"][:1], message["command"][1:]
             return Propose(command) if kind == REGULAR else None
         case "timeout_now":
@@ -153,7 +152,7 @@ def from_engine(message: dict[str, Any], term: int) -> Frame | None:
 
 
 def to_engine(frame: Frame) -> dict[str, Any]:
-    """The message that the engine expects. Raises KeyError for frames that are not for it."""
+    """Convert a frame to a PySyncObj message. Raise KeyError for pre-vote frames."""
     match frame:
         case VoteRequest(term, last_index, last_term):
             return {
@@ -195,7 +194,7 @@ def to_engine(frame: Frame) -> dict[str, Any]:
 
 
 class Change(Struct, frozen=True, array_like=True):
-    """One voter more (``add``) or less (``rem``), in the engine's words."""
+    """A configuration change that adds (``add``) or removes (``rem``) one voter."""
 
     kind: str
     node_id: str
@@ -205,16 +204,16 @@ _change_decoder: Final = msgspec.msgpack.Decoder(Change)
 
 
 class ChangeCodec:
-    """Stands where the engine has ``pickle``: encodes changes of the voters, nothing else."""
+    """Replaces ``pickle`` inside PySyncObj. It supports only voter changes."""
 
     @staticmethod
     def dumps(request: list[Any]) -> bytes:
-        """The bytes of ``[kind, node id, node]``."""
+        """Encode the first two items of ``[kind, node id, node]``."""
         return _encoder.encode(Change(request[0], request[1]))
 
     @staticmethod
     def loads(data: bytes) -> tuple[str, str]:
-        """Kind and node id; for other bytes a kind that the engine refuses."""
+        """Decode (kind, node id). Invalid input yields a kind that the library ignores."""
         try:
             change = _change_decoder.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -222,11 +221,13 @@ class ChangeCodec:
         return change.kind, change.node_id
 
 
-def _is_row(frame: Append) -> bool:
-    """Whether the entries follow one another, in terms that do not go back."""
+def _is_contiguous(frame: Append) -> bool:
+    """Return whether the entries have consecutive indexes and valid, non-decreasing terms."""
     term = frame.previous_term
-    for place, (_, entry_index, entry_term) in enumerate(frame.entries, frame.previous_index + 1):
-        if entry_index != place or not term <= entry_term <= frame.term:
+    for expected_index, (_, entry_index, entry_term) in enumerate(
+        frame.entries, frame.previous_index + 1
+    ):
+        if entry_index != expected_index or not term <= entry_term <= frame.term:
             return False
         term = entry_term
     return True

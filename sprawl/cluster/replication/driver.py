@@ -1,8 +1,7 @@
-"""What carries a replicator: links, the agreement, the log, time.
+"""Connects the ``Replicator`` state machine to peer links, Raft, the disk and timers.
 
-In: words of links and of the agreement, progress of the log. Out: messages, commands, reads. Invariants:
-until three nodes can hold the slots, nothing is copied and nothing costs; a node says that it holds slots
-only once its log has noted it. Source: docs/design/replication.md.
+It also recruits storage nodes and arranges snapshot transfers. Replication costs nothing until a
+second node can store the log. A node records on disk that it is a replica before acting as one.
 """
 
 import asyncio
@@ -31,7 +30,12 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.hello import VERSION_PARTS, VERSION_SLOTS
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.snapshot_rpc import Copy, Lent, answer, fill
+from sprawl.cluster.replication.snapshot_rpc import (
+    SnapshotSink,
+    SnapshotSource,
+    download,
+    handle_request,
+)
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.errors import (
     InvalidRequest,
@@ -51,184 +55,188 @@ from sprawl.limits import (
 from sprawl.model import short_id, start_of
 
 _log: Final = logging.getLogger("sprawl.cluster")
-# Requests on the channel of acks, each with the claim of the home's log on its bucket behind it, and
-# answered by text: why not, or nothing.
-_CAN_HOLD: Final = b"\1\6\0\0"
-_HOLD: Final = b"\1\7\0\0"
+# Requests on the ack channel, each followed by the sender's bucket binding. The response is empty
+# on success, or else the reason for the rejection.
+_CAN_REPLICATE: Final = b"\1\6\0\0"
+_REPLICATE: Final = b"\1\7\0\0"
 _PREPARE: Final = b"\1\x08\0\0"
-_RENEW: Final = b"\1\x09\0\0"
-# To the home: something is to be done for which one node has to lead all slots.
-_JOIN: Final = b"\1\x0b\0\0"
-_ASK_TIMEOUT_S: Final = 2.0
+_FETCH_SNAPSHOT: Final = b"\1\x09\0\0"
+# Asks the coordinator to lead all slots for a while.
+_CONSOLIDATE: Final = b"\1\x0b\0\0"
+_REQUEST_TIMEOUT_S: Final = 2.0
 _INVITE_S: Final = 1.0
-# Seconds within which a node that has got its copy is back, as a rule: no other one goes away meanwhile.
-_BACK_S: Final = 10.0
-# Three of the answers.
-_COPIES: Final = "it gets a copy of the log"
-_REFUSED: Final = "it could not get a copy of the log yet, and tries again soon"
+# The usual restart time after installing a snapshot. No other node starts one meanwhile.
+_RESTART_S: Final = 10.0
+# Snapshot status responses. Peers compare these texts, so they are part of the protocol.
+_IN_PROGRESS: Final = "it gets a copy of the log"
+_RETRYING: Final = "it could not get a copy of the log yet, and tries again soon"
 _FAILED: Final = "it could not get a copy of the log, and tries again later"
-# Seconds after which a copy that failed may be begun again, for the first time; then twice as many each time.
+# The initial delay before a failed snapshot is retried. It doubles with each failure.
 _COPY_AGAIN_S: Final = 5.0
-# After each read for a node that is far behind, so many times as long as it took, and seconds at most; after a large
-# message from memory, that long.
-_REST_SHARE: Final = 4
-_REST_S_MAX: Final = 0.01
-# The same after which who fails to get one is asked to again: all slots have one leader for that.
+# Catch-up throttling: pause for this multiple of a disk read's duration, up to the maximum. A large
+# message from memory is followed by the maximum pause.
+_PAUSE_FACTOR: Final = 4
+_PAUSE_S_MAX: Final = 0.01
+# The delay before a node whose snapshot failed is asked again. Each attempt consolidates
+# leadership.
 _RENEW_AGAIN_S: Final = 300.0
 
 
 class Succession(Protocol):
-    """Who has which subscriptions; ``sprawl.node.succession.Succession``."""
+    """Moves the ownership of subscriptions along with slot leadership."""
 
     older: Callable[[], Sequence[str]]
-    """Gives the members that cannot serve them in their slots."""
+    """Returns the members too old to serve subscriptions from their slots."""
     older_than_parts: Callable[[], Sequence[str]]
-    """The same in parts."""
+    """Returns the members too old to serve sharded subscriptions."""
 
     def reach(self, leaders: SubscriptionRpc) -> Callable[[bytes], Awaitable[bytes]]:
-        """Names the other nodes; gives what answers them."""
+        """Set the RPC client for other slot leaders, and return the handler for their requests."""
 
     @property
     def in_parts(self) -> bool:
-        """Whether they have their progress with their partitions."""
+        """Whether subscription progress is sharded by partition."""
 
     @property
     def in_slots(self) -> bool:
-        """Whether they lie there."""
+        """Whether subscription records are stored in their own slots."""
 
     @property
     def holds_retention(self) -> bool:
-        """Whether a subscription of this node does."""
+        """Whether any local subscription has a retention hold."""
 
     def lead(self, slots: frozenset[int]) -> None:
-        """This node is to have those of these slots, and no others."""
+        """Own the subscriptions of exactly these slots."""
 
     def write_down(self) -> None:
-        """Appends what subscriptions have in flight."""
+        """Append the in-flight deliveries of all subscriptions to the log."""
 
     def doubt(self) -> None:
-        """Retention takes nothing until ``look`` finds that it is known who holds it; so it is after a start."""
+        """Suspend retention until all retention holds are known again, as after a restart."""
 
     def look(self) -> None:
-        """Looks for that."""
+        """Resume retention if all retention holds are known."""
 
     async def run(self) -> None:
-        """Loads subscriptions until it is cancelled."""
+        """Load the subscriptions of newly led slots until cancelled."""
 
 
 class HeldLog(Protocol):
-    """The log of this node, and what its leader needs of it."""
+    """The local storage, as replication uses it."""
 
     @property
     def succession(self) -> Succession:
-        """Its subscriptions and groups."""
+        """The owner of this node's subscriptions and consumer groups."""
 
     @property
     def replicas(self) -> Replicas:
-        """The same log as its replicator has it."""
+        """The native replication interface of the log."""
 
     @property
     def is_replica(self) -> bool:
-        """Whether other nodes held slots of it before this start, or do now."""
+        """Whether the log is replicated now or was before this start."""
 
     @property
     def is_lost(self) -> bool:
-        """Whether it was damaged, and is empty until it is a copy of another one."""
+        """Whether the log was discarded as corrupt, and is empty until a snapshot replaces it."""
 
     @property
     def is_shared(self) -> bool:
-        """Whether it is noted that others have all that was answered."""
+        """The stored flag that says that other nodes have all committed entries."""
 
     async def note_shared(self, *, is_shared: bool) -> None:
-        """Notes whether they do: only then may a start that finds it damaged set it aside."""
+        """Store that flag. Startup may discard a corrupt log only if it is set."""
 
     @property
     def is_volatile(self) -> bool:
-        """Whether it is written and never synced."""
+        """Whether the log is never fsynced."""
 
     @property
     def has_forgotten(self) -> bool:
-        """Whether it lacks what others counted on, since it was volatile."""
+        """Whether a volatile log has lost entries that this node acknowledged."""
 
     @property
     def is_doubted(self) -> bool:
-        """Whether it may lack what others counted on, for that reason or since it was killed."""
+        """Whether acknowledged entries may be missing, after a crash or a lost volatile log."""
 
     async def note_recalled(self) -> None:
-        """Notes that it has that again."""
+        """Record that any lost entries have been fetched again."""
 
     @property
     def is_damaged(self) -> bool:
-        """Whether a part of it cannot be read any more, as far as anybody has found out."""
+        """Whether corruption has been detected in the log."""
 
     @property
-    def lent(self) -> Lent:
-        """The same for nodes that make a copy of it."""
+    def lent(self) -> SnapshotSource:
+        """The interface that serves snapshots of this log."""
 
     @property
     def head_lsn(self) -> int:
-        """The position behind all that was appended, in bytes."""
+        """The byte position of the end of the log."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing was ever in it."""
+        """Whether nothing has ever been appended."""
 
     async def is_whole(self) -> bool:
-        """Whether its envelopes alone tell all of it."""
+        """Return whether a new replica can rebuild the log from its entries, without a snapshot."""
 
     async def inherit(self) -> None:
-        """Goes on without the nodes that held it, too."""
+        """Take sole ownership of a log that was replicated."""
 
-    def new_copy(self, *, is_strict: bool) -> Copy:
-        """Begins a copy that takes the place of this log at the next start; a strict one only when it is sound."""
+    def new_copy(self, *, is_strict: bool) -> SnapshotSink:
+        """Start a snapshot that replaces the log on restart.
+
+        ``is_strict`` rejects a corrupt one.
+        """
 
     def start_again(self, why: str) -> None:
-        """Ends this node in order, and starts it again."""
+        """Shut down this node cleanly and restart it."""
 
     async def refusal(self) -> str:
-        """Why others cannot hold it; empty when they can."""
+        """Return why this log cannot be replicated, or an empty string if it can."""
 
     @property
     def claim(self) -> bytes:
-        """What of the cloud others have to see that hold it, too; empty without a cloud tier."""
+        """The bucket binding that all replicas must share. Empty without a cloud tier."""
 
     async def objection(self, claim: bytes) -> str:
-        """Why this node cannot hold the log of another one, whose claim this is; empty when it can."""
+        """Return why this node cannot replicate a log with this bucket binding, or "" if it can."""
 
     async def become_replica(self, changed: Callable[[], None]) -> None:
-        """Notes that they do, and calls ``changed`` at all progress from now on."""
+        """Durably mark the log as replicated, and call ``changed`` whenever it advances."""
 
     async def read_stream(
         self, slot: int, first: int, end: int, bytes_max: int
     ) -> tuple[bytes, int] | None:
-        """Envelopes of a slot from disk; None when they are gone."""
+        """Read a slot's entries and the next sequence from disk. Return None if they are gone."""
 
     def heard(self, woken: list[int]) -> None:
-        """There may be more to read, to commit and to answer."""
+        """Wake the readers of the given partitions, and check pending writes and acks."""
 
     @property
     def is_stuck(self) -> bool:
-        """Whether its disk takes nothing."""
+        """Whether writes to the disk are stalled."""
 
     @property
     def relievers(self) -> frozenset[str]:
-        """Who had better lead, since they can move it to the cloud and this node cannot."""
+        """Nodes that should lead instead of this one, because only they can use the bucket."""
 
     async def let_go(self) -> None:
-        """Lets memory go of everything that it has now."""
+        """Evict everything that is currently in the memory tier."""
 
     def turn_away(self) -> None:
-        """Whoever waits for an answer is told that its outcome is unknown."""
+        """Fail all requests that wait for a commit, reporting their outcome as unknown."""
 
     def take_over(self) -> None:
-        """This node is the home."""
+        """Start the coordinator's cluster-wide tasks."""
 
     def give_up(self) -> None:
-        """Another one is."""
+        """Stop the coordinator's cluster-wide tasks."""
 
 
 class Replication:
-    """This node's part in slots that several nodes hold; made on the loop."""
+    """Drives this node's ``Replicator`` and implements its ``Effects``. Create it on the loop."""
 
     def __init__(
         self,
@@ -245,7 +253,7 @@ class Replication:
         sole_slots: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._held: Final = log
-        # Counts the slots of which no other node has all that this one has.
+        # Counts the slots for which this node has data that no other node has.
         self._sole_slots: Final = sole_slots
         self._links: Final = links
         self._agree: Final = agree
@@ -264,50 +272,50 @@ class Replication:
         self._loop: Final = asyncio.get_running_loop()
         self._is_flushing = False
         self._leaders: Final = SubscriptionRpc(node_id, links, spawn)
-        self._succeeding: asyncio.Task[None] | None = None
+        self._ownership_task: asyncio.Task[None] | None = None
         self._copying: asyncio.Task[None] | None = None
         self._head_lsn = 0
-        # Of the log in the last tenth of a second.
+        # Log growth during the last tick.
         self._grown_bytes = 0
-        # Spare nodes that have just got much, and get no envelopes for a moment.
-        self._resting: set[str] = set()
-        # How often each has since the last look.
-        self._rests = Counter[str]()
-        # Copies that failed, one after the other, and what is said of the one that is under way, or waits for that.
+        # Spare nodes whose catch-up is paused after a large message.
+        self._paused: set[str] = set()
+        # Pauses per node since the last tick.
+        self._pause_counts = Counter[str]()
+        # Consecutive snapshot failures, and the status of the current or next attempt.
         self._failed_count = 0
-        self._copy_answer = _COPIES
+        self._snapshot_status = _IN_PROGRESS
         self._inviting: asyncio.Task[None] | None = None
         self._invited_s = 0.0
         self._state = ClusterState(node_id)
-        # Nodes that have a log with which they can go on as a holder, as far as is known.
+        # Nodes that are known to need no snapshot to become storage nodes.
         self._ready: set[str] = set()
-        # Nodes that readiness does not wait for: they cannot store this log, or need a snapshot first.
+        # Readiness does not wait for these nodes: they cannot store this log, or need a snapshot.
         self.deferred_node_ids: Final[set[str]] = set()
-        # Who got a copy last, and until when it is waited for.
-        self._copied_by, self._back_s = "", 0.0
-        self._noting: asyncio.Task[None] | None = None
-        # Nodes that need what the log here has no more, in the order in which that was found.
-        self._outrun: dict[str, None] = {}
-        self._mend_at_s = 0.0
-        # The log of who leads was found damaged: it takes the place of no sound one until then.
+        # The node that last received a snapshot, and the deadline for its restart.
+        self._copied_by, self._restart_deadline_s = "", 0.0
+        self._redundancy_task: asyncio.Task[None] | None = None
+        # Followers that need a snapshot, in order of discovery.
+        self._needs_snapshot: dict[str, None] = {}
+        self._repair_at_s = 0.0
+        # After the source's log proved corrupt, do not replace an intact log before this time.
         self._renew_at_s = 0.0
-        # Why who cannot hold slots, as it was last said.
-        self._told: dict[str, str] = {}
+        # The last reason logged for each subject.
+        self._warned: dict[str, str] = {}
         log.succession.older = partial(self._older, FEATURE_SUBSCRIPTIONS, VERSION_SLOTS)
         log.succession.older_than_parts = partial(self._older, FEATURE_PARTS, VERSION_PARTS)
         self._leaders.serve(log.succession.reach(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
-        links.on_request(Channel.ACKS, self._answer)
-        links.on_request(Channel.REPLICATION, self._lend)
+        links.on_request(Channel.ACKS, self._handle_request)
+        links.on_request(Channel.REPLICATION, self._serve_snapshot)
 
     async def run(self) -> None:
-        """Says again what may be lost, and looks for nodes that can hold what this one leads."""
+        """Tick the replicator and run periodic maintenance until cancelled."""
         if self._held.is_replica:
             await self._held.become_replica(self._changed)
         while True:
             if self._held.succession.in_slots:
-                # As the home an older node would serve them a second time.
+                # An older node acting as coordinator would serve the same subscriptions again.
                 self._links.require(
                     VERSION_PARTS if self._held.succession.in_parts else VERSION_SLOTS
                 )
@@ -315,31 +323,29 @@ class Replication:
             if self._replicator.context.is_active:
                 before, self._head_lsn = self._head_lsn, self._held.head_lsn
                 self._grown_bytes = self._head_lsn - before
-                rests, self._rests = self._rests, Counter()
+                pauses, self._pause_counts = self._pause_counts, Counter()
                 self._replicator.prefer_leaders(self._held.relievers)
-                # What a calm log grows by makes one rest at most.
-                self._replicator.tick([name for name, count in rests.items() if count > 1])
+                # Light traffic alone causes at most one pause per tick.
+                self._replicator.tick([name for name, count in pauses.items() if count > 1])
                 self._held.succession.look()
                 self._changed()
             else:
                 self._replicator.leadership.check_connectivity()
             if self._loop.time() - self._invited_s >= _INVITE_S:
                 self._invited_s = self._loop.time()
-                self._note()
-                # Questions may take seconds, and what is above has to go on.
+                self._update_redundancy()
+                # Maintenance requests can take seconds, and must not delay ticks.
                 if self._inviting is None or self._inviting.done():
-                    self._inviting = self._spawn("replication.invite", self._look_after())
+                    self._inviting = self._spawn("replication.invite", self._maintain())
 
-    async def _look_after(self) -> None:
-        """Has this node get a sound log, and others hold the slots."""
+    async def _maintain(self) -> None:
+        """Repair the local log if necessary, and recruit storage nodes."""
         if self._held.is_doubted and self._replicator.has_recovered:
             has_forgotten = self._held.has_forgotten
             await self._held.note_recalled()
             if has_forgotten:
-                _log.info(
-                    "This node has again what went with its memory, as far as any other one had it"
-                )
-        await self._mend()
+                _log.info("Recovered the lost in-memory log, as far as other replicas had it")
+        await self._repair()
         await self._invite()
         self._begin_quorum()
         await self._check_coordinator_replicates()
@@ -356,7 +362,7 @@ class Replication:
         if coordinator is None or coordinator == node_id or len(self._state.holders) > 1:
             return
         try:
-            await self._links.call(coordinator, Channel.ACKS, _CAN_HOLD, _ASK_TIMEOUT_S)
+            await self._links.call(coordinator, Channel.ACKS, _CAN_REPLICATE, _REQUEST_TIMEOUT_S)
         except SprawlError as error:
             if error.code == NotAvailable.default_code:
                 self.deferred_node_ids.add(node_id)
@@ -365,64 +371,77 @@ class Replication:
         self,
         state: ClusterState,
         dead: Collection[str],
-        words: Mapping[str, frozenset[str] | None] | None = None,
-        stuck: Collection[str] = (),
+        link_reports: Mapping[str, frozenset[str] | None] | None = None,
+        stalled: Collection[str] = (),
     ) -> None:
-        """The newest of what was agreed on, who is believed to be gone, to whom living nodes say that they have no link, and whose disks are stuck."""
+        """Apply new cluster metadata and node health.
+
+        ``link_reports`` lists the peers that each live node cannot reach, and ``stalled`` the nodes
+        that cannot write.
+        """
         before, self._state = self._state.table, state
         self._held.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
             if is_new and self._leaders.learn(state.table):
-                self._doubt()
+                self._suspend_retention()
             self._replicator.update(
-                state.table, state.leader_id, dead, self._draining(), state.voters, words, stuck
+                state.table,
+                state.leader_id,
+                dead,
+                self._draining(),
+                state.voters,
+                link_reports,
+                stalled,
             )
             if not self._replicator.roles.stores_all_slots:
-                self._doubt()
-            self._note()
+                self._suspend_retention()
+            self._update_redundancy()
             self._changed()
 
     def _older(self, level: int, version: int) -> list[str]:
-        """Members below a feature level, which came with a version of links; of one that has just gone back only its link tells that."""
+        """Return the members below a feature level or link version.
+
+        The link version reveals a downgrade before the metadata does.
+        """
         members = self._state.members.values()
         agreed = {one.node_id for one in members if one.feature_level < level}
         return sorted(agreed | self._links.older(version))
 
-    def _doubt(self) -> None:
-        """It may not hear what subscriptions hold that were made last: retention waits until it does again."""
-        if self._succeeding is not None:
+    def _suspend_retention(self) -> None:
+        """Suspend retention, because this node may miss the holds of new subscriptions."""
+        if self._ownership_task is not None:
             self._held.succession.doubt()
 
     def begin(self) -> None:
-        """All that was agreed on before this start is known."""
+        """Start rejoining, now that all Raft commands from before this start have been applied."""
         self._replicator.metadata_caught_up()
 
     def leave(self) -> bool:
-        """Gives up what this node leads; whether others have it."""
+        """Start giving up all slot leadership. Return False if no led slot has other replicas."""
         self._held.succession.write_down()
-        gives = self._replicator.leadership.step_down()
+        has_replicas = self._replicator.leadership.step_down()
         self._changed()
-        return gives
+        return has_replicas
 
     @property
     def is_stuck(self) -> bool:
-        """Whether this node can lead nothing now: its disk takes nothing, or its log is about to be another one."""
+        """Whether this node cannot lead: its disk is stalled or its log is being replaced."""
         return self._held.is_stuck or self._replicator.context.is_suspended
 
     @property
     def is_sound(self) -> bool:
-        """Whether this node takes part with a log that stays, and of which no damage is known."""
+        """Whether the log is durable, has no known corruption, and is not being replaced."""
         is_going = self._replicator.context.is_suspended or self._copying is not None
         return not (is_going or self._held.is_damaged or self._held.is_volatile)
 
     @property
     def has_partner(self) -> bool:
-        """Whether one other node has everything, too, or is about to have it."""
+        """Whether this node is one of exactly two storage nodes, or is about to get a second."""
         return self._replicator.has_partner
 
     def withdraw(self) -> None:
-        """Leaves its places to the other one of two holders; to be called again and again while there is one."""
+        """Leave all slots to the other of two storage nodes. Repeat while ``has_partner``."""
         self._replicator.leadership.withdraw()
         self._changed()
 
@@ -432,87 +451,89 @@ class Replication:
 
     @property
     def may_spread(self) -> bool:
-        """Whether this node is the home, and slots may have leaders of their own now."""
+        """Whether this node is the coordinator and may distribute leadership across nodes."""
         return self._replicator.leadership.may_spread
 
     def move(self, slots: Collection[int], to: str) -> None:
-        """As the home: has slots led by another holder; it is seen in the table when that is so."""
+        """On the coordinator, request a leadership transfer. Success shows in the slot table."""
         self._replicator.leadership.move(slots, to)
         self._changed()
 
     def up(self, node_id: str) -> None:
-        """There is a link to a node, which may be able to hold slots."""
+        """Handle a new peer connection, and check soon whether the peer can be recruited."""
         self._invited_s = 0.0
         self._replicator.peer_connected(node_id)
         self._changed()
 
     def down(self, node_id: str) -> None:
-        """There is none any more."""
+        """Handle the loss of a peer connection."""
         if node_id in self._leaders.led():
-            self._doubt()
+            self._suspend_retention()
         self._replicator.peer_disconnected(node_id)
 
-    # --- What the replicator has done for it. ---
+    # --- Effects of the replicator ---
 
     def credit(self, node_id: str, channel: Channel) -> int:
-        """Bytes that may be sent now."""
-        if self._resting and channel == Channel.REPLICATION and node_id in self._resting:
+        """Return how many bytes may be sent now, which is none during a catch-up pause."""
+        if self._paused and channel == Channel.REPLICATION and node_id in self._paused:
             return 0
         return self._links.credit(node_id, channel)
 
     def send(self, node_id: str, channel: Channel, body: bytes) -> bool:
-        """Sends a message; False: it is lost."""
+        """Send a message to a peer. Return False if it was dropped."""
         if 2 * len(body) >= REPLICA_RUNS_BYTES and channel == Channel.REPLICATION:
-            self._pace(node_id)
+            self._throttle(node_id)
         return self._links.send(node_id, channel, body)
 
     def propose(self, command: Command) -> None:
-        """Has a command agreed on; what is refused is seen by the table."""
+        """Submit a Raft command in the background. A rejection is only logged."""
         self._spawn("replication.propose", self._propose(command))
 
     def read(self, node_id: str, wanted: ReadRange) -> None:
-        """Reads for a peer what memory has no more."""
+        """Start a background disk read of entries that a follower needs."""
         self._spawn("replication.read", self._read(node_id, wanted))
 
     def require_snapshot(self, node_id: str) -> None:
-        """A node needs what the log here has no more: it is told, once in a while."""
-        if node_id not in self._outrun:
-            self._outrun[node_id] = None
-            self._spawn("replication.renew", self._renew(node_id))
+        """Ask a follower to fetch a snapshot, unless it was asked recently."""
+        if node_id not in self._needs_snapshot:
+            self._needs_snapshot[node_id] = None
+            self._spawn("replication.renew", self._request_snapshot(node_id))
 
     def notify_progress(self, woken: list[int]) -> None:
-        """There may be more to read, to commit and to answer."""
+        """Wake the readers of the given partitions, and check pending writes and acks."""
         self._held.heard(woken)
 
     def fail_pending(self) -> None:
-        """Whoever waits for an answer is told that its outcome is unknown."""
+        """Fail all requests that wait for a commit, reporting their outcome as unknown."""
         self._held.turn_away()
 
     def become_coordinator(self) -> None:
-        """This node is the home."""
+        """Start the coordinator's cluster-wide tasks."""
         self._held.take_over()
 
     def resign_coordinator(self) -> None:
-        """Another one is."""
+        """Stop the coordinator's cluster-wide tasks."""
         self._held.give_up()
 
     def serve_slots(self, slots: frozenset[int]) -> None:
-        """This node has the subscriptions of these slots, or loads them."""
+        """Own the subscriptions of exactly these slots, loading them in the background."""
         self._held.succession.lead(slots)
-        if self._succeeding is None:
-            self._succeeding = self._spawn("replication.subscriptions", self._held.succession.run())
+        if self._ownership_task is None:
+            self._ownership_task = self._spawn(
+                "replication.subscriptions", self._held.succession.run()
+            )
 
-    # --- Work. ---
+    # --- Background work ---
 
     def _changed(self) -> None:
-        """Something may have to be said: once a turn of the loop."""
+        """Schedule a flush, at most once per iteration of the event loop."""
         if self._replicator.context.is_active and not self._is_flushing:
             self._is_flushing = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._is_flushing = False
-        # Replicas have to know of one that holds before they know of messages that came after it.
+        # Replicas must learn of a retention hold before the messages that follow it.
         if self._replicator.flush(send_commits=self._held.succession.holds_retention):
             self._changed()
 
@@ -520,14 +541,14 @@ class Replication:
         try:
             self._replicator.receive(node_id, body)
         except (ValueError, InvalidRequest) as error:
-            raise LinkBroken(f"message between replicas: {error}") from error
+            raise LinkBroken(f"invalid replication message: {error}") from error
         self._changed()
 
     async def _propose(self, command: Command) -> None:
         try:
             outcome = await self._agree(command)
         except SprawlError as error:
-            _log.debug("%s was not agreed on: %s", type(command).__name__, error.detail)
+            _log.debug("%s was not committed: %s", type(command).__name__, error.detail)
         else:
             if not outcome.is_ok:
                 _log.debug("%s: %s", type(command).__name__, outcome.detail)
@@ -545,294 +566,313 @@ class Replication:
             found = None
         except Unavailable as error:
             _log.warning(
-                "slot %d is read later for node %s: %s", wanted[0], short_id(node_id), error
+                "Will retry reading slot %d for node %s: %s", wanted[0], short_id(node_id), error
             )
             self._replicator.streams.read_failed(node_id, wanted)
             return
-        if self._is_calm:
-            await asyncio.sleep(min(_REST_SHARE * (self._loop.time() - began_s), _REST_S_MAX))
+        if self._is_traffic_light:
+            await asyncio.sleep(min(_PAUSE_FACTOR * (self._loop.time() - began_s), _PAUSE_S_MAX))
         self._replicator.streams.read_completed(node_id, wanted, found)
-        # It has had its rest.
-        self._end_rest(node_id)
+        # The read has already served as the pause.
+        self._end_pause(node_id)
 
     @property
-    def _is_calm(self) -> bool:
-        """Whether clients publish a little, and go first: they would wait for a node that has much to catch up on.
+    def _is_traffic_light(self) -> bool:
+        """Whether publish traffic is light, so that catch-up is throttled to protect its latency.
 
-        Where they publish more it has to hurry, or it would never get there.
+        Under heavy traffic a throttled follower would never catch up.
         """
         return 0 < self._grown_bytes < REPLICA_RUNS_BYTES
 
-    def _pace(self, node_id: str) -> None:
-        """Has a node that nobody waits for rest after a large message: else it gets all that memory has at once."""
-        # A volatile log drops what the node is about to need.
-        may_rest = self._is_calm and not self._held.is_volatile and node_id not in self._resting
-        if may_rest and self._replicator.is_spare(node_id):
-            self._resting.add(node_id)
-            self._rests[node_id] += 1
-            self._loop.call_later(_REST_S_MAX, self._end_rest, node_id)
+    def _throttle(self, node_id: str) -> None:
+        """Pause a spare node after a large message, so that it does not get the backlog at once."""
+        # A volatile log would meanwhile drop the entries that the node needs next.
+        may_pause = (
+            self._is_traffic_light and not self._held.is_volatile and node_id not in self._paused
+        )
+        if may_pause and self._replicator.is_spare(node_id):
+            self._paused.add(node_id)
+            self._pause_counts[node_id] += 1
+            self._loop.call_later(_PAUSE_S_MAX, self._end_pause, node_id)
 
-    def _end_rest(self, node_id: str) -> None:
-        self._resting.discard(node_id)
+    def _end_pause(self, node_id: str) -> None:
+        self._paused.discard(node_id)
         self._changed()
 
-    def _note(self) -> None:
-        """Has the log know whether others have it, too."""
-        if self._is_to_note() and (self._noting is None or self._noting.done()):
-            self._noting = self._spawn("replication.note", self._note_shared())
+    def _update_redundancy(self) -> None:
+        """Update the stored redundancy flag in the background if it has changed."""
+        if self._is_redundancy_stale() and (
+            self._redundancy_task is None or self._redundancy_task.done()
+        ):
+            self._redundancy_task = self._spawn("replication.note", self._store_redundancy())
 
-    def _is_to_note(self) -> bool:
+    def _is_redundancy_stale(self) -> bool:
         is_shared = self._replicator.is_redundant
         is_ours = self._held.is_replica and not self._held.is_lost
         return is_ours and is_shared is not None and is_shared != self._held.is_shared
 
-    async def _note_shared(self) -> None:
-        while self._is_to_note():
+    async def _store_redundancy(self) -> None:
+        while self._is_redundancy_stale():
             is_shared = self._replicator.is_redundant is True
             try:
                 await self._held.note_shared(is_shared=is_shared)
             except SprawlError as error:
-                # It is tried again in a second.
-                _log.warning("Who has this log cannot be noted: %s", error)
+                # `run` retries in a second.
+                _log.warning("Cannot store the log's redundancy flag: %s", error)
                 return
-            _log.info("%s has all of this log", "Another node" if is_shared else "Nobody else")
+            _log.info("%s has all of this log", "Another node" if is_shared else "No other node")
 
     async def _invite(self) -> None:
-        """Has other nodes hold what this one leads, once there are enough that can."""
+        """On the coordinator, invite connected peers to become storage nodes."""
         for node_id in self._replicator.candidates:
-            await self._ask(node_id, _HOLD)
-        room = self._room()
-        holders = self._replicator.storage_nodes
-        self._ready |= holders
-        peers = [name for name in self._links.node_ids if name not in holders | self._draining()]
-        if not room or len(peers) < room[0]:
+            await self._request(node_id, _REPLICATE)
+        counts = self._admissible_counts()
+        storage_nodes = self._replicator.storage_nodes
+        self._ready |= storage_nodes
+        peers = [
+            name for name in self._links.node_ids if name not in storage_nodes | self._draining()
+        ]
+        if not counts or len(peers) < counts[0]:
             return
         if why := await self._held.refusal():
-            self._tell("", "All slots stay on this node alone", why)
+            self._warn_once("", "All slots stay on this node alone", why)
             return
-        able = []
+        eligible = []
         for node_id in peers:
-            answer = await self._ask(node_id, _CAN_HOLD)
-            if answer == "":
-                able.append(node_id)
-            elif answer:
+            response = await self._request(node_id, _CAN_REPLICATE)
+            if response == "":
+                eligible.append(node_id)
+            elif response:
                 self.deferred_node_ids.add(node_id)
-                self._tell(node_id, f"Node {short_id(node_id)} cannot hold slots", answer)
-        is_fourth = len(holders) + room[0] > REPLICAS_WANTED_COUNT
-        if able and is_fourth and self._state.feature_level < (level := self._level_for(able)):
-            # For good: a node of an older version is not taken in from then on.
+                self._warn_once(node_id, f"Node {short_id(node_id)} cannot hold slots", response)
+        is_fourth = len(storage_nodes) + counts[0] > REPLICAS_WANTED_COUNT
+        if (
+            eligible
+            and is_fourth
+            and self._state.feature_level < (level := self._level_for(eligible))
+        ):
+            # Irreversible: older versions can no longer join.
             self._replicator.proposals.submit_if_idle(SetFeatureLevel(level))
             return
-        # Those first that need no copy, then the same ones each time.
-        able.sort(key=lambda node_id: (node_id not in self._ready, node_id))
-        chosen = await self._prepared(able, room[-1]) if self._may_begin(able) else []
-        if self._may_begin(chosen) and self._room() == room:
+        # Prefer nodes that need no snapshot, and keep the order stable between attempts.
+        eligible.sort(key=lambda node_id: (node_id not in self._ready, node_id))
+        chosen = await self._prepared(eligible, counts[-1]) if self._may_begin(eligible) else []
+        if self._may_begin(chosen) and self._admissible_counts() == counts:
             await self._held.become_replica(self._changed)
             self._replicator.add_candidates(chosen)
             for node_id in chosen:
-                await self._ask(node_id, _HOLD)
+                await self._request(node_id, _REPLICATE)
 
-    def _level_for(self, able: Sequence[str]) -> int:
-        """The feature level at which these hold the slots beside three others.
+    def _level_for(self, eligible: Sequence[str]) -> int:
+        """Return the feature level to enable before adding storage nodes beyond three.
 
-        One that is back does not end the way to an earlier version: it may have been away to get this one.
+        A returning node does not force the highest level, which would prevent a rollback: it may
+        only have restarted for an upgrade.
         """
         state = self._state
-        known = [state.members[node_id] for node_id in able if node_id in state.members]
+        known = [state.members[node_id] for node_id in eligible if node_id in state.members]
         is_new = any(start_of(member.boot_count) == 1 for member in known)
         can_shed = all(one.feature_level >= FEATURE_SHEDDING for one in state.members.values())
         may_shed = (is_new or state.feature_level < FEATURE_HOLDERS) and not self._held.is_volatile
         return FEATURE_SHEDDING if can_shed and may_shed else FEATURE_HOLDERS
 
     def _may_begin(self, chosen: list[str]) -> bool:
-        """Whether these may hold the slots from now on. One of two has to give its places up when it stops: older versions do not."""
+        """Return whether these nodes may be added. The second of two must support withdrawal."""
         if len(self._replicator.storage_nodes) + len(chosen) != 2:
             return bool(chosen)
         member = self._state.members.get(chosen[0]) if chosen else None
         return member is not None and member.feature_level >= FEATURE_PAIRS
 
     def _begin_quorum(self) -> None:
-        """Has the cluster take `quorum` once somebody has asked for it here, and all members know what that asks of them."""
+        """Enable level ``quorum`` once a client requests it and all members support it."""
         state = self._state
         if state.feature_level < FEATURE_QUORUM and self._held.replicas.misses_quorum:
             levels = [member.feature_level for member in state.members.values()]
             if min(levels, default=0) >= FEATURE_QUORUM:
-                # For good, as above: clusters that never use it keep their way back to an older version.
-                why = (
-                    "somebody asked for it; no older version is taken in once all have agreed on it"
-                )
-                self._tell("quorum", "level quorum", why)
+                # Irreversible, so clusters that never use the level keep the option to roll back.
+                why = "requested by a client; once it is enabled, older versions cannot join"
+                self._warn_once("quorum", "level quorum", why)
                 self._replicator.proposals.submit_if_idle(SetFeatureLevel(FEATURE_QUORUM))
 
-    def _tell(self, node_id: str, what: str, why: str) -> None:
-        """One line, until there is another reason."""
-        if self._told.get(node_id) != why:
-            self._told[node_id] = why
+    def _warn_once(self, key: str, what: str, why: str) -> None:
+        """Log a warning, unless the last one with this key had the same reason."""
+        if self._warned.get(key) != why:
+            self._warned[key] = why
             _log.warning("%s: %s", what, why)
 
-    def _room(self) -> range:
-        """How many more nodes may begin to hold the slots; beyond three only where every member can do with more."""
-        room, state = self._replicator.admissible_counts, self._state
-        if not room or state.feature_level >= FEATURE_HOLDERS:
-            return room
-        few = range(room.start, REPLICAS_WANTED_COUNT + 1 - len(self._replicator.storage_nodes))
+    def _admissible_counts(self) -> range:
+        """Return how many storage nodes may be added.
+
+        Exceeding three needs all members' support.
+        """
+        counts, state = self._replicator.admissible_counts, self._state
+        if not counts or state.feature_level >= FEATURE_HOLDERS:
+            return counts
+        few = range(counts.start, REPLICAS_WANTED_COUNT + 1 - len(self._replicator.storage_nodes))
         levels = (member.feature_level for member in state.members.values())
-        return few if few or min(levels, default=0) < FEATURE_HOLDERS else room
+        return few if few or min(levels, default=0) < FEATURE_HOLDERS else counts
 
     async def _prepared(self, node_ids: list[str], count_max: int) -> list[str]:
-        """The first of some nodes that have a log with which envelopes of this one can go on.
+        """Return up to ``count_max`` nodes that can follow this log without a further snapshot.
 
-        Others get it one after another: each is away for a moment. Nobody waits for one that fails.
+        The others fetch snapshots one at a time, because each must restart. Failed ones are
+        skipped.
         """
         if await self._held.is_whole():
             return node_ids[:count_max]
         now_s = asyncio.get_running_loop().time()
-        if now_s < self._back_s and self._copied_by not in self._links.node_ids:
+        if now_s < self._restart_deadline_s and self._copied_by not in self._links.node_ids:
             return []
         prepared: list[str] = []
         for node_id in node_ids:
             if len(prepared) == count_max:
                 break
-            answer = await self._ask(node_id, _PREPARE)
-            if answer == _COPIES:
-                # It starts again then.
-                self._copied_by, self._back_s = node_id, now_s + _BACK_S
+            response = await self._request(node_id, _PREPARE)
+            if response == _IN_PROGRESS:
+                # The node restarts once it has the snapshot.
+                self._copied_by, self._restart_deadline_s = node_id, now_s + _RESTART_S
                 break
-            if answer == "":
+            if response == "":
                 self._ready.add(node_id)
                 prepared.append(node_id)
         return prepared
 
-    async def _ask(self, node_id: str, question: bytes) -> str | None:
-        """What a node says; None when it says nothing, or no text."""
+    async def _request(self, node_id: str, request: bytes) -> str | None:
+        """Send a request and return the response text, or None on failure or invalid UTF-8."""
         try:
-            question += self._held.claim
-            answer = await self._links.call(node_id, Channel.ACKS, question, _ASK_TIMEOUT_S)
-            return answer.decode()
+            request += self._held.claim
+            response = await self._links.call(node_id, Channel.ACKS, request, _REQUEST_TIMEOUT_S)
+            return response.decode()
         except SprawlError as error:
             _log.debug("node %s: %s", short_id(node_id), error.detail)
         except UnicodeDecodeError as error:
-            _log.warning("node %s gave an answer that is no text: %s", short_id(node_id), error)
+            _log.warning("node %s sent a response that is not UTF-8: %s", short_id(node_id), error)
         return None
 
-    async def _answer(self, node_id: str, body: bytes) -> bytes:
-        question, claim = body[: len(_HOLD)], body[len(_HOLD) :]
-        if question not in (_CAN_HOLD, _HOLD, _PREPARE, _RENEW, _JOIN):
-            raise LinkBroken("a question that no version knows")
-        if question == _JOIN:
+    async def _handle_request(self, node_id: str, body: bytes) -> bytes:
+        request, claim = body[: len(_REPLICATE)], body[len(_REPLICATE) :]
+        if request not in (_CAN_REPLICATE, _REPLICATE, _PREPARE, _FETCH_SNAPSHOT, _CONSOLIDATE):
+            raise LinkBroken("unknown replication request type")
+        if request == _CONSOLIDATE:
             self._replicator.leadership.consolidate()
             return b""
         why = await self._held.objection(claim)
         if not why and not self._held.is_replica and not self._held.is_empty:
-            why = "its log holds something from before it joined"
-        if why or question == _PREPARE:
+            why = "its log contains data from before it joined"
+        if why or request == _PREPARE:
             self.deferred_node_ids.add(self._state.node_id)
         if why:
             return why.encode()
-        if question == _RENEW:
+        if request == _FETCH_SNAPSHOT:
             self._begin_renewal(node_id)
-        elif question == _PREPARE and self._held.is_empty:
+        elif request == _PREPARE and self._held.is_empty:
             self._begin_copy(node_id)
-        if question != _CAN_HOLD and self._copying is not None:
-            # What it took until then would be lost with the log that goes.
-            return self._copy_answer.encode()
-        if question == _HOLD:
+        if request != _CAN_REPLICATE and self._copying is not None:
+            # Any entries that it accepted now would be lost when the snapshot replaces its log.
+            return self._snapshot_status.encode()
+        if request == _REPLICATE:
             if not self._replicator.roles.stores_all_slots:
-                self._doubt()
+                self._suspend_retention()
             await self._held.become_replica(self._changed)
             self._replicator.follow(node_id)
             self._changed()
         return b""
 
-    async def _renew(self, node_id: str) -> None:
+    async def _request_snapshot(self, node_id: str) -> None:
         again_s = _COPY_AGAIN_S
         if node_id == self._replicator.context.remote_coordinator:
             _log.warning(
-                "Node %s needs what only a copy has, and is the home: another one takes its place",
+                "Coordinator %s needs a snapshot: electing another coordinator",
                 short_id(node_id),
             )
             self._replicator.leadership.replace_coordinator()
-        elif not (self._is_free(node_id) or self._can_spare(node_id)):
-            what = f"Node {short_id(node_id)} needs a copy of the log"
-            self._tell(f"copy {node_id}", what, "it waits until another one has got its own")
-        elif self._is_free(node_id) or await self._have_joined():
+        elif not (self._can_fence(node_id) or self._may_suspend(node_id)):
+            what = f"Node {short_id(node_id)} needs a snapshot"
+            self._warn_once(
+                f"copy {node_id}", what, "waiting for another node's snapshot to finish"
+            )
+        elif self._can_fence(node_id) or await self._consolidate():
             _log.warning(
-                "Node %s needs what the log here has no more: it is to get all anew",
+                "Node %s needs entries that this log no longer has: asking it to fetch a snapshot",
                 short_id(node_id),
             )
-            if await self._ask(node_id, _RENEW) == _FAILED:
+            if await self._request(node_id, _FETCH_SNAPSHOT) == _FAILED:
                 again_s = _RENEW_AGAIN_S
         await asyncio.sleep(again_s)
-        del self._outrun[node_id]
+        del self._needs_snapshot[node_id]
 
-    def _can_spare(self, node_id: str) -> bool:
-        """Whether a node may get a copy, and count for nothing meanwhile: not while another one does that lacks something, too.
+    def _may_suspend(self, node_id: str) -> bool:
+        """Return whether a replica may suspend itself for a snapshot now.
 
-        Where no other one is there, nothing is committed before this one has its copy.
+        If all connected replicas need one, they take turns in order of discovery. A sole follower
+        always may, because nothing can be committed until it has the snapshot.
         """
         others = self._replicator.storage_nodes & set(self._links.node_ids) - {node_id}
-        lacking = [name for name in self._outrun if name in others or name == node_id]
+        lacking = [name for name in self._needs_snapshot if name in others or name == node_id]
         return len(lacking) <= len(others) or lacking[0] == node_id
 
-    async def _have_joined(self) -> bool:
-        """Whether this node leads all slots; else the home is asked to, which finds the same then."""
-        home = self._replicator.context.remote_coordinator
-        if home is None:
+    async def _consolidate(self) -> bool:
+        """Request that the coordinator lead all slots, and return whether this node now does.
+
+        A remote coordinator will then detect the need for a snapshot itself.
+        """
+        coordinator = self._replicator.context.remote_coordinator
+        if coordinator is None:
             self._replicator.leadership.consolidate()
         else:
-            await self._ask(home, _JOIN)
-        return home is None and self._replicator.context.assignments.has_single_leader
+            await self._request(coordinator, _CONSOLIDATE)
+        return coordinator is None and self._replicator.context.assignments.has_single_leader
 
-    async def _mend(self) -> None:
-        """Gets the log of who leads, where this one was lost or is damaged and another node leads."""
+    async def _repair(self) -> None:
+        """Fetch a snapshot from the coordinator if the local log is lost or corrupt."""
         if self._held.is_lost and self._replicator.has_partner:
-            # The other one of two waits for nobody then, however long a copy takes.
+            # Withdraw first, so that the other node can commit alone during the snapshot.
             self._replicator.leadership.withdraw()
             return
-        home = self._replicator.context.remote_coordinator
+        coordinator = self._replicator.context.remote_coordinator
         is_whole = not (self._held.is_lost or (self._held.is_replica and self._held.is_damaged))
-        # What a copy could not mend is tried again much later.
-        is_due = self._held.is_lost or self._loop.time() >= self._mend_at_s
-        if home is None or home not in self._links.node_ids or is_whole or not is_due:
+        # If a snapshot did not repair the log, retry only after a long delay.
+        is_due = self._held.is_lost or self._loop.time() >= self._repair_at_s
+        if coordinator is None or coordinator not in self._links.node_ids or is_whole or not is_due:
             return
-        if not self._held.is_lost and self._is_needed(home):
-            why = "nothing could be answered meanwhile, until a third node is there"
-            self._tell("mend", "This log is damaged, and is not copied anew yet", why)
+        if not self._held.is_lost and self._is_needed(coordinator):
+            why = "it would block publishes until a third node is available"
+            self._warn_once("mend", "The log is corrupt, but its repair is postponed", why)
             return
         if (
-            not self._is_free(self._state.node_id)
+            not self._can_fence(self._state.node_id)
             and not self._replicator.context.assignments.has_single_leader
         ):
-            await self._ask(home, _JOIN)
+            await self._request(coordinator, _CONSOLIDATE)
         elif self._held.is_lost:
-            self._begin_copy(home)
+            self._begin_copy(coordinator)
         elif self._copying is None:
-            self._mend_at_s = self._loop.time() + COPY_MEND_S
-            self._begin_copy(home, is_strict=True)
+            self._repair_at_s = self._loop.time() + COPY_MEND_S
+            self._begin_copy(coordinator, is_strict=True)
 
-    def _is_needed(self, home: str) -> bool:
-        """Whether the home has no majority without this node, and may have one later."""
-        others = self._replicator.storage_nodes - {home, self._state.node_id}
+    def _is_needed(self, coordinator: str) -> bool:
+        """Return whether the coordinator needs this node for a quorum until a third returns."""
+        others = self._replicator.storage_nodes - {coordinator, self._state.node_id}
         is_alone = bool(others) and others.isdisjoint(self._links.node_ids)
-        return is_alone and not self._is_free(self._state.node_id)
+        return is_alone and not self._can_fence(self._state.node_id)
 
-    def _is_free(self, node_id: str) -> bool:
-        """Whether a node may have any holder's log: it counts for no slot, and can have nothing count that it said before."""
+    def _can_fence(self, node_id: str) -> bool:
+        """Return whether a node is unassigned and can be fenced, so any snapshot source is safe."""
         is_fenced = self._state.feature_level >= FEATURE_HOLDERS
         return is_fenced and not self._replicator.is_assigned(node_id)
 
-    async def _stand_aside(self) -> bool:
-        """Takes no part from now on where this node is free, and has all forget what it said of its log."""
+    async def _suspend_and_fence(self) -> bool:
+        """Suspend replication and fence this node's earlier acks. Return False if not possible."""
         me = self._state.members.get(self._state.node_id)
-        if me is None or not self._held.is_replica or not self._is_free(me.node_id):
+        if me is None or not self._held.is_replica or not self._can_fence(me.node_id):
             return False
         if not self._replicator.suspend_if_unassigned() or not (await self._agree(Join(me))).count:
-            raise Unavailable("this node counts for some slots by now", retry_after_s=1)
+            raise Unavailable("this node has become an assigned replica", retry_after_s=1)
         return True
 
-    def _begin_renewal(self, asker: str) -> None:
-        """Gets the home's log, which goes on; a replica gives up its own only for a sound one."""
-        node_id = self._replicator.context.remote_coordinator or asker
+    def _begin_renewal(self, requester: str) -> None:
+        """Fetch the coordinator's snapshot. An assigned replica accepts only an intact one."""
+        node_id = self._replicator.context.remote_coordinator or requester
         if self._held.is_lost or self._replicator.is_redundant is None:
             self._begin_copy(node_id)
         elif self._loop.time() >= self._renew_at_s:
@@ -843,66 +883,69 @@ class Replication:
             work = self._copy(node_id, is_strict=is_strict)
             self._copying = self._spawn("replication.copy", work)
 
-    def _lend(self, node_id: str, body: bytes) -> bytes | Awaitable[bytes]:
-        """Answers who copies the log, which is that of all slots meanwhile where that node counts for some."""
+    def _serve_snapshot(self, node_id: str, body: bytes) -> bytes | Awaitable[bytes]:
+        """Handle a snapshot request. For an assigned replica, keep leading all slots meanwhile."""
         if self._replicator.is_assigned(node_id):
             self._replicator.leadership.consolidate()
-        return answer(
+        return handle_request(
             self._held.lent, node_id, body, partial(self._replicator.reappend_uncommitted, node_id)
         )
 
-    async def _require_spare(self) -> None:
-        """Raises Unavailable while this log has messages that would be on no other node: a copy lacks what its node has shed."""
+    async def _require_redundancy(self) -> None:
+        """Raise Unavailable if this log has the only copy of data that the source has pruned."""
         is_kept = self._held.is_replica and not self._held.is_lost
         if is_kept and self._sole_slots is not None and (count := await self._sole_slots()):
-            detail = f"no other holder that answers has all of {count} slots yet"
+            detail = f"no other reachable storage node has the full history of {count} slots yet"
             raise Unavailable(detail, retry_after_s=1)
 
     async def _copy(self, node_id: str, *, is_strict: bool) -> None:
-        """Gets the log of who leads all slots, and has this node start again with it."""
+        """Download a snapshot and restart with it. On failure, resume and back off."""
 
-        async def ask(question: bytes) -> bytes:
-            return await self._links.call(node_id, Channel.REPLICATION, question, COPY_ANSWER_S)
+        async def call(request: bytes) -> bytes:
+            return await self._links.call(node_id, Channel.REPLICATION, request, COPY_ANSWER_S)
 
-        def step_back() -> None:
-            is_known = self._held.is_replica and not is_aside
+        def suspend() -> None:
+            is_known = self._held.is_replica and not is_fenced
             if is_known and not self._replicator.suspend_for_snapshot(node_id):
                 raise Unavailable("another node leads now", retry_after_s=1)
 
-        _log.info("Getting a copy of the log of node %s", short_id(node_id))
-        is_aside = False
+        _log.info("Fetching a snapshot from node %s", short_id(node_id))
+        is_fenced = False
         try:
-            await self._require_spare()
-            is_aside = await self._stand_aside()
+            await self._require_redundancy()
+            is_fenced = await self._suspend_and_fence()
             copy = await asyncio.to_thread(partial(self._held.new_copy, is_strict=is_strict))
             try:
-                size = await fill(copy, ask, asyncio.to_thread, step_back)
+                size = await download(copy, call, asyncio.to_thread, suspend)
             except (SprawlError, OSError):
-                # No thread is at it any more.
+                # No thread is using the snapshot any more.
                 await asyncio.to_thread(copy.remove)
                 raise
             finally:
-                # Where this is cancelled, a thread may be, and is waited for.
+                # After a cancellation a thread may still be writing, and `close` waits for it.
                 await asyncio.to_thread(copy.close)
         except (SprawlError, OSError) as error:
-            _log.warning("No copy of the log of node %s: %s", short_id(node_id), error)
+            _log.warning("Failed to fetch a snapshot from node %s: %s", short_id(node_id), error)
             if isinstance(error, LogDamaged):
                 self._renew_at_s = self._loop.time() + COPY_MEND_S
                 if len(self._replicator.storage_nodes) == 2:
-                    # Neither log can mend the other one, and publishes wait for each try: not again before the next start.
-                    self._mend_at_s = math.inf
+                    # Both logs are corrupt and each attempt blocks publishes, so stop until
+                    # restart.
+                    self._repair_at_s = math.inf
             if self._held.is_replica and not self._held.is_lost:
                 self._replicator.resume()
             if isinstance(error, Unavailable):
-                # The log changed, or another node copied it: neither lasts, and publishes may wait for this node.
-                self._copy_answer = _REFUSED
+                # The source changed or was busy. Retry soon, as publishes may wait for this node.
+                self._snapshot_status = _RETRYING
                 await asyncio.sleep(_COPY_AGAIN_S)
             else:
-                self._copy_answer = _FAILED
-                # Where logs are volatile, they are short, and each try may be too late for what is dropped.
+                self._snapshot_status = _FAILED
+                # Do not back off with volatile logs, which are short and drop entries quickly.
                 pause_s = _COPY_AGAIN_S * (1 if self._held.is_volatile else 2**self._failed_count)
                 await asyncio.sleep(min(pause_s, COPY_MEND_S))
                 self._failed_count += 1
-            self._copy_answer, self._copying = _COPIES, None
+            self._snapshot_status, self._copying = _IN_PROGRESS, None
         else:
-            self._held.start_again(f"the log of node {short_id(node_id)} is here, {size} bytes")
+            self._held.start_again(
+                f"received a snapshot from node {short_id(node_id)}, {size} bytes"
+            )

@@ -93,7 +93,7 @@ class Leadership:
             self._elections.depose(coordinator)
 
     def step_down(self) -> bool:
-        """Give up all leadership before shutdown. Return False if no led slot has other replicas."""
+        """Give up leadership before shutdown. Return False if no led slot has other replicas."""
         if self._context.me not in self._context.assignments.replaceable_leaders:
             return False
         # Prefer a transfer: under steady writes this node has the longest log and would win again.
@@ -221,7 +221,7 @@ class Leadership:
         return self._transfers.transfer_leadership(led, self._lag.closest(candidates))
 
     def _successors(self) -> set[str]:
-        """Return the nodes ready to replace this one as leader, or none if it should keep leading."""
+        """Return the nodes ready to replace this one as leader, if it should stop leading."""
         context = self._context
         is_draining = context.me in context.draining
         if not (is_draining or context.preferred_leaders) or self.is_withdrawing:

@@ -36,7 +36,7 @@ def target_replicas(node_ids: tuple[str, ...], leader: str) -> list[tuple[str, .
 
 @lru_cache(maxsize=2)
 def ring_replicas(node_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
-    """Return, for each slot, the three nodes that the hash ring picks, or all if there are fewer."""
+    """Return, for each slot, the three nodes that the hash ring picks, or all if fewer exist."""
     if len(node_ids) <= REPLICAS_WANTED_COUNT:
         return [node_ids] * SLOTS_COUNT
     ring = HashRing([(name, RING_WEIGHT) for name in node_ids])

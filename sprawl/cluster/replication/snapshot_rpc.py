@@ -1,8 +1,8 @@
-"""How a node gets the log of another one as it lies on disk: four questions, and their answers.
+"""The RPC protocol that copies a node's whole on-disk log to another node.
 
-In: a log that is lent, or a copy that is to be filled. Out: the messages drawn in
-docs/design/replication.md, as msgpack. Invariants: states come before the end of what is copied is known,
-everything else after it, and last what tells of windows that went meanwhile; a question that no version knows ends the link.
+The receiver begins the transfer, fetches the state records and seals the snapshot, which fixes its
+end. It then fetches the index and the log, and the state records again to cover log segments that
+were deleted meanwhile. An unknown request closes the connection.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -18,96 +18,98 @@ Entries = Sequence[tuple[bytes, bytes]]
 T = TypeVar("T")
 
 _BEGIN, _ENTRIES, _SEAL, _END = range(1, 5)
-_BEHIND_SEAL: Final[tuple[Database, ...]] = ("index", "log", "state")
+_AFTER_SEAL: Final[tuple[Database, ...]] = ("index", "log", "state")
 
-Ask = Callable[[bytes], Awaitable[bytes]]
-"""Asks who leads all slots."""
+Call = Callable[[bytes], Awaitable[bytes]]
+"""Sends a request to the snapshot source and returns its response."""
 
 
-class Lent(Protocol):
-    """The log of who leads all slots."""
+class SnapshotSource(Protocol):
+    """The log that is being copied. ``who`` is the id of the receiving node."""
 
     async def begin(self, who: str) -> int:
-        """Nothing of it goes from now on while there is room; up to where states tell all of subscriptions."""
+        """Pin the log while space allows, and return the subscription checkpoint position."""
 
     async def entries(self, who: str, database: Database, after: bytes) -> Entries:
-        """The next ones behind a key; none at the end."""
+        """Return the next key-value pairs after a key, or an empty sequence at the end."""
 
     async def seal(self, who: str, carry: Callable[[], bool]) -> int:
-        """Where the copy ends. ``carry`` appends again, behind that, what is not committed; False where it cannot."""
+        """Fix and return the end position of the snapshot.
+
+        ``carry`` appends the uncommitted entries again after it, or returns False if it cannot.
+        """
 
     async def end(self, who: str) -> Mapping[bytes, bytes]:
-        """All was copied; the state of the time by now."""
+        """Finish the transfer and return the current clock state records."""
 
 
-class Copy(Protocol):
-    """What becomes the log of a node; each call blocks."""
+class SnapshotSink(Protocol):
+    """A snapshot that is being written to disk. Every method blocks."""
 
     def put(self, database: Database, entries: Entries) -> None:
-        """Takes the next entries."""
+        """Write the next key-value pairs."""
 
     def finish(self, settled_lsn: int, end_lsn: int, time: Mapping[bytes, bytes]) -> None:
-        """All of it is there."""
+        """Mark the snapshot as complete."""
 
     def close(self) -> None:
-        """Ends it; what is not finished is removed when another one begins, or at a start."""
+        """Close the files. An unfinished snapshot is deleted by the next transfer or startup."""
 
     def remove(self) -> None:
-        """Ends it, and gives back the room of what is not finished."""
+        """Close the files, and delete the snapshot if it is unfinished."""
 
 
-class _Question(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+class _Request(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     kind: int
     database: Database = "state"
     after: bytes = b""
 
 
-async def answer(
-    lent: Lent, who: str, body: bytes, carry: Callable[[], bool] = lambda: False
+async def handle_request(
+    source: SnapshotSource, who: str, body: bytes, carry: Callable[[], bool] = lambda: False
 ) -> bytes:
-    """What a node is told that makes a copy; ``carry`` is that of ``Lent.seal``. Raises LinkBroken for what is no question."""
+    """Handle one request, passing ``carry`` to ``seal``. Raise LinkBroken if it is invalid."""
     try:
-        question = msgspec.msgpack.decode(body, type=_Question)
+        request = msgspec.msgpack.decode(body, type=_Request)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken(f"a question about a log: {error}") from error
-    if question.kind == _BEGIN:
-        return msgspec.msgpack.encode(await lent.begin(who))
-    if question.kind == _ENTRIES:
-        entries = await lent.entries(who, question.database, question.after)
+        raise LinkBroken(f"invalid snapshot request: {error}") from error
+    if request.kind == _BEGIN:
+        return msgspec.msgpack.encode(await source.begin(who))
+    if request.kind == _ENTRIES:
+        entries = await source.entries(who, request.database, request.after)
         return msgspec.msgpack.encode(entries)
-    if question.kind == _SEAL:
-        return msgspec.msgpack.encode(await lent.seal(who, carry))
-    if question.kind == _END:
-        return msgspec.msgpack.encode(await lent.end(who))
-    raise LinkBroken(f"a question about a log of kind {question.kind}, which no version knows")
+    if request.kind == _SEAL:
+        return msgspec.msgpack.encode(await source.seal(who, carry))
+    if request.kind == _END:
+        return msgspec.msgpack.encode(await source.end(who))
+    raise LinkBroken(f"unknown snapshot request type {request.kind}")
 
 
-async def fill(
-    copy: Copy,
-    ask: Ask,
+async def download(
+    copy: SnapshotSink,
+    call: Call,
     run: Callable[[Callable[[], None]], Awaitable[None]],
     before_seal: Callable[[], None] = lambda: None,
 ) -> int:
-    """Copies the whole log; gives how many bytes. ``run`` does on a thread what blocks.
+    """Download a complete snapshot into ``copy`` and return its size in bytes.
 
-    After ``before_seal`` whoever copies says nothing any more of what it has.
-
-    Raises what asking and putting raise, LinkBroken for an answer that is none.
+    ``run`` executes a blocking call on a thread. ``before_seal`` must stop this node from
+    acknowledging entries. Raises LinkBroken for an invalid response, and propagates other errors.
     """
 
-    async def told(question: _Question) -> bytes:
-        return await ask(msgspec.msgpack.encode(question))
+    async def send(request: _Request) -> bytes:
+        return await call(msgspec.msgpack.encode(request))
 
     async def number(kind: int) -> int:
-        return _decoded(await told(_Question(kind)), int)
+        return _decoded(await send(_Request(kind)), int)
 
     async def entries(database: Database) -> int:
         after, size = b"", 0
-        while body := await told(_Question(_ENTRIES, database, after)):
+        while body := await send(_Request(_ENTRIES, database, after)):
             found = _decoded(body, list[tuple[bytes, bytes]])
             if not found:
                 break
-            await run(lambda: copy.put(database, found))  # noqa: B023 # it has run before the next
+            await run(lambda: copy.put(database, found))  # noqa: B023 # awaited in this iteration
             after, size = found[-1][0], size + len(body)
         return size
 
@@ -115,9 +117,9 @@ async def fill(
     size = await entries("state")
     before_seal()
     end_lsn = await number(_SEAL)
-    for database in _BEHIND_SEAL:
+    for database in _AFTER_SEAL:
         size += await entries(database)
-    time = _decoded(await told(_Question(_END)), dict[bytes, bytes])
+    time = _decoded(await send(_Request(_END)), dict[bytes, bytes])
     await run(lambda: copy.finish(settled_lsn, end_lsn, time))
     return size
 
@@ -126,4 +128,4 @@ def _decoded(body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(body, type=kind)
     except msgspec.MsgspecError as error:
-        raise LinkBroken(f"an answer about a log: {error}") from error
+        raise LinkBroken(f"invalid snapshot response: {error}") from error

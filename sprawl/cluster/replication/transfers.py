@@ -62,7 +62,7 @@ class Transfers:
     def transfer_leadership(self, epochs: Mapping[int, int], target: str) -> bool:
         """Start moving the leadership of slots to ``target``. Return whether it started.
 
-        ``epochs`` maps slots to epochs. Slots that this node does not lead in that epoch are skipped.
+        ``epochs`` maps slots to epochs. Slots not led here in that epoch are skipped.
         """
         assignments = self._context.assignments
         led = [slot for slot, epoch in epochs.items() if assignments.led.get(slot) == epoch]

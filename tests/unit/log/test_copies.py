@@ -98,10 +98,10 @@ async def copied(
 
     async def ask(question: bytes) -> bytes:
         await between()
-        return await snapshot_rpc.answer(house.tier.snapshots, who, question)
+        return await snapshot_rpc.handle_request(house.tier.snapshots, who, question)
 
     try:
-        await snapshot_rpc.fill(copy, ask, in_place)
+        await snapshot_rpc.download(copy, ask, in_place)
     finally:
         copy.close()
 
@@ -363,7 +363,7 @@ def test_a_copy_that_is_given_up_leaves_nothing_behind(tmp_path: Path) -> None:
 @pytest.mark.parametrize("question", [b"", b"\x91\x05", b"\x93\x02\xa3abc\xc4\x00"])
 def test_what_is_no_question_ends_the_link(question: bytes) -> None:
     with pytest.raises(LinkBroken):
-        asyncio.run(snapshot_rpc.answer(None, "b", question))  # type: ignore[arg-type]
+        asyncio.run(snapshot_rpc.handle_request(None, "b", question))  # type: ignore[arg-type]
 
 
 def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: Path) -> None:

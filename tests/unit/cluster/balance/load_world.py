@@ -1,4 +1,4 @@
-"""Some nodes that hold all slots, with the work that a test gives them; no network, and no time but that of the test."""
+"""A model cluster with synthetic load and virtual time, for testing the balancer."""
 
 import itertools
 from collections.abc import Callable, Mapping, Sequence
@@ -13,13 +13,13 @@ from sprawl.limits import BALANCE_LOOK_S, LOAD_SLOTS_MAX, SLOTS_COUNT
 NODES = ("a", "b", "c")
 
 Work = Callable[[float], Mapping[int, float]]
-"""Messages a second of each slot at a time in seconds."""
+"""Maps a time in seconds to each slot's messages per second."""
 
 
 class World:
-    """At the start ``a`` leads all slots, or as ``leaders`` says; ``peaks`` are the forecasts.
+    """Storage nodes with three replicas per slot. Node a leads the slots not in ``leaders``.
 
-    Of more than three ``nodes`` three count for each slot.
+    ``peaks`` supplies the load forecasts.
     """
 
     def __init__(
@@ -45,54 +45,54 @@ class World:
         self.time_s = 0.0
 
     def totals(self) -> dict[str, float]:
-        """What each node has to do now."""
+        """Return each node's current load."""
         totals = dict.fromkeys(self.nodes, 0.0)
         for slot, work in self._work(self.time_s).items():
             totals[self.nodes[self.leaders[slot]]] += work
         totals[self.nodes[self.leaders[0]]] += self._delivered / 2
         return totals
 
-    def look(self) -> Plan:
-        """One look of the home, and what follows from it."""
-        plan = self.balancer.look(self.loads(), self.table, int(self.time_s * SECOND_NS))
+    def step(self) -> Plan:
+        """Run the balancer once, apply its plan and advance time."""
+        plan = self.balancer.next_step(self.loads(), self.table, int(self.time_s * SECOND_NS))
         self.apply(plan)
         self.time_s += BALANCE_LOOK_S
         return plan
 
-    def ask(self) -> Plan:
-        """What somebody who asks would get."""
-        return self.balancer.ask(self.loads(), self.table)
+    def plan_manual(self) -> Plan:
+        """Return the first step of a manual rebalance without applying it."""
+        return self.balancer.plan_manual(self.loads(), self.table)
 
     def begin(self) -> None:
-        """Somebody asks for the first step, and for those that follow."""
-        plan = self.ask()
+        """Start a manual rebalance."""
+        plan = self.plan_manual()
         self.balancer.begin(plan, int(self.time_s * SECOND_NS))
         self.apply(plan)
 
     def live(self, seconds: float) -> list[float]:
-        """Looks for so long; by which share of the mean the busiest node was above it, look by look."""
+        """Run for ``seconds``, and return the busiest node's excess over the mean at each step."""
         excesses = []
         for _ in range(int(seconds / BALANCE_LOOK_S)):
             totals = self.totals().values()
             excesses.append(max(totals) * len(self.nodes) / max(sum(totals), 1e-9) - 1)
-            self.look()
+            self.step()
         return excesses
 
     def loads(self) -> dict[str, Rates]:
-        """What the nodes report, as it arrives."""
+        """Return each node's load report after a round trip through its encoding."""
         now, soon = self._work(self.time_s), self._peaks(self.time_s)
         loads = {}
         for at, name in enumerate(self.nodes):
             led = {slot: work for slot, work in now.items() if self.leaders[slot] == at}
-            told = sorted(led, key=lambda slot: -led[slot])[:LOAD_SLOTS_MAX]
-            told += [slot for slot in soon if self.leaders[slot] == at and slot not in led]
+            reported = sorted(led, key=lambda slot: -led[slot])[:LOAD_SLOTS_MAX]
+            reported += [slot for slot in soon if self.leaders[slot] == at and slot not in led]
             rates = Rates(
                 cpu_percent=self._cpu.get(name, 10.0),
                 appended_per_s=sum(led.values()),
                 delivered_per_s=self._delivered if self.leaders[0] == at else 0.0,
                 slots=tuple(
                     SlotLoad(slot, round(led.get(slot, 0)), round(soon.get(slot, 0)))
-                    for slot in told
+                    for slot in reported
                 ),
             )
             arrived = decode_rates(encode_rates(rates))
@@ -101,7 +101,7 @@ class World:
         return loads
 
     def apply(self, plan: Plan) -> None:
-        """Has the slots led as the plan says."""
+        """Change the slot leaders according to a plan."""
         for move in plan.moves:
             for slot in move.slots:
                 assert self.nodes[self.leaders[slot]] == move.source
@@ -114,6 +114,6 @@ class World:
         entries = []
         for slot, leader in enumerate(self.leaders):
             others = [at for at in range(len(self.nodes)) if at != leader]
-            seats = [leader, *(others[(slot + step) % len(others)] for step in range(2))]
-            entries.append((leader, 1, seats, 7))
-        return SlotTable([*self.nodes, "door"], entries, next(self._epochs))
+            replicas = [leader, *(others[(slot + step) % len(others)] for step in range(2))]
+            entries.append((leader, 1, replicas, 7))
+        return SlotTable([*self.nodes, "proxy"], entries, next(self._epochs))

@@ -1,4 +1,4 @@
-"""Work is shared by those who can do it, in few steps, and stays where it is then."""
+"""The balancer evens out load in a few steps and then leaves it stable."""
 
 import math
 import random
@@ -10,14 +10,14 @@ from tests.unit.cluster.balance.load_world import World
 
 
 def _even(work: float) -> dict[int, float]:
-    """So much, by a thousand slots."""
+    """Spread a load evenly over 1,000 slots."""
     return dict.fromkeys(range(1_000), work / 1_000)
 
 
-def test_one_leader_gives_two_thirds_away_step_by_step() -> None:
+def test_single_leader_transfers_two_thirds_of_its_load_in_steps() -> None:
     work = _even(90_000)
     world = World(lambda _: work)
-    plans = [world.look() for _ in range(30)]
+    plans = [world.step() for _ in range(30)]
     assert max(sum(len(move.slots) for move in plan.moves) for plan in plans) <= BALANCE_SLOTS_MAX
     assert max(world.totals().values()) < 30_000 * 1.06
     assert world.leaders[0] == 0
@@ -26,7 +26,7 @@ def test_one_leader_gives_two_thirds_away_step_by_step() -> None:
     assert world.moved_count == before
 
 
-def test_little_work_stays_with_one_leader_unless_somebody_asks() -> None:
+def test_light_load_is_rebalanced_only_on_request() -> None:
     work = _even(BALANCE_WORK_MIN * 0.9)
     world = World(lambda _: work)
     assert max(world.live(300)) == 2
@@ -36,8 +36,8 @@ def test_little_work_stays_with_one_leader_unless_somebody_asks() -> None:
     assert max(world.totals().values()) < BALANCE_WORK_MIN * 0.3 * 1.06
 
 
-def test_twelve_topics_are_even_in_the_end_also_when_the_busiest_node_has_little_to_do() -> None:
-    # What one of them takes at a time is more or less than another.
+def test_rebalance_finishes_after_the_load_falls_below_the_threshold() -> None:
+    # The topics' rates fluctuate out of phase.
     def work(time_s: float) -> dict[int, float]:
         return {at: 2_750 + 400 * math.sin(time_s / 9 + at) for at in range(100, 112)}
 
@@ -56,7 +56,7 @@ def test_a_short_burst_moves_nothing() -> None:
     assert world.moved_count == 0
 
 
-def test_one_slot_with_nearly_all_work_is_left_alone_and_the_others_go() -> None:
+def test_dominant_slot_stays_and_the_other_slots_move() -> None:
     work = {7: 60_000.0} | dict.fromkeys(range(100, 140), 1_000.0)
     world = World(lambda _: work)
     world.live(120)
@@ -65,7 +65,7 @@ def test_one_slot_with_nearly_all_work_is_left_alone_and_the_others_go() -> None
     assert world.moved_count == 40
 
 
-def test_a_home_with_many_deliveries_leads_less() -> None:
+def test_coordinator_with_many_deliveries_leads_fewer_slots() -> None:
     work = _even(60_000)
     world = World(lambda _: work, delivered=60_000)
     world.live(300)
@@ -73,7 +73,7 @@ def test_a_home_with_many_deliveries_leads_less() -> None:
     assert world.leaders[:1_000].count(0) < 30
 
 
-def test_a_node_whose_processor_is_full_takes_nothing_from_a_calmer_one() -> None:
+def test_cpu_saturated_node_receives_no_slots() -> None:
     work = _even(60_000)
     world = World(lambda _: work, cpu={"a": 50, "b": 95})
     world.live(300)
@@ -81,26 +81,24 @@ def test_a_node_whose_processor_is_full_takes_nothing_from_a_calmer_one() -> Non
     assert world.totals()["c"] <= world.totals()["a"] < 32_000
 
 
-def test_a_node_that_does_not_answer_is_left_out() -> None:
+def test_node_without_a_load_report_is_excluded() -> None:
     work = _even(60_000)
     world = World(lambda _: work)
     loads = world.loads()
     del loads["b"]
-    assert [move.target for move in world.balancer.ask(loads, world.table).moves] == ["c"]
+    assert [move.target for move in world.balancer.plan_manual(loads, world.table).moves] == ["c"]
     del loads["c"]
-    plan = world.balancer.ask(loads, world.table)
+    plan = world.balancer.plan_manual(loads, world.table)
     assert (plan.moves, plan.reason) == (
         (),
-        "no other node holds the slots and says what it has to do",
+        "no other storage node has reported its load",
     )
 
 
 @pytest.mark.parametrize(("seed", "nodes"), [(0, "abc"), (1, "abc"), (2, "abcd"), (3, "abcde")])
-def test_noise_and_unlike_slots_are_balanced_within_15_percent_and_stay(
-    seed: int, nodes: str
-) -> None:
+def test_noisy_skewed_load_stays_balanced_within_15_percent(seed: int, nodes: str) -> None:
     rng = random.Random(seed)
-    # A few hundred topics, the busiest of them with a twentieth of all.
+    # A few hundred topics, of which the busiest has 5% of the load.
     base = {slot: 6_000 / (1 + at) ** 0.7 for at, slot in enumerate(rng.sample(range(4096), 300))}
 
     def work(time_s: float) -> dict[int, float]:
@@ -124,7 +122,7 @@ def test_a_step_never_makes_the_busiest_node_busier(seed: int) -> None:
     world = World(lambda _: work, delivered=rng.choice([0, 1e5]), leaders=leaders)
     for _ in range(50):
         before = world.totals()
-        plan = world.ask()
+        plan = world.plan_manual()
         world.apply(plan)
         after = world.totals()
         assert max(after.values()) <= max(before.values()) * 1.001
@@ -135,13 +133,13 @@ def test_a_step_never_makes_the_busiest_node_busier(seed: int) -> None:
         )
         if not plan.moves:
             return
-    pytest.fail("it does not come to an end")
+    pytest.fail("rebalancing did not converge")
 
 
-def test_who_asks_again_before_the_nodes_have_counted_moves_nothing_twice() -> None:
+def test_repeated_requests_with_stale_reports_do_not_overshoot() -> None:
     work = dict.fromkeys(range(1, 201), 300)
     world = World(lambda _: work)
     old = world.loads()
     for _ in range(20):
-        world.apply(world.balancer.ask(old, world.table))
+        world.apply(world.balancer.plan_manual(old, world.table))
     assert max(world.totals().values()) < 20_000 * 1.1

@@ -1,4 +1,4 @@
-"""The home looks at what the nodes report, and has slots moved; what a node has to do is measured where it is done."""
+"""The balancing driver and the load meter."""
 
 import math
 from collections.abc import Collection
@@ -17,8 +17,8 @@ from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.balance.load_world import World
 
 
-class Moving:
-    """Replicas that move what they are asked to at once, unless they have to be together."""
+class FakeMover:
+    """Records the requested leadership transfers."""
 
     def __init__(self, may_spread: bool) -> None:
         self.may_spread = may_spread
@@ -28,34 +28,34 @@ class Moving:
         self.moved.append((slots, to))
 
 
-def _balancing(moving: Moving, work: float) -> Balancing:
+def _balancing(mover: FakeMover, work: float) -> Balancing:
     slots = dict.fromkeys(range(1, 31), work)
     world = World(lambda _: slots)
-    return Balancing(moving, loads=world.loads, table=lambda: world.table, clock=ManualClock())
+    return Balancing(mover, loads=world.loads, table=lambda: world.table, clock=ManualClock())
 
 
-def test_who_asks_gets_the_step_and_it_is_taken_unless_it_is_dry() -> None:
-    moving = Moving(may_spread=True)
-    balancing = _balancing(moving, 3)
-    balancing.look()
+def test_manual_rebalance_returns_its_plan_and_executes_it_unless_dry() -> None:
+    mover = FakeMover(may_spread=True)
+    balancing = _balancing(mover, 3)
+    balancing.step()
     plan = balancing.rebalance(is_dry=True)
-    assert plan.reason == "a has 200% more to do than the mean"
+    assert plan.reason == "a is 200% above the mean load"
     (move,) = plan.moves
-    assert (move.source, len(move.slots), moving.moved) == ("a", 10, [])
+    assert (move.source, len(move.slots), mover.moved) == ("a", 10, [])
     assert balancing.rebalance(is_dry=False).moves == (move,)
-    assert moving.moved == [(move.slots, move.target)]
+    assert mover.moved == [(move.slots, move.target)]
 
 
-def test_nothing_is_moved_while_one_node_has_to_lead_all() -> None:
-    moving = Moving(may_spread=False)
-    balancing = _balancing(moving, 10_000)
-    balancing.look()
+def test_nothing_moves_while_leadership_is_consolidated() -> None:
+    mover = FakeMover(may_spread=False)
+    balancing = _balancing(mover, 10_000)
+    balancing.step()
     plan = balancing.rebalance(is_dry=False)
-    assert (plan.moves, moving.moved) == ((), [])
+    assert (plan.moves, mover.moved) == ((), [])
     assert plan.reason.startswith("one node has to lead all slots")
 
 
-def test_a_node_measures_what_it_appends_and_delivers_in_a_second() -> None:
+def test_meter_reports_append_and_delivery_rates() -> None:
     engine = Engine(
         memory_bytes_max=16 << 20,
         chunk_bytes=1 << 20,
@@ -72,29 +72,29 @@ def test_a_node_measures_what_it_appends_and_delivers_in_a_second() -> None:
     engine.end_tick(0)
     clock.advance(5 * SECOND_NS)
     delivered = 100
-    meter.look()
+    meter.sample()
     cpu_percent, appended, size, delivered_per_s, slots = meter.rates
     assert (cpu_percent, appended, delivered_per_s) == (7.5, 10, 20)
     assert 10 * 1_024 < size < 10 * 1_200
     assert [round(slot.work) for slot in slots] == [16, 4]
     clock.advance(5 * SECOND_NS)
-    meter.look()
+    meter.sample()
     assert meter.rates == (7.5, 0, 0, 0, ())
 
 
-def test_deliveries_are_work_of_the_slot_of_their_subscription() -> None:
+def test_deliveries_count_toward_the_slot_of_their_subscription() -> None:
     engine, clock = Mock(), ManualClock()
     engine.take_work.return_value = [(1, 50, 0)], [], (50, 0)
     meter = Meter(engine, clock, lambda: 300, lambda: 0, take_delivered=lambda: {1: 100, 2: 200})
     clock.advance(5 * SECOND_NS)
-    meter.look()
-    assert {told.slot: told.work for told in meter.rates.slots} == {1: 20, 2: 20}
+    meter.sample()
+    assert {load.slot: load.work for load in meter.rates.slots} == {1: 20, 2: 20}
     table = SlotTable(["a", "b"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1)
-    plan = Balancer().ask({"a": meter.rates, "b": Rates()}, table)
+    plan = Balancer().plan_manual({"a": meter.rates, "b": Rates()}, table)
     assert (plan.before, plan.after) == ({"a": 40, "b": 0}, {"a": 20, "b": 20})
 
 
-def test_what_a_node_says_is_read_by_others_and_nothing_else_is() -> None:
+def test_load_report_round_trips_and_invalid_values_are_rejected() -> None:
     load = Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(4095, 10, 20),))
     assert decode_load(encode_load(load)) == load
     with pytest.raises(LinkBroken):

@@ -1,6 +1,6 @@
-"""A cluster in one loop: real files, a clock moved by hand, a network that can be cut.
+"""A Raft cluster in one thread, with real files, a manual clock and a partitionable network.
 
-Whatever a test does, nothing leaves a node before its journal is synced.
+Every step asserts that a node produces no output before its journal is synced.
 """
 
 import os
@@ -17,7 +17,7 @@ from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Outcome
 
 STEP_NS = 10_000_000
-# Its replicas are who votes; tests change others.
+# The replicas of this slot determine the voters. Tests change other slots.
 VOTERS_SLOT = 4_095
 
 
@@ -30,16 +30,16 @@ def found(node_id: str) -> Found:
 
 
 def vote(*names: str, epoch: int = 1) -> Command:
-    """Makes them voters beside the founder, which holds all other slots."""
+    """Return a command that makes these nodes voters, in addition to the bootstrap node."""
     return change_slots([SlotPlan(VOTERS_SLOT, epoch, names[0], names)])
 
 
 class Killed(BaseException):
-    """The process of a node ends here."""
+    """Simulates a process crash at the point where it is raised."""
 
 
 class Cluster:
-    """Nodes by id; ``run`` moves the time, delivers frames and collects what comes out."""
+    """Raft nodes by id. ``run`` advances time, delivers frames and collects their output."""
 
     def __init__(self, folder: Path, seed: int = 0) -> None:
         self.folder = folder
@@ -47,8 +47,8 @@ class Cluster:
         self.nodes: dict[str, Consensus] = {}
         self.states: dict[str, ClusterState] = {}
         self.outcomes: dict[bytes, Outcome] = {}
-        # What was agreed on as which entry, and who led which term: the same everywhere.
-        self.agreed: dict[int, bytes] = {}
+        # The command at each index and the leader of each term, which must match on all nodes.
+        self.committed: dict[int, bytes] = {}
         self.led: dict[int, str] = {}
         self.trace: list[tuple[int, str, str, bytes]] = []
         self.is_cut: Callable[[str, str], bool] = lambda _sender, _receiver: False
@@ -74,13 +74,13 @@ class Cluster:
 
         def checked(command: bytes) -> None:
             index = node._engine.applied_index + 1
-            assert self.agreed.setdefault(index, command) == command, f"entry {index} differs"
+            assert self.committed.setdefault(index, command) == command, f"entry {index} differs"
             apply(command)
 
         node.apply = checked  # type: ignore[method-assign]
 
     def _watch_syncs(self, node_id: str, node: Consensus) -> None:
-        """Notes how many bytes of the journal are durable."""
+        """Track how many bytes of the node's journal have been fsynced."""
         journal = node._journal
         sync_file = journal._sync_file
         self._durable[node_id] = journal.file_bytes
@@ -96,7 +96,7 @@ class Cluster:
         self._frames = deque(f for f in self._frames if node_id not in f[:2])
 
     def form(self, *names: str) -> None:
-        """A cluster founded by the first that the others have joined; five of them vote, and three of four."""
+        """Bootstrap the first node, join the others, and wait until the voters are stable."""
         self.start(names[0], names[:1])
         assert self.do(names[0], found(names[0])).is_ok
         for name in names[1:]:
@@ -123,10 +123,10 @@ class Cluster:
         while self.now_ns < end_ns:
             self.step()
 
-    def until(self, is_so: Callable[[], bool], seconds: float = 20) -> float:
-        """Virtual seconds that it took; fails when it took longer than ``seconds``."""
+    def until(self, condition: Callable[[], bool], seconds: float = 20) -> float:
+        """Step until the condition holds and return the virtual time. Fail after ``seconds``."""
         start_ns = self.now_ns
-        while not is_so():
+        while not condition():
             assert self.now_ns - start_ns < seconds * SECOND_NS, self.states
             self.step()
         return (self.now_ns - start_ns) / SECOND_NS
@@ -147,7 +147,7 @@ class Cluster:
                 self.kill(node_id)
                 continue
             if output.frames or output.outcomes:
-                assert not node._journal.is_behind, f"{node_id} said what it may forget"
+                assert not node._journal.is_behind, f"{node_id} sent output before syncing"
                 assert self._durable[node_id] == node._journal.file_bytes, node_id
             self._frames.extend((node_id, to, body) for to, body in output.frames)
             self.outcomes.update(output.outcomes)
@@ -157,7 +157,7 @@ class Cluster:
                     assert self.led.setdefault(state.term, node_id) == node_id, state.term
 
     def hand(self, sender: str, receiver: str, body: bytes) -> None:
-        """Delivers a frame to a node, if it runs and survives that."""
+        """Deliver a frame if the receiver is running, and remove the receiver if it crashes."""
         try:
             if receiver in self.nodes:
                 self.nodes[receiver].receive(sender, body, self.now_ns)
@@ -168,7 +168,7 @@ class Cluster:
         return [name for name in self.nodes if self.states[name].is_leader]
 
     def leader(self) -> str:
-        """The one leader, once there is one that all follow."""
+        """Wait until all nodes follow the same leader, and return it."""
 
         def is_settled() -> bool:
             named = {self.states[name].leader_id for name in self.nodes}

@@ -1,4 +1,4 @@
-"""A cluster on a folder of its own, whose files are closed afterwards."""
+"""Provides a Raft test cluster in a temporary directory."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""One of two nodes goes on alone, once somebody says that the other one is lost."""
+"""Forced removal lets one of two voters continue after the other is permanently lost."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.unit.cluster.control.cluster import VOTERS_SLOT, Cluster
 
 
 def _all_slots(epoch: int, leader: str, *names: str) -> list[SlotPlan]:
-    """Every slot, of which that of the voters was changed once already."""
+    """Return a plan for every slot, allowing for ``VOTERS_SLOT`` being one epoch ahead."""
     return [
         SlotPlan(slot, epoch + (slot == VOTERS_SLOT), leader, names, names)
         for slot in range(SLOTS_COUNT)
@@ -17,7 +17,7 @@ def _all_slots(epoch: int, leader: str, *names: str) -> list[SlotPlan]:
 
 @pytest.fixture
 def pair(cluster: Cluster) -> Cluster:
-    """Nodes a and b hold everything, and a leads."""
+    """Return a cluster in which a and b replicate all slots and a leads them."""
     cluster.form("a", "b")
     assert cluster.do("a", change_slots(_all_slots(1, "a", "a", "b"))).is_ok
     cluster.until(lambda: len({state.table_epoch for state in cluster.states.values()}) == 1)
@@ -25,12 +25,12 @@ def pair(cluster: Cluster) -> Cluster:
 
 
 def _lose(cluster: Cluster, name: str, other: str) -> None:
-    """A node ends, and the other one notices that nobody leads."""
+    """Kill a node and wait until the other one has no leader."""
     cluster.kill(name)
     cluster.until(lambda: cluster.states[other].leader_id is None)
 
 
-def test_who_is_left_agrees_with_itself_once_it_is_told_to(pair: Cluster) -> None:
+def test_survivor_commits_alone_after_forced_removal(pair: Cluster) -> None:
     _lose(pair, "a", "b")
     pair.run(3)
     assert pair.leaders() == []
@@ -44,7 +44,7 @@ def test_who_is_left_agrees_with_itself_once_it_is_told_to(pair: Cluster) -> Non
     assert pair.states["b"].holders == {"b"}
 
 
-def test_who_was_lost_is_never_elected_again(pair: Cluster) -> None:
+def test_forcibly_removed_node_is_never_elected_again(pair: Cluster) -> None:
     _lose(pair, "a", "b")
     assert pair.nodes["b"].go_on_alone("a") == ""
     assert pair.do("b", Leave("a")).is_ok
@@ -58,7 +58,7 @@ def test_who_was_lost_is_never_elected_again(pair: Cluster) -> None:
     assert pair.leaders() == []
 
 
-def test_a_change_that_was_not_synced_has_no_effect(pair: Cluster) -> None:
+def test_unsynced_forced_removal_is_lost_on_restart(pair: Cluster) -> None:
     _lose(pair, "a", "b")
     assert pair.nodes["b"].go_on_alone("a") == ""
     pair.kill("b")
@@ -68,23 +68,21 @@ def test_a_change_that_was_not_synced_has_no_effect(pair: Cluster) -> None:
     assert pair.states["b"].voters == {"a", "b"}
 
 
-def test_nobody_goes_on_alone_while_there_is_a_majority(pair: Cluster) -> None:
+def test_forced_removal_is_rejected_while_there_is_a_quorum(pair: Cluster) -> None:
     assert "remove it without force" in pair.nodes["b"].go_on_alone("a")
 
 
-def test_one_of_three_does_not_go_on_alone(cluster: Cluster) -> None:
+def test_forced_removal_is_rejected_with_three_voters(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     cluster.kill("a")
     _lose(cluster, "b", "c")
-    assert "here a, b, c vote: start again" in cluster.nodes["c"].go_on_alone("a")
+    assert "the voters are a, b, c: restart" in cluster.nodes["c"].go_on_alone("a")
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-def test_who_gave_its_places_up_does_not_go_on_with_what_it_has(
-    pair: Cluster, *, is_known: bool
-) -> None:
+def test_withdrawn_node_cannot_force_removal_of_the_other(pair: Cluster, *, is_known: bool) -> None:
     if not is_known:
-        # It has the entry, and never learns that it was agreed on.
+        # Node b receives the entry, but never learns that it was committed.
         pair.is_cut = lambda sender, _: sender == "b"
     pair.propose("a", change_slots(_all_slots(2, "a", "a")))
     pair.run(0.3)
@@ -95,7 +93,7 @@ def test_who_gave_its_places_up_does_not_go_on_with_what_it_has(
     pair.kill("a")
     pair.run(3)
     assert pair.leaders() == []
-    refusal = pair.nodes["b"].go_on_alone("a")
+    reason = pair.nodes["b"].go_on_alone("a")
     assert (
-        "a went on without this node" if is_known else "a holds the only replica of slot 0"
-    ) in refusal
+        "a continued without this node" if is_known else "a holds the only replica of slot 0"
+    ) in reason

@@ -1,4 +1,4 @@
-"""Whole clusters under loss, repetition, delay, cuts and kills; a seed repeats its run."""
+"""Seeded Raft runs with lost, duplicated and delayed frames, partitions and crashes."""
 
 import contextlib
 import functools
@@ -20,7 +20,7 @@ NAMES = "abcde"
 
 
 class Disk:
-    """Ends a process now and then at a call of the disk, before or after it took effect."""
+    """Randomly crashes a node before, during or after a disk operation."""
 
     def __init__(self, patch: pytest.MonkeyPatch, seed: int) -> None:
         self.chance = 0.0
@@ -42,7 +42,7 @@ class Disk:
 
     def _torn(self, pwrite: Callable[[int, bytes, int], int]) -> Callable[[int, bytes, int], int]:
         def write(handle: int, data: bytes, position: int) -> int:
-            # What fits a sector is there or not.
+            # Small writes are atomic, because they fit in one sector.
             if len(data) > 24 and self._rng.random() < self.chance:
                 pwrite(handle, data[: self._rng.randrange(len(data))], position)
                 self.kills += 1
@@ -58,7 +58,7 @@ class Disk:
 
 
 def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
-    """Runs a cluster through faults, checks that nothing is lost; a hash of all frames."""
+    """Inject faults, check that no committed command is lost, and return a hash of all frames."""
     rng = Random(seed)
     cluster = Cluster(folder, seed)
     count = rng.choice((3, 3, 4, 5))
@@ -97,7 +97,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
         elif event < 0.6 and len(cluster.nodes) > 1:
             killed = rng.choice(sorted(cluster.nodes))
             cluster.kill(killed)
-            # The write that was under way.
+            # Simulate a torn write.
             with (folder / killed / "raft/journal").open("ab") as journal:
                 journal.write(rng.randbytes(rng.randrange(40)))
         elif event < 0.65:
@@ -109,7 +109,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
                     with contextlib.suppress(Killed):
                         cluster.start(name)
         elif event < 0.87 and cluster.nodes:
-            # One is removed, or is back; it votes again once it holds a slot.
+            # Remove or rejoin a node. It becomes a voter again once it is assigned a slot.
             name, boots = rng.choice(names), boots + 1
             change = rng.choice((Leave(name), Join(member(name, boots))))
             cluster.propose(rng.choice(sorted(cluster.nodes)), change)
@@ -138,12 +138,12 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
     cluster.until(lambda: bool(cluster.leaders()))
     for name in names:
         boots += 1
-        # At all of them: who was removed proposes in vain.
+        # Propose on every node, because a removed node's proposals are never committed.
         key = b"J" * 15 + name.encode()
         for node in cluster.nodes:
             cluster.propose(node, Join(member(name, boots)), key)
         cluster.until(functools.partial(cluster.outcomes.__contains__, key))
-        # Who holds slots is in it already, and would only say that it is back.
+        # A storage node is already a member, so its Join may be rejected.
         assert cluster.outcomes[key].code in {"ok", "stale_boot"}
     leader = cluster.leader()
     assert cluster.do(leader, Look()) == Outcome("ok")
@@ -156,7 +156,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
     return hashlib.sha256(repr(cluster.trace).encode()).hexdigest()
 
 
-def test_ticks_that_are_left_out_would_do_nothing(
+def test_skipping_idle_ticks_does_not_change_the_trace(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     traces = []
@@ -168,12 +168,12 @@ def test_ticks_that_are_left_out_would_do_nothing(
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_nothing_agreed_on_is_lost_and_all_agree(tmp_path: Path, seed: int) -> None:
+def test_nodes_converge_without_losing_committed_commands(tmp_path: Path, seed: int) -> None:
     _run(tmp_path, seed)
 
 
 @pytest.mark.long
-def test_a_kill_at_any_call_of_the_disk_loses_nothing(
+def test_crashes_during_disk_operations_lose_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consensus, "CONTROL_JOURNAL_BYTES_COMPACT", 4_000)
@@ -187,7 +187,7 @@ def test_a_kill_at_any_call_of_the_disk_loses_nothing(
     assert kills >= 8
 
 
-def test_a_seed_repeats_its_run(tmp_path: Path) -> None:
+def test_same_seed_produces_the_same_trace(tmp_path: Path) -> None:
     runs = []
     for name in ("one", "two"):
         (tmp_path / name).mkdir()

@@ -1,4 +1,4 @@
-"""Nodes that agree: elections, commands from anywhere, restarts, changes of the voters."""
+"""Basic Raft behaviour: elections, proposals from any node, and restarts."""
 
 from sprawl.cluster.control.commands import Look, SlotPlan, change_slots
 from tests.unit.cluster.control.cluster import Cluster, found
@@ -10,14 +10,14 @@ def _moved(cluster: Cluster, slot: int, epoch: int, leader: str) -> bool:
     return cluster.do(leader, change_slots([plan])).is_ok
 
 
-def test_a_node_alone_leads_in_its_first_steps(cluster: Cluster) -> None:
+def test_single_node_becomes_leader_immediately(cluster: Cluster) -> None:
     cluster.start("a", "a")
     assert cluster.until(lambda: cluster.states["a"].is_leader) <= 0.05
     assert cluster.do("a", found("a")).is_ok
     assert cluster.states["a"].table is not None
 
 
-def test_three_nodes_agree_on_a_change_of_a_slot(cluster: Cluster) -> None:
+def test_slot_change_is_replicated_to_three_nodes(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     assert _moved(cluster, 7, 1, "b")
     cluster.until(lambda: all(s.table and s.table.epoch(7) == 2 for s in cluster.states.values()))
@@ -25,7 +25,7 @@ def test_three_nodes_agree_on_a_change_of_a_slot(cluster: Cluster) -> None:
     assert all(table is not None and table.leader_id(7) == "b" for table in tables)
 
 
-def test_all_restart_at_once_and_keep_every_agreed_command(cluster: Cluster) -> None:
+def test_committed_commands_survive_a_full_restart(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     for slot in range(20):
         assert _moved(cluster, slot, 1, "abc"[slot % 3])

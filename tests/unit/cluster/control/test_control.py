@@ -1,4 +1,4 @@
-"""The host: its thread, the seam to the loop, and how a node starts, leads and stops."""
+"""``Control``: the Raft thread, its asyncio interface, startup and shutdown."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ from tests.unit.cluster.control.cluster import found, member, vote
 
 
 class Hosts:
-    """Nodes with threads of their own, whose frames pass through the loop."""
+    """``Control`` instances that exchange frames through the event loop."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -73,7 +73,7 @@ async def hosts(tmp_path: Path) -> AsyncIterator[Hosts]:
         await node.stop()
 
 
-async def test_a_node_alone_starts_as_the_leader_of_its_cluster(hosts: Hosts) -> None:
+async def test_single_node_starts_as_leader(hosts: Hosts) -> None:
     node = hosts.make("0123456789a")
     await node.start()
     assert node.is_leader
@@ -82,7 +82,7 @@ async def test_a_node_alone_starts_as_the_leader_of_its_cluster(hosts: Hosts) ->
     assert node.state.term == 1
 
 
-async def test_a_restart_brings_back_what_was_agreed(hosts: Hosts) -> None:
+async def test_restart_restores_the_committed_state(hosts: Hosts) -> None:
     node = hosts.make("a")
     await node.start()
     assert (await node.propose(change_slots([SlotPlan(9, 1, "a", ("a",), ("a",))]))).is_ok
@@ -94,7 +94,7 @@ async def test_a_restart_brings_back_what_was_agreed(hosts: Hosts) -> None:
     assert again.state.term == 2
 
 
-async def test_a_follower_has_commands_agreed_on_and_sees_them(hosts: Hosts) -> None:
+async def test_follower_proposes_and_reads_its_own_write(hosts: Hosts) -> None:
     await hosts.form("a", "b", "c")
     follower = next(node for node in hosts.nodes.values() if not node.is_leader)
     outcome = await follower.propose(change_slots([SlotPlan(1, 1, "b", ("b", "c"))]))
@@ -103,7 +103,7 @@ async def test_a_follower_has_commands_agreed_on_and_sees_them(hosts: Hosts) -> 
     assert follower.state.table.leader_id(1) == "b"
 
 
-async def test_a_leader_hands_over_before_it_stops(hosts: Hosts) -> None:
+async def test_leader_transfers_leadership(hosts: Hosts) -> None:
     await hosts.form("a", "b", "c")
     leader = next(node for node in hosts.nodes.values() if node.is_leader)
     assert await leader.transfer_leadership()
@@ -111,7 +111,7 @@ async def test_a_leader_hands_over_before_it_stops(hosts: Hosts) -> None:
     assert hosts.nodes[str(state.leader_id)] is not leader
 
 
-async def test_without_a_majority_a_command_ends_at_its_deadline(hosts: Hosts) -> None:
+async def test_proposal_times_out_without_a_quorum(hosts: Hosts) -> None:
     await hosts.form("a", "b")
     leader = next(node for node in hosts.nodes.values() if node.is_leader)
     hosts.cut = {"a", "b"}
@@ -122,14 +122,14 @@ async def test_without_a_majority_a_command_ends_at_its_deadline(hosts: Hosts) -
         await leader.propose(Look(), 0.2)
 
 
-async def test_a_listener_that_fails_repeats_nothing(
+async def test_listener_exception_does_not_reapply_commands(
     hosts: Hosts, caplog: pytest.LogCaptureFixture
 ) -> None:
     epochs: list[int] = []
 
     def listen(state: ClusterState) -> None:
         epochs.append(state.table_epoch)
-        raise RuntimeError("a defect")
+        raise RuntimeError("injected bug")
 
     node = hosts.make("a", on_change=listen)
     await node.start()
@@ -138,22 +138,22 @@ async def test_a_listener_that_fails_repeats_nothing(
     assert node.state.table is not None
     assert node.state.table.epoch(3) == 2
     assert epochs == sorted(epochs)
-    assert "a listener failed at a change of the cluster" in caplog.messages
+    assert "Cluster state listener failed" in caplog.messages
 
 
-async def test_a_command_that_raises_changes_nothing_and_later_ones_are_done(
+async def test_failing_command_is_rolled_back_and_does_not_block_the_log(
     hosts: Hosts, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def half_done(self: Machine, level: int) -> Outcome:
         self.state.feature_level = level
-        raise RuntimeError("a defect")
+        raise RuntimeError("injected bug")
 
     monkeypatch.setattr(Machine, "_set_feature_level", half_done)
     await hosts.form("a", "b")
     assert await hosts.nodes["a"].propose(SetFeatureLevel(2)) == DEFECT
-    assert "a command of the agreement met a defect, and is refused" in caplog.messages
+    assert "Rejected a Raft command because its handler failed" in caplog.messages
     assert (await hosts.nodes["a"].propose(Mark("b", "draining"))).is_ok
-    # Its journal has the command, which it meets again.
+    # The restart replays the failing command from the journal.
     await hosts.nodes["b"].stop()
     await hosts.make("b").start()
     for node in hosts.nodes.values():
@@ -163,7 +163,7 @@ async def test_a_command_that_raises_changes_nothing_and_later_ones_are_done(
         assert state.feature_level == 1
 
 
-async def test_a_damaged_file_refuses_the_start(hosts: Hosts) -> None:
+async def test_corrupt_journal_prevents_startup(hosts: Hosts) -> None:
     node = hosts.make("a")
     await node.start()
     await node.stop()
@@ -172,9 +172,7 @@ async def test_a_damaged_file_refuses_the_start(hosts: Hosts) -> None:
         await hosts.make("a").start()
 
 
-async def test_a_sync_that_fails_ends_the_node(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_fsync_failure_stops_the_node(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     node = hosts.make("a")
     await node.start()
 
@@ -189,7 +187,7 @@ async def test_a_sync_that_fails_ends_the_node(
         await node.propose(Look())
 
 
-async def test_a_node_that_forgot_its_cluster_joins_another(hosts: Hosts) -> None:
+async def test_node_joins_another_cluster_after_deleting_its_raft_state(hosts: Hosts) -> None:
     await hosts.form("a")
     other = hosts.make("b")
     await other.start()
@@ -205,7 +203,7 @@ async def test_a_node_that_forgot_its_cluster_joins_another(hosts: Hosts) -> Non
     assert state.voters == {"a"}
 
 
-async def test_what_waits_at_a_stop_is_told(hosts: Hosts) -> None:
+async def test_stop_fails_pending_proposals(hosts: Hosts) -> None:
     await hosts.form("a", "b")
     hosts.cut = {"a", "b"}
     waiting = asyncio.ensure_future(hosts.nodes["a"].propose(Look(), 60))
@@ -215,6 +213,6 @@ async def test_what_waits_at_a_stop_is_told(hosts: Hosts) -> None:
         await waiting
 
 
-def test_a_cut_off_leader_gives_up_within_two_longest_elections() -> None:
+def test_step_down_timeout_is_at_most_two_election_timeouts() -> None:
     timing = Timing()
     assert timing.fallback_s <= 2 * timing.election_max_s <= 2

@@ -1,4 +1,4 @@
-"""The formats of the agreement: what is written today is what the golden file says, and is read."""
+"""The Raft command, frame and file formats match the golden file."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What the library behind the agreement leaves open, one test for each."""
+"""Regression tests for each PySyncObj behaviour that the engine has to work around."""
 
 import errno
 import gc
@@ -42,7 +42,7 @@ SOURCE = Path(LIBRARY.origin).read_text()
 
 
 class Bomb:
-    """What a pickle would run."""
+    """Creates a directory if it is ever unpickled."""
 
     def __reduce__(self) -> tuple[object, ...]:
         return os.mkdir, ("/tmp/sprawl-was-evaluated",)
@@ -57,16 +57,16 @@ def test_a_pickled_payload_is_not_evaluated(cluster: Cluster) -> None:
     assert not Path("/tmp/sprawl-was-evaluated").exists()
 
 
-def test_the_library_leaves_the_sockets_of_others_as_they_are(cluster: Cluster) -> None:
+def test_library_does_not_patch_the_socket_module(cluster: Cluster) -> None:
     cluster.form("a", "b")
     assert socket.inet_ntop(socket.AF_INET, bytes((127, 0, 0, 1))) == "127.0.0.1"
 
 
-def test_nothing_of_the_library_pickles_forks_or_opens_a_socket(
+def test_library_never_pickles_forks_or_opens_a_socket(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(*_: object, **__: object) -> None:
-        raise AssertionError("the library did what it must not do")
+    def forbidden(*_: object, **__: object) -> None:
+        raise AssertionError("the library made a forbidden call")
 
     for module, name in (
         (pickle, "loads"),
@@ -77,7 +77,7 @@ def test_nothing_of_the_library_pickles_forks_or_opens_a_socket(
         (os, "pipe"),
         (socket, "socket"),
     ):
-        monkeypatch.setattr(module, name, refuse)
+        monkeypatch.setattr(module, name, forbidden)
     monkeypatch.setattr(consensus, "CONTROL_JOURNAL_BYTES_COMPACT", 1)
     cluster.form("a", "b", "c")
     cluster.kill("c")
@@ -98,7 +98,7 @@ def test_nothing_of_the_library_pickles_forks_or_opens_a_socket(
     ],
     ids=["entries", "entries-signed", "length", "length-negative", "term", "nested", "long"],
 )
-def test_a_frame_that_lies_about_its_size_takes_no_memory(body: bytes) -> None:
+def test_frame_with_a_false_length_is_rejected_without_allocating(body: bytes) -> None:
     gc.collect()
     tracemalloc.start()
     try:
@@ -108,7 +108,7 @@ def test_a_frame_that_lies_about_its_size_takes_no_memory(body: bytes) -> None:
         tracemalloc.stop()
 
 
-def test_frames_of_a_stranger_change_nothing(cluster: Cluster) -> None:
+def test_frames_from_a_non_member_are_ignored(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     leader = cluster.leader()
     term = cluster.states[leader].term
@@ -127,15 +127,15 @@ def test_frames_of_a_stranger_change_nothing(cluster: Cluster) -> None:
     assert cluster.states[leader].term == term
 
 
-def test_a_vote_counts_once_however_often_it_comes(cluster: Cluster) -> None:
+def test_duplicate_votes_count_once(cluster: Cluster) -> None:
     cluster.form("a", "b", "c", "d", "e")
     cluster.kill(cluster.leader())
-    giver = min(cluster.nodes)
+    voter = min(cluster.nodes)
 
     def repeat(sender: str, _: str, body: bytes) -> Iterable[bytes]:
         if not isinstance(decode_frame(body), Vote):
             return (body,)
-        return (body,) * 5 if sender == giver else ()
+        return (body,) * 5 if sender == voter else ()
 
     cluster.tamper = repeat
     cluster.run(10)
@@ -144,24 +144,24 @@ def test_a_vote_counts_once_however_often_it_comes(cluster: Cluster) -> None:
     assert cluster.leader()
 
 
-def test_who_gets_no_vote_after_all_is_sent_the_log_all_the_same(cluster: Cluster) -> None:
+def test_learner_keeps_receiving_the_log_after_a_reverted_promotion(cluster: Cluster) -> None:
     cluster.form("a", "b", "c", "d")
     name = cluster.leader()
     (other,) = set("abcd") - cluster.states[name].voters
     raft = cluster.nodes[name]._engine._raft
-    # The entry that makes it a voter comes, and is cut off again before the next tick.
+    # The entry that promotes the learner is appended and truncated within one tick.
     assert raft._SyncObj__doChangeCluster(["add", other])
     assert raft._SyncObj__doChangeCluster(["add", other], reverse=True)
     assert cluster.do(name, change_slots([SlotPlan(1, 1, "b", ("b", "c"))])).is_ok
 
-    def is_told() -> bool:
+    def has_update() -> bool:
         table = cluster.states[other].table
         return table is not None and table.leader_id(1) == "b"
 
-    cluster.until(is_told)
+    cluster.until(has_update)
 
 
-def test_a_vote_of_a_member_that_is_no_voter_does_not_count(cluster: Cluster) -> None:
+def test_learner_votes_do_not_count(cluster: Cluster) -> None:
     cluster.form("a", "b", "c", "d")
     voters = cluster.states["a"].voters
     (other,) = set("abcd") - voters
@@ -180,7 +180,7 @@ def test_a_vote_of_a_member_that_is_no_voter_does_not_count(cluster: Cluster) ->
     assert cluster.leader() in voters
 
 
-def test_a_cut_off_leader_says_within_two_seconds_that_it_leads_no_more(cluster: Cluster) -> None:
+def test_isolated_leader_steps_down_within_two_seconds(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     old = cluster.leader()
     cluster.is_cut = lambda sender, receiver: old in (sender, receiver)
@@ -192,7 +192,7 @@ def test_a_cut_off_leader_says_within_two_seconds_that_it_leads_no_more(cluster:
 
 
 @pytest.mark.parametrize("votes", [True, False])
-def test_who_is_in_a_minority_with_the_leader_learns_at_once_that_it_has_stepped_down(
+def test_minority_follower_notices_at_once_that_its_leader_stepped_down(
     cluster: Cluster, votes: bool
 ) -> None:
     cluster.form(*"abcdef")
@@ -204,7 +204,7 @@ def test_who_is_in_a_minority_with_the_leader_learns_at_once_that_it_has_stepped
     assert cluster.until(lambda: cluster.states[other].leader_id is None) < 0.2
 
 
-def test_a_late_append_cuts_nothing_that_came_after_it(cluster: Cluster) -> None:
+def test_delayed_append_does_not_truncate_later_entries(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     leader = cluster.leader()
     follower = min(set("abc") - {leader})
@@ -220,12 +220,12 @@ def test_a_late_append_cuts_nothing_that_came_after_it(cluster: Cluster) -> None
             assert journal[:] == before
 
 
-def test_a_log_that_differs_is_mended_however_long_answers_take(cluster: Cluster) -> None:
+def test_divergent_log_is_repaired_despite_slow_responses(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     old = cluster.leader()
     cluster.is_cut = lambda sender, receiver: old in (sender, receiver)
     for at in range(6):
-        # It cannot know yet that nobody hears it.
+        # The leader has not noticed the partition yet.
         cluster.propose(old, Mark(old, "draining" if at % 2 else "active"))
     others = sorted({"a", "b", "c"} - {old})
     cluster.until(lambda: cluster.states[others[0]].leader_id in others)
@@ -235,7 +235,7 @@ def test_a_log_that_differs_is_mended_however_long_answers_take(cluster: Cluster
 
     def delay(sender: str, receiver: str, body: bytes) -> Iterator[bytes]:
         sent = late[sender, receiver]
-        # Longer than a leader waits before it sends again.
+        # The delay exceeds the leader's resend interval.
         sent.append((cluster.now_ns + SECOND_NS // 4, body))
         while sent and sent[0][0] <= cluster.now_ns:
             yield sent.popleft()[1]
@@ -244,20 +244,20 @@ def test_a_log_that_differs_is_mended_however_long_answers_take(cluster: Cluster
     cluster.until(lambda: len({state.applied_index for state in cluster.states.values()}) == 1)
 
 
-def test_of_five_the_dead_lose_their_votes_first(cluster: Cluster) -> None:
+def test_dead_voters_are_removed_first(cluster: Cluster) -> None:
     cluster.form("a", "b", "c", "d", "e")
     cluster.kill("b")
     cluster.kill("e")
     cluster.run(0.5)
     leader = cluster.leader()
-    # Three vote of four holders, and one of the three is dead.
+    # Four storage nodes have three voters, one of which is dead.
     assert cluster.do(leader, vote("a", "b", "c", "d", epoch=2)).is_ok
     cluster.run(15)
     assert len(cluster.states[leader].voters) == 3
     assert cluster.do(cluster.leader(), Mark("c", "active")).is_ok
 
 
-def test_who_was_just_elected_knows_who_is_dead_before_it_takes_a_vote(cluster: Cluster) -> None:
+def test_new_leader_detects_dead_voters_before_removing_one(cluster: Cluster) -> None:
     cluster.form("a", "b", "c", "d", "e")
     while cluster.leader() != "e":
         cluster.nodes[cluster.leader()].hand_over("e")
@@ -265,14 +265,14 @@ def test_who_was_just_elected_knows_who_is_dead_before_it_takes_a_vote(cluster: 
     cluster.kill("c")
     cluster.run(3)
     cluster.kill("e")
-    # Three vote of four holders: the vote of d goes, too, and that of e has to go before.
+    # Four storage nodes have three voters. Both d and e are removed, and e must go first.
     removed = cluster.propose("a", vote("a", "b", "c", "d", epoch=2))
     cluster.run(15)
     assert cluster.outcomes[removed].is_ok
     assert cluster.do(cluster.leader(), Mark("a", "active")).is_ok
 
 
-def test_a_follower_whose_journal_begins_later_than_its_log_is_mended_goes_on(
+def test_follower_accepts_appends_that_start_before_its_compacted_journal(
     cluster: Cluster,
 ) -> None:
     cluster.form("a", "b", "c")
@@ -286,7 +286,7 @@ def test_a_follower_whose_journal_begins_later_than_its_log_is_mended_goes_on(
     )
     node.compact()
     cluster.until(lambda: node._journal[0][1] > 1)
-    cluster.nodes[leader]._engine._differ[follower] = cluster.states[leader].term, 3
+    cluster.nodes[leader]._engine._divergence[follower] = cluster.states[leader].term, 3
     cluster.is_cut = lambda sender, receiver: (sender, receiver) == (leader, follower)
     assert cluster.do(leader, Mark(leader, "active")).is_ok
     cluster.is_cut = lambda *_: False
@@ -295,7 +295,7 @@ def test_a_follower_whose_journal_begins_later_than_its_log_is_mended_goes_on(
     )
 
 
-def test_what_was_never_agreed_on_is_not_committed_by_a_sign_of_life(cluster: Cluster) -> None:
+def test_heartbeat_does_not_commit_divergent_entries(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     old = cluster.leader()
     cluster.run(0.5)
@@ -304,13 +304,13 @@ def test_what_was_never_agreed_on_is_not_committed_by_a_sign_of_life(cluster: Cl
         cluster.propose(old, Look())
     cluster.until(lambda: not cluster.states[old].is_leader)
     node, state = cluster.nodes[old], cluster.states[old]
-    agreed = state.applied_index
-    assert node._journal[-1][1] >= agreed + 3
-    term = node._journal[agreed - node._journal[0][1]][2]
-    sign = Append(state.term + 1, agreed + 3, agreed, term, ())
-    node.receive(min(set("abc") - {old}), encode_frame(sign), cluster.now_ns)
+    committed = state.applied_index
+    assert node._journal[-1][1] >= committed + 3
+    term = node._journal[committed - node._journal[0][1]][2]
+    heartbeat = Append(state.term + 1, committed + 3, committed, term, ())
+    node.receive(min(set("abc") - {old}), encode_frame(heartbeat), cluster.now_ns)
     cluster.run(0.1)
-    assert cluster.states[old].applied_index == agreed
+    assert cluster.states[old].applied_index == committed
 
 
 def test_voters_change_one_at_a_time(cluster: Cluster) -> None:
@@ -330,7 +330,7 @@ def test_voters_change_one_at_a_time(cluster: Cluster) -> None:
         assert all(open_changes(node) <= 1 for node in cluster.nodes.values())
 
 
-def test_an_answer_of_an_earlier_term_acknowledges_nothing(cluster: Cluster) -> None:
+def test_response_from_an_earlier_term_does_not_commit(cluster: Cluster) -> None:
     cluster.form("a", "b", "c")
     leader = cluster.leader()
     cluster.is_cut = lambda sender, _: sender != leader
@@ -351,7 +351,7 @@ def test_an_answer_of_an_earlier_term_acknowledges_nothing(cluster: Cluster) -> 
     assert key in cluster.outcomes
 
 
-def test_a_command_that_nobody_knows_does_not_hold_up_the_next(cluster: Cluster) -> None:
+def test_invalid_command_does_not_block_the_log(cluster: Cluster) -> None:
     cluster.form("a", "b")
     leader = cluster.leader()
     for command in (b"\xc1", b"\x93\x01\xc4\x10" + bytes(16) + b"\x91\x63", b"\x00" * 200_000):
@@ -389,7 +389,7 @@ def test_a_node_that_flaps_does_not_disturb_the_term(cluster: Cluster) -> None:
     assert cluster.states[leader].term == term
 
 
-def test_a_journal_at_its_bound_is_made_short_by_a_snapshot(
+def test_large_journal_is_compacted_into_a_snapshot(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consensus, "CONTROL_JOURNAL_BYTES_COMPACT", 20_000)
@@ -401,7 +401,7 @@ def test_a_journal_at_its_bound_is_made_short_by_a_snapshot(
         cluster.run(0.1)
     for name in "ab":
         assert (cluster.folder / name / "raft/journal").stat().st_size < 40_000
-    # Who missed it all gets the snapshot, and what follows it.
+    # The node that was down receives the snapshot and the later entries.
     cluster.start("c")
     cluster.until(lambda: cluster.states["c"].table == cluster.states["a"].table)
     for name in "abc":
@@ -413,7 +413,7 @@ def test_a_journal_at_its_bound_is_made_short_by_a_snapshot(
     assert table.epoch(999) == 9
 
 
-def test_a_snapshot_is_durable_before_the_journal_is_made_short(
+def test_snapshot_is_durable_before_the_journal_is_compacted(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.form("a")
@@ -452,7 +452,7 @@ def test_a_snapshot_is_durable_before_the_journal_is_made_short(
     ]
 
 
-def test_commands_wait_while_the_journal_is_at_its_bound(
+def test_proposals_wait_while_the_journal_is_full(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.form("a", "b")
@@ -466,7 +466,7 @@ def test_commands_wait_while_the_journal_is_at_its_bound(
     cluster.until(lambda: cluster.outcomes.keys() >= set(keys))
 
 
-def test_a_flipped_snapshot_is_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corrupt_snapshot_is_rejected(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consensus, "CONTROL_JOURNAL_BYTES_COMPACT", 1)
     cluster.form("a")
     cluster.run(0.5)
@@ -476,8 +476,8 @@ def test_a_flipped_snapshot_is_refused(cluster: Cluster, monkeypatch: pytest.Mon
     for place in (0, 5, 20, len(data) // 2, len(data) - 1):
         flipped = bytearray(data)
         flipped[place] ^= 0x10
-        for damaged in (bytes(flipped), data[:place]):
-            name.write_bytes(damaged)
+        for corrupt in (bytes(flipped), data[:place]):
+            name.write_bytes(corrupt)
             with pytest.raises(StartError, match="snapshot"):
                 cluster.start("a")
     name.unlink()
@@ -488,7 +488,7 @@ def test_a_flipped_snapshot_is_refused(cluster: Cluster, monkeypatch: pytest.Mon
     cluster.until(lambda: cluster.states["a"].table is not None)
 
 
-def test_a_sixth_replica_follows_without_a_vote_until_another_is_gone(cluster: Cluster) -> None:
+def test_sixth_storage_node_is_a_learner_until_a_voter_leaves(cluster: Cluster) -> None:
     cluster.form(*"abcdef")
     cluster.until(lambda: len(cluster.states["f"].members) == 6)
     assert "f" not in cluster.states["a"].voters
@@ -497,7 +497,7 @@ def test_a_sixth_replica_follows_without_a_vote_until_another_is_gone(cluster: C
     cluster.until(lambda: cluster.states["a"].voters == set("acdef"))
 
 
-def test_a_node_votes_while_it_holds_a_slot(cluster: Cluster) -> None:
+def test_node_is_a_voter_only_while_it_is_a_slot_replica(cluster: Cluster) -> None:
     cluster.form("a", "b")
     leader = cluster.leader()
     stays = "b" if leader == "a" else "a"
@@ -523,7 +523,7 @@ def test_a_replica_votes_once_it_has_caught_up(cluster: Cluster) -> None:
     cluster.until(lambda: cluster.states["a"].voters == {"a", "b"})
 
 
-def test_a_node_with_a_full_disk_steps_aside_and_comes_back(
+def test_leader_with_a_full_disk_steps_down_and_recovers(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.form("a", "b", "c")
@@ -547,19 +547,19 @@ def test_a_node_with_a_full_disk_steps_aside_and_comes_back(
     assert cluster.leader() != full
 
 
-def test_the_fullest_append_fits_into_a_frame() -> None:
+def test_largest_append_fits_in_a_frame() -> None:
     small = b"\x00" + encode_request(bytes(16), Look())
     entries = [(small, 0, 2**40)] * (CONTROL_BATCH_BYTES_MAX // len(small))
     entries.append((bytes(CONTROL_COMMAND_BYTES_MAX + 1), 0, 2**40))
     row = tuple((command, 2**40 + at, term) for at, (command, _, term) in enumerate(entries))
     frame = Append(2**40, 2**40, 2**40 - 1, 2**40, row)
     assert decode_frame(encode_frame(frame)) == frame
-    # The library cuts a single command that reaches a batch in pieces, which nobody would take.
+    # The library would split a command of the batch size, and our wire format cannot carry that.
     assert CONTROL_COMMAND_BYTES_MAX + 1 < CONTROL_BATCH_BYTES_MAX
 
 
 def test_every_message_of_the_library_has_a_frame() -> None:
-    """Fails when a new version of the library says something that is not converted by name."""
+    """Fail if a new library version adds a message type that ``wire`` does not convert."""
     types = set(re.findall(r"'type': '(\w+)'", SOURCE))
     assert types == {
         "request_vote",
@@ -576,8 +576,8 @@ def test_every_message_of_the_library_has_a_frame() -> None:
         from_engine({"type": "append_entries", "transmission": "start", "data": b""}, 1)
 
 
-def test_what_is_replaced_in_the_library_is_there() -> None:
-    """Fails when a new version of the library calls its parts by other names."""
+def test_patched_library_names_exist() -> None:
+    """Fail if a new library version renames an internal that the engine uses."""
     folder = Path(engine.__file__).parent
     ours = "".join((folder / name).read_text() for name in ("engine.py", "pysyncobj_adapters.py"))
     for name in set(re.findall(r"library\.(\w+)", ours)):

@@ -1,4 +1,4 @@
-"""The journal: what was synced is there after a crash at any point, and damage is refused."""
+"""The Raft journal keeps synced data through any crash, and rejects corruption."""
 
 import errno
 import os
@@ -30,8 +30,8 @@ def _reopened(folder: Path) -> Journal:
     return journal
 
 
-def test_what_was_committed_is_not_voided(tmp_path: Path) -> None:
-    """A copy from when a node was alone would go on with what the others never agreed on."""
+def test_committed_entries_cannot_be_truncated(tmp_path: Path) -> None:
+    """A backup from when the node ran alone has committed entries that the cluster never saw."""
     journal = _filled(tmp_path)
     newest = journal[-1][1] + 1
     journal.add(b"agreed with itself", newest, journal[-1][2])
@@ -39,13 +39,13 @@ def test_what_was_committed_is_not_voided(tmp_path: Path) -> None:
     journal.sync()
     journal.close()
     again = Journal(tmp_path)
-    with pytest.raises(StartError, match=f"went apart at entry {newest}"):
+    with pytest.raises(StartError, match=f"diverged from the cluster at Raft entry {newest}"):
         again.deleteEntriesFrom(len(again) - 1)
     assert again[-1][1] == newest
     again.close()
 
 
-def test_what_was_synced_comes_back(tmp_path: Path) -> None:
+def test_synced_changes_survive_reopening(tmp_path: Path) -> None:
     journal = _filled(tmp_path)
     journal.deleteEntriesFrom(50)
     journal.add(b"another", 51, 70)
@@ -62,7 +62,7 @@ def test_what_was_synced_comes_back(tmp_path: Path) -> None:
     assert again.voters == ("a", "b")
 
 
-def test_a_torn_vote_is_the_one_before_and_a_synced_one_is_never_missed(tmp_path: Path) -> None:
+def test_torn_vote_is_dropped_only_if_it_was_not_synced(tmp_path: Path) -> None:
     journal = Journal(tmp_path, ("a",))
     journal.setCurrentTerm(3, "a")
     journal.sync()
@@ -76,19 +76,19 @@ def test_a_torn_vote_is_the_one_before_and_a_synced_one_is_never_missed(tmp_path
         for torn in (data[:end], data[:end] + bytes(len(data) - end)):
             if torn == data:
                 continue
-            # The write was under way: nobody was told of the vote.
+            # The write was in progress, so the vote was never sent.
             name.write_bytes(torn)
             (tmp_path / SYNCED_NAME).write_bytes(synced)
             assert _reopened(tmp_path).getVotedForNodeId() == "a"
-            # The vote was given: it must not be forgotten.
+            # The vote may have been sent, so it must not be forgotten.
             name.write_bytes(torn)
             (tmp_path / SYNCED_NAME).write_bytes(after)
-            with pytest.raises(StartError, match="what was synced ends at"):
+            with pytest.raises(StartError, match="bytes were synced, but only"):
                 Journal(tmp_path)
 
 
 @pytest.mark.parametrize("name", [JOURNAL_NAME, SYNCED_NAME])
-def test_damage_is_refused(tmp_path: Path, name: str) -> None:
+def test_corruption_is_rejected(tmp_path: Path, name: str) -> None:
     _filled(tmp_path, 9).close()
     file = tmp_path / name
     data = file.read_bytes()
@@ -103,13 +103,13 @@ def test_damage_is_refused(tmp_path: Path, name: str) -> None:
         with pytest.raises(StartError):
             Journal(tmp_path)
     file.unlink()
-    with pytest.raises(StartError, match="gone"):
+    with pytest.raises(StartError, match="the file is missing"):
         Journal(tmp_path)
     file.write_bytes(data)
     assert len(_reopened(tmp_path)) == 9
 
 
-def test_an_old_copy_is_refused(tmp_path: Path) -> None:
+def test_outdated_journal_file_is_rejected(tmp_path: Path) -> None:
     journal = _filled(tmp_path)
     old = (tmp_path / JOURNAL_NAME).read_bytes()
     journal.deleteEntriesTo(50)
@@ -120,7 +120,7 @@ def test_an_old_copy_is_refused(tmp_path: Path) -> None:
 
 
 def _kill_at(monkeypatch: pytest.MonkeyPatch, point: int) -> Callable[[], int]:
-    """Ends the process at a call that touches the disk, before or after it took effect."""
+    """Simulate a crash before or after the disk operation selected by ``point``."""
     calls = 0
 
     def wrap(function: Callable[..., object]) -> Callable[..., object]:
@@ -165,10 +165,12 @@ def test_a_kill_midway_through_compaction_loses_nothing(
         if is_done:
             assert point > 5
             return
-    pytest.fail("the compaction never came to its end")
+    pytest.fail("the compaction never completed")
 
 
-def test_a_full_disk_keeps_what_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_can_be_retried_after_a_full_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     journal = _filled(tmp_path, 5)
     pwrite = os.pwrite
 
@@ -188,7 +190,7 @@ def test_a_full_disk_keeps_what_waits(tmp_path: Path, monkeypatch: pytest.Monkey
     assert _reopened(tmp_path)[-1] == (b"x" * 50, 6, 1)
 
 
-def test_a_failed_sync_is_told(tmp_path: Path) -> None:
+def test_fsync_error_raises_disk_failed(tmp_path: Path) -> None:
     def fail(_: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
@@ -197,9 +199,7 @@ def test_a_failed_sync_is_told(tmp_path: Path) -> None:
 
 
 @given(data=st.binary(max_size=300))
-def test_any_bytes_are_a_journal_or_refused(
-    tmp_path_factory: pytest.TempPathFactory, data: bytes
-) -> None:
+def test_random_bytes_are_rejected(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> None:
     folder = tmp_path_factory.mktemp("any")
     (folder / JOURNAL_NAME).write_bytes(data)
     with pytest.raises(StartError):

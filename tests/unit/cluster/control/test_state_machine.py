@@ -1,4 +1,4 @@
-"""The replicated state: total, the same everywhere, one leader for a slot and epoch."""
+"""The metadata state machine handles any input deterministically, with one leader per epoch."""
 
 from hashlib import sha256
 
@@ -29,7 +29,7 @@ from sprawl.cluster.control.wire import ChangeCodec, decode_frame, encode_frame
 from tests.unit.cluster.control.cluster import found, member, vote
 from tests.unit.cluster.control.transcript import transcript
 
-# As revision ca7acaae has it, which `make faults` upgrades and goes back to.
+# The transcript's hash at revision ca7acaae.
 FIRST_LEVEL = "59518d1106884b650cbdccf543cc1a47c2a796b0c20e75f8a9ef0a0636808a46"
 
 NAMES = st.sampled_from("abcd")
@@ -95,7 +95,7 @@ def test_any_commands_keep_one_leader_for_a_slot_and_epoch(commands: list[Comman
                 assert led.setdefault((slot, epoch), leader) == leader
         assert set(machine.voters()) <= state.members.keys()
         assert machine.voters()
-    # Another node would take it.
+    # Another node must accept this state as a snapshot.
     decode_state(machine.encode())
 
 
@@ -121,20 +121,20 @@ def test_any_bytes_are_a_frame_or_none(data: bytes) -> None:
             continue
 
 
-def test_what_is_no_text_is_refused() -> None:
+def test_invalid_utf8_is_rejected() -> None:
     request = encode_request(bytes(16), Leave("node-a")).replace(b"node-a", b"node-\xff")
     assert Machine().apply(request)[1].code == "invalid"
     change = ChangeCodec.dumps(["add", "node-a"]).replace(b"node-a", b"node-\xff")
     assert ChangeCodec.loads(change) == ("none", "")
 
 
-def test_what_commands_do_at_the_first_feature_level_is_fixed() -> None:
-    """An older version in the cluster does it as ever: whatever changes needs a higher level, or a command of its own."""
+def test_command_semantics_at_feature_level_1_are_stable() -> None:
+    """Existing journals must replay identically. A change needs a new level or a new command."""
     lines = "\n".join(line for seed in range(40) for line in transcript(seed, 60))
     assert sha256(lines.encode()).hexdigest() == FIRST_LEVEL
 
 
-def test_a_command_that_comes_twice_is_done_once() -> None:
+def test_duplicate_request_is_applied_once() -> None:
     machine = Machine()
     _apply(machine, found("a"), 1)
     change = change_slots([SlotPlan(0, 1, "a", ("a",))])
@@ -143,8 +143,8 @@ def test_a_command_that_comes_twice_is_done_once() -> None:
     assert _apply(machine, change, 3).code == "stale_epoch"
 
 
-def test_a_snapshot_holds_every_field() -> None:
-    """Each differs from its default and comes back; a new one has to be added here."""
+def test_snapshot_contains_every_field() -> None:
+    """Every field is set to a non-default value. Extend this test when adding a field."""
     machine = Machine()
     for key, command in enumerate((found("a"), Join(member("b")), SetFeatureLevel(1)), 1):
         assert _apply(machine, command, key).is_ok
@@ -172,7 +172,7 @@ def test_a_failover_takes_two_steps_for_all_slots_of_a_node() -> None:
     assert _apply(machine, TakeLeadership("a", ((9, 3),)), 7).code == "conflict"
 
 
-def test_an_old_disk_and_a_copied_one_do_not_rejoin() -> None:
+def test_outdated_or_cloned_data_directory_cannot_rejoin() -> None:
     machine = Machine()
     _apply(machine, found("a"), 1)
     _apply(machine, Join(member("b", 5)), 2)
@@ -184,8 +184,8 @@ def test_an_old_disk_and_a_copied_one_do_not_rejoin() -> None:
     assert _apply(machine, Boot(member("b", 6)), 5).is_ok
 
 
-def test_who_holds_slots_is_not_let_in_without_its_disk() -> None:
-    """However often it was started with an empty one: only what it said with the old one counts."""
+def test_storage_node_cannot_rejoin_with_an_empty_disk() -> None:
+    """The boot counter of the empty disk makes no difference."""
     machine = Machine()
     _apply(machine, found("a"), 1)
     _apply(machine, Join(member("b", 2)), 2)
@@ -199,7 +199,7 @@ def test_who_holds_slots_is_not_let_in_without_its_disk() -> None:
     assert _apply(machine, Join(again), 9).is_ok
 
 
-def test_a_node_that_held_nothing_joins_again_without_its_disk() -> None:
+def test_unassigned_node_can_rejoin_with_an_empty_disk() -> None:
     machine = Machine()
     _apply(machine, found("a"), 1)
     _apply(machine, Join(member("b", 5)), 2)
@@ -207,7 +207,7 @@ def test_a_node_that_held_nothing_joins_again_without_its_disk() -> None:
     assert _apply(machine, Boot(member("b", 2)), 4).is_ok
 
 
-def test_nothing_that_was_asked_for_before_a_node_joins_again_names_it_after_that() -> None:
+def test_rejoining_fences_earlier_slot_changes() -> None:
     machine = Machine()
     _apply(machine, found("a"), 1)
     new = msgspec.structs.replace(member("b"), feature_level=2)
@@ -216,11 +216,11 @@ def test_nothing_that_was_asked_for_before_a_node_joins_again_names_it_after_tha
     assert _apply(machine, Join(new), 3).count == len(machine.state.slots)
     assert _apply(machine, vote("a", "b", epoch=1), 4).code == "stale_epoch"
     assert _apply(machine, vote("a", "b", epoch=2), 5).is_ok
-    # Now it has something that it could lose.
+    # The node is now an assigned replica.
     assert _apply(machine, Join(new), 6).count == 0
 
 
-def test_those_vote_that_hold_a_slot() -> None:
+def test_voters_are_chosen_from_the_storage_nodes() -> None:
     machine = Machine()
     _apply(machine, found("a"), 1)
     for key, name in enumerate("bcdefg", 2):
@@ -230,14 +230,14 @@ def test_those_vote_that_hold_a_slot() -> None:
     assert machine.voters() == ["a", "b", "c"]
     _apply(machine, vote(*"gfedcb", epoch=2), 11)
     assert machine.voters() == ["a", "b", "c", "d", "e"]
-    # A fourth vote would only be one more that can be missing.
+    # A fourth voter would not tolerate any more failures.
     _apply(machine, vote(*"bcd", epoch=3), 12)
     assert machine.voters() == ["a", "b", "c"]
     _apply(machine, vote("g", epoch=4), 13)
     assert machine.voters() == ["a", "g"]
 
 
-def test_a_member_does_not_come_back_with_a_version_that_can_do_less() -> None:
+def test_member_cannot_restart_below_the_cluster_feature_level() -> None:
     machine = Machine()
     _apply(machine, found("a"), 1)
     _apply(machine, Join(msgspec.structs.replace(member("b"), feature_level=2)), 2)
@@ -255,7 +255,7 @@ def test_the_last_replica_does_not_leave() -> None:
     assert "a" in machine.state.members
 
 
-def test_secrets_have_no_text() -> None:
+def test_repr_omits_secrets() -> None:
     secret = bytes(range(32))
     key = SigningKey(3, secret)
     for value in (key, PutKey(key), Found("c", member("a"), key)):

@@ -1,7 +1,4 @@
-"""What commands make of the agreed state at feature level 1: versions of which nodes are in one cluster have to do the same.
-
-In: a seed. Out: a line for each command, with its outcome and the state. It runs with the sources of any version.
-"""
+"""Records how the state machine handles seeded random commands at feature level 1."""
 
 from random import Random
 
@@ -24,22 +21,22 @@ from sprawl.cluster.control.state_machine import Machine, State
 
 
 def transcript(seed: int, count: int) -> list[str]:
-    """``count`` commands, most of which fit the state that they meet."""
+    """Apply ``count`` mostly valid commands, and return a line with each outcome and state."""
     rng, machine, lines = Random(seed), Machine(), list[str]()
-    founder = Member("a", "h", 1, 1, 1)
-    command: Command = Found("c", founder, SigningKey(1, bytes(32)))
+    first = Member("a", "h", 1, 1, 1)
+    command: Command = Found("c", first, SigningKey(1, bytes(32)))
     for number in range(count):
         _, outcome = machine.apply(encode_request(number.to_bytes(16), command))
         state = machine.state
         members = sorted((m.node_id, m.boot_count, m.state) for m in state.members.values())
-        # The fifth slot is as all others that no command names.
+        # The fifth slot represents all slots that no command names.
         now = state.nodes, state.slots[:5], state.table_epoch, members
         lines.append(f"{type(command).__name__} {outcome.code} {outcome.count} {now}")
-        command = _drawn(rng, state)
+        command = _random_command(rng, state)
     return lines
 
 
-def _drawn(rng: Random, state: State) -> Command:
+def _random_command(rng: Random, state: State) -> Command:
     name = rng.choice("abcd")
     slots = [(slot, state.slots[slot][1]) for slot in rng.sample(range(4), 2)]
     match rng.randrange(10):

@@ -1,7 +1,7 @@
-"""Five nodes that share one slot, as plain as it gets: logs are lists, all else is the real rules.
+"""A model of one slot on five nodes, with lists as logs and the real election rules.
 
-Each step is drawn from a seed: what is said arrives late or never, nodes learn of the table when they
-do, sync when they do, and crash. After each step, the slot's leader has all that was answered.
+A seed decides when messages arrive, and when nodes see a new table, sync or crash. After every
+step, the leader must have all acknowledged entries.
 """
 
 from random import Random
@@ -31,7 +31,7 @@ NAMES = ("a", "b", "c", "d", "e")
 
 
 class Node:
-    """A replica, or one that may become one, with the table as it knows it."""
+    """A current or future replica, with its possibly stale view of the slot table."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -40,11 +40,11 @@ class Node:
         self.replicas: tuple[str, ...] = ()
         self.log: list[tuple[int, int]] = []
         self.synced = 0
-        self.told: dict[str, int] = {}
-        """While it leads: up to where others have synced its log."""
+        self.match_index: dict[str, int] = {}
+        """On the leader, the log position that each follower has synced."""
         self.committed = 0
-        self.comes = ""
-        """Who is about to become a replica, and where the log ended when it had begun to count."""
+        self.incoming = ""
+        """The node being added as a replica. ``end`` is the log end when it joined the quorum."""
         self.end = 0
 
     @property
@@ -53,47 +53,47 @@ class Node:
 
 
 class Cluster:
-    """The nodes, what they agreed on, and what is on its way."""
+    """The nodes, the committed metadata and the messages in flight."""
 
     def __init__(self, seed: int, failover: Failover, *, is_imposed: bool = False) -> None:
         self._rng = Random(seed)
         self._machine = Machine()
         self._failover = failover
         self._is_imposed = is_imposed
-        """Whether replicas change as nobody may change them: at once, and behind the leader's back."""
+        """Whether to inject a bug: replace the whole replica set without involving the leader."""
         self._count = 0
         self._commands: list[Command] = []
-        self._stands: list[tuple[str, LogPosition]] = []
+        self._reports: list[tuple[str, LogPosition]] = []
         self._synced: list[tuple[str, str, int, int]] = []
-        self._deaf: list[str] = []
-        """Those that get nothing of any log at the moment."""
+        self._isolated: list[str] = []
+        """Nodes that currently receive no log entries."""
         self.nodes = {name: Node(name) for name in NAMES}
         self.answered: set[tuple[int, int]] = set()
         members = [Member(name, "h", 1, 1, 1) for name in NAMES]
-        self._agree(Found("c", members[0], SigningKey(1, bytes(32))))
+        self._commit(Found("c", members[0], SigningKey(1, bytes(32))))
         for member in members[1:]:
-            self._agree(Join(member))
+            self._commit(Join(member))
         if seed % 2:
-            self._agree(change_slots([SlotPlan(0, 1, "a", ("a", "b", "c"))]))
+            self._commit(change_slots([SlotPlan(0, 1, "a", ("a", "b", "c"))]))
         for name in NAMES:
             self.learn(name)
 
-    def agreed(self) -> tuple[str | None, int, tuple[str, ...]]:
+    def slot_entry(self) -> tuple[str | None, int, tuple[str, ...]]:
         state = self._machine.state
         leader, epoch, replicas, _ = state.slots[0]
         names = tuple(state.nodes[replica] for replica in replicas)
         return None if leader is None else state.nodes[leader], epoch, names
 
-    def _agree(self, command: Command) -> None:
+    def _commit(self, command: Command) -> None:
         self._count += 1
         self._machine.apply(encode_request(self._count.to_bytes(16), command))
 
     def learn(self, name: str) -> None:
-        """A node hears of the present table; who leads by it begins the epoch with a record."""
-        node, known = self.nodes[name], self.agreed()
+        """Deliver the current table to a node. A leader appends an entry to start its epoch."""
+        node, known = self.nodes[name], self.slot_entry()
         if known != (node.leader, node.epoch, node.replicas):
             node.leader, node.epoch, node.replicas = known
-            node.told, node.committed, node.comes = {}, 0, ""
+            node.match_index, node.committed, node.incoming = {}, 0, ""
             if node.leads:
                 self._append(node)
 
@@ -102,7 +102,7 @@ class Cluster:
         node.log.append((node.epoch, self._count))
 
     def _copy(self, leader: Node, other: Node) -> None:
-        """A follower takes some of what its leader has, and gives up what differs."""
+        """Replicate a few entries to a follower, truncating any that diverge."""
         if not leader.leads or (other.leader, other.epoch) != (leader.name, leader.epoch):
             return
         pairs = zip(leader.log, other.log, strict=False)
@@ -116,124 +116,124 @@ class Cluster:
             other.synced = end
         self._synced.append((other.name, leader.name, other.epoch, other.synced))
 
-    def _hear_synced(self, name: str, leader: str, epoch: int, synced: int) -> None:
+    def _receive_ack(self, name: str, leader: str, epoch: int, synced: int) -> None:
         node = self.nodes[leader]
         if node.leads and node.epoch == epoch:
-            node.told[name] = max(synced, node.told.get(name, 0))
-            self._answer(node)
+            node.match_index[name] = max(synced, node.match_index.get(name, 0))
+            self._acknowledge(node)
 
-    def _answer(self, node: Node) -> None:
-        """What a majority has synced is answered, once something of this epoch is among it."""
-        told = node.told | {node.name: node.synced}
-        counting = quorum_members(node.replicas, node.comes)
-        synced = sorted((told.get(name, 0) for name in counting), reverse=True)
+    def _acknowledge(self, node: Node) -> None:
+        """Acknowledge the prefix that a majority has synced, if it ends in the current epoch."""
+        match_index = node.match_index | {node.name: node.synced}
+        quorum = quorum_members(node.replicas, node.incoming)
+        synced = sorted((match_index.get(name, 0) for name in quorum), reverse=True)
         end = synced[len(synced) // 2]
         if end and node.log[end - 1][0] == node.epoch:
             self.answered.update(node.log[:end])
             node.committed = max(node.committed, end)
 
     def _crash(self, node: Node) -> None:
-        """It has what it had synced, and its slots fail over before it takes part again."""
+        """Drop the node's unsynced entries and depose it."""
         del node.log[node.synced :]
-        self._agree(BeginFailover(node.name))
+        self._commit(BeginFailover(node.name))
         self.learn(node.name)
 
-    def _seat(self, node: Node) -> None:
+    def _reassign(self, node: Node) -> None:
         wanted = self._rng.sample(NAMES, 3)
         if self._is_imposed:
-            leader, epoch, _ = self.agreed()
+            leader, epoch, _ = self.slot_entry()
             if leader in wanted:
-                self._agree(change_slots([SlotPlan(0, epoch, leader, wanted)]))
+                self._commit(change_slots([SlotPlan(0, epoch, leader, wanted)]))
             return
         if not node.leads:
             return
-        if not node.comes:
-            node.comes = next((name for name in wanted if name not in node.replicas), "")
+        if not node.incoming:
+            node.incoming = next((name for name in wanted if name not in node.replicas), "")
             node.end = len(node.log)
             return
         _, _, replicas, bits = self._machine.state.slots[0]
         names = [self._machine.state.nodes[at] for at in replicas]
         in_sync = [name for at, name in enumerate(names) if bits >> at & 1]
         plan = SlotPlan(0, node.epoch, node.name, node.replicas, in_sync)
-        if node.told.get(node.comes, 0) >= node.end or node.committed > node.end:
-            plan = plan_with_replica(plan, node.comes, (node.name,))
-        # The other one is asked for as well, now and then: both are on their way then.
+        if node.match_index.get(node.incoming, 0) >= node.end or node.committed > node.end:
+            plan = plan_with_replica(plan, node.incoming, (node.name,))
+        # Repeated calls may put both the aborting and the completing proposal in flight.
         self._commands.append(change_slots([plan]))
 
     def _remove(self, node: Node) -> None:
-        """Somebody takes a node out for good, when that is not refused and three are left."""
+        """Try to remove a node, if at least three would remain."""
         if len(self._machine.state.members) > 3:
-            self._agree(Leave(node.name))
+            self._commit(Leave(node.name))
 
-    def _stand(self, node: Node) -> None:
+    def _report_position(self, node: Node) -> None:
         if node.leader is None and node.synced == len(node.log):
             last = node.log[-1][0] if node.log else 0
-            self._stands.append((node.name, LogPosition(0, node.epoch, last, len(node.log))))
+            self._reports.append((node.name, LogPosition(0, node.epoch, last, len(node.log))))
 
-    def _look(self) -> None:
-        leader, epoch, replicas = self.agreed()
+    def _update_vacancies(self) -> None:
+        leader, epoch, replicas = self.slot_entry()
         self._failover.set_vacancies({} if leader else {0: Vacancy(epoch, replicas)})
 
     def step(self) -> None:
-        """Something happens."""
+        """Run one random event and check the invariant."""
         rng = self._rng
         node, other = (self.nodes[name] for name in rng.sample(NAMES, 2))
         match rng.choices(range(13), (12, 40, 12, 12, 6, 10, 8, 30, 20, 0.3, 0.8, 0.1, 1))[0]:
             case 0 if node.leads:
                 self._append(node)
-            case 1 if node.name not in self._deaf:
+            case 1 if node.name not in self._isolated:
                 self._copy(self.nodes[node.leader or node.name], node)
             case 2:
                 node.synced = len(node.log)
             case 3:
                 self.learn(node.name)
             case 4:
-                self._seat(node)
+                self._reassign(node)
             case 5:
-                self._stand(node)
+                self._report_position(node)
             case 6:
-                self._look()
+                self._update_vacancies()
                 self._commands.extend(self._failover.elect())
             case 7 if self._synced:
-                self._hear_synced(*self._synced.pop(rng.randrange(len(self._synced))))
-            case 8 if self._stands or self._commands:
-                if self._stands:
-                    name, stand = self._stands.pop(rng.randrange(len(self._stands)))
-                    self._failover.record(name, [stand])
+                self._receive_ack(*self._synced.pop(rng.randrange(len(self._synced))))
+            case 8 if self._reports or self._commands:
+                if self._reports:
+                    name, position = self._reports.pop(rng.randrange(len(self._reports)))
+                    self._failover.record(name, [position])
                 if self._commands:
-                    self._agree(self._commands.pop(rng.randrange(len(self._commands))))
+                    self._commit(self._commands.pop(rng.randrange(len(self._commands))))
             case 9:
                 self._crash(node)
             case 10:
-                self._agree(BeginFailover(self.agreed()[0] or other.name))
+                self._commit(BeginFailover(self.slot_entry()[0] or other.name))
             case 11:
                 self._remove(other)
             case 12:
-                self._deaf = rng.sample(NAMES, rng.randrange(3))
+                self._isolated = rng.sample(NAMES, rng.randrange(3))
         self.check()
 
     def check(self) -> None:
-        """The present leader has all that was answered, before it has heard that it leads, too."""
-        leader, epoch, _ = self.agreed()
+        """Assert that the elected leader has all acknowledged entries, even before it knows."""
+        leader, epoch, _ = self.slot_entry()
         if leader:
             missing = self.answered.difference(self.nodes[leader].log)
             assert not missing, f"{leader} leads epoch {epoch} without {sorted(missing)}"
 
     def heal(self) -> None:
-        """Everything arrives: the slot has a leader, and its replicas have the same."""
+        """Deliver messages until the slot has a leader and all replicas match it."""
         for _ in range(8):
-            self._look()
+            self._update_vacancies()
             for node in self.nodes.values():
                 self.learn(node.name)
                 node.synced = len(node.log)
-                self._stand(node)
-            for name, stand in self._stands:
-                self._failover.record(name, [stand])
-            self._stands.clear()
+                self._report_position(node)
+            for name, position in self._reports:
+                self._failover.record(name, [position])
+            self._reports.clear()
             for command in self._failover.elect():
-                self._agree(command)
-        leader, epoch, replicas = self.agreed()
-        assert leader, f"nobody leads epoch {epoch}"
+                self._commit(command)
+        leader, epoch, replicas = self.slot_entry()
+        assert leader, f"no leader in epoch {epoch}"
         for name in replicas:
             while self.nodes[name].log != self.nodes[leader].log:
                 self._copy(self.nodes[leader], self.nodes[name])

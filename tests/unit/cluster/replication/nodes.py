@@ -1,9 +1,8 @@
-"""Some nodes with real logs that hold the same slots, and everything between them drawn from a seed.
+"""A seeded test cluster of real logs and replicators, with a fake network, disks and Raft.
 
-A disk is a list of commits that are synced some time after they were taken. What is said arrives
-late, or is lost with its link; nodes learn of what was agreed when they do. Now and then one begins anew
-with a copy of the log of who leads. A message is answered when the log says so. After each step one node at most serves, and when everything was delivered, whoever
-serves has all that was answered, once.
+Syncs, messages and table updates are delayed at random, connections drop, and nodes sometimes
+restart from a snapshot. Once everything is delivered, exactly one node must be the coordinator, and
+it must have every acknowledged message exactly once.
 """
 
 import itertools
@@ -29,16 +28,16 @@ from sprawl.cluster.replication.replicator import Replicator
 from sprawl.node.held_log import replay
 
 NAMES = ("a", "b", "c")
-# Of them, in a new world; others may come later.
+# How many of these nodes start as storage nodes or candidates.
 SEATED_COUNT = 3
 TOPICS = ("one", "two", "three")
 CREDIT = 1 << 20
 
 
 class Holder:
-    """A node's log and its replicator; how it speaks to others, and has things agreed on, is not here.
+    """A log and its replicator. Subclasses supply the network and Raft.
 
-    With ``is_back`` it starts again with the log ``kept``, of which what lies below ``disk_lsn`` is in windows.
+    With ``is_rejoining`` it replays ``kept``, the log that follows the segments below ``disk_lsn``.
     """
 
     def __init__(
@@ -65,7 +64,7 @@ class Holder:
         )
         self.table: SlotTable | None = None
         self.is_home = False
-        # Slots whose subscriptions it would have.
+        # The slots whose subscriptions this node would own.
         self.served: frozenset[int] = frozenset()
         self.restore()
         if is_rejoining:
@@ -78,17 +77,17 @@ class Holder:
         return self.table is not None and self.table.leader_id(0) == self.name
 
     def leads(self, topic: str) -> bool:
-        """Whether publishes of a topic end here, by the table that this node goes by."""
+        """Return whether this node's routing table sends a topic's publishes to itself."""
         return self.table is not None and self.table.leader_id(slot_of(topic, 0)) == self.name
 
     def restore(self) -> None:
-        """What a start does before it replays: nothing without windows."""
+        """Load sealed log segments before the replay. This base class has none."""
 
     def new_log(self) -> Replicas:
-        """The log as its replicator has it."""
+        """Create the log interface for the replicator."""
         return Replicas(self.engine)
 
-    # --- What a replicator has done for it. ---
+    # --- Effects of the replicator ---
 
     def credit(self, node_id: str, channel: Channel) -> int:
         raise NotImplementedError
@@ -103,16 +102,16 @@ class Holder:
         raise NotImplementedError
 
     def transfer_raft_leadership(self, node_id: str) -> None:
-        raise AssertionError(f"{node_id} reaches no more than {self.name}")
+        raise AssertionError(f"unexpected Raft leadership transfer from {self.name} to {node_id}")
 
-    def report_unreachable(self, apart: frozenset[str]) -> None:
-        assert not apart, f"{apart} live and have no link to {self.name}"
+    def report_unreachable(self, node_ids: frozenset[str]) -> None:
+        assert not node_ids, f"{node_ids} are unexpectedly unreachable from {self.name}"
 
     def read(self, node_id: str, wanted: ReadRange) -> None:
-        raise AssertionError(f"memory has everything, and {node_id} wants {wanted}")
+        raise AssertionError(f"unexpected disk read for {node_id}: {wanted}")
 
     def require_snapshot(self, node_id: str) -> None:
-        raise AssertionError(f"memory has everything, and {node_id} needs more")
+        raise AssertionError(f"unexpected snapshot for {node_id}")
 
     def route(self, table: SlotTable) -> None:
         self.table = table
@@ -129,13 +128,13 @@ class Holder:
 
     def serve_slots(self, slots: frozenset[int]) -> None:
         found = slots.difference(self.served).intersection(self.log.unsettled())
-        assert not found, f"{self.name} would load slots {found} of which something may be cut"
+        assert not found, f"{self.name} serves slots {found} before they have recovered"
         self.served = slots
 
-    # --- What is in it. ---
+    # --- Inspection ---
 
     def read_all(self, topic: str) -> dict[str, int]:
-        """Offsets by payload."""
+        """Return the offset of each payload in a topic, asserting that none is duplicated."""
         if self.engine.topic_get(topic) is None:
             return {}
         now_ns = self._now_ns()
@@ -151,7 +150,7 @@ class Holder:
 
 
 class Node(Holder):
-    """One node, and the host of its replicator; with ``copied`` it starts with that log."""
+    """A node of a ``World``. With ``copied``, it restarts from those log bytes."""
 
     def __init__(self, name: str, world: "World", copied: bytes = b"") -> None:
         self._world = world
@@ -166,7 +165,7 @@ class Node(Holder):
             seed=ord(name),
         )
 
-    # --- What a replicator has done for it. ---
+    # --- Effects of the replicator ---
 
     def credit(self, node_id: str, channel: Channel) -> int:
         sent = self._world.links.get((self.name, node_id))
@@ -184,14 +183,14 @@ class Node(Holder):
     def fail_pending(self) -> None:
         self.waiting.clear()
 
-    # --- What happens to it. ---
+    # --- Inputs ---
 
     def publish(self, topic: str, value: str) -> None:
         line = orjson.dumps({"payload": value})
-        answer, mark = self.engine.publish_json(topic, line, self._world.now_ns)
-        receipt = orjson.loads(answer)
+        response, mark = self.engine.publish_json(topic, line, self._world.now_ns)
+        receipt = orjson.loads(response)
         if "offset" in receipt:
-            assert mark, "nothing is answered before it is synced"
+            assert mark, "a publish must wait for a sync"
             self.waiting.append((mark, topic, value, receipt["offset"]))
 
     def take_commit(self) -> None:
@@ -207,7 +206,7 @@ class Node(Holder):
             self.engine.synced(end_lsn, mark)
 
     def answered(self) -> list[tuple[str, str, int]]:
-        """What leaves now."""
+        """Remove and return the pending publishes that can now be acknowledged."""
         mark = self.engine.synced_mark
         done = [tuple(rest) for due, *rest in self.waiting if due <= mark]
         self.waiting = [one for one in self.waiting if one[0] > mark]
@@ -215,10 +214,10 @@ class Node(Holder):
 
 
 class World:
-    """The nodes, their links, and what they agreed on."""
+    """The nodes, their connections and the committed metadata."""
 
     def __init__(self, seed: int, copies: float = 0.5) -> None:
-        """``copies`` weighs how often a node begins to copy."""
+        """``copies`` is the relative frequency of snapshot transfers."""
         self.rng = Random(seed)
         self._weights = (20, 40, 60, 8, 0.5, copies, 4 * copies, 1)
         self.now_ns = 1_700_000_000_000_000_000
@@ -249,7 +248,7 @@ class World:
             self.nodes[name].replicator.follow("a")
 
     def holders(self) -> set[str]:
-        """Who is a replica of any slot."""
+        """Return the nodes that are a replica of any slot."""
         state = self._machine.state
         return {state.nodes[at] for entry in state.slots for at in entry[2]}
 
@@ -277,11 +276,11 @@ class World:
         return [name for name in NAMES if name not in self.dead]
 
     def serving(self) -> list[str]:
-        """Who serves by the table that it knows."""
+        """Return the live nodes that believe they serve slot 0."""
         return [name for name in self.living() if self.nodes[name].serves]
 
     def kill(self, name: str) -> None:
-        """A node is gone for good, and the others hear of it."""
+        """Kill a node permanently, mark it dead and pick a Raft leader."""
         for other in NAMES:
             if other != name:
                 self.cut(name, other)
@@ -289,12 +288,12 @@ class World:
         self.agreed_by = self.rng.choice(self.living())
 
     def begin_copy(self, name: str) -> None:
-        """A node says nothing any more of what it has, and gets all that who leads has by now."""
+        """Suspend a node and start a snapshot of the coordinator's current log."""
         replicator = self.nodes[name].replicator
         home = replicator.context.remote_coordinator
         if name in self.copying or home is None:
             return
-        # As whoever needs a copy asks it to.
+        # The real driver also requests consolidation first.
         self.nodes[home].replicator.leadership.consolidate()
         if replicator.suspend_for_snapshot(home):
             source = self.nodes[home]
@@ -302,7 +301,7 @@ class World:
             self.copying[name] = source, source.engine.head_lsn(), source.table.epoch(0)
 
     def end_copy(self, name: str) -> None:
-        """It starts again with that, or goes on with its own when not all of it is committed."""
+        """Restart a node from its snapshot, or resume if the snapshot is not fully committed."""
         source, end_lsn, epoch = self.copying.pop(name)
         assert source.table is not None
         is_home = source.serves and source.table.epoch(0) == epoch
@@ -331,7 +330,7 @@ class World:
         return True
 
     def decide(self) -> bool:
-        """A command is agreed on."""
+        """Commit one random pending command. Return False if there is none."""
         if not self.commands:
             return False
         name, command = self.commands.pop(self.rng.randrange(len(self.commands)))
@@ -340,7 +339,7 @@ class World:
         return True
 
     def act(self, name: str) -> None:
-        """A node does one of the things that its host has it do."""
+        """Run one random driver action on a node."""
         node = self.nodes[name]
         match self.rng.randrange(6):
             case 0:
@@ -396,7 +395,7 @@ class World:
                 self.served.add(name)
 
     def heal(self) -> str:
-        """Everything arrives, and all three hold the slots; gives who serves."""
+        """Reconnect and run until the cluster is fully replicated. Return the coordinator."""
         for one, other in itertools.combinations(self.living(), 2):
             if (one, other) not in self.links:
                 self.connect(one, other)
@@ -406,20 +405,20 @@ class World:
             self.turn()
             serving = self.serving()
             living = [self.nodes[name] for name in self.living()]
-            is_answered = not any(node.waiting for node in living)
+            is_acked = not any(node.waiting for node in living)
             is_led = all(sum(node.leads(topic) for node in living) == 1 for topic in TOPICS)
             is_held = all(len(entry[2]) == 3 for entry in self._machine.state.slots)
-            if len(serving) == 1 and is_answered and is_led and is_held:
-                # Who follows hears a moment later what is committed.
+            if len(serving) == 1 and is_acked and is_led and is_held:
+                # Followers learn the commit position slightly later.
                 self.turn()
                 self.turn()
                 return serving[0]
-        raise AssertionError(f"nobody serves, or something is never answered: {self.states()}")
+        raise AssertionError(f"the cluster did not recover: {self.states()}")
 
     def turn(self, names: Iterable[str] = (), slow: Collection[str] = ()) -> None:
-        """Each, or each of ``names``, does all that it has to do, and hears all that it is told.
+        """Run one full round on ``names``, or on all live nodes, and deliver their messages.
 
-        Of ``slow``, as "ab", what a says to b is on its way.
+        An item "ab" in ``slow`` holds back the messages from a to b.
         """
         names = tuple(names) or self.living()
         for name in names:
@@ -445,7 +444,7 @@ class World:
         ]
 
     def check_kept(self, name: str) -> None:
-        """A node has all that was answered."""
+        """Assert that a node has every acknowledged message at its acknowledged offset."""
         found = {topic: self.nodes[name].read_all(topic) for topic in TOPICS}
         for (topic, value), offset in self.answered.items():
             assert found[topic].get(value) == offset, f"{value} of {topic} is lost"

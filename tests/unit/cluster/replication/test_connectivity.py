@@ -1,4 +1,4 @@
-"""Who has no link to whom, and what follows from it."""
+"""Detection of partial partitions, and the choice of leaders and relays."""
 
 from sprawl.cluster.replication.connectivity import LinkMonitor, decode_apart, encode_apart, relays
 from sprawl.limits import GOSSIP_META_BYTES_MAX, REPLICA_APART_TICKS, REPLICA_LOST_TICKS
@@ -6,59 +6,53 @@ from sprawl.limits import GOSSIP_META_BYTES_MAX, REPLICA_APART_TICKS, REPLICA_LO
 ALL = frozenset("abcd")
 
 
-def test_who_is_missing_is_known_after_some_looks_and_lost_after_more() -> None:
+def test_disconnected_peer_becomes_unreachable_and_later_lost() -> None:
     links = LinkMonitor()
     for tick in range(1, REPLICA_LOST_TICKS + 1):
         links.tick({"a", "b"}, {"a"}, ALL)
         assert links.unreachable == ({"b"} if tick >= REPLICA_APART_TICKS else set())
         assert links.lost == ({"b"} if tick >= REPLICA_LOST_TICKS else set())
     links.tick({"a"}, {"a"}, ALL)
-    assert links.lost == {"b"}, "it is suspected, and may live"
+    assert links.lost == {"b"}, "a suspected peer may be alive"
     links.tick({"a"}, {"a"}, {"a"})
     assert not links.unreachable
     links.tick({"a", "b"}, {"a"}, ALL)
-    assert not links.unreachable, "it is counted anew"
+    assert not links.unreachable, "the counter restarts"
 
 
-def test_who_reaches_more_of_those_that_matter_shall_lead() -> None:
+def test_candidate_that_reaches_more_needed_nodes_is_preferred() -> None:
     links = LinkMonitor()
     for _ in range(REPLICA_APART_TICKS):
         links.tick(ALL, {"a", "b"}, ALL)
     reports = {"a": frozenset("c"), "b": frozenset("cd"), "c": None}
-    assert links.better_connected(reports, {"b"}, ALL) is None, "it lacks as many"
+    assert links.better_connected(reports, {"b"}, ALL) is None, "b is no better connected"
     assert links.better_connected(reports, {"a", "b"}, ALL) == "a"
-    assert links.better_connected(reports, {"a", "b"}, {"a", "b", "c"}) is None, (
-        "nobody needs the others"
-    )
-    assert links.better_connected(reports, {"c"}, ALL) is None, "it does not say"
+    assert links.better_connected(reports, {"a", "b"}, {"a", "b", "c"}) is None, "d is not needed"
+    assert links.better_connected(reports, {"c"}, ALL) is None, "c has not reported"
     assert links.better_connected(reports, (), ALL) is None
 
 
-def test_who_misses_nobody_shall_lead_once_a_living_node_is_lost() -> None:
+def test_fully_connected_candidate_is_chosen_once_a_live_peer_is_lost() -> None:
     links, reports = (
         LinkMonitor(),
         {"a": frozenset[str](), "b": frozenset("d"), "c": None, "d": None},
     )
     for _ in range(REPLICA_LOST_TICKS):
-        assert links.fully_connected(reports, "abc") is None, (
-            "it may not have said yet that it does"
-        )
+        assert links.fully_connected(reports, "abc") is None, "the report may be stale"
         links.tick(ALL, {"a", "b", "c"}, ALL)
     assert links.fully_connected(reports, "abc") == "a"
     assert links.fully_connected(reports, "bc") is None
-    assert links.fully_connected({"a": frozenset()}, "abc") is None, (
-        "it is suspected, and may be gone"
-    )
+    assert links.fully_connected({"a": frozenset()}, "abc") is None, "a suspected peer may be dead"
 
 
-def test_requests_go_through_whoever_says_that_it_has_a_link_to_both() -> None:
+def test_relay_is_a_peer_connected_to_both_nodes() -> None:
     reports = {"a": frozenset("x"), "b": frozenset("z"), "c": frozenset[str](), "d": None}
     assert relays({"x", "y"}, reports, ["a", "b", "c", "d"]) == {"x": "c", "y": "c"}
     assert relays({"x", "z"}, reports, ["a", "b", "d"]) == {"x": "b", "z": "a"}
     assert relays({"x"}, reports, ["a", "d"]) == {}
 
 
-def test_what_gossip_carries_is_bounded_and_names_voters_and_holders_first() -> None:
+def test_report_is_truncated_keeping_voters_and_storage_nodes() -> None:
     for few in (set[str](), {"a", "b"}):
         assert decode_apart(encode_apart(few)) == few
     many = {f"node-{number:>03}" + 50 * "x" for number in range(100)}
@@ -71,7 +65,7 @@ def test_what_gossip_carries_is_bounded_and_names_voters_and_holders_first() -> 
     assert len(found) > 5
 
 
-def test_what_another_version_says_besides_is_passed_over_and_garbage_says_nothing() -> None:
+def test_extra_report_fields_are_ignored_and_garbage_decodes_to_none() -> None:
     assert decode_apart(b"\x92\x91\xa1a\x07") == {"a"}
     for encoded in (
         b"",
@@ -85,7 +79,7 @@ def test_what_another_version_says_besides_is_passed_over_and_garbage_says_nothi
         assert decode_apart(encoded) is None
 
 
-def test_who_is_suspected_already_when_its_link_ends_is_missed_too() -> None:
+def test_peer_suspected_before_disconnecting_becomes_unreachable() -> None:
     links = LinkMonitor()
     links.tick(alive="ab", connected="ab", not_dead="abc")
     links.tick(alive="a", connected="ab", not_dead="abc")

@@ -1,4 +1,4 @@
-"""A node that drains leads only while nobody else can."""
+"""A draining node leads only while no other node can."""
 
 import pytest
 
@@ -16,13 +16,13 @@ def _pump(world: World, slow: tuple[str, ...] = ()) -> None:
         world.turn(slow=slow)
 
 
-def test_who_leads_by_what_it_has_gives_it_away_once_another_one_has_it_too() -> None:
+def test_draining_election_winner_transfers_leadership_after_catch_up() -> None:
     world = World(1, copies=0)
     home = world.heal()
     _pump(world)
     drained, other = (name for name in world.nodes if name != home)
     world.draining.add(drained)
-    # Only the drained one has this answer when the leader is killed.
+    # Only the draining follower has this message when the leader is killed.
     world.nodes[home].publish("one", "X")
     for _ in range(3):
         world.turn(slow=(home + other,))
@@ -37,7 +37,7 @@ def test_who_leads_by_what_it_has_gives_it_away_once_another_one_has_it_too() ->
     world.check_kept(other)
 
 
-def test_who_cannot_use_the_object_store_gives_its_slots_to_one_that_can_and_keeps_none() -> None:
+def test_leader_without_bucket_access_transfers_all_slots() -> None:
     world = World(1, copies=0)
     home = world.heal()
     _pump(world)
@@ -49,7 +49,7 @@ def test_who_cannot_use_the_object_store_gives_its_slots_to_one_that_can_and_kee
     world.check_kept(able)
 
 
-def test_two_that_drain_do_not_hand_slots_to_and_fro() -> None:
+def test_leadership_does_not_bounce_between_two_draining_nodes() -> None:
     world = World(1, copies=0)
     home = world.heal()
     _pump(world)
@@ -68,7 +68,7 @@ def test_two_that_drain_do_not_hand_slots_to_and_fro() -> None:
 
 
 @pytest.mark.parametrize("is_taken", [True, False])
-def test_subscriptions_of_a_slot_write_nothing_more_once_it_is_given_away(is_taken: bool) -> None:
+def test_subscriptions_are_paused_during_a_leadership_transfer(is_taken: bool) -> None:
     world = World(1, copies=0)
     home = world.heal()
     _pump(world)

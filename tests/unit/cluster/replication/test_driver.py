@@ -1,4 +1,4 @@
-"""A replicator on real links."""
+"""The replication driver, over real peer connections."""
 
 import asyncio
 import time
@@ -27,7 +27,7 @@ from tests.unit.cluster.links.nodes import Node, spawn, until
 
 
 def replication_of(node: Node, **members: object) -> Replication:
-    """On the links of a node, over a log that has nothing and of which ``members`` are told."""
+    """Create a driver on a node's links, with an empty fake log that has the given attributes."""
     engine = Engine(
         memory_bytes_max=16 << 20,
         chunk_bytes=1 << 20,
@@ -65,18 +65,20 @@ def replication_of(node: Node, **members: object) -> Replication:
     )
 
 
-async def test_who_answers_no_text_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_request_is_retried_after_a_non_utf8_response(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(driver, "_INVITE_S", 0.01)
     nodes = [await Node(name).start() for name in "abc"]
     home, *others = nodes
     asked: list[str] = []
 
-    def answer(_: str, question: bytes) -> bytes:
-        asked.append(question.hex())
+    def response(_: str, request: bytes) -> bytes:
+        asked.append(request.hex())
         return b"\xff"
 
     for node in others:
-        node.links.on_request(Channel.ACKS, answer)
+        node.links.on_request(Channel.ACKS, response)
         home.connect(node)
     replication = replication_of(home, is_replica=False)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
@@ -91,7 +93,7 @@ async def test_who_answers_no_text_is_asked_again(monkeypatch: pytest.MonkeyPatc
             await node.links.stop()
 
 
-async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
+async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(driver, "_INVITE_S", 0.01)
@@ -100,15 +102,15 @@ async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
     home, *others = nodes
     asked: dict[str, set[bytes]] = {"b": set(), "d": set()}
 
-    def answering(name: str) -> Callable[[str, bytes], bytes]:
-        def answer(_: str, question: bytes) -> bytes:
-            asked[name].add(question)
+    def responder(name: str) -> Callable[[str, bytes], bytes]:
+        def response(_: str, request: bytes) -> bytes:
+            asked[name].add(request)
             return b""
 
-        return answer
+        return response
 
     for name, node in zip("bd", others, strict=True):
-        node.links.on_request(Channel.ACKS, answering(name))
+        node.links.on_request(Channel.ACKS, responder(name))
         home.connect(node)
     replication = replication_of(
         home,
@@ -123,7 +125,7 @@ async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
     replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
     running = spawn("replication", replication.run())
     try:
-        await until(lambda: driver._HOLD in asked["d"] or running.done())
+        await until(lambda: driver._REPLICATE in asked["d"] or running.done())
         assert not running.done()
         assert not asked["b"]
     finally:
@@ -133,17 +135,17 @@ async def test_a_node_without_the_slots_is_asked_for_the_place_of_one_that_went(
 
 
 @pytest.mark.parametrize(
-    ("peer", "grown_bytes", "sent_bytes", "rests"),
+    ("peer", "grown_bytes", "sent_bytes", "is_paused"),
     [
         ("d", 1_000, REPLICA_RUNS_BYTES, True),
         pytest.param("b", 1_000, REPLICA_RUNS_BYTES, False, id="a replica"),
         pytest.param("d", 1_000, 1_000, False, id="it has caught up"),
-        pytest.param("d", 0, REPLICA_RUNS_BYTES, False, id="nobody publishes"),
-        pytest.param("d", REPLICA_RUNS_BYTES, REPLICA_RUNS_BYTES, False, id="it has to hurry"),
+        pytest.param("d", 0, REPLICA_RUNS_BYTES, False, id="no traffic"),
+        pytest.param("d", REPLICA_RUNS_BYTES, REPLICA_RUNS_BYTES, False, id="heavy traffic"),
     ],
 )
-async def test_a_spare_node_that_catches_up_lets_clients_go_first(
-    peer: str, grown_bytes: int, sent_bytes: int, rests: bool
+async def test_spare_node_is_throttled_only_under_light_traffic(
+    peer: str, grown_bytes: int, sent_bytes: int, is_paused: bool
 ) -> None:
     home, other = [await Node(name).start() for name in ("a", peer)]
     try:
@@ -155,7 +157,7 @@ async def test_a_spare_node_that_catches_up_lets_clients_go_first(
         replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
         replication._grown_bytes = grown_bytes
         assert replication.send(peer, Channel.REPLICATION, bytes(sent_bytes))
-        assert (replication.credit(peer, Channel.REPLICATION) == 0) == rests
+        assert (replication.credit(peer, Channel.REPLICATION) == 0) == is_paused
         assert replication.credit(peer, Channel.ACKS) > 0
         await until(lambda: replication.credit(peer, Channel.REPLICATION) > 0)
     finally:
@@ -163,7 +165,7 @@ async def test_a_spare_node_that_catches_up_lets_clients_go_first(
         await other.links.stop()
 
 
-async def test_who_cannot_get_a_copy_of_the_log_keeps_nobody_out(
+async def test_failed_snapshot_does_not_block_other_candidates(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(driver, "_INVITE_S", 0.01)
@@ -171,16 +173,16 @@ async def test_who_cannot_get_a_copy_of_the_log_keeps_nobody_out(
     home, *others = nodes
     held: set[str] = set()
 
-    def answering(name: str) -> Callable[[str, bytes], bytes]:
-        def answer(_: str, question: bytes) -> bytes:
-            if question == driver._HOLD:
+    def responder(name: str) -> Callable[[str, bytes], bytes]:
+        def response(_: str, request: bytes) -> bytes:
+            if request == driver._REPLICATE:
                 held.add(name)
-            return driver._FAILED.encode() if name == "b" and question == driver._PREPARE else b""
+            return driver._FAILED.encode() if name == "b" and request == driver._PREPARE else b""
 
-        return answer
+        return response
 
     for name, node in zip("bcd", others, strict=True):
-        node.links.on_request(Channel.ACKS, answering(name))
+        node.links.on_request(Channel.ACKS, responder(name))
         home.connect(node)
     replication = replication_of(
         home,
@@ -201,18 +203,16 @@ async def test_who_cannot_get_a_copy_of_the_log_keeps_nobody_out(
             await node.links.stop()
 
 
-async def test_the_feature_level_rises_once_a_fourth_node_can_hold_slots_and_all_members_know_how() -> (
-    None
-):
+async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it() -> None:
     nodes = [await Node(name).start() for name in "ad"]
     home, fourth = nodes
-    answers, asked = [b"", *2 * [b"it has no disk tier"]], list[bytes]()
+    responses, asked = [b"", *2 * [b"it has no disk tier"]], list[bytes]()
 
-    def answer(_: str, question: bytes) -> bytes:
-        asked.append(question)
-        return answers.pop()
+    def response(_: str, request: bytes) -> bytes:
+        asked.append(request)
+        return responses.pop()
 
-    fourth.links.on_request(Channel.ACKS, answer)
+    fourth.links.on_request(Channel.ACKS, response)
     home.connect(fourth)
     replication = replication_of(
         home,
@@ -240,23 +240,23 @@ async def test_the_feature_level_rises_once_a_fourth_node_can_hold_slots_and_all
         await replication._invite()
         assert not asked
         learn(FEATURE_HOLDERS, 1)
-        # What the first one asks for is seen after the second.
+        # A proposal from the first call would be visible after the second.
         for _ in range(2):
             await replication._invite()
-        assert asked == [driver._CAN_HOLD] * 2
+        assert asked == [driver._CAN_REPLICATE] * 2
         assert not agree.called
         await replication._invite()
         await until(lambda: agree.called)
         agree.assert_called_once_with(SetFeatureLevel(FEATURE_HOLDERS))
-        assert asked == [driver._CAN_HOLD] * 3
+        assert asked == [driver._CAN_REPLICATE] * 3
         learn(FEATURE_HOLDERS, FEATURE_HOLDERS)
-        assert replication._room() == range(1, HOLDERS_COUNT_MAX - 2)
+        assert replication._admissible_counts() == range(1, HOLDERS_COUNT_MAX - 2)
     finally:
         for node in nodes:
             await node.links.stop()
 
 
-async def test_quorum_begins_once_somebody_asks_and_all_members_know_what_it_asks_of_them() -> None:
+async def test_quorum_level_is_enabled_on_first_use_if_all_support_it() -> None:
     node = await Node("a").start()
     replication = replication_of(
         node, is_replica=False, is_shared=True, take_over=Mock(), heard=Mock()
@@ -294,8 +294,8 @@ async def test_quorum_begins_once_somebody_asks_and_all_members_know_what_it_ask
         await node.links.stop()
 
 
-async def replica_and_home(new_copy: Mock) -> list[Node]:
-    """Node a follows node b, which leads all, and makes its copies by ``new_copy``."""
+async def replica_and_coordinator(new_copy: Mock) -> list[Node]:
+    """Start follower a and coordinator b. Node a creates snapshots with ``new_copy``."""
     nodes = [await Node(name).start() for name in "ab"]
     replica, home = nodes
     replication = replication_of(
@@ -308,12 +308,12 @@ async def replica_and_home(new_copy: Mock) -> list[Node]:
     return nodes
 
 
-async def test_a_replica_keeps_its_log_where_the_leader_has_a_damaged_one(
+async def test_replica_keeps_its_log_if_the_snapshot_source_is_corrupt(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0)
     new_copy = Mock(side_effect=LogDamaged("the log of the other node is damaged, too"))
-    nodes = await replica_and_home(new_copy)
+    nodes = await replica_and_coordinator(new_copy)
     home = nodes[1]
     try:
         await until(lambda: "a" in home.links.node_ids)
@@ -332,27 +332,27 @@ async def test_a_replica_keeps_its_log_where_the_leader_has_a_damaged_one(
             await node.links.stop()
 
 
-async def test_who_is_refused_a_copy_tries_again_soon_each_time(
+async def test_transient_snapshot_failures_are_retried_without_backoff(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0.001)
     new_copy = Mock(side_effect=Unavailable("a part of what is copied has changed or gone"))
-    nodes = await replica_and_home(new_copy)
+    nodes = await replica_and_coordinator(new_copy)
     home = nodes[1]
     try:
         await until(lambda: "a" in home.links.node_ids)
-        # Were each pause twice the one before it, the last one would take hours.
+        # With exponential backoff, the last delay would be hours.
         async with asyncio.timeout(60):
             while new_copy.call_count < 25:
-                answer = await home.links.call("a", Channel.ACKS, driver._RENEW, 60)
-                # Who is told that it failed asks again after minutes.
-                assert answer.decode() != driver._FAILED
+                response = await home.links.call("a", Channel.ACKS, driver._FETCH_SNAPSHOT, 60)
+                # That response would make the coordinator wait for minutes.
+                assert response.decode() != driver._FAILED
     finally:
         for node in nodes:
             await node.links.stop()
 
 
-async def test_who_counts_for_nothing_gets_the_log_of_the_home_while_others_lead() -> None:
+async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> None:
     nodes = [await Node(name).start() for name in "abd"]
     leader, home, late = nodes
     asked: list[str] = []
@@ -360,15 +360,15 @@ async def test_who_counts_for_nothing_gets_the_log_of_the_home_while_others_lead
     table = SlotTable(["a", "b", "c", "d"], entries, 1)
     members = {name: Member(name, "h", 1, 1, 1, FEATURE_HOLDERS) for name in "abcd"}
 
-    def answering(name: str) -> Callable[[str, bytes], bytes]:
-        def answer(who: str, _: bytes) -> bytes:
-            asked.append(f"{who} asks {name}")
-            # This ends the copy.
+    def responder(name: str) -> Callable[[str, bytes], bytes]:
+        def response(sender: str, _: bytes) -> bytes:
+            asked.append(f"{sender} asks {name}")
+            # An empty response aborts the snapshot.
             return b""
 
-        return answer
+        return response
 
-    home.links.on_request(Channel.ACKS, answering("the home"))
+    home.links.on_request(Channel.ACKS, responder("the coordinator"))
     replications = []
     for node in (leader, late):
         replication = replication_of(
@@ -381,7 +381,7 @@ async def test_who_counts_for_nothing_gets_the_log_of_the_home_while_others_lead
         replication.learn(state, ())
         replication.begin()
         replications.append(replication)
-    home.links.on_request(Channel.REPLICATION, answering("for the log of the home"))
+    home.links.on_request(Channel.REPLICATION, responder("for the log of the coordinator"))
     agree = replications[1]._agree
     assert isinstance(agree, AsyncMock)
     agree.return_value = Outcome("ok", count=SLOTS_COUNT)
@@ -392,14 +392,14 @@ async def test_who_counts_for_nothing_gets_the_log_of_the_home_while_others_lead
         await until(lambda: all(len(node.links.node_ids) == 2 for node in nodes))
         replications[0].require_snapshot("d")
         await until(lambda: asked)
-        assert asked == ["d asks for the log of the home"]
+        assert asked == ["d asks for the log of the coordinator"]
         agree.assert_called_once_with(Join(members["d"]))
     finally:
         for node in nodes:
             await node.links.stop()
 
 
-async def test_of_two_that_lack_something_one_gets_a_copy_after_the_other() -> None:
+async def test_two_replicas_fetch_snapshots_one_at_a_time() -> None:
     nodes = [await Node(name).start() for name in "abc"]
     home, second, third = nodes
     replication = replication_of(home, is_replica=True, is_shared=True)
@@ -408,62 +408,62 @@ async def test_of_two_that_lack_something_one_gets_a_copy_after_the_other() -> N
     home.connect(second)
     try:
         await until(lambda: home.links.node_ids == ("b",))
-        replication._outrun["b"] = None
-        # Without it nothing is committed as well.
-        assert replication._can_spare("b")
+        replication._needs_snapshot["b"] = None
+        # Nothing can be committed without b in any case.
+        assert replication._may_suspend("b")
         home.connect(third)
         await until(lambda: len(home.links.node_ids) == 2)
-        assert replication._can_spare("b")
-        # It lacks something, too, and has not got it yet.
-        replication._outrun["c"] = None
-        assert replication._can_spare("b")
-        assert not replication._can_spare("c")
+        assert replication._may_suspend("b")
+        # Now c needs a snapshot too.
+        replication._needs_snapshot["c"] = None
+        assert replication._may_suspend("b")
+        assert not replication._may_suspend("c")
     finally:
         for node in nodes:
             await node.links.stop()
 
 
-async def test_a_node_serves_what_it_leads_and_doubts_who_holds_when_leaders_change() -> None:
+async def test_leader_changes_update_served_slots_and_suspend_retention() -> None:
     node = await Node("a").start()
-    said: list[int | str] = []
+    calls: list[int | str] = []
     succession = Mock(
         holds_retention=False,
         in_slots=False,
         run=AsyncMock(),
-        lead=lambda slots: said.append(len(slots)),
-        doubt=lambda: said.append("doubts"),
+        lead=lambda slots: calls.append(len(slots)),
+        doubt=lambda: calls.append("suspend retention"),
     )
     replication = replication_of(
         node,
         is_replica=True,
         is_shared=True,
         succession=succession,
-        take_over=lambda: said.append("is the home"),
-        give_up=lambda: said.append("is it no more"),
+        take_over=lambda: calls.append("become coordinator"),
+        give_up=lambda: calls.append("resign"),
         heard=Mock(),
     )
 
-    def agree(led: range, epoch: int, seats: Sequence[int] = (0, 1, 2)) -> list[int | str]:
-        """Node b leads all others."""
-        entries = [(int(at not in led), epoch, list(seats), 0b111) for at in range(SLOTS_COUNT)]
+    def agree(led: range, epoch: int, replicas: Sequence[int] = (0, 1, 2)) -> list[int | str]:
+        """Apply a table in which a leads ``led`` and b the rest, and return the callbacks made."""
+        entries = [(int(at not in led), epoch, list(replicas), 0b111) for at in range(SLOTS_COUNT)]
         table = SlotTable(["a", "b", "c", "d"], entries, epoch)
-        said.clear()
+        calls.clear()
         replication.learn(ClusterState("a", "c1", table=table, leader_id="b"), ())
-        return said
+        return calls
 
     try:
         assert agree(range(0), 1) == [0]
         replication.begin()
-        assert agree(range(1, 11), 2) == ["doubts", 10]
+        assert agree(range(1, 11), 2) == ["suspend retention", 10]
         assert agree(range(1, 11), 3) == [], "a next epoch of the same leaders changes nothing"
-        assert agree(range(5), 4) == ["doubts", 4, 5, "is the home"]
-        assert agree(range(0), 5) == ["doubts", 0, "is it no more"]
-        for name, expected in (("c", []), ("b", ["doubts"])):
-            said.clear()
+        assert agree(range(5), 4) == ["suspend retention", 4, 5, "become coordinator"]
+        assert agree(range(0), 5) == ["suspend retention", 0, "resign"]
+        for name, expected in (("c", []), ("b", ["suspend retention"])):
+            calls.clear()
             replication.down(name)
-            assert said == expected, "only a leader tells of subscriptions"
-        # It has lost all its places, and hears no more of subscriptions.
-        assert agree(range(0), 6, (1, 2, 3)) == ["doubts"]
+            assert calls == expected, "only leaders send subscription records"
+        # Without assignments, the node no longer receives subscription records.
+        assert agree(range(0), 6, (1, 2, 3)) == ["suspend retention"]
         await until(lambda: succession.run.await_count == 1)
     finally:
         await node.links.stop()

@@ -1,4 +1,4 @@
-"""Failover and changes of replicas lose nothing that was answered, whatever is late."""
+"""Failover and reassignment lose no acknowledged entry, however messages are delayed."""
 
 from collections.abc import Iterable
 
@@ -10,7 +10,7 @@ from sprawl.limits import REPLICA_DOUBT_TICKS
 from tests.unit.cluster.replication.cluster import Cluster
 
 
-def _live(seed: int, failover: Failover, *, is_imposed: bool = False) -> int:
+def _run(seed: int, failover: Failover, *, is_imposed: bool = False) -> int:
     cluster = Cluster(seed, failover, is_imposed=is_imposed)
     for _ in range(600):
         cluster.step()
@@ -18,34 +18,35 @@ def _live(seed: int, failover: Failover, *, is_imposed: bool = False) -> int:
     return len(cluster.answered)
 
 
-def test_every_leader_has_what_was_answered() -> None:
-    answered = [_live(seed, Failover()) for seed in range(200)]
+def test_every_leader_has_all_acknowledged_entries() -> None:
+    answered = [_run(seed, Failover()) for seed in range(200)]
     assert sum(answered) > 5 * len(answered)
 
 
-class _Hasty(Failover):
-    """Asks one replica instead of a majority."""
+class _MinorityFailover(Failover):
+    """A buggy election that needs one report instead of a majority."""
 
     def record(self, node_id: str, positions: Iterable[LogPosition]) -> None:
-        for slot, vacancy in self._vacant.items():
-            self._vacant = {**self._vacant, slot: vacancy._replace(replicas=(node_id,))}
-        self._reports = {}
-        super().record(node_id, positions)
+        for position in positions:
+            vacancy = self._vacant.get(position.slot)
+            if vacancy and node_id in vacancy.replicas:
+                # Assume that all other replicas are empty.
+                for name in vacancy.replicas:
+                    super().record(name, [position._replace(last_epoch=0, end=0)])
+                super().record(node_id, [position])
 
 
-@pytest.mark.parametrize(("failover", "is_imposed"), [(_Hasty, False), (Failover, True)])
-def test_the_simulation_finds_what_breaks_the_rules(
-    failover: type[Failover], is_imposed: bool
-) -> None:
-    def live() -> None:
+@pytest.mark.parametrize(("failover", "is_imposed"), [(_MinorityFailover, False), (Failover, True)])
+def test_model_detects_injected_bugs(failover: type[Failover], is_imposed: bool) -> None:
+    def run() -> None:
         for seed in range(2_000):
-            _live(seed, failover(), is_imposed=is_imposed)
+            _run(seed, failover(), is_imposed=is_imposed)
 
-    with pytest.raises(AssertionError, match="leads epoch"):
-        live()
+    with pytest.raises(AssertionError, match=r"leads epoch \d+ without"):
+        run()
 
 
-def test_all_slots_of_a_dead_node_go_in_one_round_and_of_equals_the_first_leads() -> None:
+def test_longest_log_wins_and_ties_go_to_the_first_replica() -> None:
     failover = Failover()
     failover.set_vacancies({slot: Vacancy(7, ("a", "b", "c")) for slot in range(4)})
     failover.record("b", [LogPosition(slot, 7, 6, 10) for slot in range(4)])
@@ -61,7 +62,7 @@ def test_all_slots_of_a_dead_node_go_in_one_round_and_of_equals_the_first_leads(
 
 
 @pytest.mark.parametrize("report", [("b", LogPosition(0, 6, 6, 9)), ("d", LogPosition(0, 7, 6, 9))])
-def test_another_epoch_and_others_than_replicas_do_not_count(
+def test_reports_from_other_epochs_and_non_replicas_are_ignored(
     report: tuple[str, LogPosition],
 ) -> None:
     failover = Failover()
@@ -71,7 +72,7 @@ def test_another_epoch_and_others_than_replicas_do_not_count(
     assert failover.elect() == []
 
 
-def test_who_shall_lead_is_heard_first_where_it_can_be() -> None:
+def test_election_waits_for_a_connected_preferred_replica() -> None:
     failover = Failover()
     failover.set_vacancies({0: Vacancy(7, ("c", "a", "b"))})
     for name in "ab":
@@ -81,7 +82,7 @@ def test_who_shall_lead_is_heard_first_where_it_can_be() -> None:
     assert failover.elect({"a", "b", "c"}) == [TakeLeadership("c", ((0, 7),))]
 
 
-def test_nobody_waits_for_who_cannot_be_heard() -> None:
+def test_election_does_not_wait_for_a_disconnected_replica() -> None:
     failover = Failover()
     failover.set_vacancies({0: Vacancy(7, ("c", "a", "b"))})
     for name in "ab":
@@ -89,7 +90,7 @@ def test_nobody_waits_for_who_cannot_be_heard() -> None:
     assert failover.elect({"a", "b"}) == [TakeLeadership("a", ((0, 7),))]
 
 
-def test_who_may_have_forgotten_something_needs_the_word_of_others() -> None:
+def test_crashed_replica_does_not_count_toward_a_clean_majority() -> None:
     failover = Failover()
 
     def vacate(epoch: int) -> None:
@@ -102,7 +103,7 @@ def test_who_may_have_forgotten_something_needs_the_word_of_others() -> None:
     failover.record("c", [LogPosition(0, 7, 6, 10)])
     assert failover.elect((), "abc") == [TakeLeadership("c", ((0, 7),))]
     assert failover.unclean_slots == ()
-    # The third one is gone: what the others have on disk is all there is.
+    # The third replica is dead, so the election is unclean.
     vacate(8)
     assert failover.elect((), "ab") == [TakeLeadership("a", ((0, 8),))]
     assert failover.unclean_slots == (0,)
@@ -110,7 +111,7 @@ def test_who_may_have_forgotten_something_needs_the_word_of_others() -> None:
     assert failover.unclean_slots == ()
 
 
-def test_who_may_have_more_is_waited_for_from_the_begin_of_the_vacancy() -> None:
+def test_unclean_election_timeout_starts_with_the_vacancy() -> None:
     failover = Failover()
     vacancy = Vacancy(7, ("a", "b", "c"))
     failover.set_vacancies({0: vacancy}, 10)
@@ -123,16 +124,16 @@ def test_who_may_have_more_is_waited_for_from_the_begin_of_the_vacancy() -> None
     assert failover.unclean_slots == (0,)
 
 
-def test_where_memory_is_all_there_is_everybody_is_waited_for() -> None:
+def test_unclean_election_with_volatile_logs_waits_for_all_replicas() -> None:
     failover = Failover(is_volatile=True)
     failover.set_vacancies({0: Vacancy(7, ("a", "b", "c"))})
-    # The third one may have all that was answered, and is gone for now.
+    # The third replica is down, but may have all acknowledged entries.
     failover.record("a", [LogPosition(0, 7, 0, 0, may_have_lost=True)])
     failover.record("b", [LogPosition(0, 7, 6, 9)])
     assert failover.elect((), "ab", 100 * REPLICA_DOUBT_TICKS) == []
     failover.record("c", [LogPosition(0, 7, 6, 10)])
     assert failover.elect((), "abc") == [TakeLeadership("c", ((0, 7),))]
-    # All have lost it.
+    # All replicas have lost their logs.
     failover.set_vacancies({0: Vacancy(8, ("a", "b", "c"))})
     for name in "abc":
         assert failover.elect((), "abc") == []
@@ -142,7 +143,7 @@ def test_where_memory_is_all_there_is_everybody_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("is_pair", [True, False])
-def test_either_of_two_that_have_all_is_enough(is_pair: bool) -> None:
+def test_one_intact_replica_of_an_in_sync_pair_makes_the_election_clean(is_pair: bool) -> None:
     failover = Failover()
     failover.set_vacancies({0: Vacancy(7, ("a", "b"), is_pair)})
     failover.record("a", [LogPosition(0, 7, 6, 9, may_have_lost=True)])
@@ -152,10 +153,10 @@ def test_either_of_two_that_have_all_is_enough(is_pair: bool) -> None:
     assert failover.unclean_slots == (() if is_pair else (0,))
 
 
-def test_who_drains_leads_only_what_nobody_else_has() -> None:
+def test_draining_replica_wins_only_with_the_longest_log() -> None:
     failover = Failover()
     failover.set_vacancies({slot: Vacancy(7, ("a", "b", "c")) for slot in range(3)})
-    # Of slot 2 the draining one has most. It could lead more than the others, which is no matter for slot 0.
+    # The draining node is ahead in slot 2, but that must not win it the tie for slot 0.
     failover.record("a", [LogPosition(slot, 7, 6, 10) for slot in range(3)])
     assert failover.elect("ab", draining="a") == []
     failover.record("b", [LogPosition(slot, 7, 6, end) for slot, end in enumerate((10, 10, 9))])

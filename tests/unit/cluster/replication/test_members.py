@@ -1,4 +1,4 @@
-"""Nodes are removed and others take their place: what was answered is still there."""
+"""Acknowledged messages survive the removal and replacement of nodes."""
 
 import itertools
 from collections import Counter
@@ -25,50 +25,50 @@ from tests.unit.cluster.replication.nodes import Node, World
 
 
 class Changing(World):
-    """Its members come and go; it does all that is to be done, but for what is slow."""
+    """A ``World`` whose membership changes."""
 
-    stuck: frozenset[str] = frozenset()
-    """Whose disks take nothing."""
+    stalled: frozenset[str] = frozenset()
+    """Nodes with a stalled disk."""
 
     def learn(self, name: str) -> None:
         state = self._machine.state
         names = [node or f"free place {at}" for at, node in enumerate(state.nodes)]
         table = SlotTable(names, state.slots, state.table_epoch)
         self.nodes[name].replicator.update(
-            table, self.agreed_by, self.dead, self.draining, stalled=self.stuck
+            table, self.agreed_by, self.dead, self.draining, stalled=self.stalled
         )
 
     def remove(self, name: str) -> str:
-        """What comes of it."""
+        """Remove a member and return the outcome code."""
         request = encode_request(next(self._count).to_bytes(16), Leave(name))
         return self._machine.apply(request)[1].code
 
     def replicas(self) -> set[str]:
-        """Those of the slot to which the tests publish."""
+        """Return the replicas of the topic "one"."""
         return self.replicas_of("one")
 
     def copies(self) -> Counter[str]:
-        """Of how many slots each node is a replica."""
+        """Return the number of slots that each node replicates."""
         state = self._machine.state
         return Counter(state.nodes[at] for entry in state.slots for at in entry[2])
 
     def led_by(self) -> Counter[str]:
-        """How many slots each node leads."""
+        """Return the number of slots that each node leads."""
         state = self._machine.state
         return Counter(state.nodes[entry[0]] for entry in state.slots if entry[0] is not None)
 
     def replicas_of(self, topic: str) -> set[str]:
-        """The replicas of a topic."""
+        """Return the replicas of a topic's first partition."""
         state = self._machine.state
         return {state.nodes[at] for at in state.slots[slot_of(topic, 0)][2]}
 
     def pump(self, names: str, rounds: int, slow: Collection[str] = ()) -> None:
-        """These nodes work, see ``turn``."""
+        """Run ``turn`` on these nodes for several rounds."""
         for _ in range(rounds):
             self.turn(names, slow)
 
     def end(self, name: str) -> None:
-        """A node is gone for good, and all know it."""
+        """Disconnect a node permanently and mark it dead."""
         for other in self.nodes:
             self.cut(name, other)
         self.dead.add(name)
@@ -76,7 +76,7 @@ class Changing(World):
 
 @pytest.fixture
 def new_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
-    """Node a leads, and is alone with its slots; b and c shall hold them, and d could. Replicas change at once."""
+    """Start with a as sole replica, b and c as candidates, d unused, and no rebalancing delay."""
     monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
     monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
@@ -85,7 +85,7 @@ def new_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
 
 @pytest.fixture
 def world(new_world: Changing) -> Changing:
-    """Node a leads, b and c are replicas, d could be one. An answer of a and c is not on b yet."""
+    """Make a, b and c replicas, with one acknowledged message that b does not have."""
     world = new_world
     world.pump("abc", 40)
     assert world.replicas() == {"a", "b", "c"}
@@ -97,7 +97,7 @@ def world(new_world: Changing) -> Changing:
 
 @pytest.fixture
 def wide_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
-    """Five nodes hold everything, a leads, and f could hold it, too. Replicas change at once."""
+    """Start five storage nodes led by a, with f unused and no rebalancing delay."""
     monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 0)
     monkeypatch.setattr(nodes, "NAMES", tuple("abcdef"))
@@ -111,7 +111,7 @@ def wide_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
     return world
 
 
-def test_nobody_takes_the_place_of_a_removed_node_before_the_others_have_its_answers(
+def test_removed_replica_is_replaced_only_after_catch_up(
     world: Changing,
 ) -> None:
     world.end("c")
@@ -130,7 +130,7 @@ def test_nobody_takes_the_place_of_a_removed_node_before_the_others_have_its_ans
     world.check_kept(heir)
 
 
-def test_who_lacks_an_answer_is_not_left_alone(world: Changing) -> None:
+def test_lagging_follower_cannot_become_the_only_replica(world: Changing) -> None:
     assert world.remove("c") == "ok"
     world.pump("ab", 10, {"ab"})
     assert world.remove("a") == "last_replica"
@@ -143,7 +143,7 @@ def test_who_lacks_an_answer_is_not_left_alone(world: Changing) -> None:
     world.check_kept("b")
 
 
-def test_who_leads_may_be_left_alone(world: Changing) -> None:
+def test_leader_can_become_the_only_replica(world: Changing) -> None:
     world.end("b")
     assert world.remove("b") == "ok"
     assert world.remove("c") == "ok"
@@ -152,7 +152,7 @@ def test_who_leads_may_be_left_alone(world: Changing) -> None:
     world.check_kept("a")
 
 
-def test_nobody_replaces_the_only_one_that_has_the_slots(new_world: Changing) -> None:
+def test_coordinator_without_other_replicas_is_not_replaced(new_world: Changing) -> None:
     new_world.nodes["b"].replicator.leadership.replace_coordinator()
     assert not new_world.commands
     new_world.pump("abc", 40)
@@ -161,7 +161,7 @@ def test_nobody_replaces_the_only_one_that_has_the_slots(new_world: Changing) ->
 
 
 @pytest.mark.parametrize("is_removed", [True, False])
-def test_another_node_is_asked_when_one_goes_before_it_holds_anything(
+def test_lost_candidate_is_replaced_by_another_node(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool
 ) -> None:
     monkeypatch.setattr(limits, "REPLICA_AWAY_TICKS", 10)
@@ -184,14 +184,14 @@ def test_another_node_is_asked_when_one_goes_before_it_holds_anything(
 
 
 def grow(world: Changing) -> None:
-    """Three nodes hold the slots, and then a fourth one comes."""
+    """Form three storage nodes, then add a fourth."""
     world.pump("abc", 40)
     world.nodes["a"].replicator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 40)
 
 
-def test_a_fourth_holder_gets_its_share_of_the_copies_and_who_is_gone_loses_them(
+def test_fourth_node_gains_replicas_and_a_dead_node_loses_them(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
@@ -205,7 +205,7 @@ def test_a_fourth_holder_gets_its_share_of_the_copies_and_who_is_gone_loses_them
     world.end("b")
     world.pump("acd", 40)
     assert world.copies() == Counter(dict.fromkeys("acd", SLOTS_COUNT))
-    # By then the others bear the loss of another one.
+    # The cluster now tolerates a second failure.
     world.end("a")
     world.agreed_by = "c"
     world.pump("cd", 40)
@@ -214,7 +214,7 @@ def test_a_fourth_holder_gets_its_share_of_the_copies_and_who_is_gone_loses_them
     world.check_kept(heir)
 
 
-def test_who_is_paced_gets_no_places_until_somebody_waits_for_it(
+def test_throttled_node_is_assigned_slots_only_to_repair_them(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
@@ -231,7 +231,7 @@ def test_who_is_paced_gets_no_places_until_somebody_waits_for_it(
     assert world.copies().keys() == set("acd")
 
 
-def test_what_a_holder_lacks_is_kept_for_it_where_it_does_not_count(new_world: Changing) -> None:
+def test_log_is_retained_for_a_lagging_follower_outside_the_quorum(new_world: Changing) -> None:
     world = new_world
     grow(world)
     state, engine = world._machine.state, world.nodes["a"].engine
@@ -245,7 +245,7 @@ def test_what_a_holder_lacks_is_kept_for_it_where_it_does_not_count(new_world: C
     assert engine.shared_lsn() == engine.head_lsn()
 
 
-def test_a_slot_is_led_by_a_holder_that_did_not_count_for_it(new_world: Changing) -> None:
+def test_leadership_can_move_to_a_storage_node_outside_the_replica_set(new_world: Changing) -> None:
     world = new_world
     world.pump("abc", 40)
     home = world.nodes["a"].replicator
@@ -260,7 +260,7 @@ def test_a_slot_is_led_by_a_holder_that_did_not_count_for_it(new_world: Changing
     assert world.copies().total() == 3 * SLOTS_COUNT
 
 
-def test_nobody_counts_a_new_holder_before_it_has_what_all_of_them_lead(
+def test_new_node_is_assigned_only_after_catching_up_with_all_leaders(
     new_world: Changing,
 ) -> None:
     world = new_world
@@ -279,7 +279,7 @@ def test_nobody_counts_a_new_holder_before_it_has_what_all_of_them_lead(
 
 @pytest.mark.parametrize("slow", [{"ab", "ad"}, {"ab"}])
 @pytest.mark.long
-def test_who_is_removed_while_another_one_comes_takes_no_answer_along(
+def test_removal_during_a_reassignment_loses_no_acked_message(
     world: Changing, slow: set[str]
 ) -> None:
     home = world.nodes["a"].replicator
@@ -292,7 +292,7 @@ def test_who_is_removed_while_another_one_comes_takes_no_answer_along(
     world.agreed_by = "b"
     world.pump("bd", 60)
     heirs = [name for name in "bd" if world.nodes[name].leads("one")]
-    # Nobody else has the answer where d got nothing: then nobody leads.
+    # If d received nothing, no survivor has the message and the slot must stay leaderless.
     assert len(heirs) == ("ad" not in slow)
     for heir in heirs:
         world.check_kept(heir)
@@ -309,7 +309,7 @@ def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
     assert world.copies()["d"] > 0
 
 
-def test_who_is_linked_and_confirms_nothing_gives_its_places_to_others(
+def test_connected_replica_that_sends_no_acks_is_replaced(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REPLICA_GONE_TICKS", 10)
@@ -318,14 +318,14 @@ def test_who_is_linked_and_confirms_nothing_gives_its_places_to_others(
     world.nodes["a"].publish("one", "X")
     world.pump("abcd", 40, {"ba"})
     assert world.copies() == Counter(dict.fromkeys("acd", SLOTS_COUNT))
-    # The home asks who counts nowhere.
+    # The coordinator invites the unassigned node again.
     world.nodes["a"].replicator.add_candidates(["b"])
     world.nodes["b"].replicator.follow("a")
     world.pump("abcd", 40)
     assert world.copies()["b"] > 0
 
 
-def test_who_loses_its_log_before_it_is_a_replica_does_not_become_one_by_its_word(
+def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = world._machine.state
@@ -333,7 +333,7 @@ def test_who_loses_its_log_before_it_is_a_replica_does_not_become_one_by_its_wor
     world.nodes["a"].replicator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     with monkeypatch.context() as waiting:
-        # What is asked of the agreement is on its way.
+        # Hold back Raft proposals.
         waiting.setattr(world, "decide", lambda: False)
         world.pump("abcd", 10)
     assert any(isinstance(command, ChangeSlots) for _, command in world.commands)
@@ -352,7 +352,7 @@ def test_who_loses_its_log_before_it_is_a_replica_does_not_become_one_by_its_wor
 
 
 @pytest.mark.long
-def test_who_never_gets_all_of_a_slot_is_asked_less_and_less(
+def test_failed_reassignments_back_off(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, slot = new_world, slot_of("one", 0)
@@ -378,14 +378,14 @@ def test_who_never_gets_all_of_a_slot_is_asked_less_and_less(
     assert world.copies()["d"] == SLOTS_COUNT
 
 
-def test_who_is_to_come_counts_before_it_is_a_replica(
+def test_incoming_replica_joins_the_quorum_before_it_is_assigned(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = world.nodes["a"].replicator
     home.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     with monkeypatch.context() as waiting:
-        # What is asked of the agreement is on its way.
+        # Hold back Raft proposals.
         waiting.setattr(world, "decide", lambda: False)
         world.pump("abcd", 10)
         assert home._transfers._current is not None
@@ -401,7 +401,7 @@ def test_who_is_to_come_counts_before_it_is_a_replica(
 
 
 @pytest.mark.long
-def test_what_a_second_lost_node_led_gets_leaders_while_slots_of_the_first_have_none(
+def test_slots_without_a_quorum_do_not_block_a_second_failover(
     wide_world: Changing,
 ) -> None:
     world, home = wide_world, wide_world.nodes["a"].replicator
@@ -410,7 +410,7 @@ def test_what_a_second_lost_node_led_gets_leaders_while_slots_of_the_first_have_
         world.pump("abcde", 6)
     for name, other in itertools.product("bc", "abcdef"):
         world.cut(name, other)
-    # Both are silent, and it is known of one before the other.
+    # Both nodes are down, but one is detected first.
     world.dead.add("b")
     world.pump("ade", 5)
     state = world._machine.state
@@ -423,7 +423,7 @@ def test_what_a_second_lost_node_led_gets_leaders_while_slots_of_the_first_have_
     assert not {None, *lost}.intersection(leader for leader, *_ in led)
 
 
-def test_a_topic_that_lost_two_replicas_at_once_holds_up_no_answers(wide_world: Changing) -> None:
+def test_losing_two_replicas_at_once_does_not_block_acks(wide_world: Changing) -> None:
     world, home = wide_world, wide_world.nodes["a"]
     topics = list(map(str, range(SLOTS_COUNT)))
     hit = next(topic for topic in topics if world.replicas_of(topic) == set("abc"))
@@ -436,22 +436,22 @@ def test_a_topic_that_lost_two_replicas_at_once_holds_up_no_answers(wide_world: 
     assert {(hit, "X"), (other, "Y")} <= world.answered.keys()
 
 
-def test_others_lead_what_a_node_led_whose_disk_takes_nothing(world: Changing) -> None:
+def test_leader_with_a_stalled_disk_is_deposed(world: Changing) -> None:
     led = {"a": SLOTS_COUNT}
-    # One disk for all: nobody can do better.
-    for stuck in ("abc", "ab"):
-        world.stuck = frozenset(stuck)
+    # With most disks stalled, no other leader would do better.
+    for stalled in ("abc", "ab"):
+        world.stalled = frozenset(stalled)
         world.pump("abc", 10)
         assert world.led_by() == led
-    world.agreed_by, world.stuck = "b", frozenset("a")
+    world.agreed_by, world.stalled = "b", frozenset("a")
     world.pump("abc", 20)
     (home,) = world.led_by()
     assert home != "a"
     world.nodes[home].publish("one", "Z")
     world.pump("abc", 10)
     assert ("one", "Z") in world.answered
-    # It has room again, and is a replica like others.
-    world.stuck = frozenset()
+    # The disk recovers, and the node stays a follower.
+    world.stalled = frozenset()
     world.pump("abc", 20)
     assert world.led_by().keys() == {home}
     world.end(home)
@@ -462,7 +462,7 @@ def test_others_lead_what_a_node_led_whose_disk_takes_nothing(world: Changing) -
 
 
 @pytest.mark.long
-def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
+def test_leaderless_slot_does_not_block_acks_in_other_slots(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 10)
@@ -474,7 +474,7 @@ def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
     for name in "bc":
         world.end(name)
     world.agreed_by = "d"
-    # It led, and was away for a moment.
+    # Depose the leader, as after a brief outage.
     old.replicator._elections.depose("a")
     world.pump("ade", 30)
     state = world._machine.state
@@ -490,7 +490,7 @@ def test_who_lost_a_slot_that_nobody_leads_answers_for_others(
 
 
 @pytest.mark.long
-def test_a_new_home_gets_other_replicas_where_it_cannot_commit_what_it_found(
+def test_new_coordinator_replaces_replicas_to_commit_inherited_entries(
     wide_world: Changing,
 ) -> None:
     world, old = wide_world, wide_world.nodes["a"]
@@ -519,7 +519,7 @@ def test_a_new_home_gets_other_replicas_where_it_cannot_commit_what_it_found(
 
 
 @pytest.mark.long
-def test_a_node_comes_though_some_slots_have_lost_their_majority_for_good(
+def test_node_is_added_while_some_slots_have_no_quorum(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 10)
@@ -545,8 +545,8 @@ def test_a_busy_slot_gets_replicas_with_slow_disks(
 ) -> None:
     world, take, sync = new_world, Node.take_commit, Node.sync
     monkeypatch.setattr(Node, "take_commit", lambda node: None if node.commits else take(node))
-    monkeypatch.setattr(Node, "sync", lambda node: None if look % 7 else sync(node))
-    for look in range(1, 150):
-        world.nodes["a"].publish("one", str(look))
+    monkeypatch.setattr(Node, "sync", lambda node: None if tick % 7 else sync(node))
+    for tick in range(1, 150):
+        world.nodes["a"].publish("one", str(tick))
         world.pump("abc", 1)
     assert world.replicas() == {"a", "b", "c"}

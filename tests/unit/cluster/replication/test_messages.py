@@ -1,18 +1,18 @@
-"""The message in which replicas say how they stand."""
+"""The encoding of replica position reports."""
 
 import pytest
 
 from sprawl.cluster.replication import LogPosition, decode_positions, encode_positions
 
 
-def test_stands_come_back() -> None:
-    stands = [
+def test_position_report_round_trips() -> None:
+    positions = [
         LogPosition(0, 1, 0, 0),
         LogPosition(4095, 2**32 - 1, 7, 2**64 - 1, may_have_lost=True),
     ]
-    message = encode_positions(stands)
+    message = encode_positions(positions)
     assert message.hex(" ", 4).startswith("01040000 00000000 01000000")
-    assert decode_positions(message) == stands
+    assert decode_positions(message) == positions
 
 
 @pytest.mark.parametrize(
@@ -24,6 +24,6 @@ def test_stands_come_back() -> None:
         (b"\x01\x04\0\0" + b"\0\0\2\0" + bytes(20), "flags 2"),
     ],
 )
-def test_what_is_not_whole_is_refused(message: bytes, wrong: str) -> None:
+def test_malformed_position_report_is_rejected(message: bytes, wrong: str) -> None:
     with pytest.raises(ValueError, match=wrong):
         decode_positions(message)

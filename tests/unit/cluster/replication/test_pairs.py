@@ -1,4 +1,4 @@
-"""Two nodes hold everything, and one of them goes on alone when the other stops."""
+"""In a two-node cluster, one node continues alone after the other shuts down."""
 
 from itertools import count
 
@@ -11,7 +11,7 @@ from tests.unit.cluster.replication.nodes import World
 
 
 def _pair(seed: int, monkeypatch: pytest.MonkeyPatch) -> World:
-    """Nodes a and b hold everything, and a leads."""
+    """Return a cluster in which a and b replicate all slots and a leads them."""
     monkeypatch.setattr(nodes, "NAMES", ("a", "b"))
     monkeypatch.setattr(nodes, "SEATED_COUNT", 2)
     world = World(seed, copies=0)
@@ -33,7 +33,7 @@ def pair(monkeypatch: pytest.MonkeyPatch) -> World:
 
 
 def _withdraw(world: World, *names: str) -> str:
-    """These stop in order, at once; gives who is left."""
+    """Withdraw these nodes concurrently, and return the remaining storage node."""
     world.draining.update(names)
     for _ in range(60):
         if len(world.holders()) == 1:
@@ -42,10 +42,10 @@ def _withdraw(world: World, *names: str) -> str:
         for name in names:
             world.nodes[name].replicator.leadership.withdraw()
         world.turn()
-    raise AssertionError("nobody gives anything up")
+    raise AssertionError("no node withdrew")
 
 
-def test_nothing_is_answered_that_only_one_of_two_has(pair: World) -> None:
+def test_publish_is_acked_only_when_both_nodes_have_it(pair: World) -> None:
     pair.nodes["a"].publish("one", "X")
     for _ in range(5):
         pair.turn(slow={"ab"})
@@ -55,10 +55,12 @@ def test_nothing_is_answered_that_only_one_of_two_has(pair: World) -> None:
 
 
 @pytest.mark.parametrize(("stops", "stays"), ["ab", "ba"])
-def test_who_stops_leaves_everything_to_the_other_one(pair: World, stops: str, stays: str) -> None:
+def test_withdrawing_node_leaves_all_slots_to_the_other(
+    pair: World, stops: str, stays: str
+) -> None:
     pair.nodes["a"].publish("one", "X")
     assert _withdraw(pair, stops) == stays
-    # Its clients get their answers, and nobody has it back.
+    # Its pending publishes are acknowledged, and it is not assigned again.
     for _ in range(20):
         pair.turn()
     assert ("one", "X") in pair.answered
@@ -70,11 +72,11 @@ def test_who_stops_leaves_everything_to_the_other_one(pair: World, stops: str, s
     pair.check_kept(stays)
 
 
-def test_who_lacks_the_object_store_gives_nothing_away_without_slot_0(pair: World) -> None:
+def test_leader_without_bucket_access_keeps_all_slots_if_slot_0_cannot_move(pair: World) -> None:
     topic = next(name for name in map(str, count()) if slot_of(name, 0) == 0)
     for _ in range(REPLICA_STEP_TICKS):
         pair.turn()
-    # The other one keeps up, and then lacks the newest of that slot.
+    # The follower keeps up at first, then misses the last entry of slot 0.
     pair.nodes["a"].publish(topic, "X")
     pair.turn()
     pair.nodes["a"].publish(topic, "Y")
@@ -88,7 +90,7 @@ def test_who_lacks_the_object_store_gives_nothing_away_without_slot_0(pair: Worl
     assert pair.nodes["b"].replicator.context.assignments.has_single_leader
 
 
-def test_of_two_that_stop_at_once_one_is_left_with_everything(pair: World) -> None:
+def test_concurrent_withdrawal_leaves_one_node_with_all_slots(pair: World) -> None:
     pair.nodes["a"].publish("one", "X")
     left = _withdraw(pair, "a", "b")
     for _ in range(5):
@@ -98,7 +100,7 @@ def test_of_two_that_stop_at_once_one_is_left_with_everything(pair: World) -> No
     pair.check_kept(left)
 
 
-def test_who_is_back_counts_again(pair: World) -> None:
+def test_restarted_node_becomes_a_replica_again(pair: World) -> None:
     assert _withdraw(pair, "a") == "b"
     pair.turn()
     pair.nodes["b"].publish("one", "X")
@@ -114,7 +116,7 @@ def test_who_is_back_counts_again(pair: World) -> None:
     pair.check_kept("a")
 
 
-def test_who_has_not_got_everything_is_not_left_alone(pair: World) -> None:
+def test_withdrawal_waits_for_the_other_node_to_catch_up(pair: World) -> None:
     pair.nodes["a"].publish("one", "X")
     pair.draining.add("a")
     for _ in range(20):
@@ -126,7 +128,7 @@ def test_who_has_not_got_everything_is_not_left_alone(pair: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_happens_meanwhile_who_is_left_has_all_answers(
+def test_withdrawal_under_random_faults_loses_no_acked_message(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = _pair(seed, monkeypatch)
@@ -141,7 +143,7 @@ def test_whatever_happens_meanwhile_who_is_left_has_all_answers(
             world.nodes[world.rng.choice(stopping)].replicator.leadership.withdraw()
         world.step()
     if len(world.holders()) == 2:
-        # Their link was down for all of that time.
+        # The connection was down throughout.
         world.cut("a", "b")
         world.connect("a", "b")
     left = _withdraw(world, *stopping)

@@ -1,4 +1,4 @@
-"""What a follower needs, and the memory of who leads has no more, is read from disk as it takes it."""
+"""Entries evicted from the leader's memory are read from disk at the follower's pace."""
 
 from collections import Counter
 
@@ -11,16 +11,16 @@ from tests.models import envelope
 from tests.unit.cluster.replication.nodes import CREDIT, Node, World
 
 TOPICS_COUNT = 12
-SAME_TIME = CREDIT // REPLICA_RUNS_BYTES
+CONCURRENT_READS = CREDIT // REPLICA_RUNS_BYTES
 
 
 class Reading(World):
-    """Node a has let go of everything; what is read of it takes until ``answer``."""
+    """A ``World`` in which a has evicted its log, and reads block until ``complete_reads``."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.wants: list[tuple[str, ReadRange]] = []
-        self.said: Counter[int] = Counter()
-        monkeypatch.setattr(Node, "read", lambda _, *read: self.wants.append(read))
+        self.reads: list[tuple[str, ReadRange]] = []
+        self.sent: Counter[int] = Counter()
+        monkeypatch.setattr(Node, "read", lambda _, *read: self.reads.append(read))
         super().__init__(1)
         node = self.nodes["a"]
         for number in range(TOPICS_COUNT):
@@ -38,7 +38,7 @@ class Reading(World):
         assert node.engine.tail_lsn() == end_lsn
 
     def turn(self) -> None:
-        """Nodes a and b work, and hear each other."""
+        """Run one round on a and b, and deliver their messages."""
         for name, other in ("ab", "ba"):
             node = self.nodes[name]
             node.replicator.tick()
@@ -47,14 +47,14 @@ class Reading(World):
             node.replicator.flush()
             for channel in (Channel.REPLICATION, Channel.ACKS):
                 for body in self.links[name, other][channel]:
-                    self.said[body[1]] += 1
+                    self.sent[body[1]] += 1
                 while self.deliver(name, other, channel):
                     pass
 
-    def answer(self) -> None:
-        """What is being read is there."""
-        wants, self.wants = self.wants, []
-        for node_id, wanted in wants:
+    def complete_reads(self) -> None:
+        """Complete all pending disk reads."""
+        reads, self.reads = self.reads, []
+        for node_id, wanted in reads:
             slot, first, end = wanted
             found, at = b"", 0
             while at < len(self._disk):
@@ -66,38 +66,38 @@ class Reading(World):
             self.nodes["a"].replicator.streams.read_completed(node_id, wanted, (found, end))
 
 
-def test_each_slot_is_read_once_and_as_the_follower_takes_it(
+def test_disk_reads_are_deduplicated_and_limited_by_credit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = Reading(monkeypatch)
     for _ in range(4 * REPLICA_ASK_TICKS):
         world.turn()
-    assert len(world.wants) == len({wanted[0] for _, wanted in world.wants}) == SAME_TIME
-    haves = 2
-    assert world.said[haves] < REPLICA_ASK_TICKS
+    assert len(world.reads) == len({wanted[0] for _, wanted in world.reads}) == CONCURRENT_READS
+    fetch_type = 2
+    assert world.sent[fetch_type] < REPLICA_ASK_TICKS
     read: Counter[int] = Counter()
-    while world.wants:
-        read.update(wanted[0] for _, wanted in world.wants)
-        assert len(world.wants) <= SAME_TIME
-        world.answer()
+    while world.reads:
+        read.update(wanted[0] for _, wanted in world.reads)
+        assert len(world.reads) <= CONCURRENT_READS
+        world.complete_reads()
         world.turn()
-    # Once more where the follower had just asked again.
+    # A slot is read twice if the follower had just repeated its request.
     assert max(read.values()) <= 2
     for number in range(TOPICS_COUNT):
         assert world.nodes["b"].read_all(f"t{number}") == {"old": 0}
 
 
-def test_what_cannot_be_read_now_is_read_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_disk_read_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     world = Reading(monkeypatch)
-    while not world.wants:
+    while not world.reads:
         world.turn()
-    refused, world.wants = world.wants, []
-    for node_id, wanted in refused:
+    failed, world.reads = world.reads, []
+    for node_id, wanted in failed:
         world.nodes["a"].replicator.streams.read_failed(node_id, wanted)
     world.turn()
-    assert world.wants
-    while world.wants:
-        world.answer()
+    assert world.reads
+    while world.reads:
+        world.complete_reads()
         world.turn()
     for number in range(TOPICS_COUNT):
         assert world.nodes["b"].read_all(f"t{number}") == {"old": 0}

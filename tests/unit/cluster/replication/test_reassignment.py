@@ -1,4 +1,4 @@
-"""Who the replicas of a slot shall be."""
+"""Target replica sets and joint quorums."""
 
 from collections import Counter
 
@@ -9,7 +9,7 @@ from sprawl.limits import SLOTS_COUNT
 
 
 @pytest.mark.parametrize("count", [3, 4])
-def test_one_more_holder_changes_few_of_the_copies(count: int) -> None:
+def test_adding_a_storage_node_moves_few_replicas(count: int) -> None:
     names = tuple(f"node-{number}" for number in range(count + 1))
     for leader in names[:-1]:
         pairs = list(
@@ -21,7 +21,5 @@ def test_one_more_holder_changes_few_of_the_copies(count: int) -> None:
 
 
 @pytest.mark.parametrize(("replicas", "counting"), [("a", "ad"), ("ab", "ab"), ("abc", "abcd")])
-def test_a_majority_of_those_that_count_is_one_before_the_change_and_after_it(
-    replicas: str, counting: str
-) -> None:
+def test_joint_quorum_covers_the_old_and_the_new_majority(replicas: str, counting: str) -> None:
     assert quorum_members(tuple(replicas), "d") == set(counting)

@@ -1,4 +1,4 @@
-"""Three real logs share their slots: whoever leads has what was answered."""
+"""Replication between real logs: every leader has all acknowledged messages."""
 
 import pytest
 
@@ -9,7 +9,9 @@ from tests.unit.cluster.replication.nodes import Node, World
 
 
 @pytest.mark.parametrize("seed", range(24))
-def test_what_was_answered_outlives_whoever_led(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acked_messages_survive_the_loss_of_the_leader(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if seed % 3 == 2:
         monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
         monkeypatch.setattr(nodes, "SEATED_COUNT", 4)
@@ -33,20 +35,20 @@ def test_what_was_answered_outlives_whoever_led(seed: int, monkeypatch: pytest.M
     world.check_kept(heir)
 
 
-def test_who_copies_a_log_confirms_nothing_until_it_has_that() -> None:
+def test_node_sends_no_acks_during_a_snapshot_transfer() -> None:
     world = World(1)
     home = world.heal()
     one, other = (name for name in world.nodes if name != home)
     world.cut(home, other)
     assert world.nodes[one].engine.is_in_sync
     world.begin_copy(one)
-    # What it has gets older, so that nobody reads it.
+    # Its log is going stale, so it must not serve reads.
     assert not world.nodes[one].engine.is_in_sync
     world.nodes[home].publish("two", "late")
     for _ in range(20):
         world.turn()
     assert world.nodes[home].waiting
-    # Its copy cannot have what nobody else confirms: it goes on with its own log, and does so.
+    # The snapshot is rejected while an entry is uncommitted, so the node resumes and acks it.
     world.end_copy(one)
     assert world.copied_count == 0
     for _ in range(20):
@@ -60,10 +62,10 @@ def test_who_copies_a_log_confirms_nothing_until_it_has_that() -> None:
     world.check_kept(world.heal())
 
 
-def test_a_replica_knows_whether_others_have_what_it_has() -> None:
+def test_replica_knows_whether_its_log_is_redundant() -> None:
     world = World(1)
     one = world.nodes["a"].replicator
-    # The table names it alone until the first of the others has everything.
+    # Node a is the only replica until a candidate has caught up.
     assert one.is_redundant is False
     assert world.nodes["b"].replicator.is_redundant is None
     world.heal()
@@ -72,13 +74,13 @@ def test_a_replica_knows_whether_others_have_what_it_has() -> None:
     assert [node.replicator.is_redundant for node in world.nodes.values()] == [True] * 3
 
 
-def test_who_never_stepped_back_goes_on_feeding_its_followers() -> None:
+def test_resume_without_suspension_does_not_interrupt_replication() -> None:
     world = World(1)
     home = world.heal()
     for _ in range(40):
-        # They have said where to begin.
+        # Let the followers send their fetch requests.
         world.turn()
-    # A copy failed that it had begun as a follower, and by now it leads.
+    # As if a snapshot failed that the node had started before it became leader.
     world.nodes[home].replicator.resume()
     world.nodes[home].publish("two", "late")
     for _ in range(20):
@@ -86,7 +88,7 @@ def test_who_never_stepped_back_goes_on_feeding_its_followers() -> None:
     assert not world.nodes[home].waiting
 
 
-def test_who_starts_again_has_no_subscriptions_of_what_it_led_before() -> None:
+def test_restarted_node_does_not_serve_its_previous_slots() -> None:
     world = World(1)
     home = world.heal()
     back = world.nodes[home] = Node(home, world, world.nodes[home].disk)

@@ -1,4 +1,4 @@
-"""What the home asks of leaders."""
+"""Leadership transfers and their request encoding."""
 
 import pytest
 
@@ -10,26 +10,26 @@ from sprawl.cluster.replication.messages import (
 from tests.unit.cluster.replication.nodes import NAMES, World
 
 
-def test_slots_for_another_node_are_read_as_they_were_written() -> None:
+def test_transfer_request_round_trips() -> None:
     message = encode_transfer("node-ü", [(0, 7), (4095, 2**32 - 1)])
     assert is_transfer_request(message)
     assert decode_transfer(message) == ("node-ü", [(0, 7), (4095, 2**32 - 1)])
 
 
 @pytest.mark.parametrize("cut", [1, 7, 12])
-def test_a_message_that_is_not_whole_is_refused(cut: int) -> None:
+def test_truncated_transfer_request_is_rejected(cut: int) -> None:
     with pytest.raises(ValueError, match="bytes"):
         decode_transfer(encode_transfer("b", [(1, 1)])[:-cut])
 
 
-def test_a_slot_that_does_not_exist_is_refused() -> None:
+def test_out_of_range_slot_is_rejected() -> None:
     with pytest.raises(ValueError, match="slot 4096"):
         decode_transfer(encode_transfer("b", [(4096, 1)]))
 
 
 @pytest.fixture
 def world() -> World:
-    """Three nodes that hold everything, led by the first."""
+    """Return three storage nodes, with a leading all slots."""
     world = World(1)
     world.heal()
     for _ in range(40):
@@ -39,7 +39,7 @@ def world() -> World:
 
 
 def leads(world: World) -> dict[str, int]:
-    """How many slots each node leads."""
+    """Return the number of slots that each node leads."""
     state = world._machine.state
     count = dict.fromkeys(NAMES, 0)
     for leader, *_ in state.slots:
@@ -48,7 +48,7 @@ def leads(world: World) -> dict[str, int]:
     return count
 
 
-def test_slots_are_led_by_whom_the_home_names_and_come_back(world: World) -> None:
+def test_coordinator_spreads_and_consolidates_leadership(world: World) -> None:
     home = world.nodes["a"].replicator
     home.leadership.move(range(1_000, 3_000), "b")
     for _ in range(10):
@@ -56,7 +56,7 @@ def test_slots_are_led_by_whom_the_home_names_and_come_back(world: World) -> Non
     home.leadership.move(range(2_000, 4_000), "c")
     for _ in range(20):
         world.turn()
-    # What b led by then was asked of it, the rest of the home itself.
+    # Node c received slots from both b and the coordinator.
     assert leads(world) == {"a": 1_096, "b": 1_000, "c": 2_000}
     assert home.leadership.may_spread
     home.leadership.consolidate()
@@ -67,7 +67,7 @@ def test_slots_are_led_by_whom_the_home_names_and_come_back(world: World) -> Non
     assert not home.leadership.may_spread
 
 
-def test_a_node_that_does_not_keep_up_gets_no_slots(world: World) -> None:
+def test_transfer_to_an_unresponsive_node_is_aborted(world: World) -> None:
     home = world.nodes["a"]
     world.cut("a", "b")
     home.replicator.leadership.move(range(10), "b")
@@ -75,7 +75,7 @@ def test_a_node_that_does_not_keep_up_gets_no_slots(world: World) -> None:
     assert home.table is not None
     assert home.table.leader_id(0) == "a"
     world.connect("a", "b")
-    # It is linked, and says nothing: the home leads on after a moment, and takes publishes again.
+    # The target is connected but silent, so the transfer times out and publishes resume.
     home.replicator.leadership.move(range(5_00), "b")
     assert home.table.leader_id(0) is None
     for _ in range(20):
@@ -84,13 +84,13 @@ def test_a_node_that_does_not_keep_up_gets_no_slots(world: World) -> None:
     assert leads(world)["a"] == 4_096
 
 
-def test_who_stops_leads_nothing_any_more_though_it_has_most(world: World) -> None:
+def test_node_with_the_longest_log_can_step_down(world: World) -> None:
     home = world.nodes["a"]
     before = len(world.answered)
     home.publish("one", "last")
     home.take_commit()
     home.sync()
-    # Nobody else has that yet: by what they have, all would go back to the first.
+    # No follower has that message yet, so a plain election would pick this node again.
     assert home.replicator.leadership.step_down()
     while world.decide():
         pass
