@@ -1,9 +1,14 @@
-"""The log on disk: a journal, LMDB behind it, one thread that writes both, and what may be opened.
+"""The on-disk log: a write-ahead journal in front of LMDB, both written by one committer thread.
 
-In: pieces of the log and of index blocks, as compiled code made them. Out: the same bytes after any
-crash, by log position or by key. Invariants: only ``store.py`` imports lmdb; a commit is one
-record of the journal or one transaction, and synced when it returns; a read transaction never outlives the call that opened it;
-a log that cannot be read is refused, never started empty. Nothing here is called on the loop but
-``Committer.wake`` and ``Committer.submit``. Layer: below the cluster, above the predictor.
-Source: docs/design/disk.md.
+Start with ``tier.py``, which wires the components together, and ``startup.py``, which recovers
+them. See docs/design/storage.md.
+
+Terms: a position (LSN) is a byte offset in this node's log. An entry, or envelope, is a header
+followed by one batch. A fragment, or piece, is one LMDB value of log bytes. A window is a sealed
+range of the log, and its index is also called its block. A state record is a named, checksummed
+value stored beside the log. A low offset is a partition's log start offset.
+
+Only ``store.py`` imports lmdb. A commit is one journal record or one transaction and is synced when
+it returns. A read transaction never outlives the call that opened it. An unreadable log is never
+silently replaced by an empty one.
 """

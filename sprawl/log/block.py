@@ -1,8 +1,7 @@
-"""The block of a window: whether its index values are all there, and how they come out of the log again.
+"""Verify a window's index block, or rebuild it from the log bytes.
 
-In: index values as they lie in the store, or the log bytes of a window. Out: what does not hold, or
-the values that a sealed window has. Invariants: nothing is written here; a window of up to
-``WINDOW_BYTES_MAX`` is held at once. Blocks: not for the loop. Source: docs/design/disk.md.
+Nothing here writes to the store. A rebuild holds up to ``WINDOW_BYTES_MAX`` in memory and blocks,
+so do not call it on the event loop.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,14 +15,14 @@ from sprawl.limits import WINDOW_BYTES_MAX
 from sprawl.log.store import Cleaned, Item, LogStore, Shed, Stretch
 
 if TYPE_CHECKING:
-    # A shape that only the stub has.
+    # This type exists only in the stub file.
     from sprawl._native import _WindowHeader
 
 _SECTIONS_COUNT: Final = 8
 
 
 class Block(Struct, frozen=True):
-    """Header and values of a window, in the order of their keys, and how much of it was cleaned."""
+    """A window's index: its header, its values in key order, and its number of cleaned bytes."""
 
     header: "_WindowHeader"
     items: Sequence[Item]
@@ -31,7 +30,7 @@ class Block(Struct, frozen=True):
 
 
 def look_over(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | None", str]:
-    """The header among all index values of one window, and what does not hold: empty when all do."""
+    """Verify all index values of one window. Return its header and the first fault, or ""."""
     header, fault = None, ""
     counts = [0] * _SECTIONS_COUNT
     for key, value in values:
@@ -54,9 +53,10 @@ def look_over(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | N
 def build_block(
     store: LogStore, first_lsn: int, end_lsn: int, damaged: Iterable[tuple[int, int]]
 ) -> Block:
-    """The block of the log bytes ``[first_lsn, end_lsn)``; ``damaged`` are ranges with no whole batch.
+    """Build the index of ``[first_lsn, end_lsn)``, skipping the ``damaged`` ranges.
 
-    Raises LogDamaged when they are no window, or some were shed: only the index knew these.
+    Raises LogDamaged if the range is not a valid window, or if it has pruned batches, which only
+    the old index described.
     """
     if end_lsn - first_lsn > WINDOW_BYTES_MAX:
         raise LogDamaged(
@@ -71,7 +71,7 @@ def build_block(
             continue
         if isinstance(part, Shed):
             raise LogDamaged(f"the log has no index for what it has shed at {part.lsn}")
-        # Something must stand for positions that are not read.
+        # Pad absent ranges to preserve positions.
         parts.append(bytes(part.end_lsn - part.lsn))
         if isinstance(part, Cleaned):
             cleaned.append((part.lsn, part.end_lsn))

@@ -1,19 +1,19 @@
-"""Which segment holds which offsets: the manifests of the slots, as a node keeps them.
+"""The local catalogue of the cloud tier: which segment holds which offsets.
 
-In: records of ``$sys.manifest``. Out: the range of a segment in which an offset or a time lies.
-Invariants: what is here is durable in the log; a slot is read into memory when somebody asks for it,
-and at most ``CATALOGUE_BYTES`` are kept; ranges of a partition ascend. Its methods may block: they
-belong on a pool's threads. Source: docs/design/cloud.md.
+It is derived from durable ``$sys.manifest`` records. A piece is the part of a segment's manifest
+that belongs to one slot, and a build is the upload of one window. Slots are loaded on demand into a
+cache of ``CATALOGUE_BYTES``. Methods may block, so call them on pool threads. See
+docs/design/cloud.md.
 
 | state | key | value |
 |---|---|---|
 | ``cold:`` | slot u16, last slot sequence u64, part u16, piece u16 | end of its window u64le, piece |
 | ``cover:`` | slot u16 | slot sequence up to which everything is in the cloud |
-| ``history`` | | 16 bytes: which log the objects in the bucket are of |
-| ``cluster`` | | 16 bytes: the cluster id below which they lie; put before other nodes hold the log, or once all that do are pledged |
-| ``pledge`` | | 32 bytes: cluster id and history on which replicas have agreed that began without a cloud tier |
+| ``history`` | | 16 bytes: id of the log that owns the objects in the bucket |
+| ``cluster`` | | 16 bytes: object prefix; written before replicating, or once all replicas are bound |
+| ``pledge`` | | 32 bytes: cluster id and history id agreed by replicas that enabled the tier later |
 | ``owner`` | | ``OwnerRecord`` as JSON |
-| ``build`` | | the name of the build that a leader of several nodes is recording; empty: none |
+| ``build`` | | name of the upload that the coordinator is committing, or empty |
 """
 
 import secrets
@@ -50,13 +50,13 @@ CLUSTER_STATE: Final = b"cluster"
 PLEDGE_STATE: Final = b"pledge"
 
 HEIR_STATE: Final = b"heir"
-"""Of a log until the bucket is its own: the history of the log that had it before, and ``Held``."""
+"""State key for a pending bucket takeover: the previous owner's history id, then ``Held``."""
 
 BUILD_KEY: Final = b"build"
-"""Key of the record that names the build in recording, and of its state."""
+"""Record key and state key of the name of the upload that is being committed."""
 
 PIECE_KEY: Final = struct.Struct(">HQHH")
-"""Slot, last slot sequence of the cover, part of the build, piece: key of a manifest's record."""
+"""Key of a manifest record: slot, last covered sequence, part of the upload, piece number."""
 
 _SLOT: Final = struct.Struct(">H")
 _LSN: Final = struct.Struct("<Q")
@@ -64,13 +64,13 @@ _HELD: Final = struct.Struct("<HIQ")
 _ID_BYTES: Final = 16
 
 Held = Mapping[int, tuple[int, int]]
-"""By slot, epoch and sequence of the newest envelope that a log had when it went on without the other nodes that held it."""
+"""The last (epoch, sequence) of each slot when a log continued without its other replicas."""
 
 Cover = tuple[int, int, int, int]
 """Slot, highest epoch, first and last slot sequence."""
 
 _Slot = tuple[tuple[SegmentManifest, bytes], ...]
-"""The manifests of a slot, each with its bytes."""
+"""The manifests of a slot, each parsed and encoded."""
 
 Record = tuple[bytes, bytes]
 """Key and value of a record of ``$sys.manifest``."""
@@ -80,11 +80,11 @@ Place = tuple[int, int]
 
 
 class ColdRange(Struct, frozen=True):
-    """The records of one partition in one segment: offsets ``[first, last]``; times in ns."""
+    """The offsets ``[first, last]`` of one partition in one cloud segment."""
 
     key: str
     piece: bytes
-    """The part of the segment's manifest that names them."""
+    """The encoded manifest piece that describes the range."""
     first: int
     last: int
     records: int
@@ -92,13 +92,13 @@ class ColdRange(Struct, frozen=True):
     oldest_ns: int
     newest_ns: int
     expiry_ns: int = 0
-    """When the last of them is over; 0: never."""
+    """The time at which the last record expires, or 0 for never."""
 
 
 def slot_records(
     covers: Iterable[Cover], manifests: Iterable[SegmentManifest]
 ) -> list[tuple[int, list[Record]]]:
-    """The records of ``$sys.manifest`` that a build becomes, by slot; each slot's cover is its last."""
+    """Return an upload's ``$sys.manifest`` records by slot, each slot's coverage record last."""
     last = {slot: sequence for slot, _, _, sequence in covers}
     records: dict[int, list[Record]] = {slot: [] for slot in sorted(last)}
     for manifest in manifests:
@@ -113,7 +113,7 @@ def slot_records(
 
 
 def manifest_records(value: bytes) -> list[Record]:
-    """The records of ``$sys.manifest`` in a snapshot value, which holds those of topics, too."""
+    """Extract the ``$sys.manifest`` records from a value of an index's snapshot section."""
     return [
         (key, state)
         for key, state in snapshot_entries(value)
@@ -123,7 +123,7 @@ def manifest_records(value: bytes) -> list[Record]:
 
 
 def removed_pieces(value: bytes) -> list[bytes]:
-    """The states whose pieces are taken back in a snapshot value."""
+    """Return the state keys of the manifest pieces that an index snapshot value deletes."""
     return [
         COLD_STATE + key
         for key, state in snapshot_entries(value)
@@ -132,7 +132,7 @@ def removed_pieces(value: bytes) -> list[bytes]:
 
 
 def states_of_records(records: Iterable[Record], end_lsn: int) -> dict[bytes, bytes]:
-    """The states that follow from records; ``end_lsn`` is the end of the window that they cover."""
+    """Convert manifest records to state records. ``end_lsn`` ends the window that they cover."""
     states: dict[bytes, bytes] = {}
     for key, value in records:
         if len(key) == PIECE_KEY.size:
@@ -145,14 +145,14 @@ def states_of_records(records: Iterable[Record], end_lsn: int) -> dict[bytes, by
 
 
 class Learned(Struct, frozen=True):
-    """What a window says of the cloud that its log did not know: states, and pieces that are gone by theirs."""
+    """Catalogue changes found in a window: state records to write and manifests to remove."""
 
     states: Mapping[bytes, bytes]
     removed: Mapping[bytes, SegmentManifest]
 
 
 class Catalogue:
-    """The manifests of one log; made at the start, after the log was opened."""
+    """The index of one log's cloud segments, with a per-slot cache of their manifests."""
 
     def __init__(self, store: LogStore) -> None:
         self._store = store
@@ -162,21 +162,21 @@ class Catalogue:
         self._sizes: dict[str, int] = {}
         self._times: dict[str, tuple[int, int]] = {}
         self.changes = 0
-        """Rises with whatever is learned of the cloud."""
+        """Incremented whenever manifest records are added or replicated."""
 
     @property
     def segments_count(self) -> int:
-        """Segments that a manifest names."""
+        """The number of committed segments."""
         return len(self._sizes)
 
     @property
     def stored_bytes(self) -> int:
-        """Bytes of their files."""
+        """The total size of the committed segments."""
         return sum(self._sizes.values())
 
     @property
     def times(self) -> tuple[int, int]:
-        """Oldest and newest append time in them, 0 without one."""
+        """The oldest and newest append times in all segments, or zeros if there are none."""
         times = tuple(self._times.values())
         return min((t for t, _ in times), default=0), max((t for _, t in times), default=0)
 
@@ -190,30 +190,33 @@ class Catalogue:
         return decode_owner(self._store.state_get(OWNER_KEY))
 
     def load(self) -> Iterator[tuple[int, bytes]]:
-        """Every piece with the end of its window; in the order of each slot. Once, at a start."""
+        """Count and yield every (window end, manifest piece) in slot order.
+
+        Call once at startup.
+        """
         for name, value in self._store.state_iter(COLD_STATE):
             end_lsn, piece = _stored(name, value)
             self._note(SegmentManifest(piece))
             yield end_lsn, piece
 
     def count(self, states: Mapping[bytes, bytes]) -> None:
-        """Counts the segments of states that are put without ``add``."""
+        """Add the segments in ``states`` to the totals, for records that bypass ``add``."""
         for name, value in states.items():
             if name.startswith(COLD_STATE):
                 self._note(SegmentManifest(_stored(name, value)[1]))
 
     def add(self, slot: int, records: Iterable[Record]) -> None:
-        """Takes the durable records of one slot in; their states are put. Twice is as once."""
+        """Register a slot's manifest records after their state is stored. This is idempotent."""
         with self._lock:
             for key, piece in records:
                 if len(key) == PIECE_KEY.size:
                     self._note(SegmentManifest(piece))
-            # Read anew by whoever asks next.
+            # Invalidate the cached slot.
             self._forget(slot)
             self.changes += 1
 
     def learn(self, learned: Learned) -> None:
-        """Takes in what another node recorded; the states are put."""
+        """Apply changes committed by another node, after their state is stored."""
         manifests = {
             name: SegmentManifest(_stored(name, value)[1])
             for name, value in learned.states.items()
@@ -232,10 +235,10 @@ class Catalogue:
     def moved(
         self, slot: int, ends: Mapping[tuple[int, int], int], after: int
     ) -> dict[tuple[int, int], tuple[int, int]]:
-        """The first offset that pieces name of each partition, and the last, as the log has them now.
+        """Return the first and last uploaded offsets of the partitions in ``ends``.
 
-        Only pieces of covers that end behind the slot sequence ``after`` are looked at, and none behind
-        the one that has all ``ends``.
+        Reads the store rather than the cache. The scan starts with the manifests that end after
+        slot sequence ``after``, and stops once every partition has reached its offset in ``ends``.
         """
         prefix, left = COLD_STATE + _SLOT.pack(slot), dict(ends)
         moved: dict[tuple[int, int], tuple[int, int]] = {}
@@ -253,12 +256,12 @@ class Catalogue:
         return moved
 
     def read_anew(self, slot: int) -> None:
-        """Has the next look at a slot find all pieces that were put by now."""
+        """Drop a slot from the cache, so that the next lookup sees all stored manifests."""
         with self._lock:
             self._forget(slot)
 
     def removed(self, names: Iterable[bytes]) -> dict[bytes, SegmentManifest]:
-        """What these states name, as far as they are still there."""
+        """Return the manifests that are still stored under the given state keys."""
         found = ((name, self._store.state_get(name)) for name in names)
         return {
             name: SegmentManifest(_stored(name, value)[1])
@@ -267,7 +270,7 @@ class Catalogue:
         }
 
     def remove(self, names: Iterable[bytes], keys: Iterable[str]) -> None:
-        """Forgets states that are gone, and the segments that no other names."""
+        """Forget the deleted state records ``names`` and the unreferenced segments ``keys``."""
         with self._lock:
             for name in names:
                 self._forget(_SLOT.unpack_from(name, len(COLD_STATE))[0])
@@ -278,14 +281,14 @@ class Catalogue:
     def find(
         self, slot: int, topic_id: int, partition: int, offset: int, since_ns: int
     ) -> ColdRange | None:
-        """The first range that reaches to ``offset``, or (not 0) to an append time."""
+        """Return the first range that reaches ``offset`` and, if nonzero, time ``since_ns``."""
         for found in self.ranges(slot, topic_id, partition):
             if found.last >= offset and (since_ns == 0 or found.newest_ns >= since_ns):
                 return found
         return None
 
     def ranges(self, slot: int, topic_id: int, partition: int) -> Iterator[ColdRange]:
-        """All ranges of a partition, ascending."""
+        """Yield all cloud ranges of a partition in offset order."""
         for manifest, piece in self._of_slot(slot):
             found = manifest.partition(topic_id, partition)
             if found is not None:
@@ -303,66 +306,69 @@ class Catalogue:
                 )
 
     def last(self, slot: int, topic_id: int, partition: int) -> int:
-        """The newest offset of a partition that a manifest names; -1 when none does."""
+        """Return a partition's highest offset in the cloud, or -1 if it has none."""
         for manifest, _ in reversed(self._of_slot(slot)):
             if (found := manifest.partition(topic_id, partition)) is not None:
                 return found[4]
         return -1
 
     def spans(self, slot: int, topic_id: int, partition: int, low: int) -> Iterator[ColdSpan]:
-        """What a partition has from an offset on, by when it is over, ascending."""
+        """Yield a partition's spans of records that expire together, from offset ``low`` upwards."""
         for manifest, _ in self._of_slot(slot):
             found = manifest.partition(topic_id, partition)
             if found is not None and found[4] >= low:
                 yield from (span for span in manifest.spans(topic_id, partition) if span[4] >= low)
 
     def pieces(self) -> Iterator[tuple[bytes, SegmentManifest]]:
-        """Every piece with the name of its state."""
+        """Yield every stored manifest piece with its state key."""
         for name, value in self._store.state_iter(COLD_STATE):
             yield name, SegmentManifest(_stored(name, value)[1])
 
     def is_covered(self, window: Window) -> bool:
-        """Whether everything in a window that is still local is in the cloud."""
+        """Return True if all of a local window has been uploaded."""
         newest = newest_sequences(self._store, window)
         return bool(newest) and all(self.cover(slot) >= at for slot, at in newest.items())
 
     def cover(self, slot: int) -> int:
-        """The slot sequence up to which everything is in the cloud; -1 when nothing is."""
+        """Return the sequence up to which a slot has been uploaded, or -1."""
         name = COVER_STATE + _SLOT.pack(slot)
         value = self._store.state_get(name)
         return -1 if value is None else counter_of(name, value)
 
     def covers(self) -> list[Place]:
-        """The same of all slots of which anything is, ascending."""
+        """Return (slot, last uploaded sequence) for every slot with uploads, in slot order."""
         return [
             (_SLOT.unpack_from(name, len(COVER_STATE))[0], counter_of(name, value))
             for name, value in self._store.state_iter(COVER_STATE)
         ]
 
     def open_build(self) -> str:
-        """The build that whoever led before had begun to record, and perhaps not ended; empty: none."""
+        """Return the name of an upload that a previous leader may have partly committed, or ""."""
         return (self._store.state_get(BUILD_KEY) or b"").decode()
 
     def cluster_id(self) -> str:
-        """Below which cluster id the objects lie: 32 hex digits, empty while no other node needs to know."""
+        """Return the hex cluster id of the object prefix, or "" if the log is not yet shared."""
         return _id_of(CLUSTER_STATE, self._store.state_get(CLUSTER_STATE))
 
     def history(self) -> str:
-        """What the objects of this log carry: 32 hex digits, empty before a first start made them."""
+        """Return the hex history id that marks this log's objects, or "" if not yet assigned."""
         return _id_of(HISTORY_STATE, self._store.state_get(HISTORY_STATE))
 
     def pledge(self) -> str:
-        """The claim to which a log is pledged that others held before it had a cloud tier: 64 hex digits; else empty."""
+        """Return the bucket binding agreed by replicas that enabled the cloud tier later.
+
+        The result is the cluster id and history id as 64 hex digits, or "" if there is no binding.
+        """
         return (self._store.state_get(PLEDGE_STATE) or b"").hex()
 
     def heir(self) -> tuple[str, Held]:
-        """Of a log that has not taken its bucket over yet: the history there, and what of that log lay here; else empty."""
+        """Return the previous history id and slot positions of a pending bucket takeover, if any."""
         value = self._store.state_get(HEIR_STATE) or b""
         held = _HELD.iter_unpack(value[_ID_BYTES:])
         return value[:_ID_BYTES].hex(), {slot: (epoch, last) for slot, epoch, last in held}
 
     def _note(self, manifest: SegmentManifest) -> None:
-        """Counts a segment by a piece of its manifest; the times of each are those of its partitions."""
+        """Record a segment's size, and widen its time range by that of one manifest piece."""
         key, oldest_ns, newest_ns = manifest.key, manifest.oldest_ns, manifest.newest_ns
         known = self._times.get(key, (oldest_ns, newest_ns))
         self._sizes[key] = manifest.size
@@ -374,13 +380,13 @@ class Catalogue:
             if kept is not None:
                 self._slots.move_to_end(slot)
                 return kept[0]
-            # Under the lock, so that a piece that is added meanwhile is not missed.
+            # Load under the lock, so that a concurrent addition is not missed.
             pieces = [
                 _stored(name, value)[1]
                 for name, value in self._store.state_iter(COLD_STATE + _SLOT.pack(slot))
             ]
             found = tuple((SegmentManifest(piece), piece) for piece in pieces)
-            # Each is held twice: as it is, and parsed.
+            # Each piece is cached both encoded and parsed.
             self._keep(slot, found, 2 * sum(map(len, pieces)))
             return found
 
@@ -397,10 +403,12 @@ class Catalogue:
 
 
 class Claim(Struct, frozen=True):
-    """What a log says of its bucket: its ``history`` (empty: none yet), and whether segments are there.
+    """The bucket identity stored in a log.
 
-    They lie below ``cluster_id``, where that is not the directory's own (empty). ``heir_of`` is the history of the log
-    that a restored one has them from, until they are its own. One that ``is_waiting`` is a replica that has not begun with a bucket.
+    ``history`` is the log's history id, or empty if unassigned. ``cluster_id`` is the object
+    prefix, or empty to use the directory's own id. ``heir_of`` is the history id from which a
+    restored log has yet to take over its segments. ``is_waiting`` marks a replica that is not yet
+    bound to a bucket.
     """
 
     history: str
@@ -411,7 +419,7 @@ class Claim(Struct, frozen=True):
 
 
 def claim_of(directory: Path) -> Claim:
-    """The claim of a log that no process has open; none of its files changes."""
+    """Read the bucket identity of a closed log without modifying it."""
     names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, HEIR_STATE, REPLICA_STATE, OWNER_KEY]
     history, segment, cluster, heir, replica, owner = first_states(directory, names)
     history_id = _id_of(HISTORY_STATE, history and history[1])
@@ -426,9 +434,9 @@ def claim_of(directory: Path) -> Claim:
 
 
 def require_usable(directory: Path, *, has_cloud: bool) -> None:
-    """Refuses what ``open_tier`` would of another version's log, and of one that needs the cloud tier.
+    """Raise StartError if a log has an unsupported format or needs a cloud tier that is off.
 
-    For a log that no process has open; none of its files changes. Raises StartError.
+    This runs the checks of ``open_tier`` early, on a closed log, without modifying it.
     """
     path = directory / FOLDER_NAME
     try:
@@ -436,14 +444,14 @@ def require_usable(directory: Path, *, has_cloud: bool) -> None:
         if number is not None:
             require_format(path, number[1])
     except LogDamaged:
-        # Others may have the log: what becomes of it is decided when it is opened.
+        # A replica can recover from corruption, so leave that decision to `open_tier`.
         return
     if segment is not None and not has_cloud:
         raise cloud_is_off(path)
 
 
 def cloud_is_off(path: Path) -> StartError:
-    """What a start is told whose log has segments, and no cloud tier to read them from."""
+    """Build the startup error for a log that has cloud segments while the cloud tier is off."""
     return StartError(
         f"the log in {path} has messages in the cloud tier, which is off: "
         "set SPRAWL_STORAGE_CLOUD_ENABLED=true with its endpoint and keys"
@@ -451,13 +459,13 @@ def cloud_is_off(path: Path) -> StartError:
 
 
 def heir_state(history: str, held: Held) -> dict[bytes, bytes]:
-    """The state of a log that is to take over the bucket of another one, whose history this is."""
+    """Encode the state record for taking over the bucket of the log with id ``history``."""
     slots = b"".join(_HELD.pack(slot, epoch, last) for slot, (epoch, last) in held.items())
     return {HEIR_STATE: bytes.fromhex(history) + slots}
 
 
 def new_history() -> bytes:
-    """A history for a log that goes to the cloud for the first time, or was restored from there."""
+    """Generate a history id for a log that starts using a bucket or was restored from one."""
     return secrets.token_bytes(_ID_BYTES)
 
 
@@ -466,9 +474,10 @@ def lost_states(
     catalogue: Catalogue,
     ends: Callable[[Collection[Place]], Mapping[Place, int]],
 ) -> dict[bytes, bytes]:
-    """States that were not put, of records that are in the log: a crash came before, or another node appended them.
+    """Return the state records for manifest records that have not been applied.
 
-    ``ends`` tells where the local windows end that have slot sequences; 0 where there is none.
+    That happens after a crash, or when another node appended them. ``ends`` maps each (slot,
+    sequence) to the end of the local window that contains it, or to 0.
     """
     states: dict[bytes, bytes] = {}
     missing: list[tuple[Place, Record]] = []
@@ -479,7 +488,7 @@ def lost_states(
                 states[key] = value
             continue
         if key == BUILD_KEY:
-            # Of several the newest comes last.
+            # Records are in log order, so the newest one wins.
             states |= states_of_records([(key, value)], 0)
             continue
         if len(key) == PIECE_KEY.size:
@@ -499,10 +508,10 @@ def window_ends(
     cut: Callable[[int], int],
     windows: Iterable[tuple[int, Mapping[int, int]]],
 ) -> dict[Place, int]:
-    """The end of the window that has each place; 0 for what was cut away.
+    """Map each (slot, sequence) to the end of the window that contains it, or to 0 if deleted.
 
-    ``cut`` tells up to which sequence a slot was; ``windows`` are ends and newest sequences by slot,
-    oldest first, of which only as many are taken as it needs.
+    ``cut`` returns a slot's last deleted sequence. ``windows`` yields each window's end and last
+    sequences by slot, oldest first, and is consumed only as far as needed.
     """
     ends = dict.fromkeys(places, 0)
     left = {(slot, sequence) for slot, sequence in places if cut(slot) < sequence}

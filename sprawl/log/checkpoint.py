@@ -1,19 +1,17 @@
-"""What of a window must outlive it: topics, low offsets, slot sequences, what is known of subscriptions and publishes.
+"""State that outlives a window: topics, start offsets, sequences, subscriptions, deduplication.
 
-In: the index of a window that is about to go, or was just built, and low offsets. Out: named states, and at the start
-the engine that knows them again. Invariants: states are put before their window is cut away, or cleaned, those of
-subscriptions when it is sealed; a later window's state of the same name is the newer one; numbers never fall. Names
-end in fixed-size big-endian keys.
-Source: docs/design/disk.md.
+These state records are written before their window is deleted or cleaned; subscription records are
+written when it is sealed. Recovery loads them back into the engine. A later window's record
+replaces an earlier one, and counters never decrease. Keys end in fixed-size big-endian fields.
 
 | state | key | value |
 |---|---|---|
 | ``topic:`` | topic id u64 | its record in ``$sys.topics`` |
 | ``low:`` | topic id u64, partition u16 | first offset that may still be read |
-| ``slot:`` | slot u16 | newest slot sequence that was cut away, with its epoch |
-| ``sub:`` | key in ``$sys.subscriptions`` | its last record there below ``subscriptions`` |
-| ``subscriptions`` | | where the newest window ended when it was sealed |
-| ``cleaned:`` | window u64 | how many of its log positions were cleaned; goes with it |
+| ``slot:`` | slot u16 | last deleted slot sequence, with its epoch |
+| ``sub:`` | key in ``$sys.subscriptions`` | latest record below the ``subscriptions`` position |
+| ``subscriptions`` | | end position of the last sealed window |
+| ``cleaned:`` | window u64 | number of cleaned bytes; deleted with the window |
 | ``known:`` | window u64, newest append in it i64, section u8, number u32 | value of its section 6 or 7 |
 """
 
@@ -41,43 +39,43 @@ _NUMBER: Final = struct.Struct(">H")
 _SECTION: Final = struct.Struct(">QB")
 _PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)
 _KEYS, _PRODUCERS = 6, 7
-# The greatest topic id of the log itself: $sys.topics has 1, $sys.manifest 2, $sys.subscriptions 3.
+# The highest internal topic id: $sys.topics is 1, $sys.manifest 2 and $sys.subscriptions 3.
 INTERNAL_ID_MAX: Final = 3
-# Bytes of the keys of $sys.subscriptions; those of the other two have other lengths.
+# Key lengths in $sys.subscriptions. The other internal topics use different lengths.
 _SUBSCRIPTION_KEYS: Final = (3, 9, 17, 19, 6, 12, 20, 22)
-# These begin with their slot, as in earlier versions none did.
+# Marks a key that starts with its slot.
 _IN_SLOT: Final = b"/"
 _IN_SLOT_BYTES: Final = 3
-# Keys there of a subscription, and of how far it came: its id, topic id, partition.
+# Key layouts of a subscription's config (id) and progress (id, topic id, partition).
 _CONFIG: Final = struct.Struct(">cQ")
 _PROGRESS: Final = struct.Struct(">cQQH")
 _PART: Final = b"q"
 
 Changes = tuple[dict[bytes, bytes], list[bytes]]
-"""States to put, and names of others to delete."""
+"""State records to write, and state keys to delete."""
 
 
 class Engine(Protocol):
-    """What takes the states up."""
+    """The engine operations that load a checkpoint."""
 
     def restore_topic(self, key: bytes, state: bytes) -> None:
-        """A topic by its record."""
+        """Restore a topic from its ``$sys.topics`` record."""
 
     def restore_low(self, topic_id: int, partition: int, low: int) -> None:
-        """First offset of a partition that may still be read."""
+        """Restore the log start offset of a partition."""
 
     def restore_sequence(self, slot: int, sequence: int, epoch: int) -> None:
-        """Newest sequence of a slot that was cut away, and its epoch; 0: not known."""
+        """Restore the last deleted sequence of a slot, and its epoch (0 if unknown)."""
 
 
 def restore_topics(engine: Engine, store: LogStore) -> None:
-    """Topics first: the windows that are left may know newer states of them."""
+    """Load the checkpointed topics. Call before loading windows, which may hold newer records."""
     for name, value in store.state_iter(TOPIC_STATE):
         engine.restore_topic(name[len(TOPIC_STATE) :], value)
 
 
 def restore_ends(engine: Engine, store: LogStore) -> None:
-    """Low offsets and sequences; after all topics are known."""
+    """Load log start offsets and slot sequences. Call after all topics are restored."""
     for name, value in store.state_iter(_LOW):
         topic_id, partition = _PLACE.unpack(name[len(_LOW) :])
         engine.restore_low(topic_id, partition, counter_of(name, value))
@@ -87,23 +85,23 @@ def restore_ends(engine: Engine, store: LogStore) -> None:
 
 
 def subscriptions_end(store: LogStore) -> int:
-    """The log position up to which the states tell all of ``$sys.subscriptions``."""
+    """Return the log position up to which ``$sys.subscriptions`` is checkpointed."""
     value = store.state_get(_SUBSCRIPTIONS_END)
     return 0 if value is None else counter_of(_SUBSCRIPTIONS_END, value)
 
 
 def subscriptions_state(end_lsn: int) -> dict[bytes, bytes]:
-    """The state that says so."""
+    """Encode the record stating that subscriptions are checkpointed up to ``end_lsn``."""
     return {_SUBSCRIPTIONS_END: counter(end_lsn)}
 
 
 def is_of_subscriptions(name: bytes) -> bool:
-    """Whether a state tells of ``$sys.subscriptions``."""
+    """Return True if a state key belongs to the subscription checkpoint."""
     return name.startswith((_SUBSCRIPTION, _SUBSCRIPTIONS_END))
 
 
 def subscriptions_known(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
-    """The last record of each key of ``$sys.subscriptions`` that begins with one of the ``prefixes``, by the states."""
+    """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
     return {
         name[len(_SUBSCRIPTION) :]: value
         for prefix in prefixes
@@ -112,12 +110,12 @@ def subscriptions_known(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> 
 
 
 def subscription_states(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """States for records of ``$sys.subscriptions`` by their keys."""
+    """Convert ``$sys.subscriptions`` records to state records."""
     return {_SUBSCRIPTION + key: record for key, record in records.items()}
 
 
 def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
-    """The last record of each key of ``$sys.subscriptions`` in snapshot values; None: forgotten."""
+    """Return the latest subscription record per key in index snapshot values; None if deleted."""
     return {
         key: record
         for value in values
@@ -127,9 +125,10 @@ def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
 
 
 def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) -> list[Changes]:
-    """The states of ``subscription_records`` of a window that ends there, in one or more parts.
+    """Split a window's subscription records into one or more transactions.
 
-    Each is for one transaction; the last one says that all were put, and goes with the window's block.
+    The last one advances the checkpoint to ``end_lsn`` and must be committed with the window's
+    index.
     """
     found, parts = list(records.items()), []
     for at in range(0, max(1, len(found)), STATES_PUT_MAX):
@@ -143,13 +142,16 @@ def subscription_changes(records: Mapping[bytes, bytes | None], end_lsn: int) ->
 def stale_progress(
     records: Mapping[bytes, bytes], is_known: Callable[[int], bool]
 ) -> dict[bytes, bytes]:
-    """States of how far subscriptions came that are gone, or in topics that are forgotten; by key of the record."""
+    """Find progress records of deleted subscriptions or purged topics.
+
+    Return a mapping from their record keys to their state keys.
+    """
     stale = {}
     for key in records:
         at = _IN_SLOT_BYTES if key.startswith(_IN_SLOT) else 0
         if len(key) == at + _PROGRESS.size:
             kind, subscription_id, topic_id, _ = _PROGRESS.unpack_from(key, at)
-            # That of a part lies in the slot of its partition.
+            # A shard's progress is stored in its partition's slot, without a config beside it.
             is_there = kind == _PART or key[:at] + _CONFIG.pack(b"s", subscription_id) in records
             if not (is_there and is_known(topic_id)):
                 stale[key] = _SUBSCRIPTION + key
@@ -157,7 +159,7 @@ def stale_progress(
 
 
 def low_states(lows: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
-    """States for (topic id, partition, low offset)."""
+    """Encode (topic id, partition, log start offset) tuples as state records."""
     return {
         _LOW + _PLACE.pack(topic_id, partition): counter(low)
         for topic_id, partition, low in lows
@@ -166,31 +168,31 @@ def low_states(lows: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
 
 
 def topic_states(topics: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """States for records of ``$sys.topics`` by their keys."""
+    """Convert ``$sys.topics`` records to state records."""
     return {TOPIC_STATE + key: record for key, record in topics.items()}
 
 
 def sequence_states(sequences: Iterable[tuple[int, int, int]]) -> dict[bytes, bytes]:
-    """States for (slot, newest sequence that was cut away, its epoch or 0)."""
+    """Encode (slot, last deleted sequence, epoch or 0) tuples as state records."""
     return {
         _SLOT + _NUMBER.pack(slot): counter(sequence, epoch) for slot, sequence, epoch in sequences
     }
 
 
 def cut_sequence(store: LogStore, slot: int) -> int:
-    """The newest sequence of a slot that was cut away; -1 when none was."""
+    """Return the last deleted sequence of a slot, or -1 if none was deleted."""
     name = _SLOT + _NUMBER.pack(slot)
     value = store.state_get(name)
     return -1 if value is None else counter_of(name, value)
 
 
 def cleaned_state(first_lsn: int, cleaned_bytes: int) -> dict[bytes, bytes]:
-    """The state of a window that was cleaned."""
+    """Encode the record of how many bytes were cleaned from the window at ``first_lsn``."""
     return {_CLEANED + _ID.pack(first_lsn): counter(cleaned_bytes)}
 
 
 def cleaned_windows(store: LogStore) -> dict[int, int]:
-    """How many log positions of which windows were cleaned."""
+    """Return the number of cleaned bytes of each cleaned window, by its first position."""
     return {
         _ID.unpack(name[len(_CLEANED) :])[0]: counter_of(name, value)
         for name, value in store.state_iter(_CLEANED)
@@ -198,11 +200,12 @@ def cleaned_windows(store: LogStore) -> dict[int, int]:
 
 
 def known_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
-    """States for what tells the publishes of a window when they come again, some at a time.
+    """Yield a window's idempotency keys and producer sequences as batches of state records.
 
-    To be put before anything of it goes. One that was cleaned has put them then: its index names no
-    more than what is left. Nothing notes that it was once it is about to go, so after a crash what is
-    there says more than the index does, and stays.
+    Write them before removing anything from the window. A cleaned window yields nothing, because
+    they were saved before its index shrank. Existing records are never overwritten: the cleaned
+    marker is deleted just before the window, so after a crash they may be more complete than the
+    index.
     """
     if window.cleaned_bytes:
         return
@@ -221,7 +224,10 @@ def known_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
 
 
 def known_before(store: LogStore, since_ns: int) -> dict[int, list[tuple[int, bytes]]]:
-    """Section and value of what is known of windows that are gone or were cleaned, by their begins."""
+    """Return the deduplication checkpoints of windows with appends at or after ``since_ns``.
+
+    The result maps each window's first position to its (section, index value) pairs.
+    """
     found: dict[int, list[tuple[int, bytes]]] = {}
     for name, value in store.state_iter(_KNOWN):
         first_lsn, newest_ns, section, _ = _KNOWN_PLACE.unpack(name[len(_KNOWN) :])
@@ -231,7 +237,7 @@ def known_before(store: LogStore, since_ns: int) -> dict[int, list[tuple[int, by
 
 
 def forgotten_states(store: LogStore, since_ns: int) -> list[bytes]:
-    """Names of the states of what need not be known any more."""
+    """Return the keys of the deduplication checkpoints that are older than ``since_ns``."""
     return [
         name
         for name in store.state_names(_KNOWN)
@@ -240,7 +246,7 @@ def forgotten_states(store: LogStore, since_ns: int) -> list[bytes]:
 
 
 def states_of_topic(store: LogStore, topic_id: int) -> list[bytes]:
-    """Names of all states of a topic that is forgotten."""
+    """Return the state keys to delete when a topic is purged."""
     key = _ID.pack(topic_id)
     return [TOPIC_STATE + key, *(name for name, _ in store.state_iter(_LOW + key))]
 
@@ -248,10 +254,10 @@ def states_of_topic(store: LogStore, topic_id: int) -> list[bytes]:
 def states_of_window(
     store: LogStore, window: Window, is_known: Callable[[int], bool]
 ) -> Iterator[dict[bytes, bytes]]:
-    """What of a window must be put before it goes, in parts of about ``STATES_PUT_MAX`` states.
+    """Yield the records to write before deleting a window, about ``STATES_PUT_MAX`` at a time.
 
-    Low offsets of its partitions are above it by then and put by themselves (``low_states``); those
-    of the log's own topics are among these. Topics that are forgotten are left out. Raises LogDamaged.
+    They include the log start offsets of internal topics only; the others are written separately
+    (``low_states``). Purged topics are omitted. Raises LogDamaged.
     """
     states: dict[bytes, bytes] = {}
     for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SNAPSHOT)):
@@ -265,11 +271,11 @@ def states_of_window(
 
 
 def end_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
-    """States for where the partitions of the log's own topics end, where no newer ones were put.
+    """Return state records for the end offsets of the internal partitions in a window.
 
-    A window that was cleaned may have put one before an older window goes.
+    Higher stored offsets are kept: a later window may have been cleaned before this one is deleted.
     """
-    # Ids are big-endian, so those of the log itself share all but their last byte.
+    # Ids are big-endian, so internal topic ids differ only in their last byte.
     own = _LOW + bytes(_ID.size - 1)
     newest = {name: counter_of(name, value) for name, value in store.state_iter(own)}
     states: dict[bytes, bytes] = {}
@@ -283,7 +289,7 @@ def end_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
 
 
 def slot_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
-    """States for the newest sequences of a window's slots, where none that is newer was put; as ``end_states``."""
+    """Return state records for a window's last slot sequences, unless higher ones are stored."""
     newest = {name: counter_of(name, value) for name, value in store.state_iter(_SLOT)}
     states: dict[bytes, bytes] = {}
     for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SLOTS)):
@@ -294,6 +300,6 @@ def slot_states(store: LogStore, window: Window) -> dict[bytes, bytes]:
 
 def _topics(value: bytes, is_known: Callable[[int], bool]) -> Iterator[tuple[bytes, bytes]]:
     for key, state in snapshot_entries(value):
-        # The states of the others were put: of manifests when they were recorded, of subscriptions with the seal.
+        # Manifests were checkpointed when committed, and subscriptions when sealed.
         if len(key) == _ID.size and state is not None and is_known(_ID.unpack(key)[0]):
             yield TOPIC_STATE + key, state

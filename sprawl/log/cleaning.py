@@ -1,9 +1,8 @@
-"""Cleaning: a window of which little is needed keeps its place, and gives its room back.
+"""Reclaim space by rewriting mostly obsolete windows in place.
 
-In: windows, and an engine that knows what of them is needed. Out: what the store has to write, in
-bounded parts. Invariants: whole batches stay or go; what stays has the same bytes under the same
-positions and is verified before anything goes; positions that go are named as cleaned, so a hole is
-damage as ever. Runs on pool threads. Source: docs/design/disk.md, docs/adr/0009-cleaning-in-place.md.
+Batches are kept or removed whole. Kept batches retain their bytes and positions, and are verified
+before anything is removed. Removed ranges get explicit markers, so an unmarked hole still means
+corruption. This module only plans the writes, and runs on pool threads.
 """
 
 import struct
@@ -41,34 +40,40 @@ _SECTION: Final = struct.Struct(">QB")
 _PARTITION_ORDER: Final = 1
 
 Run = tuple[int, int]
-"""Log positions ``[start, end)`` of whole batches that lie side by side."""
+"""A log range ``[start, end)`` of adjacent whole batches."""
 
 
 class Engine(Protocol):
-    """Who knows what is still needed."""
+    """The engine operations that decide which batches are still live."""
 
     def kept_ranges(self, value: bytes) -> tuple[Sequence[tuple[int, int]], int]:
-        """Position - the window's first and bytes of each batch of an index value that stays; bytes of all."""
+        """Return the batches of an index value to keep, and the total size of all its batches.
+
+        Each batch is a (position within the window, length) pair.
+        """
 
     def live_bytes(self, value: bytes, lifespans: Lifespans, start: int) -> tuple[int, int | None]:
-        """Bytes of the batches of an index value that hold something to read; a step of them."""
+        """Sum the sizes of the readable batches in an index value, for one step from ``start``.
+
+        Return the sum and the next ``start``, which is None at the end.
+        """
 
     def pass_over(self, value: bytes, lifespans: Lifespans, start: int) -> int | None:
-        """Raises low offsets over batches of an index value that are over, and the oldest of theirs.
+        """Advance log start offsets past the leading expired batches in an index value.
 
-        One step, from the batch ``start`` on; gives where the next one begins, None at the end.
+        Runs one step from batch ``start``. Return the next ``start``, or None at the end.
         """
 
 
 class Sparse(Struct, frozen=True):
-    """A window of which little is needed, and where that lies."""
+    """A mostly obsolete window and the ranges to keep in it."""
 
     window: Window
     kept: Sequence[Run]
 
 
 class SparseWindows:
-    """Looks for windows that are worth cleaning, round after round, some index values at a time."""
+    """Incrementally scans the windows for those that are worth cleaning."""
 
     def __init__(self, store: LogStore, windows: Windows, engine: Engine) -> None:
         self._store = store
@@ -78,17 +83,18 @@ class SparseWindows:
         self._refused: set[int] = set()
 
     def begin(self) -> None:
-        """The next look begins with the oldest window."""
+        """Restart the scan at the oldest window."""
         self._next_lsn = 0
 
     def refuse(self, window: Window) -> None:
-        """Leaves a window as it is until the next start."""
+        """Exclude a window from cleaning until the node restarts."""
         self._refused.add(window.first_lsn)
 
     def find(self, values_max: int) -> Sparse | None:
-        """The next one; None when the round ended, or after about ``values_max`` index values.
+        """Return the next window to clean.
 
-        Raises IndexDamaged; the next look passes over that window until the round ended.
+        Return None at the end of a pass, or after about ``values_max`` index values. After
+        IndexDamaged, the corrupt window is skipped for the rest of the pass.
         """
         looked = 0
         for window in self._windows.all:
@@ -102,7 +108,7 @@ class SparseWindows:
                 if kept is None and self._pass_over(window):
                     kept, _ = self._look(window)
                 if kept is not None:
-                    # What is missing of an index seems not to be needed.
+                    # Batches that are missing from a corrupt index would look obsolete.
                     self._windows.require_whole(window)
             except LogDamaged as error:
                 raise IndexDamaged(window, error.detail) from error
@@ -113,15 +119,15 @@ class SparseWindows:
         return None
 
     def again(self, sparse: Sparse) -> Sparse:
-        """The same window, without what is needed no more by now. Raises LogDamaged."""
+        """Recompute the ranges to keep in a window. Raises LogDamaged."""
         kept, _ = self._look(sparse.window)
         self._windows.require_whole(sparse.window)
         return sparse if kept is None else Sparse(sparse.window, kept)
 
     def _pass_over(self, window: Window) -> bool:
-        """Raises low offsets over what is over by its lifetime, if little of a window is not.
+        """If most of a window has expired, advance log start offsets and return True.
 
-        That waits until there is room to gain: a reader is told of offsets below the low one.
+        This is deferred until it frees space, because readers see skipped offsets as a gap.
         """
         section = _SECTION.pack(window.first_lsn, window.lifetimes_section)
         if not window.has_lifetimes or self._store.index_seek_ge(section, section) is None:
@@ -149,7 +155,7 @@ class SparseWindows:
         return True
 
     def _look(self, window: Window) -> tuple[list[Run] | None, int]:
-        """What of a window is needed if that is little, and how many values were looked at."""
+        """Return the ranges to keep (None if not worth cleaning) and the number of values read."""
         span = window.end_lsn - window.first_lsn
         found: list[Run] = []
         kept = held = count = 0
@@ -169,9 +175,9 @@ class SparseWindows:
 
 
 def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
-    """What is to be written, and the window that it is then.
+    """Return the writes that clean a window, and the resulting window.
 
-    Raises LogDamaged when something that is needed does not hold.
+    Raises LogDamaged if a batch that must be kept is corrupt.
     """
     window = sparse.window
     groups = list(_groups(store.pieces(window.first_lsn, window.end_lsn)))
@@ -202,7 +208,7 @@ def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
 
 
 def _joined(ranges: Iterable[Run]) -> list[Run]:
-    """Ascending ranges, those that touch made one of a bounded length."""
+    """Sort ranges and merge adjacent ones, up to ``LOG_STRETCH_BYTES`` each."""
     out: list[Run] = []
     for start, end in sorted(ranges):
         if out and out[-1][1] == start and end - out[-1][0] <= LOG_STRETCH_BYTES:
@@ -213,7 +219,7 @@ def _joined(ranges: Iterable[Run]) -> list[Run]:
 
 
 def _groups(pieces: Sequence[Piece]) -> Iterator[Sequence[Piece]]:
-    """Pieces for one transaction each: a group begins with an envelope, or with the first piece."""
+    """Group fragments into transactions. Every group but the first starts at an entry boundary."""
     begin = 0
     for at, piece in enumerate(pieces):
         if at - begin >= CLEANED_PIECES_COUNT and piece.first_lsn == piece.lsn:
@@ -223,7 +229,7 @@ def _groups(pieces: Sequence[Piece]) -> Iterator[Sequence[Piece]]:
 
 
 def _split(runs: Iterable[Run], cuts: Sequence[int]) -> Iterator[Run]:
-    """The runs, cut where a group begins: there an envelope does."""
+    """Split ``runs`` at the positions in ``cuts``, which are entry boundaries."""
     for start, end in runs:
         at = start
         for cut in cuts[bisect_right(cuts, start) : bisect_left(cuts, end)]:
@@ -235,7 +241,7 @@ def _split(runs: Iterable[Run], cuts: Sequence[int]) -> Iterator[Run]:
 def _rewrite(
     store: LogStore, window: Window, group: Sequence[Piece], kept: Sequence[tuple[Run, bytes]]
 ) -> Rewrite:
-    """What is left of some pieces. Of the outer ones a part may belong to the windows beside."""
+    """Plan the rewrite of a fragment group, preserving bytes that belong to adjacent windows."""
     first, end = group[0], group[-1].end_lsn
     low, high = max(first.lsn, window.first_lsn), min(end, window.end_lsn)
     items: list[Item] = []
@@ -261,7 +267,7 @@ def _begin(kept: tuple[Run, bytes]) -> int:
 
 
 def _read(store: LogStore, runs: Iterable[Run]) -> Iterator[bytes]:
-    """The bytes of each run; LogDamaged when some are not there."""
+    """Yield the bytes of each run. Raise LogDamaged if any are absent."""
     ranges: list[tuple[int, int]] = []
     size = 0
     for start, end in runs:

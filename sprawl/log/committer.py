@@ -1,18 +1,17 @@
-"""The committer: one thread that makes the log durable, many publishes by one sync.
+"""Group commit: one thread makes many publishes durable with each sync.
 
-In: a source that hands over whole ticks; a log that makes them durable; jobs beside them (index blocks, dropped
-windows). Out: a call into the loop when commits are synced. Invariants: this thread alone writes the store;
-``on_durable`` is called only after the commit is synced, in log order; a commit that found no room
-is kept and tried again; after ``on_failed`` nothing more is called, and nothing of that commit was
-told durable. Source: docs/design/disk.md.
+The thread takes whole ticks (the appends of one event loop iteration) from a source, and runs
+background jobs such as index writes between commits. It is the only writer of the store.
+``on_durable`` is called in log order, and only after the sync. After ``on_failed`` no callback
+runs, and the failed commit has not been reported durable.
 
-```
- no job: follow (small commits without the interpreter, sleep) ──► too large, or no room ─┐
- jobs:   take ────────────────────────────────────────────────────────────────────────────┴─► put ──► one step of a job ──► …
-```
+While no job is queued, the source journals small commits in native code (``follow``) and returns
+only those that do not fit. Otherwise the thread alternates between one commit and one step of the
+oldest job.
 
-Full disk: ``on_full(True)`` once, then the same write again every second until it succeeds, then
-``on_full(False)``. Nothing else is taken meanwhile, so what waits is bounded by the source.
+When the disk is full, the thread calls ``on_full(True)``, retries the same write every second, and
+calls ``on_full(False)`` once it succeeds. It takes nothing else meanwhile, so the source bounds the
+backlog.
 """
 
 import asyncio
@@ -43,10 +42,10 @@ _END: Final = object()
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """What one commit makes durable.
+    """The data of one commit.
 
-    ``parts`` are log bytes ``[first_lsn, end_lsn)``, in order, ``tick`` the newest tick that is whole
-    in them, ``records`` how many messages they hold (0: not counted).
+    ``parts`` hold the log bytes ``[first_lsn, end_lsn)``. ``tick`` is the newest tick that they
+    complete, and ``records`` is their message count (0 if not counted).
     """
 
     first_lsn: int
@@ -57,34 +56,34 @@ class Commit:
 
 
 class Source(Protocol):
-    """Where commits come from; called on the committer's thread."""
+    """The supplier of commits. Called on the committer thread."""
 
     def take_commit(self, bytes_max: int) -> Commit | None:
-        """The next whole ticks, of ``bytes_max`` log bytes or the one tick that is longer.
+        """Take whole ticks of up to ``bytes_max`` bytes, or a single larger tick.
 
-        None when there is nothing.
+        Return None if there is nothing to write.
         """
 
     def follow(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit | None:
-        """The next commit that has to be put; None when somebody called, or nothing came for so long.
+        """Wait for a commit that the committer must write. Return None on a call or timeout.
 
-        Others the source may make durable by itself: it tells ``signal`` of them.
+        The source may make other commits durable itself and report them through ``signal``.
         """
 
 
 class Log(Protocol):
-    """Where commits go; called on the committer's thread alone."""
+    """The destination of commits. Called only on the committer thread."""
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
-        """Makes log bytes durable; raises DiskFull when nothing was taken."""
+        """Make log bytes durable. DiskFull means that nothing was written."""
 
     def settle(self) -> None:
-        """Everything that was put lies in the store on return."""
+        """Move all previously written data from the journal into the store."""
 
 
 @dataclass(slots=True)
 class CommitStats:
-    """Figures since the start; ``seconds_log2`` counts commits by powers of two of nanoseconds."""
+    """Counters since startup. ``seconds_log2`` is a latency histogram in log2 nanoseconds."""
 
     commits: int = 0
     log_bytes: int = 0
@@ -96,7 +95,7 @@ class CommitStats:
 
 
 class _Job(Struct):
-    """Steps of one transaction each; ``begin`` again is harmless."""
+    """A background job with one transaction per step. It must be safe to restart."""
 
     begin: Callable[[], Iterator[None]]
     then: Callable[[], object]
@@ -104,11 +103,11 @@ class _Job(Struct):
 
 
 class Committer:
-    """The thread ``sprawl-committer``; made, started and stopped on the loop.
+    """The ``sprawl-committer`` thread. Create, start and stop it on the event loop.
 
-    The callbacks run in the loop: ``on_durable(end_lsn, tick)`` after commits, each time for a newer tick, ``on_full`` when a
-    disk fills and when it has room again, ``on_failed`` once, when the node must end at once
-    without answering anything.
+    Callbacks run on the loop. ``on_durable(end_lsn, tick)`` follows commits, with increasing ticks.
+    ``on_full`` reports when the disk fills and when space returns. ``on_failed`` is called at most
+    once; the node must then exit without sending further acknowledgements.
     """
 
     def __init__(
@@ -145,18 +144,18 @@ class Committer:
         self._thread = threading.Thread(target=self._run, name="sprawl-committer", daemon=True)
 
     def start(self) -> None:
-        """Starts the thread; what the source has already is committed at once."""
+        """Start the thread, which immediately commits whatever the source has."""
         self._loop.add_reader(self._signal.fileno(), self._hear)
         self._thread.start()
 
     @property
     def wake(self) -> Callable[[], None]:
-        """Tells that the source has something."""
+        """The function to call when the source has new data."""
         return self._signal.ring
 
     @property
     def stats(self) -> CommitStats:
-        """Figures by now, with those commits that the source made durable by itself."""
+        """The current counters, including the commits that the source made durable itself."""
         ours = self._stats
         commits, log_bytes, sum_ns, seconds_log2 = self._signal.counts()
         return replace(
@@ -176,15 +175,15 @@ class Committer:
         state: Mapping[bytes, bytes] | None = None,
         state_deletes: Sequence[bytes] = (),
     ) -> None:
-        """Puts index entries and states in one transaction of their own, between two commits.
+        """Queue one transaction of index values and state records, to run between commits.
 
-        ``then`` is called in the loop once they are synced. Raises Unavailable when
-        ``LOG_JOBS_MAX`` jobs wait.
+        ``then`` is called on the loop after the sync. Raises Unavailable if ``LOG_JOBS_MAX`` jobs
+        are queued.
         """
 
         def put() -> Iterator[None]:
             if index:
-                # An index names positions of the store.
+                # The index must refer only to positions that are in the store.
                 self._log.settle()
             self._store.put_commit(
                 (), index, deletes=deletes, state=state, state_deletes=state_deletes
@@ -194,25 +193,24 @@ class Committer:
         self._submit(_Job(put, then))
 
     def drop_window(self, window: int, end_lsn: int, then: Callable[[], None]) -> None:
-        """Drops the oldest window in bounded transactions between commits, then calls ``then``.
+        """Queue the deletion of the oldest window, and call ``then`` when it is complete.
 
-        Raises Unavailable when ``LOG_JOBS_MAX`` jobs wait.
+        Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
         """
         self._submit(_Job(lambda: self._store.drop_window(window, end_lsn), then))
 
     def clean_window(self, cleaning: Cleaning, then: Callable[[bool], None]) -> None:
-        """Cleans a window in bounded transactions between commits, then calls ``then``.
+        """Queue the cleaning of a window, and call ``then`` with whether it succeeded.
 
-        False when the disk has no room for what is left of it: then the window is as good as it
-        was, and neither commits nor what makes room had to wait. Raises Unavailable when
-        ``LOG_JOBS_MAX`` jobs wait.
+        On a full disk the job is abandoned, so that it blocks neither commits nor jobs that free
+        space. The window stays valid. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
         """
         self._try(lambda: self._store.clean_window(cleaning), then)
 
     def rewrite(
         self, rewrite: Rewrite, state: Mapping[bytes, bytes], then: Callable[[bool], object]
     ) -> None:
-        """Puts pieces in the place of others, with states, in one transaction; else as ``clean_window``."""
+        """Queue an atomic rewrite of fragments and state. ``then`` gets False on a full disk."""
 
         def steps() -> Iterator[None]:
             self._store.rewrite(rewrite, state)
@@ -221,7 +219,7 @@ class Committer:
         self._try(steps, then)
 
     def _try(self, begin: Callable[[], Iterator[None]], then: Callable[[bool], object]) -> None:
-        """A job that ends where the disk has no room for it."""
+        """Queue a job that is abandoned instead of retried if the disk is full."""
         is_done = True
 
         def steps() -> Iterator[None]:
@@ -234,9 +232,9 @@ class Committer:
         self._submit(_Job(steps, lambda: then(is_done)))
 
     def do(self, act: Callable[[], None], then: Callable[[], None]) -> None:
-        """Does something to the store between two commits, then calls ``then`` in the loop.
+        """Run ``act`` on the committer thread between commits, then call ``then`` on the loop.
 
-        Raises Unavailable when ``LOG_JOBS_MAX`` jobs wait.
+        Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
         """
 
         def steps() -> Iterator[None]:
@@ -246,13 +244,12 @@ class Committer:
         self._submit(_Job(steps, then))
 
     async def stop(self) -> bool:
-        """Commits what is there, does the jobs that wait, and ends the thread.
+        """Finish pending commits and jobs, run their callbacks and stop the thread.
 
-        False when something was left undone, because the disk is full or has failed. What the last
-        commits called is done when this returns. Call it once nothing is appended any more.
+        Return False if a full or failed disk left work undone. Call this after the last append.
         """
         if self._thread.ident is None:
-            # A start that was refused: what it has to note is written as ever.
+            # Startup was aborted before `start`, but queued jobs must still be written.
             self.start()
         self._stop.set()
         self._signal.call()
@@ -261,7 +258,7 @@ class Committer:
         self._loop.remove_reader(self._signal.fileno())
         return self._is_drained
 
-    # --- On the thread. ---
+    # --- Committer thread ---
 
     def _run(self) -> None:
         try:
@@ -276,13 +273,13 @@ class Committer:
             self._call(self._ended.set)
 
     def _work(self) -> bool:
-        """Works until it is told to stop; False when it had to leave something."""
+        """Process commits and jobs until stopped. Return False if work was left undone."""
         while True:
             is_stopping = self._stop.is_set()
             if self._jobs or is_stopping:
                 commit = self._source.take_commit(self._bytes_max)
             else:
-                # What was put may leave memory while this thread sleeps.
+                # Release the previous commit's memory before sleeping.
                 commit = None
                 commit = self._source.follow(self._signal, self._bytes_max, READER_CHECK_INTERVAL_S)
             if commit is not None and not self._until_written(partial(self._put, commit)):
@@ -307,7 +304,7 @@ class Committer:
         stats.seconds_log2[min(took_ns.bit_length(), _BUCKETS - 1)] += 1
 
     def _step(self) -> None:
-        """One step of the oldest job; begun again from its start after an error."""
+        """Run one step of the oldest job. After an error the job restarts from the beginning."""
         job = self._jobs[0]
         if job.steps is None:
             job.steps = job.begin()
@@ -322,7 +319,7 @@ class Committer:
             self._call(job.then)
 
     def _until_written(self, write: Callable[[], None]) -> bool:
-        """Writes, as often as it takes while the disk is full; False when told to stop meanwhile."""
+        """Retry ``write`` while the disk is full. Return False if stopped before it succeeds."""
         is_full = False
         while True:
             try:
@@ -354,7 +351,7 @@ class Committer:
     def _call(self, callback: Callable[..., object], *arguments: object) -> None:
         self._loop.call_soon_threadsafe(self._call_in_order, callback, arguments)
 
-    # --- In the loop. ---
+    # --- Event loop ---
 
     def _call_in_order(
         self, callback: Callable[..., object], arguments: tuple[object, ...]
@@ -365,12 +362,12 @@ class Committer:
             callback(*arguments)
 
     def _hear(self) -> None:
-        """Tells of what the source has made durable by itself."""
+        """Report the newest commit that the source made durable itself."""
         if (newest := self._signal.take_told()) is not None:
             self._tell(*newest)
 
     def _tell(self, end_lsn: int, tick: int) -> None:
-        """One that was put may come after a later one of the source: then it was told with that."""
+        """Call ``on_durable``, unless a later commit has already been reported."""
         if tick > self._told_tick:
             self._told_tick = tick
             self._on_durable(end_lsn, tick)

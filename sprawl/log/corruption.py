@@ -1,8 +1,4 @@
-"""What of the log cannot be read any more, as far as anybody has found out.
-
-In: ranges that a read, the scrubber or a start met. Out: their number, and a list. Invariants: a range
-counts once, whoever meets it and however often; nothing waits here. Source: docs/design/disk.md.
-"""
+"""Collect the corrupt ranges found by reads, the scrubber and recovery. Each counts once."""
 
 import threading
 from collections.abc import Callable, Sequence
@@ -14,11 +10,11 @@ from sprawl.log.stats import DamagedRange
 from sprawl.log.windows import Windows
 
 Claim = tuple[int, int, int, int]
-"""Topic id, partition, first offset and records, by the header of a damaged envelope."""
+"""Topic id, partition, base offset and record count from the header of a corrupt entry."""
 
 
 class Damages:
-    """Damage found since the start; reads note it on pool threads, others on the loop."""
+    """A thread-safe registry of the corruption found since startup."""
 
     def __init__(self, windows: Windows, is_known: Callable[[int], bool]) -> None:
         self._windows = windows
@@ -30,22 +26,22 @@ class Damages:
 
     @property
     def count(self) -> int:
-        """Ranges found, ``DAMAGED_KNOWN_MAX`` at most."""
+        """The number of corrupt ranges, capped at ``DAMAGED_KNOWN_MAX``."""
         return len(self._known)
 
     @property
     def own_count(self) -> int:
-        """Those of them that another node may have."""
+        """The number of corrupt ranges that may be intact on another node."""
         return len(self._known) - self._everywhere_count
 
     @property
     def listed(self) -> Sequence[DamagedRange]:
-        """The first ``DAMAGED_LISTED_MAX`` of those whose offsets are known."""
+        """The first ``DAMAGED_LISTED_MAX`` corrupt ranges whose offsets are known."""
         with self._gate:
             return tuple(self._listed)
 
     def note(self, found: DamagedRange) -> bool:
-        """Counts and lists offsets; False when they were known."""
+        """Record a corrupt offset range. Return False if it was already known."""
         with self._gate:
             if any(_covers(known, found) for known in self._listed):
                 return False
@@ -55,15 +51,15 @@ class Damages:
             return is_new
 
     def note_everywhere(self, found: DamagedRange) -> bool:
-        """The same of offsets that no node has: a copy of another log would not mend them. On the loop."""
+        """Record offsets that no node has, which a snapshot cannot repair. Call on the loop."""
         is_new = self.note(found)
         self._everywhere_count += is_new
         return is_new
 
     def note_lost(self, lsn: int, claim: Claim | None, why: str) -> None:
-        """Counts damage from a log position on that no index names; lists it where offsets can be told.
+        """Record unindexed corruption at ``lsn``, with its offsets if they can be inferred.
 
-        Blocks.
+        This reads the index and blocks.
         """
         if found := self._claimed(claim, why):
             self.note(found)
@@ -72,10 +68,10 @@ class Damages:
             self._add((lsn,))
 
     def _claimed(self, claim: Claim | None, why: str) -> DamagedRange | None:
-        """The offsets that a damaged envelope had, when the whole batches beside it leave them open.
+        """Return the offsets in a corrupt entry's header if they are plausible, else None.
 
-        Its header may be what is damaged: it is believed only where it joins one of them, or is of the
-        first batch of a partition.
+        The header itself may be corrupt. It is trusted only if its offsets overlap no intact batch,
+        and either adjoin one or start the partition.
         """
         if claim is None or not self._is_known(claim[0]):
             return None

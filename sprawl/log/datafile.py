@@ -1,9 +1,8 @@
-"""LMDB's data file, read before it is mapped.
+"""Validate LMDB's data file with plain reads before it is memory-mapped.
 
-In: the path of a ``data.mdb``. Out: nothing, or ``Unfit`` with one sentence. A map over a file that
-is shorter than its meta pages claim kills the process with SIGBUS at the first read behind its end,
-so that is looked at first, with plain reads. Source: LMDB 0.9, ``mdb.c`` (MDB_page, MDB_meta,
-MDB_db; data format 1); numbers are those of the machine that wrote them, little-endian here.
+If the file is shorter than its meta pages claim, the first access past its end kills the process
+with SIGBUS. The layout below is data format 1 of LMDB 0.9 (``mdb.c``: MDB_page, MDB_meta, MDB_db).
+Numbers use the writer's byte order, which is assumed to be little-endian.
 
 ```
 page    number u64 | pad u16 | flags u16 | lower u16 | upper u16 (together u32 pages of a long value)
@@ -36,19 +35,19 @@ _IS_LONG: Final = 0x04
 _IS_META: Final = 0x08
 _VALUE_IS_LONG: Final = 0x01
 _NO_PAGE: Final = 2**64 - 1
-# LMDB's own bound on the depth of a tree.
+# LMDB's limit on tree depth.
 _DEPTH_MAX: Final = 32
 _PAGE_BYTES_MIN, _PAGE_BYTES_MAX = 256, 65_536
-# Where LMDB 1.0 has its magic: its page head is 8 bytes longer.
+# Offset of the magic number in LMDB 1.0, whose page header is 8 bytes longer.
 _LATER_MAGIC_AT: Final = 24
 
 
 class Unfit(Exception):
-    """The file must not be mapped; the text says why."""
+    """The data file is not safe to map. The message gives the reason."""
 
 
 class Meta(Struct, frozen=True):
-    """The newer of the two meta pages. ``free_root`` is the root page of the free list, or None."""
+    """The fields of an LMDB meta page. ``free_root`` is the free list's root page, or None."""
 
     page_bytes: int
     last_page: int
@@ -58,10 +57,10 @@ class Meta(Struct, frozen=True):
 
 
 def require_fit(path: Path) -> None:
-    """Returns when ``path`` may be mapped; raises Unfit when not, OSError when it cannot be read.
+    """Raise Unfit if ``path`` is not safe to map, or OSError if it is unreadable.
 
-    A file may be shorter than its meta page claims only by pages that its free list names: those
-    were given back in the transaction that took them, so they were never written.
+    The file may be shorter than its meta page claims only if the missing pages are on the free
+    list. Such pages were allocated and freed in one transaction and never written.
     """
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -82,7 +81,7 @@ def require_fit(path: Path) -> None:
 
 
 def read_meta(handle: int) -> Meta:
-    """The newer meta page of an open data file; Unfit when it has not two sound ones."""
+    """Return the newer of the file's two meta pages. Raise Unfit unless both are valid."""
     first = _meta_at(handle, 0)
     second = _meta_at(handle, first.page_bytes)
     return second if second.transaction > first.transaction else first
@@ -111,7 +110,7 @@ def _meta_at(handle: int, at: int) -> Meta:
 
 
 def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
-    """Every page number on the free list, reading only pages that are there."""
+    """Yield the page numbers on the free list, reading only the first ``present`` pages."""
 
     def read(number: int, pages: int = 1) -> bytes:
         if number + pages > present:

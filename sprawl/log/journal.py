@@ -1,23 +1,21 @@
-"""The journal: a file of fixed length in front of the log, in which a small commit is durable by one flush.
+"""The write-ahead journal: a fixed-size file that makes a small commit durable with one flush.
 
-In: log bytes in order, with their position. Out: the same bytes after a crash, or where they are
-damaged. Invariants: the file's blocks are written once when it is made, so a sync has no metadata
-to write; a record is synced when ``append`` returns, and marked as such; no page of a synced record
-is written again before ``rewind``. Raises ``StartError`` (opening), ``DiskFull``, ``DiskFailed``. Source:
-docs/design/disk.md, docs/adr/0008-a-journal-before-lmdb.md, 0011-a-head-says-what-was-synced.md.
+All blocks are written when the file is created, so a sync has no metadata to write. A record is
+synced when ``append`` returns, and its pages are not written again before ``rewind``. Opening
+raises ``StartError``; writes raise ``DiskFull`` or ``DiskFailed``.
 
 ```
 page 0:  magic u32 | version u8=2 | 0 u24 | start u64 | salt u64 | bytes of the file u64 | CRC32 of these u32
-record:  XXH3-64 of what follows u64 | head | log bytes                                      at a page's begin
+record:  XXH3-64 of what follows u64 | head | log bytes   (page-aligned)
 head:    salt u64 | lsn u64 | length u32 | XXH3-64 of these, its lower half u32
 ```
 
-A head is written only once everything before its position is synced: at the latest with the next
-record, until then as an empty record, the end mark. So a head above the last whole record names
-damage. In version 1 the length had 64 bits, and no head says anything.
+A record head is written only after everything before its position is synced. Until the next record
+arrives, an empty record (the end mark) takes its place. A head beyond the last complete record
+therefore indicates corruption rather than a torn write.
 
-The salt is drawn at each start and known to nobody else: no bytes that a client sent can pass for a
-record, and none of an earlier start can either. Numbers are little-endian.
+The salt is random and secret for each boot, so neither client data nor records of an earlier boot
+can be mistaken for a record. Numbers are little-endian.
 """
 
 import errno
@@ -50,23 +48,23 @@ Buffer = bytes | memoryview | Slice
 
 
 class Record(Struct, frozen=True):
-    """Whole log bytes ``[lsn, lsn + len(data))``; without any, the log before ``lsn`` was synced."""
+    """Verified log bytes at ``lsn``. Empty ``data`` means that the log was synced up to ``lsn``."""
 
     lsn: int
     data: bytes
 
     @property
     def end_lsn(self) -> int:
-        """Position behind the last byte."""
+        """The position after the last byte."""
         return self.lsn + len(self.data)
 
 
 Unwritten = tuple[int, Sequence[Buffer], int, int]
-"""Position, parts, end position and mark of a commit."""
+"""A commit that is not yet written: first position, buffers, end position and commit mark."""
 
 
 class Engine(Protocol):
-    """Whose commits a journal takes by itself; the compiled one."""
+    """The native engine, which can write its commits directly to the journal."""
 
     def commit_into(
         self,
@@ -76,13 +74,18 @@ class Engine(Protocol):
         bytes_max: int,
         timeout_s: float,
     ) -> tuple[int, int, Sequence[Slice], Unwritten | None, tuple[int, str] | None]:
-        """Where the next record begins, what was written, the commit that was not, errno and text."""
+        """Write commits to the journal until interrupted; see ``Journal.follow``.
+
+        Return the next file offset, the position and buffers written, the commit left unwritten,
+        and the errno and message of any failure.
+        """
 
 
 class Followed(NamedTuple):
-    """What ``Journal.follow`` appended: ``parts``, which begin at ``lsn``.
+    """The result of ``Journal.follow``.
 
-    ``left`` was taken from the engine and is nowhere yet.
+    ``parts`` were appended, starting at ``lsn``. ``left`` is a commit that was taken from the
+    engine but not written.
     """
 
     lsn: int
@@ -91,12 +94,12 @@ class Followed(NamedTuple):
 
 
 class Journal:
-    """An open journal. ``start`` is the number of the start whose records it holds."""
+    """An open journal. ``start`` is the number of the boot that wrote its records."""
 
     def __init__(self, path: Path, *, is_volatile: bool = False) -> None:
-        """Opens a journal that was made; StartError when it is missing, cut, or not a journal.
+        """Open an existing journal. Raise StartError if it is missing, truncated or invalid.
 
-        One that ``is_volatile`` is written and never synced.
+        With ``is_volatile``, writes are never synced.
         """
         self.path: Final = path
         try:
@@ -107,10 +110,10 @@ class Journal:
         self._at = _PAGE_BYTES
 
     def records(self) -> Iterator[Record]:
-        """The records of the start that wrote last, in the order in which they lie.
+        """Yield the latest boot's records in file order, including those from before a rewind.
 
-        One of which the head alone holds is empty: what follows it says whether it was damaged.
-        Records from before the last ``rewind`` are among them.
+        A record with a valid head but an invalid body is yielded empty. The records after it show
+        whether it was torn or corrupted.
         """
         content = self.path.read_bytes()
         at = _PAGE_BYTES
@@ -121,13 +124,13 @@ class Journal:
             at += _PAGE_BYTES if found is None else _pages(len(found[1]))
 
     def is_begun(self, lsn: int) -> bool:
-        """Whether a record at ``lsn`` was begun, whole or not."""
+        """Return True if a record at ``lsn`` was at least partly written."""
         content = self.path.read_bytes()
         pages = range(_PAGE_BYTES, len(content), _PAGE_BYTES)
         return any(journal_begun(self._salt, content, at) == lsn for at in pages)
 
     def begin(self, start: int) -> None:
-        """Makes the journal that of a start: it holds no record then. Synced on return."""
+        """Durably reset the journal for boot number ``start``, invalidating all records."""
         salt = _new_salt()
         try:
             self._file.write(0, _head(start, salt, self._bytes))
@@ -137,15 +140,15 @@ class Journal:
         self.rewind()
 
     def has_room(self, size: int) -> bool:
-        """Whether ``append`` takes so many bytes now."""
+        """Return True if ``append`` can accept ``size`` bytes now."""
         with_mark = _pages(size) + _PAGE_BYTES
         return size <= JOURNAL_RECORD_BYTES_MAX and self._at + with_mark <= self._bytes
 
     def append(self, lsn: int, parts: Sequence[Buffer], size: int) -> None:
-        """Writes the ``size`` log bytes of ``parts``, which begin at ``lsn``; synced on return.
+        """Write and sync ``parts``, which hold ``size`` log bytes that start at ``lsn``.
 
-        The end mark behind them is not: a killed process leaves it, a power cut may take it.
-        After DiskFull nothing was appended, and the same call may be made again.
+        The end mark after them is not synced: it survives a process crash but perhaps not a power
+        failure. After DiskFull nothing was appended and the call can be retried.
         """
         assert size > 0, "an empty record is an end mark"
         assert self.has_room(size), f"{size} bytes at {self._at}"
@@ -158,10 +161,10 @@ class Journal:
     def follow(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
     ) -> Followed:
-        """Appends commits of ``engine`` as they come, without the interpreter; each is told once it is synced.
+        """Append the engine's commits as they arrive, without holding the GIL.
 
-        Returns when somebody calls, when nothing came for ``timeout_s``, or with a commit that it has no
-        room for.
+        Each commit is reported through ``signal`` once synced. Returns on ``signal.call``, after
+        ``timeout_s`` without a commit, or when a commit does not fit.
         """
         self._at, lsn, parts, left, error = engine.commit_into(
             self._file, signal, (self._at, self._bytes, self._salt), bytes_max, timeout_s
@@ -173,16 +176,17 @@ class Journal:
         return Followed(lsn, parts, left)
 
     def rewind(self) -> None:
-        """Goes back to the begin: everything appended lies elsewhere now, and is synced there."""
+        """Reuse the file from the beginning. All its records must be synced in the store."""
         self._at = _PAGE_BYTES
 
 
 def make_journal(path: Path, start: int) -> None:
-    """Makes the file, or makes it anew where a crash left a part of it; synced with its name."""
+    """Create the journal, overwriting a partial one, and sync the file and its directory."""
     try:
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
-            # Written, not reserved: the first write to a reserved block changes metadata.
+            # Write zeros instead of preallocating: the first write to a preallocated block changes
+            # metadata.
             for at in range(0, JOURNAL_BYTES, MIB):
                 os.pwrite(handle, bytes(MIB), at)
             os.pwrite(handle, _head(start, _new_salt(), JOURNAL_BYTES), 0)
@@ -195,10 +199,10 @@ def make_journal(path: Path, start: int) -> None:
 
 
 def relevant(records: Iterator[Record], end_lsn: int, path: Path) -> list[Record]:
-    """The records that reach above ``end_lsn``, the end of the log behind; in order.
+    """Return, in order, the records that extend beyond the store's end, ``end_lsn``.
 
-    A hole before one of them is damage; an empty one is there only to end such a hole. Raises
-    LogDamaged when they do not ascend, or one begins before the log ends.
+    A hole before a record indicates corruption, and an empty record is kept only to end such a
+    hole. Raises LogDamaged if records are out of order or overlap the stored log.
     """
     found: list[Record] = []
     for record in records:
@@ -216,7 +220,7 @@ def _new_salt() -> int:
 
 
 def _read_head(path: Path) -> tuple[int, int, int]:
-    """Number of the start, salt and length of the file; StartError when the file is no whole journal."""
+    """Return the journal's boot number, salt and size. Raise StartError if it is invalid."""
     with path.open("rb") as file:
         head = file.read(_FILE.size + _SUM.size)
     size = path.stat().st_size
@@ -241,7 +245,7 @@ def _head(start: int, salt: int, size: int) -> bytes:
 
 
 def _pages(size: int) -> int:
-    """Bytes of the whole pages that a record of ``size`` log bytes takes."""
+    """Return the size of a record with ``size`` log bytes, rounded up to whole pages."""
     return -(-(_RECORD_HEAD_BYTES + size) // _PAGE_BYTES) * _PAGE_BYTES
 
 

@@ -1,10 +1,8 @@
-"""What becomes of the log on disk as time passes: low offsets, dropped windows, the bound.
+"""Apply retention, delete and clean windows, and enforce the disk size limit.
 
-In: an engine that knows low offsets, the windows, the committer. Out: states that outlive a crash,
-windows that are gone, and who is refused. Invariants: a window is cut away only after what must
-outlive it is synced; what is dropped for want of room is of topics that discard the oldest, and
-counted; nothing here blocks the loop. ``step`` is called once a second, and when the log comes to
-``look_lsn``. Source: docs/design/disk.md.
+A window is deleted only after its checkpoint is synced. Live messages are dropped for space only if
+their topics discard the oldest, and such drops are counted. Nothing here blocks the event loop.
+``step`` runs every second and whenever the log reaches ``look_lsn``. See docs/design/storage.md.
 """
 
 import asyncio
@@ -54,87 +52,93 @@ from sprawl.model import ALL_SLOTS, Slots
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
-# Seconds between two looks whether the log is still lent.
+# Polling interval while waiting for a snapshot transfer to finish.
 _LENT_S: Final = 0.5
 
 Lost = Callable[[Window], Sequence[ColdSpan]]
-"""What no tier has once a window goes that others moved, and nobody can read."""
+"""Returns the unreadable spans that no tier will have once an uploaded window is deleted."""
 
 Count = Callable[[bytes, Lifespans, int, int], int | None]
-"""Takes batches of an index value that goes out of the figures, from an index on: a step of them.
+"""Removes one step of an index value's batches from the disk tier's totals.
 
-Lifetimes are those of the window, then comes the time of the oldest that stays. Gives where the next
-step begins, None when all are done.
+The arguments are the value, the window's TTLs, the oldest remaining append time and the batch to
+start at. Returns the next start, or None when done.
 """
 
 
 class Engine(Knowing, Cleaning_, Protocol):
-    """What keeping needs of the engine."""
+    """The engine operations that log maintenance uses."""
 
     def take_lows(self, count_max: int) -> Sequence[tuple[int, int, int]]:
-        """Low offsets that rose since they were last taken."""
+        """Take the changed log start offsets as (topic id, partition, offset)."""
 
     def take_forgotten(self) -> Sequence[int]:
-        """Ids of topics that were forgotten since the last call."""
+        """Take the ids of the topics purged since the last call."""
 
     def lapses(self) -> Sequence[Lapse]:
-        """The spans of node time that removal does not count, oldest first."""
+        """Return the downtime intervals that retention ignores, oldest first."""
 
     def remembered_since(self, now_ns: int) -> int:
-        """What was appended before this time need not be known when it comes again."""
+        """Return the earliest append time that deduplication still covers."""
 
     def expire(self) -> bool:
-        """Counts out what is over, a bounded part; True: not all yet, and retention takes nothing."""
+        """Remove a bounded number of expired messages from the totals.
+
+        Return True if more remain. Retention removes nothing until they are done.
+        """
 
     def overdue(self, count_max: int) -> Sequence[Overdue]:
-        """Partitions of which retention no longer covers the oldest on disk."""
+        """Return the partitions whose oldest evicted data exceeds their retention limits."""
 
     def retire(
         self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
     ) -> bool:
-        """Raises a low offset over what lies on disk alone; True when the next batches may go, too."""
+        """Apply retention to batches on disk. Return True if later batches may be due too."""
 
     def discard_value(
         self, value: bytes, lifespans: Lifespans, oldest_ns: int, start: int
     ) -> int | None:
-        """Raises low offsets over all batches of an index value, for want of room."""
+        """Advance log start offsets past an index value's batches. See ``Count``."""
 
     def cold_value(
         self, value: bytes, lifespans: Lifespans, oldest_ns: int, start: int
     ) -> int | None:
-        """Counts all batches of an index value in the cloud from now on."""
+        """Move an index value's batches from the disk totals to the cloud totals. See ``Count``."""
 
     def retire_cold(self, spans: Sequence[ColdSpan]) -> bool:
-        """The same over what lies in the cloud alone."""
+        """Apply retention to cloud-only spans. Return True if later spans may be due too."""
 
     def pass_over_cold(self, spans: Sequence[ColdSpan]) -> None:
-        """Raises low offsets over what lies in the cloud alone."""
+        """Advance log start offsets past cloud-only spans."""
 
     def is_known(self, topic_id: int) -> bool:
-        """Whether a topic is not forgotten."""
+        """Return True if the topic exists, or is deleted but not yet purged."""
 
     def set_room(self, new_lsn: int, old_lsn: int) -> None:
-        """From which log positions on the bound refuses topics that discard new messages, and all."""
+        """Reject publishes from ``new_lsn`` for discard-new topics, and from ``old_lsn`` for all."""
 
     def head_lsn(self) -> int:
-        """Where the log ends."""
+        """Return the end position of the log."""
 
     def age_out(self, before_ns: int, end_lsn: int) -> bool:
-        """Lets go of chunks in which everything was appended before a time; True: not all yet."""
+        """Evict memory chunks written entirely before ``before_ns``. Return True if more remain."""
 
 
 class Refilled(Protocol):
-    """Who has shed batches back that a cleaning needs; ``sprawl.log.pruning.pruner.Shedding``."""
+    """The pruner operations that restore pruned batches before a window is cleaned."""
 
     def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
-        """Inside of it a window has all that is needed of some slots. Raises Unavailable, LogDamaged."""
+        """Return a context in which ``window`` has all live batches of ``slots``.
+
+        Raises Unavailable or LogDamaged.
+        """
 
     def forget(self, window: Window) -> None:
-        """A window that was whole has been cleaned."""
+        """Drop the pruning state of a window that has been cleaned."""
 
 
 class Keeping:
-    """Retention, cleaning and the bound of one log."""
+    """Runs retention, cleaning and size enforcement for one log."""
 
     def __init__(
         self,
@@ -156,9 +160,12 @@ class Keeping:
         self.dropped_windows = 0
         self.cleaned_windows = 0
         self.is_out_of_room = False
-        """Whether all topics are refused for want of room in the file system. A bound that was set is that of other nodes, too."""
+        """Whether all publishes are rejected because the file system is nearly full.
+
+        Reaching a configured limit does not count, since other nodes have the same limit.
+        """
         self._store = store
-        # As people know it.
+        # The tier name shown in log messages.
         self._tier = "memory" if store.is_volatile else "disk"
         self._windows = windows
         self._engine = engine
@@ -167,7 +174,7 @@ class Keeping:
         self._seal = seal
         self._mend = mend
         self._now_ns = now_ns
-        # Whether another node copies the log: then it stays as it is.
+        # Returns True during a snapshot transfer or backup, when windows should not change.
         self._is_lent = is_lent
         self._refilled = refilled
         self._bytes_max = bytes_max
@@ -176,25 +183,25 @@ class Keeping:
         self._sparse = SparseWindows(store, windows, engine)
         self._is_stepping = asyncio.Lock()
         self._forgotten: list[int] = []
-        # Where the log ended when all of it was last looked at for what can be cleaned.
+        # The end of the sealed log at the last full cleaning scan.
         self._looked_lsn: int | None = None
-        # What was last said of the bound.
+        # The last usage state that was logged.
         self._said = "ok"
-        # What its file system had room for, by the last look.
+        # The file system capacity available to the log at the last measurement.
         self._room_bytes = 1
-        # How much was used when the log on disk ended where, by the same.
+        # The used bytes and the end of the stored log at the last measurement.
         self.used_bytes, self._stored_lsn = self._measure()
         self._room(*self._shares())
 
     @property
     def bytes_max(self) -> int:
-        """The bound: the one that was set, else what the file system has room for."""
+        """The configured size limit or, without one, the available file system capacity."""
         return self._bytes_max or self._room_bytes
 
     async def step(self, *, looks_at_all: bool = False) -> int:
-        """One round; gives how many windows it dropped.
+        """Run one maintenance round and return the number of windows deleted.
 
-        Unless it ``looks_at_all``, some windows are looked at for what can be cleaned, others the next time.
+        Cleaning scans only a few windows per round, unless ``looks_at_all`` is set.
         """
         async with self._is_stepping:
             dropped = self.dropped_windows
@@ -213,35 +220,34 @@ class Keeping:
             return self.dropped_windows - dropped
 
     def _stays(self) -> bool:
-        """Whether windows stay as they are: another node copies them, and there is room."""
+        """Return True if windows must not change: they are being copied and space is sufficient."""
         return self._is_lent() and self.state == "ok"
 
     @contextlib.asynccontextmanager
     async def _mending(self) -> AsyncIterator[None]:
-        """What meets a damaged index ends here, and goes on in the next round: it is built again."""
+        """Catch IndexDamaged and rebuild the index. The next round retries the aborted work."""
         try:
             yield
         except IndexDamaged as error:
             await self._mend(error.window)
 
     async def _unneeded(self) -> Window | None:
-        """The oldest window when nothing in it is needed; its block stays as it is meanwhile."""
+        """Return the oldest window if it is obsolete, checking under the rewrite lock."""
         async with self._windows.rewriting:
             return await self._run(self._cleaner.can_drop)
 
     async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
-        """Lets the oldest window go to the cloud, which has it; nothing when it is gone already.
+        """Delete the oldest window after it has been uploaded. Do nothing if it is already gone.
 
-        What is ``lost`` by that the low offsets pass.
-
-        While another node copies the log it waits, as long as there is room. Raises IndexDamaged when it
-        stays for now; its index was built again then.
+        Log start offsets advance past the spans that ``lost`` returns. This waits for snapshot
+        transfers unless space is low. If the index is corrupt, it is rebuilt, the window is kept
+        and IndexDamaged is raised.
         """
         while self._stays():
             _log.debug("a window waits: another node copies the log")
             await asyncio.sleep(_LENT_S)
         async with self._is_stepping:
-            # Its block may have been built again meanwhile: then it is another value.
+            # Compare by position, because an index rebuild replaces the Window object.
             for oldest in self._windows.all[:1]:
                 if oldest.first_lsn == window.first_lsn:
                     try:
@@ -255,7 +261,7 @@ class Keeping:
     async def put_states(
         self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
     ) -> None:
-        """Puts named states, deletes others; synced on return."""
+        """Write and delete state records, and wait for the sync."""
         done = asyncio.get_running_loop().create_future()
         self._committer.submit(
             (), lambda: _resolve(done, None), state=states, state_deletes=deletes
@@ -263,9 +269,10 @@ class Keeping:
         await done
 
     async def write_lows(self) -> None:
-        """Makes durable what was given up: low offsets, and the time by which topics are forgotten.
+        """Persist the log start offsets and, if topics were purged, the node time.
 
-        By that time a start forgets them again: else one could be restored without what was removed.
+        The time makes recovery purge those topics again. Otherwise a topic could be undeleted after
+        its data was removed.
         """
         if forgotten := self._engine.take_forgotten():
             self._forgotten += forgotten
@@ -281,22 +288,22 @@ class Keeping:
             await self.put_states({}, names)
 
     async def _forget_known(self) -> None:
-        """Removes what was known of publishes in windows that are gone, once it need not be."""
+        """Delete expired deduplication checkpoints."""
         names = await self._run(partial(forgotten_states, self._store, self._remembered_since()))
         if names:
             await self.put_states({}, names)
 
     async def _known(self, window: Window) -> Sequence[Mapping[bytes, bytes]]:
-        """States for what tells the publishes of a window when they come again, if that may still count."""
+        """Return a window's deduplication checkpoint, or nothing if the window is too old."""
         if window.newest_ns < self._remembered_since():
             return ()
         return await self._run(lambda: list(known_states(self._store, window)))
 
     async def _keep_sent(self, window: Window) -> None:
-        """Puts what tells where messages of a window are by their publishers' ids."""
+        """Save a window's index of publisher-assigned ids, evicting the oldest if over budget."""
         for states in await self._run(lambda: list(sent_states(self._store, window))):
             await self.put_states(states)
-        # Nothing that moves would make room for them.
+        # These records need their own budget, because uploading never frees them.
         bytes_max = self.bytes_max // SENT_SHARE
         if names := await self._run(lambda: excess_sent(self._store, bytes_max)):
             await self.put_states({}, names)
@@ -305,7 +312,7 @@ class Keeping:
         return self._engine.remembered_since(self._now_ns())
 
     async def _retire(self) -> None:
-        # Where much ends every second, some of it is over and still counts as often as not.
+        # Finish expiry first. With many TTLs ending each second, some are usually still counted.
         is_late = True
         while is_late:
             is_late = self._engine.expire()
@@ -328,7 +335,8 @@ class Keeping:
             _, _, _, _, last, *_ = spans[-1]
             low = last + 1
         if low < due[-1]:
-            # The leader removed the rest from the cloud while a window here still had it: no tier has it now.
+            # The leader deleted the rest from the cloud while it was still in a local window, so no
+            # tier has it now.
             self._engine.pass_over_cold([(*due[0], 0, low, due[-1] - 1, 0, 0, 0, 0, 0)])
 
     async def _retire_stored(self, due: Overdue) -> None:
@@ -340,29 +348,30 @@ class Keeping:
             low = batches[-1][0] + batches[-1][1]
 
     async def _drop(self, window: Window, count: Count, lost: Lost | None = None) -> None:
-        """Drops the oldest window, while nobody builds its block again."""
+        """Delete the oldest window under the rewrite lock."""
         async with self._windows.rewriting:
             oldest = self._windows.all[0]
             assert oldest.first_lsn == window.first_lsn, f"{window} is not the oldest"
             await self._cut_away(oldest, count, lost)
 
     async def _cut_away(self, window: Window, count: Count, lost: Lost | None) -> None:
-        """Cuts the oldest window away once what must outlive it is on disk.
+        """Update the totals, write the checkpoint, and then delete the oldest window.
 
-        Its index values were found whole. While they are counted it stays on disk as it is.
+        The caller must have verified its index. The window stays on disk until the last step.
         """
         later = self._windows.all[1:]
-        # A window that was cleaned may hold nothing.
+        # A cleaned window may be empty.
         oldest_ns = next((w.oldest_ns for w in later if w.batches), window.newest_ns)
         lifespans = await self._run(lambda: self._windows.lifespans(window))
         for value in await self._run(lambda: self._cleaner.values(window)):
             start: int | None = 0
             while start is not None:
                 start = count(value, lifespans, oldest_ns, start)
-                # Publishes go on between two steps.
+                # Let publishes run between steps.
                 await asyncio.sleep(0)
         if lost is not None:
-            # Before the window goes: a low offset may be all that tells where a partition ends.
+            # Do this before deleting: the log start offset may be the only record of a partition's
+            # end.
             spans = await self._run(partial(lost, window))
             for at in range(0, len(spans), RETIRE_RANGES_MAX):
                 self._engine.pass_over_cold(spans[at : at + RETIRE_RANGES_MAX])
@@ -383,7 +392,7 @@ class Keeping:
         _log.debug("window dropped", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
 
     async def _clean(self, *, looks_at_all: bool) -> None:
-        """Cleans windows of which little is needed; with a cloud tier they are about to go there."""
+        """Clean mostly obsolete windows. Skipped with a cloud tier, which will upload them soon."""
         if self._cold_ranges is not None:
             return
         if looks_at_all:
@@ -392,11 +401,11 @@ class Keeping:
         find = partial(self._sparse.find, sys.maxsize if looks_at_all else CLEAN_VALUES_MAX)
         while (sparse := await self._run(find)) is not None:
             try:
-                # Its next block is built from the bytes of what stays.
+                # Backfill first, because the new index is built from the kept batches.
                 async with self._refilled().whole(sparse.window, ALL_SLOTS):
-                    # What is below a low offset by now was not refilled.
+                    # Batches that have since fallen below the log start offset were not backfilled.
                     sparse = await self._run(partial(self._sparse.again, sparse))
-                    # That must stay there after a crash.
+                    # Those offsets must survive a crash.
                     await self.write_lows()
                     if not await self._clean_unless_changed(sparse):
                         return
@@ -406,19 +415,19 @@ class Keeping:
                 _log.debug("window %d is cleaned later: %s", sparse.window.first_lsn, error.detail)
 
     async def _clean_unless_changed(self, sparse: Sparse) -> bool:
-        """False when no window can be cleaned now."""
+        """Clean a window unless it was replaced. Return False if cleaning must stop for now."""
         async with self._windows.rewriting:
             if self._stays():
                 return False
             return sparse.window not in self._windows.all or await self._clean_window(sparse)
 
     async def _clean_window(self, sparse: Sparse) -> bool:
-        """False when there is no room for it now."""
+        """Clean one window. Return False if the disk has no space for the rewrite."""
         window = sparse.window
         try:
             cleaning, cleaned = await self._run(partial(plan_cleaning, self._store, sparse))
         except LogDamaged as error:
-            # What is damaged may be read in part, and says so; it is not touched.
+            # Leave a corrupt window alone: parts may be readable, and reads report the rest.
             _log.warning("window %d stays: %s", window.first_lsn, error.detail)
             self._sparse.refuse(window)
             return True
@@ -426,9 +435,9 @@ class Keeping:
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._committer.clean_window(cleaning, partial(_resolve, done))
         if not await done:
-            # The next commit tells everybody, if it finds none either.
+            # If the disk stays full, the next commit reports it.
             _log.debug("window not cleaned: no room", extra={"lsn": window.first_lsn})
-            # Some of its values may be others: what was read of it before says nothing now.
+            # Some fragments may have changed, so invalidate scans in progress.
             self._windows.replace(window, replace(window))
             return False
         self._windows.replace(window, cleaned)
@@ -439,24 +448,25 @@ class Keeping:
 
     @property
     def state(self) -> str:
-        """``ok``, ``warning`` or ``refusing``, as the log stands now."""
+        """Disk usage relative to the size limit: ``ok``, ``warning`` or ``refusing``."""
         head_lsn = self._engine.head_lsn()
         if head_lsn >= self._refuse_lsn:
             return "refusing"
         return "warning" if head_lsn >= self._lsn_at(DISK_WARN_PERCENT) else "ok"
 
     def short_bytes(self, ahead_bytes: float) -> int:
-        """The room that is missing for so much more before the bound is warned of; below 0 where there is more.
+        """Return by how much ``ahead_bytes`` more data would exceed the warning threshold.
 
-        Of what is ahead a part of the bound counts at most.
+        The result is negative if it fits. ``ahead_bytes`` is capped at a fraction of the size
+        limit.
         """
         ahead = min(int(ahead_bytes), self._bytes_max * DISK_AHEAD_PERCENT // 100)
         return self._engine.head_lsn() + ahead - self._lsn_at(DISK_WARN_PERCENT)
 
     async def _hold_bound(self) -> None:
-        """Warns at 80 % of the bound; at 95 % drops what may go, and refuses what finds no room.
+        """Warn at 80% of the size limit. At 95%, drop discardable windows or reject publishes.
 
-        Until the next look the engine itself refuses what comes to 95 %.
+        Between checks, the engine itself rejects publishes that would pass 95%.
         """
         percent = await self._percent()
         if 100 * self.used_bytes >= MAP_GROW_PERCENT * self._store.map_bytes:
@@ -464,7 +474,7 @@ class Keeping:
             self._committer.do(self._store.grow_map, lambda: _resolve(done, None))
             await done
         if percent >= DISK_CLEAN_PERCENT and self._has_grown():
-            # Nothing is dropped or refused for want of room that cleaning gives.
+            # Try cleaning before dropping or rejecting messages.
             async with self._mending():
                 await self._clean(looks_at_all=True)
             percent = await self._percent()
@@ -483,7 +493,7 @@ class Keeping:
         self._say("warning" if percent >= DISK_WARN_PERCENT else "ok", percent)
 
     def _room(self, refuse_lsn: int, drop_lsn: int) -> None:
-        """Tells the engine how far the log may grow, and notes where the next look is due."""
+        """Pass the growth limits to the engine and set the position of the next check."""
         self._refuse_lsn = refuse_lsn
         self._engine.set_room(refuse_lsn, drop_lsn)
         head_lsn = self._engine.head_lsn()
@@ -491,18 +501,18 @@ class Keeping:
         self.look_lsn = min((lsn for lsn in marks if lsn > head_lsn), default=sys.maxsize)
 
     def _shares(self) -> tuple[int, int]:
-        """Where the log comes to the bound: for all topics, and for those that discard the oldest."""
+        """Return the positions at which discard-new and discard-old topics reject publishes."""
         refuse_lsn = self._lsn_at(DISK_REFUSE_PERCENT)
-        # What goes to the cloud is never dropped to make room.
+        # With a cloud tier, data is never dropped to free space.
         is_dropped = self._cold_ranges is None
         return refuse_lsn, self._lsn_at(DISK_DROP_PERCENT) if is_dropped else refuse_lsn
 
     def _lsn_at(self, percent: int) -> int:
-        """Where the log ends when it has come to a share of the bound."""
+        """Return the log position at which usage reaches ``percent`` of the size limit."""
         return max(0, self._stored_lsn + self.bytes_max * percent // 100 - self.used_bytes)
 
     def _measure(self) -> tuple[int, int]:
-        # In this order: what is put meanwhile counts twice until the next look, not never.
+        # Read the end first, so that a concurrent write is counted twice rather than missed.
         end_lsn = log_end(self._store, self._windows.all)
         self._room_bytes = max(1, self._store.room_bytes())
         return self._store.used_bytes(), end_lsn
@@ -511,24 +521,27 @@ class Keeping:
         return self._windows.all[-1].end_lsn if self._windows.all else 0
 
     def _has_grown(self) -> bool:
-        """Whether so much came since all was looked at that another look is worth its reads."""
+        """Return True if the log has grown enough to justify another full cleaning scan."""
         room = self.bytes_max * (100 - DISK_REFUSE_PERCENT) // 100
         return self._looked_lsn is None or self._end_lsn() - self._looked_lsn >= room
 
     async def age_out(self, before_ns: int) -> None:
-        """Lets memory go of chunks in which everything was appended before a time."""
+        """Evict the memory chunks that were written entirely before ``before_ns``."""
         end_lsn = self._engine.head_lsn()
         is_left = True
         while is_left:
             is_left = self._engine.age_out(before_ns, end_lsn)
-            # Publishes go on between two steps.
+            # Let publishes run between steps.
             await asyncio.sleep(0)
 
     async def _discard(self) -> bool:
-        """Drops the oldest window when its topics let the oldest go, and it goes nowhere else."""
+        """Drop the oldest window if its topics allow that and there is no cloud tier.
+
+        Return True if it was dropped.
+        """
         if self._cold_ranges is not None:
             return False
-        # Only what memory has let go of can be dropped; where this seals one, the next round sees.
+        # Only evicted windows can be dropped. A window sealed here is seen by the next round.
         self._seal()
         await self.age_out(self._now_ns())
         if not self._windows.all:
@@ -537,7 +550,7 @@ class Keeping:
         async with self._mending():
             if not await self._run(lambda: self._cleaner.may_discard(window)):
                 return False
-            # Memory alone is full as a rule.
+            # Being full is normal for a memory-only log.
             _log.log(
                 logging.DEBUG if self._store.is_volatile else logging.WARNING,
                 "the %s tier is full: the oldest %d messages are dropped",
@@ -550,7 +563,7 @@ class Keeping:
         return False
 
     async def _percent(self) -> float:
-        """Used share of the bound, with what is yet to be written."""
+        """Measure usage as a percentage of the size limit, including data not yet written."""
         self.used_bytes, self._stored_lsn = await self._run(self._measure)
         coming_bytes = max(0, self._engine.head_lsn() - self._stored_lsn)
         return 100 * (self.used_bytes + coming_bytes) / self.bytes_max

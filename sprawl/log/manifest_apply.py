@@ -1,8 +1,8 @@
-"""What a log learns of the cloud by records of ``$sys.manifest`` that another node appended.
+"""Apply replicated ``$sys.manifest`` records to the local cloud catalogue.
 
-In: the block of a window that was just sealed, so that all of it is committed. Out: the states that the
-leader has put since it recorded them, with the positions of this log. Invariant: what this node knows
-already is not learned again. Runs on pool threads. Source: docs/design/cloud.md, Several nodes.
+Records are applied when their window is sealed, so they are known to be committed. They produce the
+same state records as on the leader, with local log positions. Records that were already applied are
+skipped. See docs/design/cloud.md.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from sprawl.log.windows import Window, Windows, newest_in, newest_sequences
 
 _SLOTS: Final = 2
 _SNAPSHOT: Final = 4
-# Where a key of the index names its section.
+# Offset of the section byte in an index key.
 _SECTION_AT: Final = 8
 
 
@@ -41,9 +41,9 @@ def learn(
     sealed: Window,
     items: Sequence[Item],
 ) -> Learned | None:
-    """What the newest window says; ``windows`` are those before it, ``items`` its block. None: nothing new.
+    """Return the catalogue changes in the index ``items`` of window ``sealed``, or None.
 
-    Raises IndexDamaged where the index of one before it does not hold.
+    ``windows`` are the earlier windows. Raises IndexDamaged if one of their indexes is corrupt.
     """
     values = [bytes(value) for key, value in items if key[_SECTION_AT] == _SNAPSHOT]
     records = [record for value in values for record in manifest_records(value)]

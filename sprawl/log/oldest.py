@@ -1,8 +1,8 @@
-"""Since when the oldest message is there, where the one before it went.
+"""Refresh the append time of a partition's oldest message after earlier messages are removed.
 
-In: partitions whose time on disk, or in the cloud, may be too early. Out: an engine that knows it. Invariants:
-a bounded number a second is looked up, those with the oldest times first, so that the time of a whole tier is
-found first; a store that cannot be read is left alone for a while. Source: docs/design/disk.md, Figures.
+The engine lists the partitions whose reported time may be too early. A bounded number are looked up
+each second, oldest first, so that the tier-wide time is corrected first. Cloud lookups pause for a
+while after a failed read.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -24,29 +24,29 @@ from sprawl.log.retention import Stored
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
 InDoubt = tuple[int, int, int, int]
-"""Topic id, partition, and offsets ``[from, end)`` among which its oldest message is."""
+"""Topic id, partition, and the offsets ``[from, end)`` that contain its oldest message."""
 
 
 class Engine(Protocol):
-    """Who shows the times."""
+    """The engine operations that track each partition's oldest append time."""
 
     def take_doubts(self, is_cloud: bool, count_max: int) -> Sequence[InDoubt]:
-        """Partitions whose time may be too early, each once."""
+        """Take partitions whose oldest time in the disk or cloud tier may be too early."""
 
     def doubt_again(self, topic_id: int, partition: int, is_cloud: bool) -> None:
-        """One of them was not looked up."""
+        """Requeue a partition whose lookup did not finish."""
 
     def find_on_disk(
         self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
     ) -> bool:
-        """Whether the message was found among these batches."""
+        """Update a partition's oldest time from ``batches``. Return True if it was found."""
 
     def find_in_cloud(self, page: Page) -> bool:
-        """Whether it was found in a page from the cloud."""
+        """Update a partition's oldest time from a cloud page. Return True if it was found."""
 
 
 class OldestTimes:
-    """Looks up the times of one log."""
+    """Looks up the append times of the oldest messages on disk and in the cloud."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class OldestTimes:
         self._cloud_from_ns = 0
 
     async def look(self) -> None:
-        """Once a second: looks some of them up."""
+        """Refresh a bounded number of partitions. Call every second."""
         for topic_id, partition, offset, end in self._engine.take_doubts(False, OLDEST_ON_DISK_MAX):
             try:
                 await self._look_on_disk((topic_id, partition), offset, end)
@@ -80,7 +80,7 @@ class OldestTimes:
             page = await self._read((topic_id, partition, offset, 0, end, 0))
             if page is None:
                 self._cloud_from_ns = self._clock.monotonic_ns() + OLDEST_PAUSE_S * SECOND_NS
-            # What is left of a partition is read a second later.
+            # The next call continues with the rest of the partition.
             if page is None or not self._engine.find_in_cloud(page):
                 self._engine.doubt_again(topic_id, partition, True)
 
@@ -94,7 +94,7 @@ class OldestTimes:
     def _next(
         self, place: tuple[int, int], offset: int, end: int
     ) -> tuple[list[Stored], Lifespans] | None:
-        """The next batches of a partition on disk, with the lifetimes of their records; None: no more."""
+        """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
         inside = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
         located = list(islice(inside, OLDEST_BATCHES_MAX))
         if not located:

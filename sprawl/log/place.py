@@ -1,7 +1,6 @@
-"""Where the log lies: what kind of file system, and whether the folder is another program's.
+"""File system checks and directory syncing for the data directory.
 
-In: a path. Out: a name, a warning, or synced names. Reads directories and
-``/proc/self/mountinfo``, writes nothing. Sources: proc(5); RocksDB's file names (CURRENT, MANIFEST-*, IDENTITY, *.sst).
+File system types come from ``/proc/self/mountinfo``; see proc(5).
 """
 
 import errno
@@ -12,7 +11,7 @@ from typing import Final
 
 from sprawl import portable
 
-# Why the promises of the disk tier do not hold there, by file system type.
+# File system types that break the disk tier's guarantees, with the reason.
 _WEAK: Final = {
     "tmpfs": "keeps files in memory: what is acknowledged at disk is lost with the machine",
     "ramfs": "keeps files in memory: what is acknowledged at disk is lost with the machine",
@@ -25,16 +24,16 @@ _WEAK: Final = {
     "overlay": "is the layer of a container: it goes with the container; mount a volume",
     "aufs": "is the layer of a container: it goes with the container; mount a volume",
 }
-# Those of local disks that keep what was synced.
+# Local file systems that are known to preserve synced data.
 _SOUND: Final = {"ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "jfs", "bcachefs"}
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 
 
 def file_system_of(path: Path, mounts: Path = _MOUNTS) -> str:
-    """The type of the file system that holds ``path``, or empty where the system does not tell.
+    """Return the type of the file system that holds ``path``, or "" if unknown.
 
-    ``path`` need not exist yet: its nearest existing parent decides.
+    ``path`` does not have to exist.
     """
     try:
         lines = mounts.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
@@ -48,14 +47,14 @@ def file_system_of(path: Path, mounts: Path = _MOUNTS) -> str:
         if len(fields) < 5 or not right:
             continue
         point = _OCTAL.sub(lambda m: chr(int(m[1], 8)), fields[4])
-        # A later line covers an earlier one that has the same point.
+        # A later mount hides an earlier one at the same mount point.
         if len(point) >= len(best) and _holds(point, resolved):
             best, kind = point, right.split(" ", 1)[0]
     return kind
 
 
 def file_system_warning(path: Path, mounts: Path = _MOUNTS) -> str:
-    """One sentence when the file system under ``path`` cannot keep the promises, or may not; else empty."""
+    """Return a warning if the file system of ``path`` may not be durable, else ""."""
     kind = file_system_of(path, mounts)
     if not kind or kind in _SOUND:
         return ""
@@ -66,7 +65,7 @@ def file_system_warning(path: Path, mounts: Path = _MOUNTS) -> str:
 
 
 def is_rocksdb(path: Path) -> bool:
-    """Whether the folder holds a RocksDB database, as the original's nodes do."""
+    """Return True if the folder holds a RocksDB database, as the legacy broker's did."""
     try:
         names = {entry.name for entry in path.iterdir()}
     except OSError:
@@ -76,12 +75,12 @@ def is_rocksdb(path: Path) -> bool:
 
 
 def require_room(path: Path) -> None:
-    """Raises OSError where nothing may be put into a folder, or one that is missing cannot be made.
+    """Raise OSError if the folder is not writable or cannot be created.
 
-    Nothing is made to find out, so a disk that is full is not noticed.
+    Nothing is written, so a full disk is not detected.
     """
     nearest = next(found for found in (path, *path.parents) if found.exists())
-    # With the rights that a write would have.
+    # Check with the effective ids, as a real write would.
     is_effective = os.access in os.supports_effective_ids
     if not nearest.is_dir():
         why = errno.ENOTDIR
@@ -97,7 +96,7 @@ def _holds(point: str, path: str) -> bool:
 
 
 def sync_folder(path: Path) -> None:
-    """Makes the names in a folder durable: a synced file whose name is not may be gone after a crash."""
+    """Sync a directory. Without this, even a synced new file can disappear in a crash."""
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         portable.fsync(handle)

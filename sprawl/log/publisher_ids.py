@@ -1,12 +1,12 @@
-"""The ids that publishers gave to messages that lie in the cloud.
+"""Find messages in the cloud tier by their publisher-assigned id (idempotency key).
 
-In: the idempotency keys of windows that move there. Out: where the messages are. Invariants: what tells a window's
-keys is durable before the window goes, and stays as long as the cloud has anything from then and there is room: the
-cloud may hold more than the disk has place for the ids of. Its functions block: they belong on a pool's threads. Source: docs/design/disk.md, Messages by a publisher's id.
+A window's key index is copied into state records before the window is deleted. The records are kept
+while the cloud has data of that age, within a disk budget. These functions block, so call them on
+pool threads.
 
 | state | key | value |
 |---|---|---|
-| ``sent:`` | window u64, newest append in it i64, and what the key in the index has behind its section | value of section 6 |
+| ``sent:`` | window u64, last append time i64, index key after the section byte | value of section 6 |
 """
 
 import struct
@@ -28,7 +28,7 @@ _PREFIX_BYTES: Final = len(_SENT) + _WINDOW.size
 
 
 def sent_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
-    """States for the keys of a window that is about to go to the cloud, some at a time."""
+    """Yield a window's idempotency key index as batches of state records."""
     prefix = _SENT + _WINDOW.pack(window.first_lsn, window.newest_ns)
     values = store.index_iter(_SECTION.pack(window.first_lsn, _KEYS))
     while some := list(islice(values, KNOWN_VALUES_PUT_MAX)):
@@ -36,7 +36,7 @@ def sent_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]
 
 
 def find_sent(store: LogStore, key: str, below_lsn: int) -> Found | None:
-    """As ``Windows.find_key``, in windows that went to the cloud. Raises LogDamaged."""
+    """Search like ``Windows.find_key``, in windows that moved to the cloud. Raises LogDamaged."""
     hashed = key_hash(key)
     with store.state_view() as states:
         for looked in range(KEY_WINDOWS_COUNT):
@@ -51,7 +51,7 @@ def find_sent(store: LogStore, key: str, below_lsn: int) -> Found | None:
 
 
 def needless_sent(store: LogStore, oldest_ns: int) -> list[bytes]:
-    """Names of the states of windows in which nothing was appended since a time."""
+    """Return the state keys of the windows whose last append precedes ``oldest_ns``."""
     return [
         name
         for name in store.state_names(_SENT)
@@ -60,7 +60,7 @@ def needless_sent(store: LogStore, oldest_ns: int) -> list[bytes]:
 
 
 def excess_sent(store: LogStore, bytes_max: int) -> list[bytes]:
-    """Names of the oldest states, so many that the others take at most ``bytes_max``."""
+    """Return the oldest state keys to delete so that the rest fit in ``bytes_max``."""
     found = store.state_sizes(_SENT)
     over = sum(len(name) + size for name, size in found) - bytes_max
     names: list[bytes] = []

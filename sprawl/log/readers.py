@@ -1,12 +1,11 @@
-"""LMDB's reader table: in memory, so that no disk holds up who begins a read.
+"""Keep LMDB's reader table on a memory file system, so that a hung disk cannot freeze the node.
 
-In: the folder of a log. Out: ``lock.mdb`` in it, a link to a file on the machine's memory file system,
-or none, and then LMDB makes one on the disk. Invariants: a log that is opened has a table of its own,
-whatever link came with a copied folder; the table has all its memory before LMDB maps it. Only who
-holds the log alone may call this. Source: docs/design/disk.md.
+LMDB writes to the table through a shared mapping whenever a read starts or ends, and holds the GIL
+while doing so. ``lock.mdb`` is therefore a symlink to a fully allocated file in memory. If that
+file cannot be created, LMDB creates the table on disk.
 
-LMDB writes there when a read begins and ends, through a shared mapping, and lmdb holds the
-interpreter lock meanwhile: on a disk that hangs, one such write would stop the whole node.
+Every opened log gets a fresh table, even if its folder was copied with the symlink. The caller must
+have exclusive access to the log.
 """
 
 import logging
@@ -19,15 +18,15 @@ from typing import Final
 from sprawl.limits import LOG_READERS_MAX
 
 TABLE_NAME: Final = "lock.mdb"
-MEMORY: Final = Path("/dev/shm")  # noqa: S108 # made with a name that nobody else can have
-# What LMDB makes of LOG_READERS_MAX: a line of 64 bytes each, and its head.
+MEMORY: Final = Path("/dev/shm")  # noqa: S108 # mkstemp creates a unique name
+# LMDB uses 64 bytes per reader, plus a header.
 _TABLE_BYTES: Final = 64 * (LOG_READERS_MAX + 2)
 
 _log: Final = logging.getLogger("sprawl.log")
 
 
 class ReaderTable:
-    """The table of the log in ``folder``, which exists."""
+    """The LMDB reader table of the log in the existing directory ``folder``."""
 
     def __init__(self, folder: Path, memory: Path = MEMORY) -> None:
         found = folder.stat()
@@ -36,12 +35,12 @@ class ReaderTable:
         self._prefix = f"sprawl-{found.st_dev:x}-{found.st_ino:x}-"
 
     def place(self) -> None:
-        """Makes it anew, in memory where there is room; OSError when the folder takes no link."""
+        """Create a fresh table in memory if possible. Raise OSError if it cannot be linked."""
         self.remove()
         try:
             handle, name = tempfile.mkstemp(prefix=self._prefix, dir=self._memory)
             try:
-                # A page that finds no memory only when it is written to would end the process.
+                # Allocate now: running out of memory in a later page fault would kill the process.
                 os.write(handle, bytes(_TABLE_BYTES))
             except OSError:
                 Path(name).unlink()
@@ -61,8 +60,8 @@ class ReaderTable:
         self._link.symlink_to(name)
 
     def remove(self) -> None:
-        """Removes it, also what a killed process left; twice does nothing."""
+        """Delete the table and any left by a killed process. This is idempotent."""
         self._link.unlink(missing_ok=True)
-        # By name and not by the link, which in a copied folder leads to the table of another log.
+        # Match by name, because the symlink in a copied folder points to another log's table.
         for table in self._memory.glob(f"{self._prefix}*"):
             table.unlink(missing_ok=True)

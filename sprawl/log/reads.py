@@ -1,9 +1,8 @@
-"""Reading from disk what memory has let go.
+"""Read a page of verified batches from disk, or locate it in the cloud tier.
 
-In: what a reader wants (a partition, an offset or a time, where memory begins). Out: a page of
-verified batches, with the offsets that are damaged; or where in the cloud they are. Invariants: a page says which offsets it covers,
-so that nothing is passed over in silence; bytes whose checksum does not hold are never given out;
-a read takes at most ``DISK_PAGE_BYTES``. Runs on pool threads. Source: docs/design/disk.md.
+A page states which offsets it covers, so nothing is skipped silently. Batches with a bad checksum
+become gaps and are never returned. A page holds at most ``DISK_PAGE_BYTES``. These functions run on
+pool threads.
 """
 
 import logging
@@ -24,19 +23,22 @@ from sprawl.log.windows import IndexDamaged, Located, Windows
 _log: Final = logging.getLogger("sprawl.log")
 
 Want = tuple[int, int, int, int, int, int]
-"""Topic id, partition, offset, append time (0: from the offset), offset where memory begins, and how many
-records are enough (0: as many as a page takes)."""
+"""A page request.
+
+The fields are topic id, partition, offset, append time (0 to read from the offset), the first
+offset in memory, and the number of records wanted (0 for a full page).
+"""
 
 
 Note = Callable[[DamagedRange], object]
-"""Takes note of offsets that cannot be read."""
+"""Records a range of unreadable offsets."""
 
 FindCold = Callable[[int, int, int, int], ColdRange | None]
-"""What of (topic id, partition) from an offset or an append time on lies in the cloud first."""
+"""Returns the first cloud range for (topic id, partition, offset, append time), or None."""
 
 
 class ColdWant(Struct, frozen=True):
-    """A want whose first record lies in the cloud; from ``end`` on a hotter tier has the rest."""
+    """A page request that starts in the cloud. Disk or memory has the offsets from ``end``."""
 
     want: Want
     found: ColdRange
@@ -44,7 +46,7 @@ class ColdWant(Struct, frozen=True):
 
 
 class Parts(Struct, frozen=True):
-    """Batches as they were read and not yet verified, for a page up to ``end``."""
+    """The unverified batches of a page that covers the offsets up to ``end``."""
 
     end: int
     located: list[Located]
@@ -53,7 +55,7 @@ class Parts(Struct, frozen=True):
 
     @property
     def sound(self) -> list[bytes]:
-        """What could be read."""
+        """The batches whose bytes are present."""
         return [part for part in self.data if isinstance(part, bytes)]
 
 
@@ -66,11 +68,11 @@ def read_page(
     note: Note,
     is_last: bool = True,
 ) -> Page | ColdWant | Parts:
-    """The batches that ``want`` asks for, as many as a page takes, or where in the cloud they are; their parts where some were shed.
+    """Return the requested page, its cloud location, or its parts if some batches are pruned.
 
-    Where an index or the store itself is damaged, all that was asked for is a gap; unless the read
-    ``is_last``, a damaged index raises IndexDamaged instead, so that it can be built again. Raises
-    DiskFailed when the disk cannot be read.
+    If the index or store is corrupt, the whole requested range becomes a gap. Unless ``is_last``, a
+    corrupt index raises IndexDamaged instead, so that the caller can rebuild it and retry. Raises
+    DiskFailed if the disk cannot be read.
     """
     found = read_parts(store, windows, want, find_cold, DISK_PAGE_BYTES, note=note, is_last=is_last)
     if isinstance(found, ColdWant) or any(isinstance(part, Shed) for part in found.data):
@@ -79,7 +81,7 @@ def read_page(
 
 
 def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:
-    """The parts that hold, and gaps for those that are damaged."""
+    """Verify the batches and build a page, with gaps for the corrupt ones."""
     gaps = found.gaps + [
         _damaged(want, batch, part.why, note)
         for batch, part in zip(found.located, found.data, strict=True)
@@ -88,7 +90,7 @@ def page_of(windows: Windows, want: Want, found: Parts, note: Note) -> Page:
     try:
         return Page(want, found.end, found.sound, sorted(gaps))
     except ValueError:
-        # One of them does not hold: find out which.
+        # At least one batch is corrupt. Check them individually.
         return _checked(want, found, gaps, note)
 
 
@@ -102,7 +104,7 @@ def read_parts(
     note: Note,
     is_last: bool = True,
 ) -> Parts | ColdWant:
-    """The same, at most ``bytes_max`` (one batch at least), before the batches are verified."""
+    """Read like ``read_page``, but unverified and up to ``bytes_max`` (at least one batch)."""
     while True:
         oldest = windows.all[:1]
         try:
@@ -123,7 +125,7 @@ def read_parts(
             return Parts(end, [], [], [(offset, end)])
         if find_cold is None or windows.all[:1] == oldest:
             return found
-        # A window went to the cloud meanwhile: some of it may have been missed.
+        # A window moved to the cloud during the read, so batches may have been missed. Retry.
 
 
 def _read_parts(
@@ -144,10 +146,10 @@ def _read_parts(
         disk_first = min(first.base, end) if first is not None else end
         cold = find_cold(topic_id, partition, offset, since_ns)
         if cold is not None:
-            # A window that is moving lies in both tiers, and its segment may begin before what is wanted.
+            # A window being uploaded is in both tiers, and its segment may start before the offset.
             cold_first, there = max(cold.first, offset), disk_first
             if since_ns:
-                # Those of that time may be any of the range, also some that the disk still has.
+                # The requested time may be anywhere in the range, including the part still on disk.
                 held = windows.batches(topic_id, partition, cold_first)
                 there = next((batch.base for batch in held), end)
             if cold_first < there and disk_first <= there:
@@ -162,7 +164,7 @@ def _read_parts(
         if located and (is_enough or is_full):
             is_whole = False
             break
-        # The first may begin before what is wanted.
+        # The first batch may start before the requested offset.
         records += batch.end - max(batch.base, offset)
         located.append(batch)
         size += batch.length
@@ -172,13 +174,13 @@ def _read_parts(
 
 
 def _was_dropped(windows: Windows, batch: Located) -> bool:
-    """Whether its window went since it was located: nobody needed what it held."""
+    """Return True if the batch's window was deleted after the batch was located."""
     kept = windows.all
     return not kept or batch.lsn < kept[0].first_lsn
 
 
 def _checked(want: Want, found: Parts, gaps: list[tuple[int, int]], note: Note) -> Page:
-    """A page of those batches that hold; the offsets of the others are gaps."""
+    """Verify each batch separately and build a page, with gaps for those that fail."""
     sound = []
     for batch, part in zip(found.located, found.data, strict=True):
         if not isinstance(part, bytes):

@@ -1,10 +1,8 @@
-"""What a start finds on disk, and how the engine takes it up.
+"""Scan the stored log at startup and restore the engine's topics, offsets and sequences.
 
-In: an open store, how the last process ended. Out: the windows, the end of the log, an engine that
-knows every topic, offset and slot sequence again. Invariants: every index value is checked before
-it is believed, and what does not hold is built again from the log; every envelope of the tail is
-verified; bytes that do not hold are fenced and reported, never passed over in silence; nothing on
-disk is changed before all of it was read. Source: docs/design/disk.md.
+Every index value is verified before use, and a corrupt index is rebuilt from the log. Every entry
+of the unsealed tail is verified. Corrupt ranges are always recorded and reported. Nothing on disk
+is changed until all of it has been read. See docs/design/storage.md.
 """
 
 import logging
@@ -55,25 +53,25 @@ _PARTITIONS, _SLOTS, _BLOOM, _SNAPSHOT = range(1, 5)
 _KEYS, _PRODUCERS = 6, 7
 _SECTION: Final = struct.Struct(">QB")
 UNCLEAN_STATE: Final = b"unclean"
-"""State: the ends of the log at which a process did not stop in order, and how often there."""
+"""State key: the log positions of unclean shutdowns, each with a count."""
 
 FLAWED_STATE: Final = b"flawed"
-"""State: a batch that was needed went with its window, since it could not be read; other nodes may have it."""
+"""State key: a corrupt but live batch was deleted with its window. Other nodes may have it."""
 
 FORGOTTEN_STATE: Final = b"forgotten"
-"""State: what other nodes counted on went with the machine's memory, and is not here again yet."""
+"""State key: a memory-only replica lost entries that counted towards a quorum."""
 
 DOUBTED_STATE: Final = b"doubted"
-"""State: a replica was killed, and may lack what it had not synced, until it has again what others counted on."""
+"""State key: a replica crashed and may lack unsynced entries until it has caught up."""
 
 LOST_REPLICA: Final = b"2"
-"""Value of that state: it was damaged, and is empty until it is a copy of another node's."""
+"""``REPLICA_STATE`` value: the log was corrupt, and is empty until a snapshot replaces it."""
 
 SHARED_REPLICA: Final = b"3"
-"""Value of that state: other nodes have all that was answered, so a damaged log may give its place to theirs."""
+"""``REPLICA_STATE`` value: peers have all acknowledged writes, so a corrupt log is replaceable."""
 
 DAMAGED_STATE: Final = b"damaged"
-"""State: where bytes ended that a start found to hold no whole batch, and 1."""
+"""State key: the end positions of known corrupt ranges, each with a count of 1."""
 
 RESTORED_STATE: Final = b"restored"
 """State: creation time of the newest topic that was restored from a bucket."""
@@ -83,31 +81,31 @@ _LSN_BYTES: Final = 8
 
 
 class Engine(Lasting, Protocol):
-    """What takes the log up; the compiled engine is bound directly."""
+    """The engine operations that recovery uses."""
 
     def restore_topics(self, value: bytes) -> None:
-        """Topics of one snapshot value."""
+        """Restore the topics in a value of an index's snapshot section."""
 
     def restore_batches(self, first_lsn: int, value: bytes, lifespans: Lifespans) -> None:
-        """Batches of one index value in partition order, and how long their records live."""
+        """Restore the batches in a value of an index's partition section, with their TTLs."""
 
     def restore_sequences(self, value: bytes) -> None:
-        """Slot sequences of one index value in slot order."""
+        """Restore the sequences in a value of an index's slot section."""
 
     def restore_keys(self, value: bytes, now_ns: int) -> None:
-        """Idempotency keys of one index value, as far as they are still known."""
+        """Restore the idempotency keys in an index value that are still needed at ``now_ns``."""
 
     def restore_producers(self, first_lsn: int, value: bytes) -> None:
-        """Numbered batches of one index value."""
+        """Restore the producer sequence numbers in an index value."""
 
     def remembered_since(self, now_ns: int) -> int:
-        """What was appended before this time need not be known when it comes again."""
+        """Return the earliest append time that deduplication still covers."""
 
     def set_cold(self, is_on: bool) -> None:
-        """Whether there is a cloud tier, which topics then show also while it is empty."""
+        """Set whether the cloud tier is on. Topics then report it even while it is empty."""
 
     def restore_cold(self, piece: bytes, end_lsn: int) -> None:
-        """What a manifest names lies in the cloud; its window ended at ``end_lsn``."""
+        """Restore the cloud ranges in a manifest piece whose window ended at ``end_lsn``."""
 
     def exempt_from_restore_jump(self, created_ns: int) -> None:
         """Keep a bucket restore's offset jump from applying to topics created after this time."""
@@ -115,11 +113,11 @@ class Engine(Lasting, Protocol):
     def finish_restore(
         self, unclean: Sequence[tuple[int, int]], damaged_lsns: Sequence[int]
     ) -> int | None:
-        """Nothing more comes; the id of a topic that has batches and no record, if there is one."""
+        """Complete recovery. Return the id of a topic with batches but no config record, if any."""
 
 
 class DamagedBytes(Struct, frozen=True):
-    """Log positions ``[lsn, end_lsn)`` without a whole batch; ``claim`` is what the first envelope says it was."""
+    """A corrupt range ``[lsn, end_lsn)``. ``claim`` is from its first, unverified entry header."""
 
     lsn: int
     end_lsn: int
@@ -128,14 +126,16 @@ class DamagedBytes(Struct, frozen=True):
 
 
 class Found(Struct, frozen=True):
-    """A log as it lies on disk.
+    """The result of scanning a stored log.
 
-    ``built`` are the index values of windows that were made of log bytes, by where they begin, to be
-    put in place of ``stale``: of what was not sealed, and of those whose index did not hold.
-    ``unclean`` are the places where the log ended without order and how often there, ``damaged_lsns``
-    where bytes that hold no whole batch ended, this time included; ``lost`` are those of this time.
-    ``open_lsn`` is where bytes end that follow ``end_lsn``, which other nodes have to confirm;
-    ``was_clean`` tells that the last start ended in order.
+    ``built`` holds new indexes, by window start, for the unsealed tail and for windows with a
+    corrupt index. They replace the ``stale`` keys.
+
+    ``unclean`` lists the position and count of all unclean shutdowns, and ``damaged_lsns`` the ends
+    of all known corrupt ranges. ``lost`` holds the corrupt ranges found by this scan.
+
+    On a replica, ``[end_lsn, open_lsn)`` is the tail that other nodes have yet to confirm.
+    ``was_clean`` is True if the last shutdown was clean.
     """
 
     windows: tuple[Window, ...]
@@ -150,26 +150,26 @@ class Found(Struct, frozen=True):
 
     @property
     def is_damaged(self) -> bool:
-        """Whether this start found damage."""
+        """Whether this scan found corruption."""
         return bool(self.lost)
 
     @property
     def sealed_lsn(self) -> int:
-        """Where the windows end, the tail's included."""
+        """The end of the last window, including one built from the tail."""
         return self.windows[-1].end_lsn if self.windows else self.end_lsn
 
 
 def log_end(store: LogStore, windows: Sequence[Window]) -> int:
-    """Where the log goes on."""
+    """Return the end position of the stored log."""
     sealed_lsn = windows[-1].end_lsn if windows else store.cut_lsn()
     return max(store.ends()[1], sealed_lsn)
 
 
 def find_log(store: LogStore, starts: Starts) -> Found:
-    """Reads and checks index and tail.
+    """Read and verify the index and the unsealed tail.
 
-    Raises LogDamaged when something cannot be believed, StartError when the log is not of the time
-    of ``starts``.
+    Raises LogDamaged for unrecoverable corruption, and StartError if the log and ``starts`` are
+    from different boots.
     """
     index = _read_index(store)
     sealed_lsn = index.end_lsn
@@ -177,10 +177,10 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     was_clean = ended_in_order(store, starts, end_lsn)
     open_lsn, is_replica = end_lsn, store.state_get(REPLICA_STATE) is not None
     if is_replica:
-        # What other nodes may not have stays as it came: no window has it.
+        # Leave the possibly uncommitted tail unsealed, so that it can be truncated.
         end_lsn = max(sealed_lsn, min(end_lsn, subscriptions_end(store)))
     if end_lsn - sealed_lsn > store.file_bytes() + JOURNAL_BYTES:
-        # A damaged page gave a key that is none: the file holds the log, but for what the journal lost.
+        # The last key must be corrupt: apart from lost journal data, the log fits in its file.
         raise LogDamaged(
             f"the log ends at {end_lsn} by its last key, which is more after {sealed_lsn} "
             f"than its file of {store.file_bytes()} bytes can hold"
@@ -190,7 +190,8 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     lost: list[DamagedBytes] = []
     tail = [(sealed_lsn, end_lsn, index.fault)] if end_lsn > sealed_lsn else []
     if sealed_lsn < (settled_lsn := subscriptions_end(store)) < end_lsn:
-        # The newest windows have lost their headers: what they say of subscriptions may be what is left of older records.
+        # The newest windows lost their headers. Rebuild them separately from the tail, because
+        # their subscription records may be older than the checkpoint.
         tail = [(sealed_lsn, settled_lsn, index.fault), (settled_lsn, end_lsn, index.fault)]
     for first_lsn, stop_lsn, fault in (*index.lost, *tail):
         bad = damaged_bytes(store, first_lsn, stop_lsn)
@@ -206,9 +207,10 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     if is_replica:
         if lost or damaged_bytes(store, end_lsn, open_lsn):
             raise LogDamaged(f"the log under {store.path} is damaged")
-        # The others know up to where offsets were given since it is one. What was skipped before, all skip.
+        # A replica skips no offsets after a crash, because its peers know which were assigned.
+        # Skips from before it became a replica apply on all nodes.
     elif not was_clean and end_lsn > 0:
-        # Each time counts, also where nothing was written in between: something may have been shown.
+        # Count every crash, even at the same position: readers may have seen unsynced messages.
         unclean[end_lsn] = unclean.get(end_lsn, 0) + 1
     return Found(
         windows=tuple(windows),
@@ -226,10 +228,10 @@ def find_log(store: LogStore, starts: Starts) -> Found:
 def restore(
     engine: Engine, store: LogStore, found: Found, start: int, catalogue: Catalogue | None = None
 ) -> dict[bytes, bytes]:
-    """Tells the engine what cloud and windows hold, then writes what the start itself found out.
+    """Load the catalogue and windows into the engine, then persist the results of the scan.
 
-    Gives the records of ``$sys.subscriptions``, by key.
-    Raises LogDamaged when messages of a topic are there whose own record is damaged.
+    Return the ``$sys.subscriptions`` records by key. Raises LogDamaged if a topic has messages but
+    its config record is corrupt.
     """
     restore_topics(engine, store)
     subscriptions, settled_lsn = subscriptions_known(store), subscriptions_end(store)
@@ -262,7 +264,7 @@ def restore(
         )
     state = start_state(start) | lost
     if IN_SLOTS_KEY in subscriptions:
-        # A log that was restored from a bucket has not noted that yet.
+        # A log restored from a bucket has not raised its format yet.
         state |= store.raised_format(FORMAT if IN_PARTS_KEY in subscriptions else FORMAT_IN_SLOTS)
     forgotten: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
@@ -283,15 +285,15 @@ def restore(
 
 
 def restore_known(engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int) -> None:
-    """Tells the engine which publishes it still has to know when they come again.
+    """Restore the idempotency keys and producer sequences used for deduplication.
 
-    After all lapses are known, and before anything is published: what passed while no node ran does
-    not count.
+    Call this after adding all downtime intervals, which do not count towards the deduplication
+    period, and before the first publish.
     """
     since_ns = engine.remembered_since(now_ns)
     known = known_before(store, since_ns)
     young = {window.first_lsn for window in windows if window.newest_ns >= since_ns}
-    # Of a window that was cleaned both tell: each batch counts once, in the order of the log.
+    # A cleaned window has both a checkpoint and an index. Each batch counts once, in log order.
     for first_lsn in sorted(known.keys() | young):
         values = known.get(first_lsn, [])
         if first_lsn in young:
@@ -306,24 +308,24 @@ def restore_known(engine: Engine, store: LogStore, windows: Iterable[Window], no
 
 
 def known_damage(store: LogStore, lsns: Iterable[int]) -> tuple[int, ...]:
-    """Where bytes ended that hold no whole batch: what the log knows already, and ``lsns``.
+    """Return the stored end positions of corrupt ranges, merged with ``lsns``.
 
-    Once no index names such a batch, only this keeps its offsets from being given again.
+    Once a corrupt batch is no longer indexed, only this list prevents the reuse of its offsets.
     """
     known = (lsn for lsn, _ in _numbers(store, DAMAGED_STATE))
     return tuple(dict.fromkeys([*known, *lsns]))
 
 
 def damaged_state(lsns: Iterable[int]) -> dict[bytes, bytes]:
-    """The state that names positions at which bytes ended that hold no whole batch."""
+    """Encode the end positions of corrupt ranges as a state record."""
     return {DAMAGED_STATE: _packed((lsn, 1) for lsn in lsns)}
 
 
 def _restore_cold(engine: Engine, store: LogStore, found: Found, catalogue: Catalogue) -> None:
-    """What lies in the cloud alone, and up to which log position it was here; windows that are still here tell of themselves.
+    """Restore the ranges that exist only in the cloud. Local windows are restored separately.
 
-    Windows of a replica are not those that its leader moved: a piece of which the oldest has gone counts
-    there as a whole, and what is still here of it does not count on disk.
+    A replica's window boundaries differ from the uploader's. If the start of a manifest piece has
+    been deleted locally, the whole piece is counted in the cloud and none of it on disk.
     """
     local_lsn = found.windows[0].first_lsn if found.windows else found.end_lsn
     is_replica = store.state_get(REPLICA_STATE) is not None
@@ -333,14 +335,14 @@ def _restore_cold(engine: Engine, store: LogStore, found: Found, catalogue: Cata
         elif is_replica:
             ((slot, _, first, _),) = SegmentManifest(piece).covers
             if cut_sequence(store, slot) >= first:
-                # What windows have of it that are here they say themselves; the rest was before them.
+                # Local windows describe their own part of the piece. The rest precedes them.
                 engine.restore_cold(piece, local_lsn)
 
 
 def unapplied_manifest_states(
     store: LogStore, found: Found, catalogue: Catalogue
 ) -> dict[bytes, bytes]:
-    """States of manifest records that were durable when a crash kept the states from being put."""
+    """Return state records for manifests that were logged but not applied before a crash."""
     records: list[Record] = []
     for window in found.windows:
         for value in _values(store, found, window, _SNAPSHOT):
@@ -358,10 +360,10 @@ def unapplied_manifest_states(
 
 @dataclass(slots=True)
 class _Index:
-    """What the index says of the sealed log, which ends at ``end_lsn``.
+    """The result of verifying the index of the sealed log, which ends at ``end_lsn``.
 
-    ``windows`` are those whose index holds, ``lost`` where others begin and end, and why; ``stale`` are
-    the keys that those left. ``fault`` is what does not hold behind the last window whose end is known.
+    ``windows`` have a valid index. ``lost`` holds the start, end and fault of the other windows,
+    and ``stale`` their leftover keys. ``fault`` describes corruption after ``end_lsn``.
     """
 
     end_lsn: int
@@ -372,9 +374,9 @@ class _Index:
 
 
 def _read_index(store: LogStore) -> _Index:
-    """Checks every index value. Raises LogDamaged when two windows have the same positions.
+    """Verify every index value. Raise LogDamaged if two windows overlap.
 
-    A window without a header ends where the next one begins that has one.
+    A window without a header is assumed to end at the next window that has one.
     """
     cut, cleaned = store.cut_lsn(), cleaned_windows(store)
     index = _Index(cut)
@@ -383,7 +385,7 @@ def _read_index(store: LogStore) -> _Index:
         header, fault = look_over(values)
         end_lsn = first_lsn if header is None else header["end_lsn"]
         if max(first_lsn + 1, end_lsn) <= cut:
-            # A crash left it when the window was dropped.
+            # Left over from a window deletion that a crash interrupted.
             continue
         if fault:
             keys = (key for key, _ in store.index_iter(prefix))
@@ -407,12 +409,12 @@ def _read_index(store: LogStore) -> _Index:
 
 
 def damaged_ranges(store: LogStore, first_lsn: int, end_lsn: int) -> list[tuple[int, int]]:
-    """Ranges of ``[first_lsn, end_lsn)`` that hold no whole envelope, each reported."""
+    """Log and return the (start, end) of each corrupt range in ``[first_lsn, end_lsn)``."""
     return [(found.lsn, found.end_lsn) for found in damaged_bytes(store, first_lsn, end_lsn)]
 
 
 def damaged_bytes(store: LogStore, first_lsn: int, end_lsn: int) -> list[DamagedBytes]:
-    """The same, with what is known of each."""
+    """Scan ``[first_lsn, end_lsn)``, and log and return the details of each corrupt range."""
     scan = LogScan(first_lsn)
     events = []
     for key, value in store.iter_pieces(first_lsn):

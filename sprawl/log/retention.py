@@ -1,8 +1,7 @@
-"""What retention takes of what memory has let go of, and when a window is needed no more.
+"""Find the batches on disk that retention removes, and decide when a window can be deleted.
 
-In: windows, and an engine that knows the low offsets. Out: how far a partition's low offset rises,
-and whether the oldest window can go. Invariants: a batch that can still be read is never given up;
-what is found dead stays dead, so a look goes on where the last one ended. Runs on pool threads.
+A readable batch is never removed. An obsolete batch never becomes live again, so each scan resumes
+where the last one stopped. Runs on pool threads.
 """
 
 import struct
@@ -26,53 +25,55 @@ _SECTION: Final = struct.Struct(">QB")
 _PARTITION_ORDER: Final = 1
 
 Overdue = tuple[tuple[int, int], int, int, int, int, int, int]
-"""(topic id, partition), low offset, offset from which memory holds the partition, append time before
-which batches go, bytes and records that go, and ``cold_end``: offsets below it are in the cloud alone
-(0: none are)."""
+"""A partition that exceeds its retention limits.
+
+The fields are (topic id, partition), log start offset, first offset in memory, cutoff append time,
+excess bytes, excess records, and the offset below which data is only in the cloud (0 for none).
+"""
 
 ColdSpan = tuple[int, int, int, int, int, int, int, int, int, int]
-"""Records in the cloud that are over together, as ``SegmentManifest.spans`` has them."""
+"""Cloud records that expire together, as returned by ``SegmentManifest.spans``."""
 
 Stored = tuple[int, int, int, int]
 """Base offset, records, length and append time of a batch on disk."""
 
 Needed = tuple[int, tuple[int, int, int], int, int]
-"""Index in its value, (topic id, partition, end), position in the window, length."""
+"""A live batch: index in its value, (topic id, partition, end), window position, length."""
 
 
 class Expiring(Protocol):
-    """Who knows lifetimes."""
+    """The engine operation that evaluates TTLs."""
 
     def stored_expiry(
         self, place: tuple[int, int], batch: Stored, lifespans: Lifespans
     ) -> int | None:
-        """When the last record of a batch is over, by its index; None for never."""
+        """Return when a batch's last record expires according to the index, or None for never."""
 
 
 class Engine(Expiring, Protocol):
-    """Who knows what is still needed."""
+    """The engine operations that decide which batches are still live."""
 
     def first_needed(self, value: bytes, start: int) -> Needed | None:
-        """The first batch of an index value, from an index on, that offsets do not give up."""
+        """Return the value's first batch from ``start`` that ends above its log start offset."""
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Whether a batch that ends there lies above the low offset of a known partition."""
+        """Return True if the partition exists and ``end`` is above its log start offset."""
 
     def last_expiry(self, data: bytes) -> int | None:
-        """When the last record of an envelope is over; None for never. Raises LogDamaged."""
+        """Return when an entry's last record expires, or None for never. Raises LogDamaged."""
 
     def may_discard(self, value: bytes) -> bool:
-        """Whether all batches of an index value may be dropped for want of room."""
+        """Return True if all batches in an index value may be dropped to free space."""
 
     def is_cold(self, topic_id: int, partition: int) -> bool:
-        """Whether the cloud alone has the oldest of a partition."""
+        """Return True if a partition's oldest data exists only in the cloud."""
 
 
 def look(windows: Windows, due: Overdue, low: int) -> tuple[list[Stored], Lifespans] | None:
-    """The next batches on disk from ``low`` on that may have to go; None when there are none.
+    """Return the next candidates for removal from offset ``low`` with their TTLs, or None.
 
-    Nothing of the partition is in the cloud alone. How many go is the engine's to say: it knows
-    which records are over. What is over may be more than it seems here, so one look may not do.
+    The partition must have no cloud-only data. The engine decides how many to remove, since it
+    knows which records have expired, so the caller may need several calls.
     """
     place, _, end, before_ns, bytes_over, records_over, cold_end = due
     assert cold_end == 0, f"the oldest of {place} is in the cloud"
@@ -101,15 +102,19 @@ def look(windows: Windows, due: Overdue, low: int) -> tuple[list[Stored], Lifesp
 def indexed_expiry(
     windows: Windows, engine: Expiring, place: tuple[int, int], batch: Located
 ) -> int | None:
-    """When the last record of a batch is over, whose bytes need not be here; None for never. Raises IndexDamaged."""
+    """Return when a batch's last record expires, using only the index, or None for never.
+
+    Raises IndexDamaged.
+    """
     stored = batch.base, batch.records, batch.length, batch.append_ns
     return engine.stored_expiry(place, stored, windows.lifespans_of(*place, [batch]))
 
 
 class _Place(Struct):
-    """Where a look at a window stopped: what blocks it, and when that is over (None: never).
+    """A scan position in a window, with the batch that blocks deletion and its expiry time.
 
-    ``index`` counts in the block that the window had then: one that was cleaned is another.
+    ``until_ns`` is None for never. ``index`` is valid only for this ``Window`` object, which
+    cleaning replaces.
     """
 
     window: Window
@@ -120,10 +125,10 @@ class _Place(Struct):
 
 
 class Cleaner:
-    """Looks at the oldest window, a bounded step at a time.
+    """Checks, in bounded steps, whether the oldest window can be deleted.
 
-    ``keeps_damaged`` says whether a batch that cannot be read here keeps its window: where others hold the log and it
-    moves to the cloud, now or later, they let go of theirs by what was moved.
+    ``keeps_damaged`` returns whether a corrupt batch blocks deletion. It must on a replica: other
+    nodes may have the batch, and would delete their copy once later data is uploaded.
     """
 
     def __init__(
@@ -135,7 +140,7 @@ class Cleaner:
         keeps_damaged: Callable[[], bool] = lambda: False,
     ) -> None:
         self.has_passed_damage = False
-        """Whether a batch that was needed has not kept its window, since it cannot be read."""
+        """Whether a live batch was treated as obsolete because it is corrupt."""
         self._store = store
         self._windows = windows
         self._engine = engine
@@ -144,7 +149,7 @@ class Cleaner:
         self._place: _Place | None = None
 
     def can_drop(self) -> Window | None:
-        """The oldest window when nothing in it is needed any more. Raises IndexDamaged."""
+        """Return the oldest window if it has no live batches, else None. Raises IndexDamaged."""
         if not self._windows.all:
             return None
         window = self._windows.all[0]
@@ -153,16 +158,16 @@ class Cleaner:
         try:
             if not self._is_dead(window, self._place):
                 return None
-            # What is missing of an index needs nothing.
+            # Batches that are missing from a corrupt index would look obsolete.
             self._windows.require_whole(window)
         except LogDamaged as error:
-            # Once it is built again it is another, and looked at from its begin.
+            # Rescan from the beginning once the index is rebuilt.
             self._place = None
             raise IndexDamaged(window, error.detail) from error
         return window
 
     def may_discard(self, window: Window) -> bool:
-        """Whether every topic in a window lets its oldest go for want of room. Raises IndexDamaged."""
+        """Return True if all topics in a window allow dropping old data. Raises IndexDamaged."""
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
         try:
             self._windows.require_whole(window)
@@ -171,7 +176,7 @@ class Cleaner:
             raise IndexDamaged(window, error.detail) from error
 
     def values(self, window: Window) -> list[bytes]:
-        """The index values of a window in partition order."""
+        """Return the values of the partition section of a window's index."""
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
         return [value for _, value in self._store.index_iter(section)]
 
@@ -197,9 +202,10 @@ class Cleaner:
         return True
 
     def _is_held(self, place: _Place, now_ns: int) -> bool:
-        """Whether the batch at a place keeps its window: it can be read, or it must move instead.
+        """Return True if the batch at ``place`` is unexpired or must be uploaded, not deleted.
 
-        Over what is in the cloud the low offset cannot rise, and offsets that are nowhere are damage.
+        The log start offset cannot pass data in the cloud, so deleting a later batch would leave a
+        hole that looks like corruption.
         """
         if place.until_ns is None or now_ns <= place.until_ns:
             return True
@@ -208,7 +214,7 @@ class Cleaner:
     def _over_ns(
         self, window: Window, ending: tuple[int, int, int], lsn: int, length: int
     ) -> int | None:
-        """When the batch is over that ends at an offset of a partition, and lies at a position."""
+        """Return the expiry time of the batch at ``lsn``, or None if it never expires."""
         (data,) = self._store.read_ranges([(lsn, length)])
         if isinstance(data, Shed):
             topic_id, partition, end = ending
@@ -221,7 +227,7 @@ class Cleaner:
                 return self._engine.last_expiry(data)
         except LogDamaged as error:
             data = Damage(lsn, lsn + length, error.detail)
-        # Nobody can read it here: it keeps nothing, unless others may have it.
+        # An unreadable batch does not block deletion, unless other nodes may have it.
         if isinstance(data, Damage):
             if self._keeps_damaged():
                 return None

@@ -1,9 +1,8 @@
-"""Verifies what lies on disk, slowly and for ever.
+"""Verify the sealed windows continuously in the background.
 
-In: the sealed windows. Out: damage, reported once with topic, partition and offsets, and index
-blocks built again from their log bytes. Invariants: at most ``SCRUB_BYTES_PER_S`` are read; a read
-transaction ends before the next part is waited for; log bytes are never changed. Source:
-docs/design/disk.md.
+Corruption is reported once, with its topic, partition and offsets, and corrupt indexes are rebuilt
+from the log. The scrubber reads at most ``SCRUB_BYTES_PER_S``, holds no transaction while it
+sleeps, and never changes log bytes.
 """
 
 import asyncio
@@ -30,14 +29,14 @@ _log: Final = logging.getLogger("sprawl.log")
 _PART_PIECES: Final = 64
 
 Event = tuple[str, int, int, str, Claim | None]
-"""What, first position, end, reason, and what a damaged envelope claims to be."""
+"""A scan result: kind, start, end, reason, and the header fields of a corrupt entry."""
 
 Bad = tuple[int, int, str, Claim | None]
-"""Positions that hold no whole batch, why, and what the first envelope there claims to be."""
+"""A corrupt range: start, end, reason, and the header fields of its first entry."""
 
 
 class Scrubber:
-    """Round after round over all sealed windows."""
+    """Scans sealed windows for corruption and rebuilds corrupt indexes."""
 
     def __init__(
         self,
@@ -53,38 +52,39 @@ class Scrubber:
         self.rebuilt_count = 0
         self._damages = damages
         self._has_shed = has_shed
-        # Where windows begin whose index cannot be built again.
+        # First positions of the windows whose index cannot be rebuilt.
         self._hopeless: set[int] = set()
         self._store = store
         self._windows = windows
         self._committer = committer
         self._run = run
         self._known: set[tuple[int, int]] = set()
-        # Many reads meet one damaged window. A round may do so as well: to build it twice is harmless.
+        # Serializes repairs when many reads hit one corrupt window. A concurrent scrub may rebuild
+        # it a second time, which is harmless.
         self._is_mending = asyncio.Lock()
 
     async def run(self) -> None:
-        """Verifies everything, waits, and begins again."""
+        """Scrub all windows periodically until cancelled."""
         await asyncio.sleep(SCRUB_START_S)
         while True:
             await self.round(SCRUB_BYTES_PER_S)
             await asyncio.sleep(SCRUB_PAUSE_S)
 
     async def round(self, bytes_per_s: float) -> None:
-        """Verifies every window that is there now."""
+        """Verify every current window, reading at most ``bytes_per_s``."""
         for window in self._windows.all:
             try:
                 await self._verify(window, bytes_per_s)
             except LogDamaged as error:
-                # The next round looks at it again; the others are verified all the same.
+                # Continue with the other windows. The next round retries this one.
                 _log.error("window %d cannot be mended: %s", window.first_lsn, error.detail)
 
     def is_hopeless(self, window: Window) -> bool:
-        """Whether the index of a window is damaged, and only it knew what was shed."""
+        """Return True if a window's corrupt index cannot be rebuilt because it has been pruned."""
         return window.first_lsn in self._hopeless
 
     async def mend(self, window: Window) -> None:
-        """Builds the index of a window again at once, when somebody has found it damaged."""
+        """Rebuild a window's index immediately if it is still corrupt."""
         if self.is_hopeless(window):
             return
         async with self._is_mending:
@@ -99,10 +99,10 @@ class Scrubber:
         ranges = await self._bad_ranges(window, bytes_per_s)
         async with self._windows.rewriting:
             if window not in self._windows.all:
-                # It was dropped, or cleaned while it was read: the next round reads what is there.
+                # The window was deleted or cleaned during the scan. The next round rechecks it.
                 return
             if ranges and self._windows.is_thinned:
-                # It may have been shed or refilled while it was read.
+                # Rescan, because pruning or backfill may have changed it during the scan.
                 ranges = await self._bad_ranges(window, math.inf)
             if fresh := [r for r in ranges if (window.first_lsn, r[0]) not in self._known]:
                 self._known |= {(window.first_lsn, start) for start, *_ in fresh}
@@ -118,7 +118,7 @@ class Scrubber:
             await self._rebuild(window, ranges)
 
     async def _bad_ranges(self, window: Window, bytes_per_s: float) -> list[Bad]:
-        """Positions of a window that hold no whole batch, with the reason."""
+        """Scan a window's log bytes and return the corrupt ranges."""
         scan = LogScan(window.first_lsn)
         pieces = takewhile(
             lambda piece: int.from_bytes(piece[0], "big") < window.end_lsn,
@@ -136,7 +136,7 @@ class Scrubber:
             for kind, start, end, why, claim in events
             if kind in ("damaged", "torn") and start < window.end_lsn
         ]
-        # A scan ends with the last value: it cannot know of one that is missing there.
+        # The scan cannot detect missing fragments after the last one that it saw.
         end_lsn = max((end for _, _, end, _, _ in events), default=window.first_lsn)
         if end_lsn < window.end_lsn:
             ranges.append((end_lsn, window.end_lsn, "no value has these bytes", None))
@@ -151,7 +151,7 @@ class Scrubber:
         return False
 
     async def _fence(self, ranges: list[Bad]) -> None:
-        """Notes damage for the next start: the index that is built again does not know its batches."""
+        """Persist corrupt ranges for recovery, because the rebuilt index will omit their batches."""
         if ranges:
             ends = [end for _, end, *_ in ranges]
             known = await self._run(lambda: known_damage(self._store, ends))
@@ -160,7 +160,7 @@ class Scrubber:
             await done.wait()
 
     async def _rebuild(self, window: Window, ranges: list[Bad]) -> None:
-        """Builds the block of a window again from its log bytes."""
+        """Rebuild and store a window's index, skipping the corrupt ``ranges``."""
         skip = [(start, end) for start, end, *_ in ranges]
         built, items, stale = await self._run(lambda: self._built(window, skip))
         done = asyncio.get_running_loop().create_future()
@@ -201,7 +201,7 @@ class Scrubber:
                     why,
                 )
             if not hit:
-                # An index that was built without it knows nothing of it.
+                # The index was rebuilt without this range, so it cannot name the batches.
                 await self._run(partial(self._damages.note_lost, start, claim, why))
                 _log.error("damaged log: positions %d to %d hold no batch: %s", start, end, why)
 
@@ -209,7 +209,7 @@ class Scrubber:
 def _verified(
     scan: LogScan, pieces: Iterator[tuple[bytes, bytes]]
 ) -> tuple[list[Event], int] | None:
-    """Feeds the next pieces; what was found and their bytes, None when there were none."""
+    """Scan the next few fragments. Return the events and the bytes read, or None at the end."""
     events: list[Event] = []
     size = 0
     for _, (key, value) in zip(range(_PART_PIECES), pieces, strict=False):

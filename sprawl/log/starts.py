@@ -1,10 +1,8 @@
-"""Which start has the log, and where it ended: what tells a log, or a node.json, that was put back.
+"""Record boots and clean shutdowns, and detect a stale copy of the log or of ``node.json``.
 
-In: what ``node.json`` says of the starts, the log's own note of them. Out: whether the log ended in
-order. Invariants: the log notes a start before ``node.json`` does, and an orderly end before
-``node.json`` does, so a crash leaves the log one start ahead at most and never behind; a log that is
-behind is older than its directory and is refused, and so is a directory older than its log. Source:
-docs/design/disk.md.
+The log records each boot ("start") and each clean shutdown before ``node.json`` does. After a crash
+it is therefore at most one boot ahead and never behind. Any other difference means that one of them
+was restored from an older copy, and startup fails.
 """
 
 import struct
@@ -17,17 +15,17 @@ from sprawl.log.store import LogStore
 from sprawl.model import start_of
 
 START_STATE: Final = b"start"
-"""State: number of the start that has the log; after an orderly end, the log's end."""
+"""State key: the number of the last boot and, after a clean shutdown, the end of the log."""
 
 _VERSION: Final = 1
 _START: Final = struct.Struct("<BB6xQQ")
 
 
 class Starts(Struct, frozen=True):
-    """What ``node.json`` says.
+    """The boot history according to ``node.json``.
 
-    ``number`` is this start's, ``with_log`` the last one's that had the log (0: none had);
-    ``was_clean`` tells that the start ``with_log`` was the last one and ended in order.
+    ``number`` is the current boot, and ``with_log`` the last one that opened the log (0 for none).
+    ``was_clean`` is True if that was the previous boot and it shut down cleanly.
     """
 
     number: int
@@ -36,15 +34,16 @@ class Starts(Struct, frozen=True):
 
 
 def start_state(number: int, clean_lsn: int | None = None) -> dict[bytes, bytes]:
-    """The state of a start that has the log, or, with the log's end, of one that ended in order."""
+    """Encode the boot record. Pass the log's end as ``clean_lsn`` to mark a clean shutdown."""
     is_clean = clean_lsn is not None
     return {START_STATE: _START.pack(_VERSION, is_clean, number, clean_lsn or 0)}
 
 
 def ended_in_order(store: LogStore, starts: Starts, end_lsn: int) -> bool:
-    """Whether the start before this one left the log in order; ``end_lsn`` is where it ends.
+    """Return True if the previous shutdown was clean.
 
-    Raises as ``orderly_end``, and LogDamaged when the log does not end where it ended in order.
+    Raises the errors of ``orderly_end``, and LogDamaged if the log's actual end, ``end_lsn``,
+    differs from the recorded one.
     """
     clean_lsn = orderly_end(store, starts)
     if clean_lsn is not None and clean_lsn != end_lsn:
@@ -53,10 +52,10 @@ def ended_in_order(store: LogStore, starts: Starts, end_lsn: int) -> bool:
 
 
 def orderly_end(store: LogStore, starts: Starts) -> int | None:
-    """Where the log ended when the start before this one left it in order; None when it did not.
+    """Return the log's end at the previous shutdown, or None if that was unclean.
 
-    Raises StartError when log and ``node.json`` are not of one time, LogDamaged when the note
-    cannot be read.
+    Raises StartError if the log or ``node.json`` is stale, and LogDamaged if the boot record is
+    corrupt.
     """
     note = _note(store)
     if note is None:
@@ -80,13 +79,13 @@ def orderly_end(store: LogStore, starts: Starts) -> int | None:
 
 
 def number_of_start(store: LogStore) -> int:
-    """The number of the start that had the log last; 0 when none had."""
+    """Return the number of the last boot that opened the log, or 0."""
     note = _note(store)
     return 0 if note is None else note[1]
 
 
 def _note(store: LogStore) -> tuple[bool, int, int] | None:
-    """Whether the last start that had the log ended in order, its number, and where then."""
+    """Return the stored (clean shutdown flag, boot number, end position), or None."""
     value = store.state_get(START_STATE)
     if value is None:
         return None

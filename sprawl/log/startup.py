@@ -73,15 +73,18 @@ def open_tier(
     is_volatile: bool = False,
     is_lost: bool = False,
 ) -> tuple[EngineT, DiskTier]:
-    """Opens the log of a directory, makes an engine that goes on at its end, and the tier.
+    """Open the log in ``directory`` and return the recovered engine and its disk tier.
 
-    ``new_engine`` takes the position where the log goes on, ``begin_time`` the newest node time that
-    the log knows (0: none) and gives that of this start; ``cloud_age_s`` is None without a cloud tier.
-    ``replay`` gives an engine, at that time, what no window has of a log that other nodes hold, too,
-    and whether it has all that it ever had. A log that ``is_volatile`` is never synced; one that ``is_lost`` is
-    empty, and others may have counted on what was in it.
-    Raises StartError for what cannot be opened or is not of the time of its directory, LogDamaged for
-    what cannot be believed; nothing was changed then.
+    ``new_engine`` creates an engine that appends at the given position. ``begin_time`` receives the
+    latest node time in the log (0 if none) and returns the starting node time. ``cloud_age_s`` is
+    None without a cloud tier. On a replica, ``replay`` receives the engine, the unsealed tail, the
+    starting time, and whether the log is known to be complete.
+
+    With ``is_volatile`` the log is never synced. ``is_lost`` means that it is empty but may have
+    counted towards a quorum.
+
+    Raises StartError if the log cannot be opened or is stale, and LogDamaged if it is unrecoverably
+    corrupt. Nothing has been changed in either case.
     """
     take_copy(directory)
     store, journal, found = _open_log(
@@ -96,7 +99,7 @@ def open_tier(
             raise cloud_is_off(store.path)
         _require_agreement(store, has_cloud=catalogue is not None)
         engine = new_engine(found.end_lsn)
-        # Before the log notes this start: a journal of an older one is then an old copy.
+        # The journal records this boot before the store does, so a journal that lags is stale.
         journal.begin(starts.number)
         subscriptions = restore(engine, store, found, starts.number, catalogue)
         began_ns = begin_time(newest_ns)
@@ -105,22 +108,22 @@ def open_tier(
         for lapse in lapses:
             engine.add_lapse(*lapse)
         restore_known(engine, store, found.windows, began_ns)
-        # Before anything is appended: a crash would make the newest lapse one that counts.
+        # Save before any append, or a crash would make this downtime count towards retention.
         store.state_put(time_state(began_ns, engine.lapses()))
         if store.state_get(REPLICA_STATE) is not None:
             assert replay is not None, "the log of a replica is opened by a node"
             data = _log_bytes(store, found.end_lsn, found.open_lsn)
-            # What a process wrote is there after its end, so an answer never stood for less where nothing is synced.
+            # A volatile log acknowledges after writing, and writes survive a process crash.
             if not (found.was_clean or is_volatile):
                 store.state_put({DOUBTED_STATE: b"1"})
             doubts = (store.state_get(state) for state in (FORGOTTEN_STATE, DOUBTED_STATE))
             replay(engine, data, began_ns, not any(doubts))
-        # Topics that were forgotten are so before anybody can ask for them, and not before all that names them was read.
+        # Purge deleted topics after everything that refers to them is loaded, and before serving.
         while engine.sweep(began_ns):
             pass
-        # What was offered and not taken up is offered anew: the cloud tier may be off by now.
+        # Withdraw a bucket offer that no replica accepted, because the cloud tier may now be off.
         is_alone = store.state_get(REPLICA_STATE) is None
-        # Topics that a replica does not know may be on their way.
+        # On a replica, an unknown topic may simply not have been replicated yet.
         stale = stale_progress(subscriptions, engine.is_known) if is_alone else {}
         offered = [CLUSTER_STATE] if is_alone else []
         store.put_commit((), state_deletes=[*stale.values(), *offered])
@@ -153,10 +156,10 @@ def open_tier(
 def _open_log(
     directory: Path, starts: Starts, disk_bytes_max: int, clock: Clock, *, is_volatile: bool
 ) -> tuple[LogStore, Journal, FoundLog]:
-    """The log of a directory as it lies there.
+    """Open the store and journal, and scan the log.
 
-    A damaged one that other nodes have gives its place to an empty one, until theirs is here. Raises
-    LogDamaged for one that perhaps nobody else has.
+    If the log is corrupt and other nodes have all its data, it is replaced by an empty log that
+    awaits a snapshot. Otherwise corruption raises LogDamaged.
     """
     store = LogStore(
         directory,
@@ -182,14 +185,17 @@ def _open_log(
         if store.state_get(REPLICA_STATE) != LOST_REPLICA:
             _part_with_damaged(directory, store, starts)
         return store, journal, found
-    # Whose bucket it has stays true.
+    # The replacement keeps the bucket identity.
     kept = {name: value for name, value in found_states.items() if value is not None}
     set_aside(directory, starts.with_log, clock, kept)
     return _open_log(directory, starts, disk_bytes_max, clock, is_volatile=is_volatile)
 
 
 def _part_with_damaged(directory: Path, store: LogStore, starts: Starts) -> None:
-    """Removes a damaged log in whose place a copy is, unless that lacks old messages: it may have the last of these."""
+    """Delete the quarantined corrupt log once a snapshot has replaced it.
+
+    If the snapshot is pruned, keep the old log: it may hold the last copy of some messages.
+    """
     if not has_damaged(directory):
         return
     if not Lacks(store):
@@ -202,7 +208,7 @@ def _part_with_damaged(directory: Path, store: LogStore, starts: Starts) -> None
 
 
 def _require_agreement(store: LogStore, *, has_cloud: bool) -> None:
-    """Raises StartError where the nodes that hold a log may move it to the cloud, and this one has no cloud tier."""
+    """Raise StartError if the cluster uses a cloud tier and this replica has it turned off."""
     if has_cloud or store.state_get(REPLICA_STATE) in {None, LOST_REPLICA}:
         return
     if not any(map(store.state_get, (CLUSTER_STATE, PLEDGE_STATE))):
@@ -215,7 +221,7 @@ def _require_agreement(store: LogStore, *, has_cloud: bool) -> None:
 
 
 def _log_bytes(store: LogStore, lsn: int, end_lsn: int) -> bytes:
-    """Log bytes that memory had all at once. Raises LogDamaged."""
+    """Read a log range that is known to fit in memory. Raises LogDamaged."""
     parts = []
     for part in store.iter_log(lsn, end_lsn):
         if not isinstance(part, Stretch):
@@ -225,6 +231,6 @@ def _log_bytes(store: LogStore, lsn: int, end_lsn: int) -> bytes:
 
 
 def seal_age_s(memory_age_s: float, cloud_age_s: float | None) -> float:
-    """Half of the smallest age at which a tier lets go: a window is younger than that."""
+    """Return the sealing interval: half of the shortest tier age limit, and at least a second."""
     ages = [memory_age_s] if cloud_age_s is None else [memory_age_s, cloud_age_s]
     return max(min(ages) / 2, 1.0)

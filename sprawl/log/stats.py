@@ -1,7 +1,6 @@
-"""What the disk and the cloud tier say of themselves.
+"""Statistics of the disk and cloud tiers.
 
-In: nothing. Out: ``DiskFigures``, ``CloudFigures``. Invariant: reading them waits for nothing; figures that need a
-look at the disk are a second old at most.
+Collecting them never blocks. Values that need disk access are at most a second old.
 """
 
 from collections.abc import Sequence
@@ -12,7 +11,7 @@ from msgspec import Struct
 
 @dataclass(frozen=True, slots=True)
 class DamagedRange:
-    """Offsets ``[first, end)`` of a partition that cannot be read any more."""
+    """Offsets ``[first, end)`` of a partition that are unreadable, and the reason."""
 
     topic_id: int
     partition: int
@@ -22,11 +21,15 @@ class DamagedRange:
 
 
 class DiskFigures(Struct, frozen=True, kw_only=True):
-    """Sizes in bytes; ``bytes_max`` is the bound of the tier, or what its map can hold.
+    """Statistics of the disk tier.
 
-    ``state`` is ``ok``, ``damaged`` (something was found that cannot be read), ``warning`` (80 % of
-    the bound), ``refusing`` (95 %), or ``full`` (no room on the disk); the last that holds. ``cleaned_bytes`` of the log between ``first_lsn`` and memory are there no more.
-    Between ``oldest_ns`` and ``newest_ns`` the windows were written of which memory does not have all; 0 without one. ``commit_counts`` are by powers of two of nanoseconds.
+    ``bytes_max`` is the size limit, or the available space if none is set. ``state`` is the last
+    that applies of ``ok``, ``damaged`` (corruption was found), ``warning`` (80% of the limit),
+    ``refusing`` (95%) and ``full`` (the disk has no space).
+
+    ``cleaned_bytes`` were removed between ``first_lsn`` and the start of the memory tier.
+    ``oldest_ns`` and ``newest_ns`` span the windows that are at least partly evicted, and are 0 if
+    there are none. ``commit_counts`` is a latency histogram in log2 nanoseconds.
     """
 
     path: str
@@ -51,18 +54,21 @@ class DiskFigures(Struct, frozen=True, kw_only=True):
     dropped_windows: int
     cleaned_windows: int
     shed_bytes: int = 0
-    """Of its positions those whose batches other nodes have."""
+    """Bytes pruned because other nodes retain them."""
     lacking_slots: int = 0
-    """Slots of its share of which it lacks something."""
+    """The number of slots that this node should retain but has not fully backfilled."""
     borrowed_bytes: int = 0
-    """What it has got from others since the start, for readers or to keep it."""
+    """Bytes fetched from peers since startup, for reads or backfill."""
 
 
 class CloudFigures(Struct, frozen=True, kw_only=True):
-    """Sizes in bytes; ``lag_s`` is the age of the oldest sealed window that is not in the cloud.
+    """Statistics of the cloud tier.
 
-    ``error`` is why the last step failed, empty while the tier works. ``kept_reads`` needed no
-    request, ``requests`` are those of the others. ``oldest_ns`` and ``newest_ns`` are append times, 0 without a segment. ``damaged`` is what reads have met since the start.
+    ``lag_s`` is the age of the oldest sealed window that is not uploaded. ``error`` describes the
+    last failure, and is empty while the tier works. ``kept_reads`` were served from the cache, and
+    ``requests`` counts the object store requests of the other reads. ``oldest_ns`` and
+    ``newest_ns`` are append times, or 0 without segments. ``damaged`` lists the corruption that
+    reads have found since startup.
     """
 
     endpoint: str

@@ -1,16 +1,16 @@
-"""The log's LMDB environment: the only file that imports lmdb.
+"""The LMDB store of the log. No other module imports lmdb.
 
-In: pieces of the log under their positions, pieces of index blocks under their keys, named states.
-Out: the same bytes; ``LogDamaged`` where they are not what was written. Invariants: one transaction
-per ``put_commit``, synced when it returns; a read transaction ends with the call that opened it; one
-environment per data file and process. Raises ``StartError`` (opening), ``DiskFull`` (no room:
-nothing was stored, reads go on, the same write may be tried again), ``DiskFailed`` (the node must
-stop), ``LogDamaged``. All calls may block: they belong on the committer's thread (writes) or on a
-pool's (reads), never on the loop; lmdb releases the interpreter lock for every page it touches.
-Source: docs/design/disk.md; hazards of LMDB in docs/guarantees.md.
+It has three databases: log fragments by position, window index values, and named state records.
+Each ``put_commit`` is one transaction and is synced on return. A read transaction ends with the
+call that opened it. A process opens each data file at most once.
 
-The environment reads ahead: values are 64 KiB and lie in one piece, and without it every 4 KiB of
-them would be a fault of its own.
+Opening raises ``StartError``. ``DiskFull`` means that nothing was stored, reads still work and the
+write can be retried. ``DiskFailed`` means that the node must stop. ``LogDamaged`` reports corrupt
+data.
+
+Every call may block, so write on the committer thread and read on pool threads, never on the event
+loop. lmdb releases the GIL whenever it touches a page. Readahead is enabled because values are
+contiguous 64 KiB runs, which would otherwise fault once per 4 KiB.
 """
 
 import contextlib
@@ -59,24 +59,27 @@ from sprawl.log.place import is_rocksdb, sync_folder
 from sprawl.log.readers import ReaderTable
 
 Item = tuple[bytes, bytes | memoryview | Slice]
-"""A key and its value, on the way in."""
+"""A key and value to write."""
 
 Database = Literal["log", "index", "state"]
-"""One of the named databases, for who copies all of it."""
+"""The name of one of the store's three databases."""
 
 FORMAT: Final = 5
-"""Of a log that has shed something, or whose subscriptions are in parts; 3 is one in which something was cleaned, 2 one with a journal before it, 1 one without."""
+"""The newest log format: the log has pruned data or sharded subscriptions.
+
+Format 2 added the journal and format 3 added cleaned ranges.
+"""
 
 FORMAT_IN_SLOTS: Final = 4
-"""Of a log whose subscriptions lie in their slots."""
+"""The format of a log that stores subscription records in their own slots."""
 
 FOLDER_NAME: Final = "log"
 DATA_NAME: Final = "data.mdb"
 CUT_STATE: Final = b"cut"
-"""Name of the state that holds the newest log position that was cut away (``counter``)."""
+"""State key: the position below which the log has been deleted, encoded by ``counter``."""
 
 REPLICA_STATE: Final = b"replica"
-"""State: other nodes hold slots of this log, too, so what no window has may have to be cut."""
+"""State key: present if the log is replicated, so its unsealed tail may need truncation."""
 
 FORMAT_STATE: Final = b"format"
 _FORMAT_CLEANED: Final = 3
@@ -84,9 +87,9 @@ _FORMAT_WITH_JOURNAL: Final = 2
 _FORMAT_WITHOUT_JOURNAL: Final = 1
 PIECE_HEAD_BYTES: Final = 16
 _PIECE_VERSION: Final = 1
-# Of a head alone: the positions that it states were cleaned.
+# Marks a header-only fragment that stands for a cleaned range.
 _CLEANED_VERSION: Final = 2
-# With this a piece begins of which some positions were shed.
+# Marks a sparse ("thin") fragment, from which some batches were pruned.
 _THIN_VERSION: Final = 3
 _PIECE_HEAD: Final = struct.Struct("<B3sIQ")
 assert _PIECE_HEAD.size == PIECE_HEAD_BYTES
@@ -105,14 +108,14 @@ _PROBE_NAME: Final = "probe"
 
 
 class Stretch(Struct, frozen=True):
-    """Log bytes ``[lsn, lsn + len(data))``, whole."""
+    """The contiguous log bytes ``[lsn, lsn + len(data))``."""
 
     lsn: int
     data: bytes
 
 
 class Damage(Struct, frozen=True):
-    """Log positions ``[lsn, end_lsn)`` that cannot be read, and why."""
+    """An unreadable log range ``[lsn, end_lsn)`` and the reason."""
 
     lsn: int
     end_lsn: int
@@ -120,27 +123,27 @@ class Damage(Struct, frozen=True):
 
 
 class Cleaned(Struct, frozen=True):
-    """Log positions ``[lsn, end_lsn)`` whose batches were needed no more, and are gone."""
+    """A log range ``[lsn, end_lsn)`` whose obsolete batches were removed by cleaning."""
 
     lsn: int
     end_lsn: int
 
 
 class Shed(Struct, frozen=True):
-    """Log positions ``[lsn, end_lsn)`` whose batches other nodes have."""
+    """A log range ``[lsn, end_lsn)`` whose batches were pruned because other nodes retain them."""
 
     lsn: int
     end_lsn: int
 
 
 Absent = Damage | Cleaned | Shed
-"""Log positions without bytes."""
+"""A log range whose bytes are not available locally."""
 
 
 class Piece(Struct, frozen=True):
-    """Where a piece of the log lies, and where the first envelope that begins in it does so.
+    """The range of one stored fragment, and the position of the first entry that starts in it.
 
-    What was cleaned is a piece, too, and begins where an envelope did; so does one that is thin.
+    Cleaned markers and sparse fragments also count as fragments. Both start at an entry boundary.
     """
 
     lsn: int
@@ -149,7 +152,7 @@ class Piece(Struct, frozen=True):
 
 
 class Rewrite(Struct, frozen=True):
-    """Pieces that take the place of those that cover ``[lsn, end_lsn)``, which begin and end there."""
+    """Replacements for the fragments that cover exactly ``[lsn, end_lsn)``."""
 
     lsn: int
     end_lsn: int
@@ -158,10 +161,12 @@ class Rewrite(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Cleaning:
-    """What cleans a window: states that must outlive what goes, parts of the log, then its new block.
+    """The writes that clean one window.
 
-    ``stale`` are keys of the old block; ``done`` are states that hold once it is clean, ``void`` names those that
-    do not. ``known`` are more states that must outlive it, for a transaction each.
+    ``states`` and ``known`` (deduplication state, one transaction per element) checkpoint what must
+    outlive the removed data. ``rewrites`` are applied next. The last transaction writes the new
+    ``index`` and the ``done`` state records, and deletes the ``stale`` index keys and the ``void``
+    state keys.
     """
 
     states: Mapping[bytes, bytes]
@@ -174,19 +179,19 @@ class Cleaning:
 
 
 Environments = Callable[..., lmdb.Environment]
-"""What opens an environment: ``lmdb.open``, or in tests something that fails on purpose."""
+"""Opens an LMDB environment: ``lmdb.open``, or a fault-injecting substitute in tests."""
 
 _open_files: Final[set[tuple[int, int]]] = set()
 _open_files_lock: Final = threading.Lock()
 
 
 def counter(number: int, epoch: int = 0) -> bytes:
-    """A number as the value of a state; with its epoch where it is a slot sequence."""
+    """Encode a number as a state value. ``epoch`` is used for slot sequences."""
     return _COUNTER.pack(_PIECE_VERSION, epoch, number)
 
 
 def counter_of(name: bytes, value: bytes) -> int:
-    """The number that a state holds; LogDamaged when it is none of version 1."""
+    """Decode a value written by ``counter``. Raise LogDamaged if it is malformed."""
     if len(value) != _COUNTER.size or value[0] != _PIECE_VERSION:
         raise LogDamaged(f"state {name.decode()} of the log is not a number of version 1")
     number: int = _COUNTER.unpack(value)[2]
@@ -194,25 +199,25 @@ def counter_of(name: bytes, value: bytes) -> int:
 
 
 def epoch_of(value: bytes) -> int:
-    """The epoch beside a number that ``counter_of`` took; 0 when there is none."""
+    """Return the epoch of a value that ``counter_of`` has validated, or 0 if it has none."""
     epoch: int = _COUNTER.unpack(value)[1]
     return epoch
 
 
 def piece_item(lsn: int, data: bytes, first_lsn: int | None) -> Item:
-    """Log bytes from a position on as one piece; ``first_lsn`` as ``Piece`` has it."""
+    """Encode ``data`` at ``lsn`` as one fragment whose first entry starts at ``first_lsn``."""
     first = _NO_ENVELOPE if first_lsn is None else (first_lsn - lsn).to_bytes(3, "little")
     return _KEY.pack(lsn), _PIECE_HEAD.pack(_PIECE_VERSION, first, len(data), lsn) + data
 
 
 def cut_piece(key: bytes, value: bytes, end_lsn: int) -> tuple[bytes, bytes] | None:
-    """What of an entry of the log lies below a position where an envelope ends; None when nothing does."""
+    """Truncate a fragment at the entry boundary ``end_lsn``. Return None if nothing remains."""
     lsn = _lsn_of(key)
     if lsn >= end_lsn:
         return None
     if _piece_end(memoryview(key), memoryview(value)) <= end_lsn:
         return key, value
-    # What was cleaned ends with its window.
+    # This cannot be a cleaned marker, because those never cross a window boundary.
     first_lsn = _first_lsn(lsn, memoryview(value))
     data = value[PIECE_HEAD_BYTES : PIECE_HEAD_BYTES + end_lsn - lsn]
     is_in = first_lsn is not None and first_lsn < end_lsn
@@ -221,17 +226,16 @@ def cut_piece(key: bytes, value: bytes, end_lsn: int) -> tuple[bytes, bytes] | N
 
 
 def cleaned_item(lsn: int, end_lsn: int) -> Item:
-    """What stands for positions that were cleaned."""
+    """Encode the marker that replaces the cleaned range ``[lsn, end_lsn)``."""
     return _KEY.pack(lsn), _PIECE_HEAD.pack(_CLEANED_VERSION, bytes(3), end_lsn - lsn, lsn)
 
 
 class LogStore:
-    """An open log; close it, or use it as a context manager.
+    """An open log store. Close it, or use it as a context manager.
 
-    ``directory`` is the locked data directory, ``disk_bytes_max`` the bound of the tier (0: none).
-    ``is_new`` says that no log was ever made there: only then may one be created, so that a log
-    that has vanished is never taken for an empty one. One that ``is_volatile`` is written and never
-    synced, wherever it is said that something is.
+    ``directory`` is the locked data directory and ``disk_bytes_max`` the tier's size limit (0 for
+    none). A log is created only if ``is_new``, so a missing log is never mistaken for an empty one.
+    With ``is_volatile``, every sync that the methods promise is skipped.
     """
 
     def __init__(
@@ -254,7 +258,7 @@ class LogStore:
         self._reading_since_ns: dict[int, int] = {}
         self._is_shut = True
         self._is_closed = False
-        # Known from the first commit on.
+        # None until the first commit.
         self._end_lsn: int | None = None
         _require_ours(self.path, is_new=is_new)
         try:
@@ -270,14 +274,14 @@ class LogStore:
         except OSError as error:
             raise _refused(self.path, error.strerror or str(error)) from error
         try:
-            # The map has grown with the log, and a start after a crash has to write.
+            # The log may have outgrown the initial map size, and crash recovery needs to write.
             while self._is_map_short():
                 self._map_bytes *= 2
             self._readers.place()
             self._open()
             self._require_format()
             if is_made or is_new:
-                # LMDB syncs its file, not the names that lead to it.
+                # LMDB syncs its data file but not the directory entries.
                 sync_folder(self.path)
                 sync_folder(directory)
             self.reader_check()
@@ -289,10 +293,10 @@ class LogStore:
                 raise _refused(self.path, error.strerror or str(error)) from error
             raise
 
-    # --- Life. ---
+    # --- Lifecycle ---
 
     def close(self) -> None:
-        """Waits for the reads that run and gives the files back; twice does nothing."""
+        """Wait for active reads and close the files. Closing twice has no effect."""
         with self._gate:
             if self._is_closed:
                 return
@@ -303,10 +307,10 @@ class LogStore:
             _open_files.discard(self._file)
 
     def reopen(self) -> None:
-        """Opens the environment again; a write that found no room has done so already.
+        """Close and reopen the environment. A write that raises DiskFull does this itself.
 
-        Waits for the reads that run; others wait for it. Raises DiskFull while there is no room
-        even for that, DiskFailed when the files are gone or no longer fit.
+        Waits for active reads and blocks new ones. Raises DiskFull if there is no space to reopen,
+        and DiskFailed if the files are missing or invalid.
         """
         self._shut()
         try:
@@ -316,12 +320,12 @@ class LogStore:
         self._end_lsn = None
 
     def grow_map(self) -> None:
-        """Doubles the map; on the writing thread, as ``reopen``."""
+        """Double the size of the memory map by reopening. Call on the writer thread."""
         self._map_bytes *= 2
         self.reopen()
 
     def keep_room(self) -> None:
-        """Doubles the map where the log has taken most of it; on the writing thread, as ``reopen``."""
+        """Double the memory map if it is nearly full. Call on the writer thread."""
         if self._is_map_short():
             self.grow_map()
 
@@ -336,7 +340,7 @@ class LogStore:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # --- Writing: one thread at a time. ---
+    # --- Writes (one thread at a time) ---
 
     def put_commit(
         self,
@@ -347,12 +351,12 @@ class LogStore:
         state: Mapping[bytes, bytes] | None = None,
         state_deletes: Iterable[bytes] = (),
     ) -> None:
-        """Puts all in one transaction; on return it is synced, after an error nothing is visible.
+        """Write log fragments, index values and state records in one atomic, synced transaction.
 
-        ``log`` in ascending order and without a hole, the first at the log's end (or above it, in
-        the first commit after opening); ``deletes`` are keys of the index, deleted before ``index``
-        is put, ``state_deletes`` names of states. An item of ``log`` that is there already with the same value is passed over, because
-        a commit whose last write failed may have reached the disk all the same.
+        ``log`` must be ascending and contiguous and start at the end of the log. Only the first
+        commit after opening may start beyond it. ``deletes`` are index keys to delete before
+        ``index`` is written, and ``state_deletes`` are state keys. A fragment that already exists
+        with the same value is skipped, because a failed commit may still have reached the disk.
         """
         self._require_open()
         end_lsn = self._tiled_end(log)
@@ -376,23 +380,23 @@ class LogStore:
             self._end_lsn = end_lsn
 
     def put_hole(self, end_lsn: int) -> None:
-        """The log goes on at ``end_lsn``, above its end; what lies between is damage. Synced on return."""
-        # Its last byte is there, for the log ends where its last piece does, and begins no envelope.
+        """Durably extend the log to ``end_lsn``, leaving a hole that reads report as corruption."""
+        # The last fragment defines the end of the log, so write one byte that starts no entry.
         lsn = end_lsn - 1
         head = _PIECE_HEAD.pack(_PIECE_VERSION, _NO_ENVELOPE, 1, lsn)
         self._end_lsn = None
         self.put_commit([(_KEY.pack(lsn), head + b"\0")])
 
     def note_journal(self) -> None:
-        """From now on a journal that is missing is damage; synced on return."""
+        """Durably record that the log has a journal, so that a missing one is an error."""
         self.state_put({FORMAT_STATE: counter(_FORMAT_WITH_JOURNAL)})
 
     def state_put(self, states: Mapping[bytes, bytes]) -> None:
-        """Puts named states in one transaction; synced on return."""
+        """Write state records in one synced transaction."""
         self.put_commit((), state=states)
 
     def put_entries(self, database: Database, entries: Sequence[tuple[bytes, bytes]]) -> None:
-        """Puts entries as the ``entries`` of another log gave them; synced on return."""
+        """Write raw pairs from another store's ``entries`` in one synced transaction."""
         self._require_open()
         written = sum(len(value) for _, value in entries)
         try:
@@ -404,11 +408,11 @@ class LogStore:
         self._end_lsn = None
 
     def drop_window(self, window: int, end_lsn: int) -> Iterator[None]:
-        """Drops the oldest window, step by step: each step is one bounded, synced transaction.
+        """Delete the oldest window, yielding after each bounded, synced transaction.
 
-        The first step makes ``end_lsn`` the newest position that was cut away; what a crash leaves
-        of the rest lies below it and goes with the next call. A piece that reaches above
-        ``end_lsn`` stays.
+        The first transaction advances the log start to ``end_lsn``. Anything that a crash leaves
+        below that position is deleted by the next call. A fragment that crosses ``end_lsn`` is
+        kept.
         """
         assert window < end_lsn, f"a window from {window} to {end_lsn}"
         cut = self.cut_lsn()
@@ -421,12 +425,12 @@ class LogStore:
             yield
 
     def clean_window(self, cleaning: Cleaning) -> Iterator[None]:
-        """Puts what is left of a window in its place, step by step: each is one synced transaction.
+        """Apply a cleaning plan, yielding after each synced transaction.
 
-        What a crash leaves between two steps is whole: the index names batches that nobody needs
-        and that are gone. All of it may be done again.
+        A crash between transactions is safe: the old index then only lists some obsolete batches
+        that no longer exist. The operation is idempotent.
         """
-        # An older version would take what was cleaned for damage.
+        # An older version would report cleaned ranges as corruption.
         self.state_put(self.raised_format(_FORMAT_CLEANED) | dict(cleaning.states))
         yield
         for states in cleaning.known:
@@ -445,7 +449,7 @@ class LogStore:
         yield
 
     def rewrite(self, rewrite: Rewrite, state: Mapping[bytes, bytes] | None = None) -> None:
-        """Deletes the pieces of a range, and puts others and states, in one transaction; synced on return."""
+        """Replace a range of fragments and write state records in one synced transaction."""
         start, end = _KEY.pack(rewrite.lsn), _KEY.pack(rewrite.end_lsn)
         written = sum(len(value) for _, value in rewrite.items)
         self._require_open()
@@ -463,28 +467,28 @@ class LogStore:
         except (lmdb.Error, OSError) as error:
             raise self._unwritten(error, "rewriting the log", written) from error
 
-    # --- Reading. ---
+    # --- Reads ---
 
     def raised_format(self, number: int) -> dict[bytes, bytes]:
-        """The state that gives the log a format at least; none where it has that."""
+        """Return the state record that raises the log format to ``number``, or {} if not needed."""
         known = counter_of(FORMAT_STATE, self.state_get(FORMAT_STATE) or counter(0))
         return {FORMAT_STATE: counter(number)} if known < number else {}
 
     def is_readable(self) -> bool:
-        """Whether its format is one that this version reads."""
+        """Return True if this version supports the log's format."""
         value = self.state_get(FORMAT_STATE)
         return value is not None and counter_of(FORMAT_STATE, value) <= FORMAT
 
     def has_journal(self) -> bool:
-        """Whether a journal was made before this log."""
+        """Return True if a journal has been created for this log."""
         value = self.state_get(FORMAT_STATE)
         return value is not None and counter_of(FORMAT_STATE, value) >= _FORMAT_WITH_JOURNAL
 
     def ends(self) -> tuple[int, int]:
-        """``[first, end)`` of the log positions that pieces cover; ``(0, 0)`` when there is none.
+        """Return the range ``[first, end)`` that fragments cover, or ``(0, 0)`` if there are none.
 
-        The first may lie below ``cut_lsn``. The end is where the bytes of the last piece end, or,
-        when it stands for what was cleaned, the newest window.
+        ``first`` may be below ``cut_lsn``. If the last fragment is a cleaned marker, ``end`` is the
+        end of the newest window.
         """
         with self._reading() as txn, txn.cursor(self._log) as cursor:
             if not cursor.first():
@@ -500,28 +504,29 @@ class LogStore:
             return first, _piece_end(cursor.key(), cursor.value())
 
     def cut_lsn(self) -> int:
-        """The newest log position that was cut away; 0 when nothing was."""
+        """Return the position below which the log has been deleted, or 0."""
         value = self.state_get(CUT_STATE)
         return 0 if value is None else counter_of(CUT_STATE, value)
 
     def read_log(self, lsn: int, length: int) -> bytes:
-        """The log bytes ``[lsn, lsn + length)``; LogDamaged when a piece of them is not there."""
+        """Read ``length`` bytes at ``lsn``. Raise LogDamaged if any of them are absent."""
         found = self.read_or_shed(lsn, length)
         if isinstance(found, Shed):
             raise _unread(found, "they were shed")
         return found
 
     def read_or_shed(self, lsn: int, length: int) -> bytes | Shed:
-        """The same, or the first of them that were shed."""
+        """Read like ``read_log``, but return the first pruned range instead of raising for it."""
         (found,) = self.read_ranges([(lsn, length)])
         if isinstance(found, bytes | Shed):
             return found
         raise _unread(found, found.why if isinstance(found, Damage) else "they were cleaned")
 
     def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | Absent]:
-        """The bytes of each ``(lsn, length)``, or the first of it that is not there; one transaction for all.
+        """Read each ``(lsn, length)`` in one transaction.
 
-        The lengths together must not exceed ``LOG_READ_BYTES_MAX``.
+        Each result is the bytes, or the first absent part of the range. The total length must not
+        exceed ``LOG_READ_BYTES_MAX``.
         """
         total = sum(length for _, length in ranges)
         assert total <= LOG_READ_BYTES_MAX, f"{total} bytes in one read"
@@ -529,9 +534,10 @@ class LogStore:
             return [_range(cursor, lsn, lsn + length) for lsn, length in ranges]
 
     def iter_log(self, lsn: int, end_lsn: int | None = None) -> Iterator[Stretch | Absent]:
-        """Everything in ``[lsn, end_lsn)`` (by default to the end of now), in order, without a gap.
+        """Yield the data and absent ranges that make up ``[lsn, end_lsn)``, in order.
 
-        A transaction per stretch, none while the caller has it. Stretches join at any byte.
+        ``end_lsn`` defaults to the current end of the log. No transaction is open while the caller
+        runs. The yielded ranges need not align with entries.
         """
         stop = self.ends()[1] if end_lsn is None else end_lsn
         while lsn < stop:
@@ -542,9 +548,9 @@ class LogStore:
                 yield part
 
     def iter_pieces(self, lsn: int) -> Iterator[tuple[bytes, bytes]]:
-        """Keys and values of the pieces as they are, whole or not, from the one at or below ``lsn``.
+        """Yield raw, unverified fragments, starting with the one at or below ``lsn``.
 
-        A transaction per ``LOG_STRETCH_BYTES``, none while the caller has the pieces.
+        Uses one transaction per ``LOG_STRETCH_BYTES``. None is open while the caller runs.
         """
         start, is_first = _KEY.pack(lsn), True
         while True:
@@ -562,7 +568,10 @@ class LogStore:
             start, is_first = found[-1][0] + b"\0", False
 
     def pieces(self, lsn: int, end_lsn: int) -> list[Piece]:
-        """The pieces that cover ``[lsn, end_lsn)``, in order; LogDamaged where one is missing or damaged."""
+        """Return the fragments that cover ``[lsn, end_lsn)``, in order.
+
+        Raise LogDamaged if one is missing or corrupt.
+        """
         found: list[Piece] = []
         with self._reading() as txn, txn.cursor(self._log) as cursor:
             has = _seek(cursor, _KEY.pack(lsn))
@@ -581,55 +590,56 @@ class LogStore:
 
     @contextlib.contextmanager
     def index_view(self) -> "Iterator[IndexView]":
-        """The index as it is now, for look-ups that belong together; the transaction ends with the block."""
+        """Open a consistent view of the index for the duration of the ``with`` block."""
         with self._reading() as txn, txn.cursor(self._index) as cursor:
             yield IndexView(cursor)
 
     def index_get(self, key: bytes) -> bytes | None:
-        """The index value under ``key``, or None."""
+        """Return the index value for ``key``, or None."""
         return self._get("index", key)
 
     def index_seek_le(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, bytes] | None:
-        """The entry with the greatest key ≤ ``key``, None when there is none under ``prefix``."""
+        """Return the index entry with the greatest key <= ``key``, if it has ``prefix``."""
         with self.index_view() as view:
             found = view.seek_le(key, prefix)
             return None if found is None else (found[0], bytes(found[1]))
 
     def index_seek_ge(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, bytes] | None:
-        """The entry with the least key ≥ ``key``, None when there is none under ``prefix``."""
+        """Return the index entry with the least key >= ``key``, if it has ``prefix``."""
         with self.index_view() as view:
             found = view.seek_ge(key, prefix)
             return None if found is None else (found[0], bytes(found[1]))
 
     def index_iter(self, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """The index entries whose keys begin with ``prefix``, in order.
+        """Yield the index entries whose keys start with ``prefix``, in key order.
 
-        A transaction per ``INDEX_STRETCH_COUNT`` entries, none while the caller has them.
+        Uses one transaction per ``INDEX_STRETCH_COUNT`` entries. None is open while the caller
+        runs.
         """
         return self._iter("index", prefix)
 
     def state_get(self, name: bytes) -> bytes | None:
-        """The state of this name, or None; LogDamaged when its checksum does not hold."""
+        """Return a state record's value, or None. Raise LogDamaged on a checksum mismatch."""
         value = self._get("state", name)
         return None if value is None else _state_of(name, value)
 
     @contextlib.contextmanager
     def state_view(self) -> "Iterator[StateView]":
-        """As ``index_view``, of the states."""
+        """Open a consistent view of the state records for the duration of the ``with`` block."""
         with self._reading() as txn, txn.cursor(self._state) as cursor:
             yield StateView(cursor)
 
     def state_iter(self, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """The states whose names begin with ``prefix``, in order."""
+        """Yield the state records whose keys start with ``prefix``, in key order."""
         for name, value in self._iter("state", prefix):
             yield name, _state_of(name, value)
 
     def state_names(self, prefix: bytes) -> list[bytes]:
-        """The names of the states that begin with ``prefix``, in order; their values are not read."""
+        """Return the sorted state keys that start with ``prefix``, without reading their values."""
         return [name for name, _ in self.state_sizes(prefix)]
 
     def state_sizes(self, prefix: bytes) -> list[tuple[bytes, int]]:
-        """The same, each with the bytes of its value."""
+        """Return the sorted state keys that start with ``prefix``, each with its value's size."""
         found: list[tuple[bytes, int]] = []
         with self._reading() as txn, txn.cursor(self._state) as cursor:
             has = cursor.set_range(prefix)
@@ -641,7 +651,10 @@ class LogStore:
     def entries(
         self, database: Database, after: bytes, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
-        """What lies behind a key, as it is: about ``bytes_max`` bytes, one entry at least; empty at the end."""
+        """Return about ``bytes_max`` bytes of raw key-value pairs that follow key ``after``.
+
+        The result is empty only at the end of the database.
+        """
         found: list[tuple[bytes, bytes]] = []
         size = 0
         with self._reading() as txn, txn.cursor(self._database(database)) as cursor:
@@ -652,30 +665,30 @@ class LogStore:
                 has = cursor.next()
         return found
 
-    # --- Figures. ---
+    # --- Statistics ---
 
     @property
     def map_bytes(self) -> int:
-        """Bytes that the map can hold now."""
+        """The current size of the memory map."""
         return self._map_bytes
 
     def used_bytes(self) -> int:
-        """Bytes of the pages in use; what the file has beside them is used again."""
+        """Return the size of the pages in use. LMDB reuses the file's other pages."""
         with self._reading() as txn:
             stats = [txn.stat(db) for db in (self._main, self._log, self._index, self._state)]
         pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
         return (_META_PAGES + pages) * stats[0]["psize"]
 
     def file_bytes(self) -> int:
-        """Length of the data file."""
+        """Return the size of the data file."""
         return (self.path / DATA_NAME).stat().st_size
 
     def room_bytes(self) -> int:
-        """Bytes that the data file may have before its file system is full."""
+        """Return the size that the data file can reach before its file system is full."""
         return self.file_bytes() + shutil.disk_usage(self.path).free
 
     def fill_ratio(self) -> float:
-        """Used bytes per byte of the bound; without a bound, per byte the file could have."""
+        """Return the used fraction of the size limit, or of the available space if unlimited."""
         used = self.used_bytes()
         if self._bytes_max:
             return used / self._bytes_max
@@ -683,20 +696,20 @@ class LogStore:
         return used / max(1, used + space.f_bavail * space.f_frsize)
 
     def reader_check(self) -> int:
-        """Frees the places of readers that were killed; how many there were."""
+        """Release the reader table entries of dead processes and return their number."""
         return self._environment.reader_check()
 
     def oldest_reader_age_ns(self) -> int:
-        """How long the oldest read that runs has been running; 0 when none does."""
+        """Return the age of the oldest active read transaction, or 0 if there is none."""
         with self._gate:
             if not self._reading_since_ns:
                 return 0
             return self._clock.monotonic_ns() - min(self._reading_since_ns.values())
 
-    # --- Inside. ---
+    # --- Internals ---
 
     def _database(self, name: Database) -> lmdb._Database:
-        """To be asked inside a transaction: a reopening makes other handles."""
+        """Return a database handle. Call inside a transaction: reopening replaces the handles."""
         return {"log": self._log, "index": self._index, "state": self._state}[name]
 
     @contextlib.contextmanager
@@ -754,7 +767,7 @@ class LogStore:
             if self._is_shut:
                 return
             self._is_shut = True
-            # Reads are bounded to a second each, and no new one begins.
+            # Each read takes at most a second, and no new read can start.
             self._gate.wait_for(lambda: not self._reading_since_ns)
             self._environment.close()
 
@@ -769,7 +782,7 @@ class LogStore:
 
     @contextlib.contextmanager
     def _reading(self) -> "Iterator[lmdb.Transaction[memoryview]]":
-        """A read transaction that ends with the block; waits while the log is reopened."""
+        """Open a read transaction for the ``with`` block, waiting if the store is reopening."""
         token = threading.get_ident()
         try:
             with self._begin_read(token) as txn:
@@ -791,19 +804,19 @@ class LogStore:
             try:
                 return environment.begin(buffers=True)
             except lmdb.PanicError:
-                # A meta page could not be written; the writer is about to open the log again.
+                # A meta page write failed. The writer is about to reopen the store.
                 failed = environment
                 with self._gate:
                     del self._reading_since_ns[token]
                     self._gate.notify_all()
 
     def _opened(self, failed: lmdb.Environment | None) -> lmdb.Environment:
-        """The environment, once it is open and another than ``failed``; holds the gate."""
+        """Wait for an open environment other than ``failed``. The caller holds ``_gate``."""
 
         def is_ready() -> bool:
             return self._is_closed or not (self._is_shut or self._environment is failed)
 
-        # A reopening takes milliseconds; on a full disk it is tried again every second.
+        # Reopening takes milliseconds. On a full disk it is retried every second.
         if not self._gate.wait_for(is_ready, LOG_REOPEN_TIMEOUT_S):
             raise Unavailable(f"the log under {self.path} is being opened again")
         if self._is_closed:
@@ -833,7 +846,7 @@ class LogStore:
             start = found[-1][0] + b"\0"
 
     def _tiled_end(self, log: Sequence[Item]) -> int:
-        """Position behind the last item; the items must begin at the log's end, without a hole."""
+        """Assert that the fragments continue the log without a hole, and return their end."""
         expected = self._end_lsn
         for key, value in log:
             lsn = _lsn_of(key)
@@ -845,14 +858,14 @@ class LogStore:
         return expected or 0
 
     def _delete_index(self, end: bytes) -> bool:
-        """Deletes a bounded number of the entries below a window; False when there was none left.
+        """Delete a bounded number of index entries below key ``end``. Return False if none remain.
 
-        Those of a window whose dropping a crash ended are among them.
+        This includes the leftovers of an earlier deletion that a crash interrupted.
         """
         return self._delete(self._index, b"", lambda key, _: bytes(key[: len(end)]) < end)
 
     def _delete_log(self, end_lsn: int) -> bool:
-        """Deletes a bounded number of the pieces below ``end_lsn``; False when none was left."""
+        """Delete a bounded number of fragments below ``end_lsn``. Return False if none remain."""
         return self._delete(self._log, b"", lambda key, value: _piece_end(key, value) <= end_lsn)
 
     def _delete(
@@ -879,31 +892,30 @@ class LogStore:
         return count > 0
 
     def _require_open(self) -> None:
-        """Opens the environment again when an earlier attempt could not."""
+        """Reopen the environment if an earlier attempt failed."""
         if self._is_shut and not self._is_closed:
             self.reopen()
 
     def _unwritten(self, error: Exception, doing: str, written: int) -> SprawlError:
-        """What ``error`` of a write means; where that is no room, the environment is opened again.
+        """Translate a write error, and reopen the environment if the disk is full.
 
-        LMDB fails every later write until then, and every later read, too, when it was the meta
-        page that could not be written.
+        Until it is reopened, LMDB fails all writes, and all reads too if a meta page write failed.
         """
         failure = self._translated(error, doing, written)
         if isinstance(failure, DiskFull):
             try:
                 self.reopen()
             except DiskFull:
-                # The next write tries again; reads wait for it as long as they may.
+                # The next write retries. Reads wait for that until their timeout.
                 self._end_lsn = None
         return failure
 
     def _translated(self, error: Exception, doing: str, written: int = 0) -> SprawlError:
-        """What ``error`` means: no room, damage, or a disk that fails."""
+        """Map an LMDB or OS error to DiskFull, LogDamaged or DiskFailed."""
         number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
         if isinstance(error, lmdb.MapFullError):
             return DiskFull(f"{doing}: the map of {self._map_bytes} bytes is full")
-        # LMDB calls a write that ended early EIO, and so ends the first one that fills a disk.
+        # LMDB reports a short write as EIO, and the write that fills a disk is short.
         if number in _FULL or (number == errno.EIO and self._has_no_room(written)):
             return DiskFull(f"{doing}: no room left under {self.path}")
         if isinstance(error, _DAMAGED):
@@ -911,7 +923,7 @@ class LogStore:
         return DiskFailed(f"{doing}: {error}")
 
     def _has_no_room(self, written: int) -> bool:
-        """Whether a file as long as the data file could not grow by ``written`` bytes now."""
+        """Return True if a probe shows that the data file cannot grow by ``written`` bytes."""
         probe = self.path / _PROBE_NAME
         try:
             at = self.file_bytes()
@@ -930,17 +942,17 @@ class LogStore:
 
 
 class IndexView:
-    """One state of the index; its values are views that live as long as the block that gave it."""
+    """A snapshot of the index. Returned values are valid only inside the ``with`` block."""
 
     def __init__(self, cursor: "lmdb.Cursor[memoryview]") -> None:
         self._cursor = cursor
 
     def get(self, key: bytes) -> memoryview | None:
-        """The value under ``key``, or None."""
+        """Return the value for ``key``, or None."""
         return self._cursor.value() if self._cursor.set_key(key) else None
 
     def seek_le(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
-        """The entry with the greatest key ≤ ``key``, None when there is none under ``prefix``."""
+        """Return the entry with the greatest key <= ``key``, if it has ``prefix``."""
         cursor = self._cursor
         if cursor.set_range(key):
             is_found = bytes(cursor.key()) == key or cursor.prev()
@@ -949,7 +961,7 @@ class IndexView:
         return self._found(is_found, prefix)
 
     def seek_ge(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
-        """The entry with the least key ≥ ``key``, None when there is none under ``prefix``."""
+        """Return the entry with the least key >= ``key``, if it has ``prefix``."""
         return self._found(self._cursor.set_range(key), prefix)
 
     def _found(self, is_found: bool, prefix: bytes) -> tuple[bytes, memoryview] | None:
@@ -959,7 +971,7 @@ class IndexView:
 
 
 class StateView(IndexView):
-    """The same of the states; LogDamaged where the checksum of one does not hold."""
+    """A snapshot of the state records. Seeks raise LogDamaged on a checksum mismatch."""
 
     def _found(self, is_found: bool, prefix: bytes) -> tuple[bytes, memoryview] | None:
         found = super()._found(is_found, prefix)
@@ -967,7 +979,7 @@ class StateView(IndexView):
 
 
 def require_format(path: Path, value: bytes) -> None:
-    """Raises StartError unless this version reads logs whose state ``format`` is this."""
+    """Raise StartError if the stored ``format`` value is not supported by this version."""
     found = counter_of(FORMAT_STATE, value)
     if not _FORMAT_WITHOUT_JOURNAL <= found <= FORMAT:
         raise _refused(
@@ -976,10 +988,10 @@ def require_format(path: Path, value: bytes) -> None:
 
 
 def first_states(directory: Path, prefixes: Sequence[bytes]) -> list[tuple[bytes, bytes] | None]:
-    """The first state under each prefix, of a log that no process has open; none of its files changes.
+    """Read the first state record under each prefix from a closed log, without modifying it.
 
-    None for what is not there, and for all when the files cannot be read: whoever opens the log is
-    told why. LogDamaged when the checksum of one does not hold.
+    A prefix without a record yields None. So does every prefix if the files are unreadable; opening
+    the log reports the cause. Raises LogDamaged on a checksum mismatch.
     """
     path = directory / FOLDER_NAME
     try:
@@ -997,7 +1009,7 @@ def first_states(directory: Path, prefixes: Sequence[bytes]) -> list[tuple[bytes
 
 
 def _require_ours(path: Path, *, is_new: bool) -> None:
-    """Refuses what is not a log of ours, before anything is made or opened."""
+    """Raise StartError if ``path`` holds a RocksDB database or an expected log is missing."""
     if is_rocksdb(path):
         raise _refused(path, "it is a RocksDB database, which this version does not read")
     data = path / DATA_NAME
@@ -1012,7 +1024,7 @@ def _require_ours(path: Path, *, is_new: bool) -> None:
 
 
 def _lsn_of(key: bytes | memoryview) -> int:
-    """The position that a key of the log names; LogDamaged when it is none, as on a damaged page."""
+    """Decode a fragment key into a log position. Raise LogDamaged if it is malformed."""
     if len(key) != _KEY.size:
         raise LogDamaged(f"a key of the log has {len(key)} bytes")
     lsn: int = _KEY.unpack(key)[0]
@@ -1020,13 +1032,13 @@ def _lsn_of(key: bytes | memoryview) -> int:
 
 
 def _sealed_end(index: "lmdb.Cursor[memoryview]") -> int:
-    """Where the newest window ends by its header; 0 when there is none that holds."""
+    """Return the end of the newest window, or 0 if its header is missing or corrupt."""
     if not index.last() or not index.set_key(bytes(index.key()[: _KEY.size]) + b"\0"):
         return 0
     try:
         check_index_value(bytes(index.key()), bytes(index.value()))
     except LogDamaged:
-        # A start reports it, and builds it again.
+        # Recovery reports the corrupt header and rebuilds it.
         return 0
     return window_header(bytes(index.value()))["end_lsn"]
 
@@ -1036,7 +1048,7 @@ def _state_sum(name: bytes, value: bytes) -> bytes:
 
 
 def _state_of(name: bytes, stored: bytes) -> bytes:
-    """The value of a state without its checksum, which holds."""
+    """Verify and strip the checksum of a stored state value."""
     value = stored[:-4]
     if _state_sum(name, value) != stored[-4:]:
         raise LogDamaged(f"state {name.decode(errors='replace')} of the log does not hold its sum")
@@ -1060,7 +1072,7 @@ def _append(txn: "lmdb.Transaction[bytes]", db: lmdb._Database, log: Sequence[It
 def _stretches(
     cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int
 ) -> Iterator[Stretch | Absent]:
-    """``_walk`` with neighbouring views joined and copied."""
+    """Yield the results of ``_walk``, copying adjacent views into single byte strings."""
     parts: list[memoryview] = []
     start = lsn
     for at, data in _walk(cursor, lsn, end_lsn):
@@ -1089,7 +1101,10 @@ def _range(cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int) -> bytes |
 def _walk(
     cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int
 ) -> Iterator[tuple[int, memoryview | Absent]]:
-    """Views and positions without bytes, which tile ``[lsn, end_lsn)``; a view lives as long as its transaction."""
+    """Yield the data views and absent ranges that make up ``[lsn, end_lsn)``.
+
+    The views are valid only inside the transaction.
+    """
     at = lsn
     has = _seek(cursor, _KEY.pack(at))
     while at < end_lsn:
@@ -1104,7 +1119,7 @@ def _walk(
             stop = min(_piece_end(cursor.key(), value), end_lsn)
             has = cursor.next()
             if has:
-                # Where the length in its head is damaged, it must not hide what comes next.
+                # A corrupt length in the marker must not hide the next fragment.
                 stop = min(stop, _lsn_of(cursor.key()))
             if stop > at:
                 yield at, Cleaned(at, stop)
@@ -1134,14 +1149,14 @@ def _walk(
 
 
 def _seek(cursor: "lmdb.Cursor[memoryview]", key: bytes) -> bool:
-    """Goes to the greatest key ≤ ``key``, else to the first; False when there is none at all."""
+    """Move to the greatest key <= ``key``, else to the first key. Return False if there is none."""
     if not cursor.set_range(key):
         return cursor.last()
     return bytes(cursor.key()) == key or cursor.prev() or cursor.first()
 
 
 def _is_cleaned(lsn: int, value: memoryview) -> bool:
-    """Whether a value says that positions from its own on were cleaned."""
+    """Return True if ``value`` is a valid marker for a cleaned range that starts at ``lsn``."""
     if len(value) != PIECE_HEAD_BYTES:
         return False
     version, first, length, own_lsn = _PIECE_HEAD.unpack(value)
@@ -1154,19 +1169,19 @@ def _seems_thin(value: memoryview) -> bool:
 
 
 def _thin_end(lsn: int, value: memoryview) -> int:
-    """Position behind a thin piece whose table holds; 0 for any other value."""
+    """Return the end of a sparse fragment with a valid run table, or 0 for any other value."""
     span = thin_span(_KEY.pack(lsn), value, lsn) if _seems_thin(value) else None
     return span[0] if span else 0
 
 
 def _first_lsn(lsn: int, value: memoryview) -> int | None:
-    """Where the first envelope that begins in a sound piece does so; None when none does."""
+    """Return the position of the first entry that starts in a valid fragment, or None."""
     first = _PIECE_HEAD.unpack_from(value)[1]
     return None if first == _NO_ENVELOPE else lsn + int.from_bytes(first, "little")
 
 
 def _fault(lsn: int, value: memoryview) -> str:
-    """What is wrong with a piece, or empty."""
+    """Describe what is wrong with a fragment's header, or return "" if it is valid."""
     if len(value) < PIECE_HEAD_BYTES:
         return f"its piece has {len(value)} bytes"
     version, _, length, own_lsn = _PIECE_HEAD.unpack_from(value)
@@ -1180,9 +1195,10 @@ def _fault(lsn: int, value: memoryview) -> str:
 
 
 def _piece_end(key: memoryview, value: memoryview) -> int:
-    """Position behind a piece: what its value holds, which no bit of its head changes.
+    """Return the end position of a fragment.
 
-    Its head says so only of what was cleaned or is thin, and where LMDB shows more bytes than a value can have.
+    The end comes from the value's size, so a corrupt header cannot change it. The header is used
+    only for cleaned markers, sparse fragments and values with an impossible size.
     """
     lsn = _lsn_of(key)
     if end_lsn := _thin_end(lsn, value):

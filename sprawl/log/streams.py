@@ -1,7 +1,6 @@
-"""Envelopes of a slot in the order of its sequences, for a node that holds the slot, too.
+"""Read a slot's entries from disk in sequence order, for a replica that is catching up.
 
-In: a slot and a range of its sequences. Out: the same bytes that were appended. Invariant: nothing is
-missing inside of what is given. Runs on pool threads. Source: docs/design/replication.md.
+The result has the original bytes and no sequence gaps. Runs on pool threads.
 """
 
 import struct
@@ -22,10 +21,10 @@ _LENGTH: Final = struct.Struct("<I")
 def read_stream(
     store: LogStore, windows: Windows, slot: int, first: int, end: int, bytes_max: int
 ) -> tuple[bytes, int] | Shed | None:
-    """Envelopes of the sequences from ``first`` on, and the sequence behind them, at most ``end``.
+    """Return about ``bytes_max`` of a slot's entries in ``[first, end)``, and the next sequence.
 
-    About ``bytes_max`` bytes, one at least; None when the next one is not there any more, its place when it was shed. Raises
-    LogDamaged.
+    At least one entry is returned. If entry ``first`` is pruned, return its range instead, and if
+    it no longer exists, None. Raises LogDamaged.
     """
     parts: list[bytes] = []
     size, sequence = 0, first
@@ -49,13 +48,13 @@ def read_stream(
 
 
 def _envelope(store: LogStore, lsn: int) -> bytes | Shed:
-    """What begins at a position; it may be shed between the two reads. Raises LogDamaged."""
+    """Read the entry at ``lsn``, which may be pruned between the two reads. Raises LogDamaged."""
     head = store.read_or_shed(lsn, _LENGTH.size)
     return head if isinstance(head, Shed) else store.read_or_shed(lsn, *_LENGTH.unpack(head))
 
 
 def _places(store: LogStore, window: Window, slot: int, sequence: int) -> list[tuple[int, int]]:
-    """The next sequences of a slot in a window, and where their envelopes begin."""
+    """Return (sequence, position) of a slot's next entries in a window."""
     section = _SECTION.pack(window.first_lsn, _SLOTS)
     key = _PLACE.pack(window.first_lsn, _SLOTS, slot, sequence)
     with store.index_view() as index:

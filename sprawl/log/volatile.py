@@ -1,9 +1,7 @@
-"""Where a log lies that is written and never synced: that of a node without a disk tier, in a cluster.
+"""Locate the unsynced ("volatile") log of a cluster node that has no disk tier.
 
-In: the data directory, the number of this start. Out: the folder of the log, and whether what was in it is
-gone. Invariants: what a process has written is there for the next one as long as the machine runs; of what
-was written before the machine started nothing is believed. Blocks: not for the loop. Source:
-docs/design/replication.md.
+This log survives process restarts through the page cache, and is discarded after the machine
+reboots. The functions block, so do not call them on the event loop.
 """
 
 import shutil
@@ -16,26 +14,26 @@ from sprawl.errors import StartError
 from sprawl.log.starts import Starts
 
 _FOLDER_NAME: Final = "memory"
-# Which run of the machine the log is of, and the last start that had it.
+# This file holds the machine's boot id and the number of the last node start that used the log.
 _NOTE_NAME: Final = "machine"
 
 
 class VolatileLog(NamedTuple):
-    """``path`` takes the place of the data directory for all that opens the log."""
+    """A volatile log. Use ``path`` instead of the data directory to open it."""
 
     path: Path
     starts: Starts
     is_lost: bool
-    """Whether nothing is there, though there may have been."""
+    """Whether the log is empty although it may have held replicated data."""
 
 
 def find_volatile(
     directory: Path, start: int, *, was_clean: bool, had_company: bool
 ) -> VolatileLog:
-    """What is left of the log for this start; what is of an earlier run of the machine is removed.
+    """Return the volatile log for this start, discarding it if the machine has rebooted.
 
-    ``was_clean`` says that the start before this one ended in order, ``had_company`` that other nodes may have
-    counted on this one. Raises StartError.
+    ``was_clean`` means that the previous shutdown was clean, and ``had_company`` that this node may
+    have counted towards a quorum. Raises StartError.
     """
     path = directory / _FOLDER_NAME
     try:
@@ -53,18 +51,18 @@ def find_volatile(
 
 
 def begin_volatile(directory: Path) -> None:
-    """The next start has a log, and nothing is missing in it. Raises OSError."""
+    """Prepare an empty volatile log that the next start will not treat as lost. Raises OSError."""
     path = directory / _FOLDER_NAME
     path.mkdir(mode=0o700, exist_ok=True)
     note_volatile(path, 0)
 
 
 def was_replica(directory: Path, clock: Clock) -> bool:
-    """Whether a node that has a disk tier now had such a log before, and others counted on it."""
+    """Return True if the directory holds a volatile log that was a replica."""
     path = directory / _FOLDER_NAME
     if not path.exists():
         return False
-    # Most nodes never need them here.
+    # Imported lazily, because most nodes never get here.
     from sprawl.log.store import DATA_NAME, FOLDER_NAME, REPLICA_STATE, LogStore
 
     if not (path / FOLDER_NAME / DATA_NAME).exists():
@@ -77,20 +75,23 @@ def was_replica(directory: Path, clock: Clock) -> bool:
 
 
 def note_volatile(path: Path, start: int) -> None:
-    """This start has the log, and has noted that in it. Raises OSError."""
+    """Record that node start ``start`` has opened and marked the log. Raises OSError."""
     fresh = path / f"{_NOTE_NAME}.new"
     fresh.write_text(f"{portable.boot_id()} {start}\n")
-    # A process that ends here leaves the old note or the new one.
+    # The rename is atomic, so a crash leaves either the old or the new file.
     fresh.replace(path / _NOTE_NAME)
 
 
 def has_volatile(directory: Path) -> bool:
-    """Whether there ever was such a log: the node had company, and may be all that is left of it."""
+    """Return True if the node ever had a volatile log, and so was once part of a cluster."""
     return (directory / _FOLDER_NAME).exists()
 
 
 def _last_start(path: Path) -> int | None:
-    """The last start that had the log in this run of the machine, 0: it is about to begin; None when nobody knows."""
+    """Return the last node start that used the log since the machine booted.
+
+    Return 0 for a new log, and None if unknown.
+    """
     try:
         run, _, start = (path / _NOTE_NAME).read_text().partition(" ")
     except FileNotFoundError:

@@ -1,10 +1,9 @@
-"""The sealed windows of the log, and what of a partition lies in which of them.
+"""The list of sealed windows, and index lookups by partition, offset, time and key.
 
-In: index values of the store. Out: the windows in order, and the batches of a partition from an
-offset or a time on. Invariants: windows tile the log from the oldest kept position to the newest
-sealed one; a look-up reads the header, one Bloom piece and at most two pieces of a block, all of one
-state of the index: a block may be replaced between two look-ups. Runs on pool threads; the list is
-replaced whole, so readers see one or the other. Source: docs/design/disk.md.
+Windows cover the log without gaps from the oldest retained position to the last sealed one. A
+lookup reads the header, one Bloom filter value and at most two index values in a single
+transaction, because an index may be replaced between lookups. Lookups run on pool threads. The list
+is replaced atomically, so they need no lock.
 """
 
 import asyncio
@@ -33,7 +32,7 @@ from sprawl.log.block import look_over
 from sprawl.log.store import IndexView, LogStore
 
 if TYPE_CHECKING:
-    # A shape that only the stub has.
+    # These types exist only in the stub file.
     from sprawl._native import _PartitionEntry, _WindowHeader
 
 _HEADER: Final = 0
@@ -50,7 +49,7 @@ _NUMBERED: Final = struct.Struct(">QBH")
 
 
 class IndexDamaged(LogDamaged):
-    """A piece of a window's index is not what was written; it can be built again from the log."""
+    """A window's index is corrupt. It can be rebuilt from the log."""
 
     def __init__(self, window: "Window", detail: str) -> None:
         super().__init__(detail, members={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
@@ -59,9 +58,10 @@ class IndexDamaged(LogDamaged):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Window:
-    """Log positions ``[first_lsn, end_lsn)`` with their index in the store.
+    """A sealed, indexed log range ``[first_lsn, end_lsn)``.
 
-    Equal to itself alone: whoever finds his among all knows that nothing of it was replaced since.
+    Windows compare by identity: if an object is still in ``Windows.all``, its index has not been
+    replaced.
     """
 
     first_lsn: int
@@ -72,18 +72,18 @@ class Window:
     newest_ns: int
     has_lifetimes: bool = True
     cleaned_bytes: int = 0
-    """How many of its positions were cleaned."""
+    """The number of bytes removed by cleaning."""
     has_keys: bool = False
-    """Whether messages in it have idempotency keys that its index names."""
+    """Whether its index lists any idempotency keys."""
 
     @property
     def lifetimes_section(self) -> int:
-        """What ``Lifespans`` are read from: a window of an older version has only its batches."""
+        """The index section that holds TTLs. Old windows have only the partition section."""
         return _LIFETIMES if self.has_lifetimes else _PARTITION_ORDER
 
 
 def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
-    """The window that a header in the index describes."""
+    """Create a ``Window`` from its index header."""
     return Window(
         first_lsn=header["first_lsn"],
         end_lsn=header["end_lsn"],
@@ -98,7 +98,7 @@ def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
 
 
 def newest_sequences(store: LogStore, window: Window) -> dict[int, int]:
-    """The newest sequence of each slot in a window. Raises IndexDamaged."""
+    """Return the last sequence of each slot in a window. Raises IndexDamaged."""
     try:
         return newest_in(
             value for _, value in store.index_iter(_SECTION.pack(window.first_lsn, _SLOTS))
@@ -108,16 +108,16 @@ def newest_sequences(store: LogStore, window: Window) -> dict[int, int]:
 
 
 def newest_in(values: Iterable[bytes]) -> dict[int, int]:
-    """The same by the window's index values in slot order. Raises LogDamaged."""
+    """Return the last sequence of each slot in an index's slot section. Raises LogDamaged."""
     return {slot: sequence for value in values for slot, sequence, _ in last_sequences(value)}
 
 
 Found = tuple[Sequence[tuple[int, int, int]], int]
-"""(Topic id, partition, offset) of records, newest first, and the position below which to go on."""
+"""Matches as (topic id, partition, offset), newest first, and the position to resume below."""
 
 
 class Located(Struct, frozen=True):
-    """One batch of a partition: where its envelope begins and how long it is with its batch."""
+    """A batch of a partition, with the position and length of its log entry."""
 
     base: int
     lsn: int
@@ -132,13 +132,14 @@ class Located(Struct, frozen=True):
 
 
 Entry = tuple[int, int, int, int, int, int]
-"""Topic id, partition, first offset and records of a batch, where its envelope begins, its bytes."""
+"""An indexed batch: topic id, partition, base offset, record count, position and length."""
 
 
 def places_of_key(values: IndexView, prefix: bytes, hashed: bytes) -> list[tuple[int, int, int]]:
-    """The records of a window with an idempotency key, by topic, partition and offset.
+    """Return (topic id, partition, offset) of a window's records with a hashed idempotency key.
 
-    ``values`` of its section 6 lie below ``prefix`` and their first key. Raises LogDamaged.
+    ``values`` holds the window's key section, each value stored under ``prefix`` plus its first
+    hash. Raises LogDamaged.
     """
     places: list[tuple[int, int, int]] = []
     found = values.seek_le(prefix + hashed, prefix) or values.seek_ge(prefix, prefix)
@@ -154,32 +155,32 @@ class Windows:
 
     def __init__(self, store: LogStore) -> None:
         self.rewriting: Final = asyncio.Lock()
-        """Held by who replaces the block of a window, from reading the log for it on."""
+        """Held while rewriting a window, from reading its bytes until its index is replaced."""
         self.is_thinned = False
-        """Whether pieces were shed or refilled since the start: that leaves a window the same."""
+        """Whether pruning or backfill has run since startup. Neither replaces the ``Window``."""
         self._store = store
         self._windows: tuple[Window, ...] = ()
 
     @property
     def all(self) -> tuple[Window, ...]:
-        """The windows now, oldest first."""
+        """The current windows, oldest first."""
         return self._windows
 
     def append(self, window: Window) -> None:
-        """The newest window; it begins where the one before it ends."""
+        """Add a window that starts where the last one ends."""
         self._windows = (*self._windows, window)
 
     def replace(self, old: Window, new: Window) -> None:
-        """Another window of the same log positions takes the place of one."""
+        """Replace a window with another that covers the same positions."""
         assert (old.first_lsn, old.end_lsn) == (new.first_lsn, new.end_lsn), f"{old} and {new}"
         self._windows = tuple(new if window == old else window for window in self._windows)
 
     def drop_oldest(self) -> None:
-        """Forgets the oldest window."""
+        """Remove the oldest window from the list, but not from the store."""
         self._windows = self._windows[1:]
 
     def batches(self, topic_id: int, partition: int, offset: int) -> Iterator[Located]:
-        """The batches of a partition from the one that holds ``offset``, or the next, on."""
+        """Yield the batches of a partition that end after ``offset``, in order."""
         windows = self._windows
         start = self._holding(windows, topic_id, partition, offset)
         for window in windows[start:]:
@@ -190,18 +191,18 @@ class Windows:
     def batches_in(
         self, window: Window, topic_id: int, partition: int, offset: int
     ) -> Iterator[Located]:
-        """The same of one window alone."""
+        """Yield the batches of a partition in one window that end after ``offset``."""
         found = self._inside(window, topic_id, partition, offset)
         return (batch for batch in found if batch.end > offset)
 
     def batches_at(self, window: Window, start: int, end: int) -> Iterator[Entry]:
-        """What a window's index has in a range of log positions; not what it has lost."""
+        """Yield the batches that overlap positions ``[start, end)``, skipping corrupt values."""
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
         for _, value in self._store.index_iter(section):
             try:
                 entries = all_entries(value)
             except LogDamaged:
-                # It is built again.
+                # The scrubber rebuilds this index.
                 continue
             for topic_id, partition, base, records, lsn, length in entries:
                 at = window.first_lsn + lsn
@@ -209,7 +210,7 @@ class Windows:
                     yield topic_id, partition, base, records, at, length
 
     def batches_since(self, topic_id: int, partition: int, since_ns: int) -> Iterator[Located]:
-        """The batches of a partition that were appended at or after a time."""
+        """Yield the batches of a partition that were appended at or after ``since_ns``."""
         for window in self._windows:
             if window.newest_ns < since_ns:
                 continue
@@ -218,10 +219,10 @@ class Windows:
                     yield found
 
     def find_key(self, key: str, below_lsn: int) -> Found | None:
-        """Records with an idempotency key in the newest windows that begin below a position.
+        """Search the windows that start below ``below_lsn``, newest first, for an idempotency key.
 
-        Looks into ``KEY_WINDOWS_COUNT`` windows at most and ends with the first that has one; None
-        when no window is left. Raises IndexDamaged.
+        Stops at the first window with a match, or after ``KEY_WINDOWS_COUNT`` windows. Return None
+        if no window is left to search. Raises IndexDamaged.
         """
         hashed = key_hash(key)
         looked = last_lsn = 0
@@ -235,7 +236,7 @@ class Windows:
         return None if looked == 0 else ((), last_lsn)
 
     def _keyed(self, window: Window, hashed: bytes) -> list[tuple[int, int, int]]:
-        """The records of a window with a key, by topic, partition and offset."""
+        """Return (topic id, partition, offset) of the window's records with this key hash."""
         section = _SECTION.pack(window.first_lsn, _KEYS)
         with self._store.index_view() as index:
             try:
@@ -244,21 +245,18 @@ class Windows:
                 raise IndexDamaged(window, error.detail) from error
 
     def require_whole(self, window: Window) -> None:
-        """Raises IndexDamaged when something of a window's index is missing, or does not hold."""
+        """Raise IndexDamaged if any value of the window's index is missing or corrupt."""
         _, fault = look_over(self._store.index_iter(_KEY.pack(window.first_lsn)))
         if fault:
             raise IndexDamaged(window, fault)
 
     def lifespans(self, window: Window) -> Lifespans:
-        """How long the records of a window live. Raises LogDamaged."""
+        """Return the TTLs of a window's records. Raises LogDamaged."""
         section = _SECTION.pack(window.first_lsn, window.lifetimes_section)
         return Lifespans([value for _, value in self._store.index_iter(section)])
 
     def lifespans_of(self, topic_id: int, partition: int, batches: Sequence[Located]) -> Lifespans:
-        """How long the records of some batches of a partition live, which follow each other.
-
-        Raises IndexDamaged.
-        """
+        """Return the TTLs for consecutive batches of a partition. Raises IndexDamaged."""
         values: list[bytes] = []
         first, last = batches[0], batches[-1]
         for window in self._windows:
@@ -280,7 +278,7 @@ class Windows:
     def _holding(
         self, windows: tuple[Window, ...], topic_id: int, partition: int, offset: int
     ) -> int:
-        """Index of the newest window whose first batch of the partition is not above ``offset``."""
+        """Return the index of the last window where the partition starts at or below ``offset``."""
         low, high, best = 0, len(windows) - 1, 0
         while low <= high:
             middle = at = (low + high) // 2
@@ -297,7 +295,7 @@ class Windows:
         return best
 
     def first_in(self, window: Window, topic_id: int, partition: int) -> int | None:
-        """Offset of the first batch of a partition in a window, None when it has none. Raises IndexDamaged."""
+        """Return a partition's first offset in a window, or None. Raises IndexDamaged."""
         return next((f.base for f in self._inside(window, topic_id, partition, 0, 1)), None)
 
     def _inside(
@@ -316,14 +314,14 @@ class Windows:
     def _find(
         self, window: Window, topic_id: int, partition: int, offset: int, bytes_max: int
     ) -> "list[_PartitionEntry]":
-        """The next batches of the partition in a window, empty when it has no more of them."""
+        """Return the partition's next index entries in a window, or [] at the end."""
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
         key = _PLACE.pack(window.first_lsn, _PARTITION_ORDER, topic_id, partition, offset)
         with self._store.index_view() as index:
             try:
                 header = index.get(_SECTION.pack(window.first_lsn, _HEADER))
                 if header is None:
-                    # A window that is dropped leaves the list first, then the store.
+                    # A deleted window is removed from the list before its index is.
                     if any(there.first_lsn == window.first_lsn for there in self._windows):
                         raise LogDamaged("it has no header")
                     return []
@@ -342,12 +340,12 @@ class Windows:
 
 
 def _admits(index: IndexView, head: memoryview, topic_id: int, partition: int) -> bool:
-    """Whether a window may have batches of a partition; ``head`` is its header."""
+    """Check the Bloom filter of the window with header ``head`` for a partition."""
     header = window_header(head)
     first_lsn, bloom_bytes = header["first_lsn"], header["bloom_bytes"]
     place = bloom_place(topic_id, partition, bloom_bytes)
     if place is None:
         return False
     value = index.get(_NUMBERED.pack(first_lsn, _BLOOM, place[0]))
-    # Without its filter a window is looked into.
+    # If the filter is missing, search the window.
     return value is None or bloom_admits(value, topic_id, partition, bloom_bytes)

@@ -1,13 +1,12 @@
-"""Writing ahead: a small commit goes into the journal, and into LMDB later, together with others.
+"""Write small commits to the journal first, and move them to LMDB later in bulk.
 
-In: commits in log order. Out: durable when ``put`` returns; all of them in the store when ``settle``
-does. Invariants: the store holds the log up to where the journal's oldest record that counts
-begins; the journal is rewound only after the store has synced what it holds; a large commit goes
-into the store at once, so that its bytes are written once. On the committer's thread, but
-``recover``. Source: docs/design/disk.md, docs/adr/0008-a-journal-before-lmdb.md.
+Data is durable when ``put`` returns, and is in the store when ``settle`` returns. The store always
+holds the log up to the journal's oldest live record, and the journal is rewound only after the
+store has synced its contents. Large commits go straight to the store, so that their bytes are
+written once. Everything except recovery runs on the committer thread.
 
 ```
- put ── small, room ──► journal: one write, one flush
+ put ── small, fits ──► journal: one write, one flush
   └──── else ─────────► LMDB: what the journal holds, and this, in one transaction; rewind
 ```
 """
@@ -33,22 +32,25 @@ from sprawl.log.store import Item, LogStore
 _log: Final = logging.getLogger("sprawl.log")
 
 Cut = Callable[[int, Sequence[Buffer]], Sequence[Item]]
-"""Makes the values that hold log bytes from a position on."""
+"""Splits log bytes that start at a given position into store fragments."""
 
 
 class WriteAhead:
-    """The log's one writer: the journal, and the store behind it."""
+    """The single writer of the log. Chooses between the journal and the store for each commit."""
 
     def __init__(self, store: LogStore, journal: Journal, cut: Cut = cut_log) -> None:
         self._store = store
         self._journal = journal
         self._cut = cut
-        # What the journal holds and the store does not: views of memory that stay until then.
+        # Data that is in the journal but not yet in the store. The views keep its memory alive.
         self._first_lsn = 0
         self._parts: list[Buffer] = []
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
-        """Makes log bytes durable; after DiskFull nothing was taken, and the call may be repeated."""
+        """Make log bytes durable.
+
+        After DiskFull nothing was written and the call can be retried.
+        """
         size = sum(len(part) for part in parts)
         if self._journal.has_room(size):
             self._journal.append(first_lsn, parts, size)
@@ -61,9 +63,9 @@ class WriteAhead:
     def follow(
         self, engine: Engine, signal: CommitSignal, bytes_max: int, timeout_s: float
     ) -> Unwritten | None:
-        """Makes small commits durable as they come, until something else is to be done; see ``Journal.follow``.
+        """Journal small commits as they arrive; see ``Journal.follow``.
 
-        The commit with which that ended, if one did, is the next that ``put`` has to take.
+        Return the commit that did not fit, if any. The caller must pass it to ``put`` next.
         """
         lsn, parts, left = self._journal.follow(engine, signal, bytes_max, timeout_s)
         if parts and not self._parts:
@@ -72,7 +74,7 @@ class WriteAhead:
         return left
 
     def settle(self) -> None:
-        """Puts what the journal holds into the store; does nothing when that is nothing."""
+        """Copy the journaled data, if any, into the store."""
         if self._parts:
             self._put_store(self._first_lsn, self._parts)
 
@@ -83,10 +85,10 @@ class WriteAhead:
 
 
 def open_journal(store: LogStore, starts: Starts) -> Journal:
-    """The journal of a log, everything in it put into the store; a log of before them gets one.
+    """Open or create the log's journal and replay it into the store.
 
-    Raises StartError where the journal is missing, damaged, or not of the time of its log;
-    nothing was changed then.
+    Raises StartError, without changing anything, if the journal is missing, corrupt or older than
+    the log.
     """
     path = store.path / JOURNAL_NAME
     if not store.has_journal():
@@ -98,7 +100,7 @@ def open_journal(store: LogStore, starts: Starts) -> Journal:
 
 
 def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
-    """Puts what a crash left in the journal into the store."""
+    """Replay the records that a crash left in the journal into the store."""
     if journal.start < number_of_start(store):
         raise StartError(
             f"cannot use {journal.path}: it is of start {journal.start}, "
@@ -108,14 +110,14 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
     end_lsn = max(store.ends()[1], store.cut_lsn())
     clean_lsn = orderly_end(store, starts)
     if clean_lsn is not None and clean_lsn > end_lsn:
-        # Its last values are gone. The journal may still hold some of them, but says nothing of the rest.
+        # The store lost its last fragments. The journal may hold some, but cannot account for all.
         _log.error("damaged log: positions %d to %d are missing", end_lsn, clean_lsn)
         store.put_hole(clean_lsn)
         end_lsn = clean_lsn
     records = relevant(journal.records(), end_lsn, journal.path)
     if records and clean_lsn is not None:
         raise LogDamaged(f"{journal.path} goes on after the log ended in order at {end_lsn}")
-    # A transaction for each record would flush the disk a thousand times and more.
+    # Batch the records: one transaction each could mean over a thousand syncs.
     parts: list[bytes] = []
     first_lsn = end_lsn
     for record in records:
@@ -132,7 +134,7 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
     if parts:
         store.put_commit(cut_log(first_lsn, parts))
     if journal.is_begun(end_lsn):
-        # No end mark is behind it: nobody was answered.
+        # No end mark follows the torn record, so it was never acknowledged.
         _log.warning("the journal ends in a record at %d that is not whole: it is cut", end_lsn)
     if count := sum(bool(record.data) for record in records):
         _log.info("%d commits were taken up from the journal", count)

@@ -1,9 +1,9 @@
-"""Has the windows of a holder lack what three others have, and have all of its own share.
+"""Prune batches that three other nodes retain, and backfill the slots that this node must retain.
 
-In: the share of this node, words of the others, sealed windows. Out: windows that are rewritten, a bounded part at a
-time. Invariants: a slot is shed only under the table by which three have vouched for it, and counts as shed from that moment;
-it counts as whole once all that is needed and that anybody has is back; one window at a time changes, and none while another
-node copies the log. Source: docs/design/shedding.md.
+A slot is pruned only under the slot table for which three nodes confirmed having it, and is marked
+as pruned from that moment. It is complete again once every live batch that any node has is
+restored. Windows are rewritten one at a time in bounded steps, and never during a snapshot
+transfer.
 """
 
 import asyncio
@@ -37,36 +37,37 @@ _log: Final = logging.getLogger("sprawl.log")
 
 
 class Holders(Protocol):
-    """The nodes that hold the log; ``sprawl.cluster.history_placement.HistoryPlacement``."""
+    """The placement of old data; see ``sprawl.cluster.history_placement.HistoryPlacement``."""
 
     @property
     def share(self) -> Share | None:
-        """That of this node by the newest table; None while it is no holder, or does not know."""
+        """The slots that this node retains, or None if unknown or it is not a storage node."""
 
     async def vouched(self, share: Share) -> Mapping[int, int]:
-        """Slots of other shares, each with the sequence below which three have all of it, by the table of ``share``."""
+        """Return, per slot outside ``share``, the sequence below which three nodes have it all."""
 
 
 class Tier(Protocol):
-    """The disk tier around it."""
+    """The log maintenance operations that the pruner uses."""
 
     @property
     def state(self) -> str:
-        """``ok``, ``warning`` or ``refusing``, by its bound."""
+        """Disk usage relative to the size limit: ``ok``, ``warning`` or ``refusing``."""
 
     async def put_states(
         self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
     ) -> None:
-        """Puts named states, deletes others; synced on return."""
+        """Write and delete state records, and wait for the sync."""
 
     async def write_lows(self) -> None:
-        """Makes low offsets durable."""
+        """Persist the log start offsets."""
 
 
 class Shedding:
-    """Made with the tier; ``run`` is a task of a node that has links.
+    """Prunes and backfills windows. The cluster sets ``holders`` and starts ``run``.
 
-    A window is shed once it ends at ``tail_lsn()`` or before, and is ``age_s`` old or the disk is short of room.
+    A window is pruned once it is evicted from memory (ends at or below ``tail_lsn()``) and either
+    is ``age_s`` old or the disk is low on space.
     """
 
     def __init__(
@@ -97,31 +98,32 @@ class Shedding:
         self._now_ns = now_ns
         self._age_ns = int(age_s * SECOND_NS)
         self._is_busy = asyncio.Lock()
-        # By where they begin: windows that have nothing but a share, and those that rest after a try until some time.
+        # By window start: the retained slots that a window is fully pruned to, and the retry time
+        # after a failure.
         self._thin: dict[int, Slots] = {}
         self._resting: dict[int, int] = {}
         self._told = ""
 
     @property
     def lacking(self) -> Slots:
-        """The slots of its share of which this node lacks something."""
+        """The slots that this node must retain but has not fully backfilled."""
         share = self.holders.share if self.holders is not None and self._lacks else None
         return 0 if share is None else self._lacks.slots & share.slots
 
     async def run(self) -> None:
-        """Sheds and refills until it is cancelled."""
+        """Prune and backfill periodically until cancelled."""
         while True:
             await asyncio.sleep(SHED_LOOK_S)
             await self.round()
 
     async def round(self) -> None:
-        """Looks at each window once; what cannot be done now is tried again in a later round."""
+        """Visit each window once. Failures are retried in a later round."""
         await self._forget_gone()
         holders = self.holders
         share = None if holders is None else holders.share
         if holders is None or share is None or not (share.may_shed or self._lacks):
             return
-        # One word serves all windows: these were there before it.
+        # One confirmation serves the whole round, because all its windows were sealed earlier.
         words: list[Mapping[int, int]] = []
 
         async def vouched() -> Mapping[int, int]:
@@ -141,31 +143,34 @@ class Shedding:
 
     @asynccontextmanager
     async def whole(self, window: Window, slots: Slots) -> AsyncIterator[None]:
-        """Inside of it a window has all that is needed of some slots. Raises Unavailable, LogDamaged."""
+        """Backfill ``slots`` in a window and suspend pruning for the ``with`` block.
+
+        Raises Unavailable or LogDamaged.
+        """
         async with self._is_busy:
             await self._refill(window, slots)
             yield
 
     def forget(self, window: Window) -> None:
-        """A window that was whole has been cleaned, which took its state: what was shed of it is needed no more."""
+        """Drop the in-memory pruning state of a window that was backfilled and then cleaned."""
         self._thin.pop(window.first_lsn, None)
         self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
     async def _forget_gone(self) -> None:
-        """Forgets the windows that were dropped."""
+        """Drop the pruning state of deleted windows."""
         windows = self._windows.all
         first_lsn = windows[0].first_lsn if windows else self._tail_lsn()
         for known in (self._thin, self._resting):
             for gone in [lsn for lsn in known if lsn < first_lsn]:
                 del known[gone]
-        # A copy that is under way may have the window yet.
+        # A snapshot in progress may still include the window.
         if not self._is_lent() and (names := self._lacks.forget(lambda lsn: lsn < first_lsn)):
             await self._tier.put_states({}, names)
 
     async def _tend(
         self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
     ) -> None:
-        """Sheds first: that makes room."""
+        """Prune a window, which frees space, and then backfill it."""
         try:
             if share.may_shed and self._is_due(window, share):
                 await self._shed(window, share, vouched)
@@ -183,14 +188,14 @@ class Shedding:
         if self._thin.get(window.first_lsn) == share.slots or window.end_lsn > self._tail_lsn():
             return False
         if not window.has_lifetimes:
-            # Only its bytes tell how long its messages live.
+            # The index has no TTLs, so retention needs the batches themselves.
             return False
         return self._tier.state != "ok" or self._now_ns() - window.newest_ns >= self._age_ns
 
     async def _shed(
         self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
     ) -> None:
-        """Sheds what three others have; raises Unavailable where more is to go."""
+        """Prune the slots that three other nodes confirm. Raise Unavailable if some must wait."""
         newest = await self._look(partial(newest_sequences, self._store, window))
         lack = self._lacks.of(window)
         surplus = slots_of(newest) & ~share.slots & ~(lack.slots if lack.is_settled else 0)
@@ -202,13 +207,13 @@ class Shedding:
             if going != surplus:
                 count = (surplus & ~going).bit_count()
                 raise _Passing(f"not three others have all of {count} slots", retry_after_s=1)
-            # The mover may have refilled something while others were asked.
+            # An upload may have backfilled slots while the peers were being queried.
             if not lack.slots & ~self._lacks.of(window).slots:
                 self._thin[window.first_lsn] = share.slots
 
     async def _drop(self, window: Window, share: Share, going: Slots) -> None:
-        """Rewrites a window without the batches of some slots."""
-        # Without its index nobody could tell what to get back.
+        """Rewrite a window without the batches of the slots in ``going``."""
+        # Pruned batches can be restored only through an intact index.
         await self._look(partial(self._windows.require_whole, window))
         steps = await self._look(partial(steps_of, self._store, window))
         async with self._rewriting(window):
@@ -216,7 +221,8 @@ class Shedding:
             if self.holders.share is not share:
                 raise _Passing("the slot table is another one by now", retry_after_s=1)
             before = self._lacks.of(window)
-            # At once: from here on this node vouches for none of them, whatever table comes.
+            # Mark before awaiting, so that this node never confirms these slots under a newer
+            # table.
             self._lacks.put(window, Lack(before.slots | going, before.shed_bytes, is_settled=False))
             raised = await self._look(partial(self._store.raised_format, FORMAT))
             await self._tier.put_states(lack_state(window, self._lacks.of(window)) | raised)
@@ -226,7 +232,10 @@ class Shedding:
         await self._note(window, self._lacks.of(window)._replace(is_settled=is_settled))
 
     async def _refill(self, window: Window, slots: Slots) -> None:
-        """Has a window lack nothing of some slots; raises Unavailable where it still does."""
+        """Backfill ``slots`` in a window.
+
+        Raise Unavailable if some batches cannot be fetched yet.
+        """
         before = self._lacks.of(window)
         if not (wanted := before.slots & slots):
             return
@@ -244,7 +253,7 @@ class Shedding:
                 await self._rewrite(window, step, 0, sorted(got.found.items()))
             if got.pending:
                 pending, why = pending | slots_of(batch.slot for batch in got.pending), got.why
-        # What was not asked for lies below a low offset, and has to stay there after a crash.
+        # Batches below the log start offset were skipped, so that offset must survive a crash.
         await self._tier.write_lows()
         left = before.slots & ~wanted | pending
         is_settled = not left or (before.is_settled and not pending)
@@ -255,7 +264,7 @@ class Shedding:
     async def _rewrite(
         self, window: Window, step: tuple[int, int], shed: Slots, fills: Sequence[tuple[int, bytes]]
     ) -> None:
-        """One transaction; then publishes have the disk for as long."""
+        """Rewrite one range, then pause for as long as it took, to leave the disk to publishes."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         async with self._rewriting(window):
@@ -275,7 +284,7 @@ class Shedding:
             await asyncio.sleep(loop.time() - began_s)
 
     async def _note(self, window: Window, lack: Lack) -> None:
-        """Has this count once it is synced; a window that lacks nothing has no state."""
+        """Persist a window's pruning state, then apply it. A complete window has no record."""
         async with self._rewriting(window):
             if lack.slots or lack.shed_bytes:
                 await self._tier.put_states(lack_state(window, lack))
@@ -286,7 +295,7 @@ class Shedding:
 
     @asynccontextmanager
     async def _rewriting(self, window: Window) -> AsyncIterator[None]:
-        """Nobody else changes windows inside of it. Raises Unavailable where this one must not be changed."""
+        """Hold the rewrite lock. Raise Unavailable if the window is gone or being copied."""
         async with self._windows.rewriting:
             if window not in self._windows.all:
                 raise _Passing("it was dropped or cleaned meanwhile", retry_after_s=1)
@@ -295,7 +304,7 @@ class Shedding:
             yield
 
     def _tell(self, window: Window, error: SprawlError) -> None:
-        """One line for what somebody may have to mend, until there is another reason."""
+        """Log a failure, as a warning only if it may need an operator and its cause is new."""
         is_passing = isinstance(error, _Passing) or window not in self._windows.all
         why = error.detail if isinstance(error, LogDamaged) else error.detail.partition(": ")[2]
         level = logging.DEBUG if is_passing or why == self._told else logging.WARNING
@@ -304,4 +313,4 @@ class Shedding:
 
 
 class _Passing(Unavailable):
-    """What ends by itself, and leaves no message with fewer copies."""
+    """A temporary obstacle that clears by itself and does not reduce redundancy."""

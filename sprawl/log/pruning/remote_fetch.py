@@ -1,8 +1,8 @@
-"""Batches that this log has shed, from the nodes that have them; and its own for those.
+"""Fetch pruned batches from peers, and serve local batches to them.
 
-In: batches that an index names. Out: their bytes, or what became of them. Invariants: what comes is verified, and is the
-batch that was asked for; a batch is lost only once every member has said that it lacks it; a low offset follows only that of a node
-with the slot in its share, while no other such node is silent. Runs on the loop, reads on pool threads. Source: docs/design/shedding.md.
+Fetched batches are verified against the local index. A batch is declared lost only after every
+member has reported that it lacks it. The log start offset follows a peer's only if that peer
+retains the slot and no other such peer is unreachable.
 """
 
 import asyncio
@@ -27,59 +27,60 @@ from sprawl.log.windows import Located, Windows
 from sprawl.model import Absence, Slots, short_id
 
 _log: Final = logging.getLogger("sprawl.log")
-# Where a batch begins in its envelope: with its first offset.
+# The location of the batch's base offset in a log entry.
 _BASE: Final = slice(64, 72)
 _NOBODY: Final = "no node has it any more"
 
 T = TypeVar("T")
 
 Asked = Sequence[tuple[int, int, Sequence[int]]]
-"""Topic id and partition, with the offsets at which batches begin."""
+"""Requested batches, as (topic id, partition, base offsets)."""
 
 Envelopes = tuple[bytes, int]
-"""Some of a slot, and the sequence behind them."""
+"""Consecutive encoded entries of a slot, and the next sequence."""
 
 
 class Lenders(Protocol):
-    """The other members; ``sprawl.cluster.history_placement.HistoryPlacement``. Questions raise SprawlError while one does not answer."""
+    """The RPC interface to the other members. A failed request raises SprawlError."""
 
     def lenders(self) -> Mapping[str, Slots]:
-        """All of them with their shares. Raises Unavailable while it is not known who they are."""
+        """Return each peer's retained slots. Raise Unavailable while membership is unknown."""
 
     async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
-        """What a node has of some batches, in their order."""
+        """Request batches from a peer. Return each one's bytes or the reason for its absence."""
 
     async def stream(self, node_id: str, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """What it has of a slot from a sequence on."""
+        """Request a slot's entries with sequences in ``[first, end)`` from a peer."""
 
 
 class Engine(Protocol):
-    """Who knows what is still needed."""
+    """The engine operations that decide which batches are still live."""
 
     def is_known(self, topic_id: int) -> bool:
-        """Whether a topic is not forgotten."""
+        """Return True if the topic exists, or is deleted but not yet purged."""
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Whether a batch that ends there lies above the low offset of a known partition."""
+        """Return True if the partition exists and ``end`` is above its log start offset."""
 
     def discard(
         self, place: tuple[int, int], batches: Sequence[Stored], lifespans: Lifespans
     ) -> None:
-        """Raises a low offset over batches on disk."""
+        """Advance a partition's log start offset past ``batches``."""
 
 
 class Look(Protocol):
-    """Runs a function on a pool thread; where it meets a damaged index, once more after that was built again."""
+    """Runs a lookup on a pool thread, rebuilding a corrupt index and retrying once."""
 
     def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
-        """Its result."""
+        """Run ``work`` and return its result."""
 
 
 @dataclass(slots=True)
 class Borrowed:
-    """Bytes of batches by their position here; those that may be had later, and why not now; those that nobody has.
+    """The outcome of fetching batches from peers.
 
-    What is none of these lies in the cloud, or is needed no more.
+    ``found`` maps local positions to bytes. ``pending`` batches are temporarily unavailable, for
+    reason ``why``. No node has the ``lost`` batches. All others are obsolete or in the cloud.
     """
 
     found: dict[int, bytes] = field(default_factory=dict)
@@ -89,9 +90,10 @@ class Borrowed:
 
 
 class Borrowing:
-    """Made with the tier; ``lenders`` is set once the node has links.
+    """Exchanges pruned batches with peers. The cluster sets ``lenders`` once it is connected.
 
-    ``seal`` returns once windows have all that was appended; ``slot_of`` gives the slot of a partition, None for a forgotten one.
+    ``seal`` seals everything appended so far. ``slot_of`` returns a partition's slot, or None if
+    its topic is purged.
     """
 
     def __init__(
@@ -118,12 +120,12 @@ class Borrowing:
         self._find_cold = find_cold
         self._turn = 0
 
-    # --- For this node. ---
+    # --- Fetching ---
 
     async def page(self, want: Want, parts: Parts) -> Page | ColdWant:
-        """The page of which these parts were read here, as far as others have the rest.
+        """Complete a partly pruned page from peers, up to the first batch that is unavailable.
 
-        Raises Unavailable where the first of it cannot be had now.
+        Raises Unavailable if that is the first batch of the page and the cloud does not have it.
         """
         topic_id, partition, *_ = want
         slot = self._slot_of(topic_id, partition) or 0
@@ -154,7 +156,7 @@ class Borrowing:
         return await self._look(partial(page_of, self._windows, want, whole, self._damages.note))
 
     async def _in_cloud(self, want: Want, batch: Batch, why: str) -> ColdWant:
-        """Where the cloud has a batch that no node gives. Raises Unavailable where it has not."""
+        """Locate in the cloud a batch that no peer returned. Raise Unavailable if it is absent."""
         find = self._find_cold
         if find is not None:
             cold = await self._look(partial(find, batch.topic_id, batch.partition, batch.base, 0))
@@ -163,9 +165,9 @@ class Borrowing:
         raise Unavailable(f"offset {batch.base} lies on other nodes: {why}", retry_after_s=1)
 
     async def fetch(self, wanted: Sequence[Batch]) -> Borrowed:
-        """Asks for batches, of ``BORROW_BYTES_MAX`` at most: first those who have their slots in their share, then all others.
+        """Fetch up to ``BORROW_BYTES_MAX`` of batches, first from peers that retain their slots.
 
-        Raises Unavailable while it is not known who these are.
+        Raises Unavailable while membership is unknown.
         """
         got = Borrowed()
         left = {batch.lsn: batch for batch in wanted if self._needs(batch)}
@@ -194,7 +196,7 @@ class Borrowing:
                     elif answer == Absence.GONE and is_share:
                         given_up.add(batch.lsn)
         self.borrowed_bytes += sum(map(len, got.found.values()))
-        # One of the three may have lost by damage what another one has, who is silent.
+        # One peer may have dropped a corrupt batch that an unreachable peer still has.
         unheard = reduce(or_, (share for node_id, share in shares if node_id in silent), 0)
         gone = (left[lsn] for lsn in left.keys() & (given_up - moved))
         await self._discard([one for one in gone if not unheard >> one.slot & 1])
@@ -202,9 +204,9 @@ class Borrowing:
         return got
 
     async def _sort_out(self, got: Borrowed, left: Sequence[Batch], moved: set[int]) -> None:
-        """Says what became of batches that nobody gave."""
+        """Classify the batches that no peer returned as in the cloud, pending or lost."""
         if moved.intersection(batch.lsn for batch in left):
-            # By its own windows alone a node learns of moves.
+            # A replica applies upload records only when it seals them.
             await self._seal()
         is_silent = bool(got.why)
         for batch in await self._look(
@@ -227,7 +229,7 @@ class Borrowing:
     async def _ask(
         self, others: Lenders, node_id: str, some: Sequence[Batch]
     ) -> list[tuple[Batch, bytes | Absence]]:
-        """What a node says of each; what does not hold it lacks."""
+        """Request and verify batches from a peer. An invalid batch counts as lacking."""
         ordered = sorted(some, key=lambda batch: batch[3:6])
         asked = [
             (*place, [batch.base for batch in same])
@@ -237,7 +239,7 @@ class Borrowing:
         return await self._look(lambda: list(map(_verified, ordered, answers)))
 
     async def _discard(self, gone: Sequence[Batch]) -> None:
-        """Raises low offsets over batches, as one has that was to keep them."""
+        """Advance log start offsets past batches that a retaining peer has already removed."""
         ends: dict[tuple[int, int], int] = {}
         for batch in gone:
             place = batch.topic_id, batch.partition
@@ -251,16 +253,16 @@ class Borrowing:
     def _oldest(
         self, place: tuple[int, int], offset: int, end: int
     ) -> tuple[list[Stored], Lifespans] | None:
-        """The next batches of a partition between two offsets; None where there are none."""
+        """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
         below = takewhile(lambda batch: batch.base < end, self._windows.batches(*place, offset))
         located = list(islice(below, RETIRE_BATCHES_MAX))
         stored = [(batch.base, batch.records, batch.length, batch.append_ns) for batch in located]
         return (stored, self._windows.lifespans_of(*place, located)) if located else None
 
     async def stream(self, slot: int, first: int, end: int) -> Envelopes | None:
-        """Envelopes of a slot from a sequence on; None where they are gone.
+        """Fetch a slot's entries in ``[first, end)`` from peers. Return None if they are gone.
 
-        Raises Unavailable, after a moment, while one does not answer that may have them.
+        Raises Unavailable, after a short delay, if an unreachable peer may have them.
         """
         others, shares = self._others()
         why, is_gone = "", False
@@ -280,7 +282,7 @@ class Borrowing:
         raise Unavailable(f"sequence {first} lies on other nodes: {why}", retry_after_s=1)
 
     def _others(self) -> tuple[Lenders, list[tuple[str, Slots]]]:
-        """Whom to ask, each time another one first."""
+        """Return the peers and their retained slots, rotating the order on each call."""
         if self.lenders is None:
             raise Unavailable("this node is in no cluster yet", retry_after_s=1)
         shares = sorted(self.lenders.lenders().items())
@@ -294,10 +296,13 @@ class Borrowing:
         cold = self._find_cold and self._find_cold(topic_id, partition, offset, 0)
         return cold is not None and cold.first <= offset
 
-    # --- For others. ---
+    # --- Serving ---
 
     async def lend(self, asked: Asked) -> list[bytes | Absence]:
-        """What this log has of some batches. Raises InvalidRequest for more than ``BORROW_BYTES_MAX``."""
+        """Return each requested batch, or the reason for its absence.
+
+        Raise InvalidRequest if they exceed ``BORROW_BYTES_MAX``.
+        """
         found, may_come = await self._look(partial(self._read, asked))
         if may_come:
             await self._seal()
@@ -305,7 +310,7 @@ class Borrowing:
         return found
 
     def _read(self, asked: Asked) -> tuple[list[bytes | Absence], bool]:
-        """The same of windows, and whether some may be among what no window has yet."""
+        """Read requested batches from windows. Also return whether some may not be sealed yet."""
         named = [
             (topic_id, partition, base, batch)
             for topic_id, partition, bases in asked
@@ -327,7 +332,7 @@ class Borrowing:
     def _located(
         self, topic_id: int, partition: int, bases: Sequence[int]
     ) -> Iterator[Located | None]:
-        """For each offset the batch that holds it, or the next one."""
+        """Yield, for each offset, the batch that contains or follows it."""
         batches: Iterator[Located] = iter(())
         end = -1
         for base in bases:
@@ -351,7 +356,7 @@ def _verified(batch: Batch, answer: bytes | Absence) -> tuple[Batch, bytes | Abs
     end = batch.base + batch.records
     try:
         if len(answer) != batch.length or int.from_bytes(answer[_BASE], "big") != batch.base:
-            raise ValueError("it is another batch")  # as the page says it
+            raise ValueError("it is another batch")  # Page also raises ValueError
         Page((batch.topic_id, batch.partition, batch.base, 0, end, 0), end, [answer], [])
     except (ValueError, LogDamaged) as error:
         _log.warning(

@@ -1,9 +1,8 @@
-"""What of its windows a log has shed, since three other nodes have it.
+"""Track which slots were pruned from each window, and plan the rewrites.
 
-In: the states of the log, windows and their index. Out: of which slots a window may lack batches, which batches
-these are, and the values that take the place of others. Invariants: a slot counts as shed before a byte of it goes,
-and until the last one is back; the index names all batches, here or not. What takes a store blocks, and is for pool
-threads. Source: docs/design/shedding.md.
+A slot is marked as pruned before any of its bytes are removed, and stays marked until all are
+restored. The index lists every batch, pruned or not. Functions that take a store block, so call
+them on pool threads.
 """
 
 import struct
@@ -30,7 +29,7 @@ _PARTITION_ORDER: Final = 1
 
 
 class Batch(NamedTuple):
-    """One batch that an index names: where it lies in this log, and what it is in all logs."""
+    """An indexed batch: its position in this log and its cluster-wide identity."""
 
     lsn: int
     length: int
@@ -42,9 +41,9 @@ class Batch(NamedTuple):
 
 
 class Lack(NamedTuple):
-    """What one window lacks: ``slots`` of which it may, ``shed_bytes`` of its positions.
+    """The pruning state of a window: the ``slots`` that may be incomplete, and the bytes removed.
 
-    It ``is_settled`` when nothing is left of these slots.
+    ``is_settled`` is True if no batches of those slots remain.
     """
 
     slots: Slots = 0
@@ -53,7 +52,7 @@ class Lack(NamedTuple):
 
 
 class Lacks:
-    """What the windows of a log lack, by where they begin. Raises LogDamaged for a state that is none."""
+    """The pruning state of all windows. Loading raises LogDamaged for a malformed record."""
 
     def __init__(self, store: LogStore) -> None:
         self._lacks: Final = {
@@ -65,29 +64,29 @@ class Lacks:
         return bool(self._lacks)
 
     def has_shed(self, window: Window) -> bool:
-        """Whether bytes of a window are shed; its state may name slots of which none is."""
+        """Return True if bytes were actually removed from a window, not just marked for removal."""
         return self.of(window).shed_bytes > 0
 
     def of(self, window: Window) -> Lack:
-        """What a window lacks."""
+        """Return the pruning state of a window."""
         return self._lacks.get(window.first_lsn, Lack())
 
     @property
     def slots(self) -> Slots:
-        """Those of which any window may lack something."""
+        """The slots that may be incomplete in any window."""
         return reduce(or_, (lack.slots for lack in self._lacks.values()), 0)
 
     @property
     def shed_bytes(self) -> int:
-        """Positions of all windows that are shed."""
+        """The total number of pruned bytes."""
         return sum(lack.shed_bytes for lack in self._lacks.values())
 
     def put(self, window: Window, lack: Lack) -> None:
-        """This counts from now on; ``lack_state`` makes it last."""
+        """Update a window's state in memory. Persist it with ``lack_state``."""
         self._lacks[window.first_lsn] = lack
 
     def forget(self, is_gone: Callable[[int], bool]) -> list[bytes]:
-        """Forgets windows by where they begin; gives the names of their states."""
+        """Drop the windows whose first position satisfies ``is_gone``. Return their state keys."""
         gone = list(filter(is_gone, self._lacks))
         for first_lsn in gone:
             del self._lacks[first_lsn]
@@ -95,13 +94,13 @@ class Lacks:
 
 
 def lack_state(window: Window, lack: Lack) -> dict[bytes, bytes]:
-    """The state that says what a window lacks."""
+    """Encode a window's pruning state as a state record."""
     value = _VALUE.pack(_VERSION, lack.is_settled, lack.shed_bytes, slot_bits(lack.slots))
     return {lack_name(window.first_lsn): value}
 
 
 def lack_name(first_lsn: int) -> bytes:
-    """What that state is called for the window that begins there."""
+    """Return the pruning state key of the window that starts at ``first_lsn``."""
     return _STATE + first_lsn.to_bytes(8, "big")
 
 
@@ -113,7 +112,7 @@ def _lack_of(value: bytes) -> Lack:
 
 
 def batches_of(store: LogStore, window: Window, slots: Slots) -> list[Batch]:
-    """The batches of clients that a window names of some slots, by position. Raises LogDamaged."""
+    """Return a window's client batches in ``slots``, sorted by position. Raises LogDamaged."""
     bits = slot_bits(slots)
     return sorted(
         Batch(window.first_lsn + lsn, length, slot, topic_id, *rest)
@@ -130,7 +129,7 @@ def shed_among(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:
 
 
 def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:
-    """Ranges that tile a window, each for one transaction; they begin between envelopes. Raises LogDamaged."""
+    """Split a window at entry boundaries into one range per transaction. Raises LogDamaged."""
     begins = [window.first_lsn]
     for piece in store.pieces(window.first_lsn, window.end_lsn):
         lsn = piece.first_lsn
@@ -142,9 +141,9 @@ def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:
 def plan_step(
     store: LogStore, step: tuple[int, int], shed: Slots, fills: Sequence[tuple[int, bytes]]
 ) -> tuple[Rewrite, int] | None:
-    """What has a range lack the batches of some slots and have others again, and how many more positions are shed then.
+    """Plan a rewrite of range ``step`` that removes the ``shed`` slots and restores ``fills``.
 
-    None where it is so already. Raises LogDamaged.
+    Return it with the change in pruned bytes, or None if nothing would change. Raises LogDamaged.
     """
     pieces = store.pieces(*step)
     values: Iterator[tuple[bytes, bytes]] = takewhile(

@@ -1,12 +1,11 @@
-"""A log that begins as a copy of another node's.
+"""Receive a copy of another node's log, and install it at the next startup.
 
-In: entries of the other log, as ``Lending`` gives them. Out: a folder that the next start takes in the
-place of its log. Invariants: the log that is there is not touched before the copy was checked as a start
-does it, and synced; after a crash there is the old log or the new one. Blocks: not for the loop. Source:
-docs/design/replication.md.
+The existing log is untouched until the copy is synced and has passed the startup checks, so a crash
+leaves either the old log or the new one. Everything here blocks. See docs/design/replication.md.
 
-``copy/`` is under way, ``copied/`` is whole, ``log.old`` is what it takes the place of; ``log.damaged`` is
-kept until a copy is here, and ``copied/keeps`` says that ``log`` becomes that. ``log.damaged.N`` is one that a person removes.
+``copy/`` is a transfer in progress, ``copied/`` a complete one, and ``log.old`` the log being
+replaced. If ``copied/keeps`` exists, the old log is quarantined as ``log.damaged`` until a real
+copy arrives. ``log.damaged.N`` is left for the operator to delete.
 """
 
 import shutil
@@ -36,16 +35,16 @@ _COPIED_NAME: Final = "copied"
 _OLD_NAME: Final = "log.old"
 _DAMAGED_NAME: Final = "log.damaged"
 _KEEPS_NAME: Final = "keeps"
-# The other node's own.
+# State records that describe the sender itself and are not copied.
 _OWN_STATES: Final = frozenset({START_STATE, REPLICA_STATE, FORGOTTEN_STATE, DOUBTED_STATE})
 
 
 class LogCopy:
-    """A copy that is under way; ``close`` it, finished or not. Calls of several threads wait for each other.
+    """An incoming copy of a log. It is thread-safe and must always be closed.
 
-    ``directory`` is the locked data directory, ``start`` the number of this start. One that ``is_strict``
-    takes nothing damaged. With ``keeps_log`` the log that it takes the place of is kept as the damaged one.
-    One that ``is_volatile`` is never synced, as the log that it becomes.
+    ``directory`` is the locked data directory and ``start`` the current boot number. ``is_strict``
+    rejects a copy with any corruption. ``keeps_log`` quarantines the replaced log instead of
+    deleting it. ``is_volatile`` skips all syncs.
     """
 
     def __init__(
@@ -58,7 +57,7 @@ class LogCopy:
         keeps_log: bool = False,
         is_volatile: bool = False,
     ) -> None:
-        # Whoever is cancelled closes it while a thread may still write: LMDB does not survive that.
+        # A cancelled task may close the store while a thread is writing, which would crash LMDB.
         self._lock = threading.Lock()
         self._is_strict = is_strict
         self._directory = directory
@@ -73,7 +72,7 @@ class LogCopy:
         )
 
     def put(self, database: Database, entries: Sequence[tuple[bytes, bytes]]) -> None:
-        """Takes the next entries; synced on return. Raises DiskFull."""
+        """Write and sync a page of the sender's key-value pairs. Raises DiskFull."""
         kept = [one for one in entries if database != "state" or one[0] not in _OWN_STATES]
         with self._lock:
             self._store.keep_room()
@@ -87,10 +86,11 @@ class LogCopy:
         *,
         replica: bytes = SHARED_REPLICA,
     ) -> None:
-        """All of it is there: the next start goes on with it, as after an orderly end at ``end_lsn``.
+        """Verify the copy and stage it for the next startup, as if cleanly stopped at ``end_lsn``.
 
-        ``replica`` is the value of that state. Up to ``settled_lsn`` its states tell all of subscriptions. Raises LogDamaged when it is none that
-        a start takes, NotAvailable when it is of a newer version; the next start goes on with the old log then.
+        Its subscription checkpoint is valid up to ``settled_lsn``. ``replica`` becomes the value of
+        ``REPLICA_STATE``. Raises LogDamaged if the copy is invalid and NotAvailable if its format
+        is too new; the old log then stays in use.
         """
         with self._lock:
             self._finish(settled_lsn, end_lsn, time, replica)
@@ -102,7 +102,7 @@ class LogCopy:
         if not store.is_readable():
             raise NotAvailable("the log of the other node has a newer format")
         if cut_lsn := store.cut_lsn():
-            # What went while it was copied may be here in part.
+            # Remove the remains of windows that the sender deleted during the transfer.
             for _ in store.drop_window(0, cut_lsn):
                 pass
         make_journal(store.path / JOURNAL_NAME, self._start)
@@ -121,26 +121,27 @@ class LogCopy:
         store.close()
         copied = self._directory / _COPIED_NAME
         shutil.rmtree(copied, ignore_errors=True)
-        # The last thing that can fail: whoever hears of an error goes on with the old log, which a copy must not
-        # replace later. The start that takes the copy syncs its name.
+        # Nothing may fail after this rename: on an error the caller continues with the old log,
+        # which the copy must then never replace. The startup that installs the copy syncs the
+        # directory.
         self._folder.rename(copied)
 
     def close(self) -> None:
-        """Ends it; what is not finished is removed when another one begins, or at a start."""
+        """Close the store. An unfinished copy is deleted by the next transfer or startup."""
         with self._lock:
             self._store.close()
 
     def remove(self) -> None:
-        """Ends it, and gives back the room of what is not finished."""
+        """Close the store and delete the copy if it is unfinished."""
         with self._lock:
             self._store.close()
             shutil.rmtree(self._folder, ignore_errors=True)
 
 
 def set_aside(directory: Path, start: int, clock: Clock, states: Mapping[bytes, bytes]) -> None:
-    """Puts an empty log in the place of a damaged one, which other nodes have; nobody has it open.
+    """Quarantine a closed, corrupt replica log and replace it with an empty one.
 
-    ``start`` is the last one that had it, ``states`` are those that the empty one has, too.
+    ``start`` is the last boot that opened it, and ``states`` are the records to carry over.
     """
     copy = LogCopy(directory, start, clock, keeps_log=True)
     try:
@@ -151,22 +152,22 @@ def set_aside(directory: Path, start: int, clock: Clock, states: Mapping[bytes, 
 
 
 def has_damaged(directory: Path) -> bool:
-    """Whether a damaged log was set aside, and is still there."""
+    """Return True if the directory holds a quarantined corrupt log."""
     return (directory / _DAMAGED_NAME).exists()
 
 
 def keep_damaged(directory: Path, start: int) -> Path:
-    """Gives a damaged log a name by which nothing removes it, and says which."""
+    """Rename the quarantined log so that it is never deleted automatically. Return its path."""
     return (directory / _DAMAGED_NAME).rename(directory / f"{_DAMAGED_NAME}.{start}")
 
 
 def forget_damaged(directory: Path) -> None:
-    """Removes a damaged log: a copy has taken its place."""
+    """Delete the quarantined corrupt log."""
     shutil.rmtree(directory / _DAMAGED_NAME, ignore_errors=True)
 
 
 def take_copy(directory: Path) -> None:
-    """Puts a whole copy in the place of the log, before anybody opens that; removes what is left of others."""
+    """Install a complete copy, if any, and delete leftovers. Call before opening the log."""
     copied, old, log = (directory / name for name in (_COPIED_NAME, _OLD_NAME, FOLDER_NAME))
     damaged = directory / _DAMAGED_NAME
     if (copied / FOLDER_NAME).exists():

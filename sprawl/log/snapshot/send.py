@@ -1,10 +1,9 @@
-"""The log as another node copies it, so that it can go on with the same one.
+"""Serve a full copy of the log to another node, as pages of the three raw databases.
 
-In: questions of nodes, one after another. Out: entries of the three databases as they lie there.
-Invariants: from ``begin`` on nothing is dropped or cleaned until nobody has asked for a while, but for want
-of room; where the oldest windows went, the last states tell what is left of them; where another one changed, the
-copy is refused; what is given ends with a window that has all that was there when it was sealed. Runs on the loop,
-reads on pool threads. Source: docs/design/replication.md.
+From ``begin`` until the receiver goes idle, windows are deleted or cleaned only if space runs low.
+If the oldest windows are deleted anyway, a second pass over the state records sends their
+checkpoint. Any other change fails the transfer. The copy ends with a window that includes
+everything appended before ``seal``. See docs/design/replication.md.
 """
 
 from bisect import bisect_left
@@ -23,16 +22,17 @@ from sprawl.log.store import CUT_STATE, Database, LogStore, cut_piece
 from sprawl.log.windows import Window, Windows
 
 Entry = tuple[bytes, bytes]
-"""Key and value of a database."""
+"""A raw key-value pair."""
 
 
 @dataclass(slots=True)
 class _Loan:
-    """What a node is given: these windows, all of them once they are sealed, up to an end.
+    """One transfer, which covers ``windows`` and, once sealed, ends at ``end_lsn``.
 
-    ``cut_lsn`` is where they began at the begin, ``settled_lsn`` from where on they tell more of subscriptions than
-    states. ``fixed`` are states that are given as they were: what the cloud has, and where the copy begins. It
-    ``knows_cut`` once it has been told what went meanwhile. ``topics`` are the names of their states at the begin.
+    ``cut_lsn``, ``settled_lsn`` and ``topics`` hold the log start, the subscription checkpoint
+    position and the topic state keys at ``begin``. ``fixed`` holds state records that are sent with
+    frozen values: the cloud coverage and the log start. ``knows_cut`` is set once the receiver has
+    been sent the deletions made during the transfer.
     """
 
     windows: tuple[Window, ...]
@@ -45,10 +45,10 @@ class _Loan:
 
 
 class Lending:
-    """All copies that are under way, by who makes them.
+    """Tracks outgoing snapshot transfers by receiver.
 
-    ``seal`` returns where the windows end once they have everything that was appended until now, but for what was appended again
-    since, by the function that it is given.
+    ``seal`` seals everything appended so far and returns the end position. Its argument may
+    re-append uncommitted entries, which are then left out.
     """
 
     def __init__(
@@ -72,20 +72,21 @@ class Lending:
 
     @property
     def is_lent(self) -> bool:
-        """Whether nothing may be dropped or cleaned now."""
+        """Whether a transfer currently suspends the deletion and cleaning of windows."""
         return self._clock.monotonic_ns() < self._until_ns
 
     async def begin(self, who: str) -> int:
-        """Begins a copy anew; gives the position from which on windows tell more of subscriptions than states.
+        """Start or restart a transfer to ``who``. Return the subscription checkpoint position.
 
-        Raises Unavailable while another node makes one: a replica is missing when it begins with it.
+        Raises Unavailable during a transfer to another node, because each receiver goes offline to
+        install its copy.
         """
         if not self.is_lent:
             self._loans.clear()
         if self._loans.keys() - {who}:
             raise Unavailable("another node copies the log now", retry_after_s=1)
         self._hold()
-        # A window that is being cleaned or dropped is so before this goes on.
+        # Wait for any cleaning or deletion in progress.
         async with self._windows.rewriting:
             loan = self._loans[who] = _Loan(self._windows.all)
             loan.cut_lsn = await self._run(self._store.cut_lsn)
@@ -95,7 +96,7 @@ class Lending:
         return loan.settled_lsn
 
     async def seal(self, who: str, carry: Callable[[], bool]) -> int:
-        """Ends what is copied here; gives that position. ``carry`` appends again what is not committed, where it can."""
+        """Fix and return the end position of the copy. ``carry`` re-appends uncommitted entries."""
         with self._loan(who) as loan:
             end_lsn = await self._seal(carry)
             self._require_rest(loan)
@@ -109,9 +110,10 @@ class Lending:
             return [window for window in self._windows.all if window.end_lsn <= loan.end_lsn]
 
     async def entries(self, who: str, database: Database, after: bytes) -> Sequence[Entry]:
-        """The next ones behind a key; none at the end. Raises Unavailable once something has changed.
+        """Return the next page of ``database`` after key ``after``, or [] at the end.
 
-        States are asked for once more behind the others: then there are those that tell what went meanwhile.
+        The receiver requests the state records again after the other databases, to get the
+        checkpoints of windows deleted meanwhile. Raises Unavailable if the copied data has changed.
         """
         with self._loan(who) as loan:
             is_last = database == "state" and loan.end_lsn > 0
@@ -127,13 +129,13 @@ class Lending:
             if database == "state":
                 return found
             if database == "index":
-                # A key begins with where its window does.
+                # An index key starts with the first position of its window.
                 return [one for one in found if int.from_bytes(one[0][:8], "big") < loan.end_lsn]
             pieces = (cut_piece(key, value, loan.end_lsn) for key, value in found)
             return [piece for piece in pieces if piece is not None]
 
     async def end(self, who: str) -> Mapping[bytes, bytes]:
-        """Ends a copy; gives the state of the time by now."""
+        """Finish a transfer and return the current node time as a state record."""
         with self._loan(who) as loan:
             async with self._windows.rewriting:
                 self._require_rest(loan)
@@ -144,7 +146,10 @@ class Lending:
         return self._time_state()
 
     async def _tell_cut(self, loan: _Loan) -> bool:
-        """Fixes where the copy begins, which has all windows from there on; False where none has gone."""
+        """Fix the start position of the copy.
+
+        Return True if windows were deleted since ``begin``.
+        """
         async with self._windows.rewriting:
             self._require_rest(loan)
             cut_lsn = await self._run(self._store.cut_lsn)
@@ -154,12 +159,13 @@ class Lending:
         if cut_lsn == loan.cut_lsn:
             return False
         if loan.topics.difference(await self._run(partial(self._store.state_names, TOPIC_STATE))):
-            # It was forgotten meanwhile, and what told of its deletion may have gone: it would live on in the copy.
+            # A topic was purged and its deletion record may be gone, so the copy would resurrect
+            # it.
             raise _changed()
         return True
 
     def _named(self, prefix: bytes) -> dict[bytes, bytes]:
-        """The states whose names begin so."""
+        """Return the raw state records whose keys start with ``prefix``."""
         states: dict[bytes, bytes] = {}
         after = prefix[:-1]
         while found := self._store.entries("state", after, COPY_PAGE_BYTES):
@@ -170,11 +176,12 @@ class Lending:
         return states
 
     def _states(self, after: bytes, fixed: Mapping[bytes, bytes], *, is_last: bool) -> list[Entry]:
-        """The next states, with those that are fixed.
+        """Return the next page of state records, substituting the ``fixed`` values.
 
-        A later cover may name pieces of which the copy has passed the place. What was recorded since is in
-        the windows, and a start finds it there unless a cover says that it is known. The last ones are read
-        when the log has gone on: what windows of the copy tell of subscriptions may be older, and holds.
+        Cloud coverage is frozen because a newer value could refer to manifests whose keys were
+        already passed. Recovery finds those in the windows, unless the coverage says that they are
+        applied. The last pass omits subscription records, which may be newer than the copied
+        windows.
         """
         while found := self._store.entries("state", after, COPY_PAGE_BYTES):
             after = found[-1][0]
@@ -193,7 +200,7 @@ class Lending:
 
     @contextmanager
     def _loan(self, who: str) -> Iterator[_Loan]:
-        """What a node is given; it is given nothing more once this fails, and another one may copy the log."""
+        """Yield the transfer to ``who``. An error aborts it, so that another node can start one."""
         is_lent = self.is_lent
         self._hold()
         if who not in self._loans or not is_lent:
@@ -202,15 +209,17 @@ class Lending:
         try:
             yield loan
         except SprawlError:
-            # It may have begun anew meanwhile.
+            # The receiver may have restarted the transfer meanwhile.
             if self._loans.get(who) is loan:
                 del self._loans[who]
             raise
 
     def _require_rest(self, loan: _Loan) -> None:
-        """Where there is no room, windows go and are cleaned, whoever copies them: the oldest ones may go.
+        """Raise Unavailable if windows have changed in a way that invalidates the transfer.
 
-        One that was there at the begin has to stay: the log has not gone by the copy, and all that windows alone tell is there.
+        When space is low, windows are deleted and cleaned even during a transfer. Only deletion of
+        the oldest is tolerated, and one of the original windows must remain, so that everything not
+        yet checkpointed is still in the copy.
         """
         windows = self._windows.all
         first_lsn = windows[0].first_lsn if windows else loan.cut_lsn
@@ -218,7 +227,7 @@ class Lending:
         rest = loan.windows[gone:]
         if loan.cut_lsn < first_lsn >= loan.settled_lsn or windows[: len(rest)] != rest:
             raise _changed()
-        # The last states would tell of what is behind the end of the copy.
+        # Cleaning a later window checkpoints state from beyond the end of the copy.
         if loan.end_lsn and any(window.cleaned_bytes for window in windows[len(rest) :]):
             raise _changed()
 
