@@ -20,7 +20,7 @@ from sprawl.errors import InvalidRequest, ObjectDamaged
 from sprawl.limits import MIB
 from sprawl.log.backup_protocol import Origin
 from sprawl.log.cloud.layout import object_name
-from sprawl.log.place import sync_folder
+from sprawl.log.filesystem import sync_folder
 from sprawl.log.store import DATA_NAME, FOLDER_NAME
 from sprawl.portable import fsync
 

@@ -27,8 +27,8 @@ from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.work import open_store
+from sprawl.log.filesystem import sync_folder
 from sprawl.log.journal import JOURNAL_NAME, make_journal
-from sprawl.log.place import sync_folder
 from sprawl.log.starts import start_state
 from sprawl.log.store import FOLDER_NAME, REPLICA_STATE, LogStore
 from sprawl.model import node_id_of

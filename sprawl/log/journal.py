@@ -32,7 +32,7 @@ from sprawl import portable
 from sprawl._native import CommitSignal, JournalFile, Slice, journal_begun, journal_read
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, SprawlError, StartError
 from sprawl.limits import JOURNAL_BYTES, JOURNAL_RECORD_BYTES_MAX, MIB
-from sprawl.log.place import sync_folder
+from sprawl.log.filesystem import sync_folder
 
 JOURNAL_NAME: Final = "journal"
 _MAGIC: Final = 0x4A575053

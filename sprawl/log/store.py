@@ -55,7 +55,7 @@ from sprawl.limits import (
     MIB,
 )
 from sprawl.log import datafile
-from sprawl.log.place import is_rocksdb, sync_folder
+from sprawl.log.filesystem import is_rocksdb, sync_folder
 from sprawl.log.readers import ReaderTable
 
 Item = tuple[bytes, bytes | memoryview | Slice]

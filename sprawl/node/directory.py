@@ -33,8 +33,8 @@ from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
 from sprawl.limits import GOSSIP_SEEDS_MAX, NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
+from sprawl.log.filesystem import is_rocksdb, require_room, sync_folder
 from sprawl.log.journal import JOURNAL_NAME
-from sprawl.log.place import is_rocksdb, require_room, sync_folder
 from sprawl.log.store import DATA_NAME, FOLDER_NAME
 from sprawl.model import first_start, first_start_after
 

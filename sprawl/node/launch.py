@@ -15,7 +15,7 @@ from typing import Final
 
 from sprawl._native import __version__
 from sprawl.clock import SystemClock
-from sprawl.log.place import file_system_warning
+from sprawl.log.filesystem import file_system_warning
 from sprawl.model import node_id_of
 from sprawl.node import logs
 from sprawl.node.directory import Directory, looked_at, open_directory

@@ -14,7 +14,7 @@ from typing import Final
 from sprawl.clock import Clock
 from sprawl.log.cloud.bucket import Bucket
 from sprawl.log.cloud.restore import Fault, Restored, restore_states
-from sprawl.log.place import sync_folder
+from sprawl.log.filesystem import sync_folder
 from sprawl.log.store import FOLDER_NAME, LogStore
 from sprawl.model import node_id_of
 from sprawl.node.directory import LOCK_NAME, NODE_NAME, Directory, new_directory

@@ -14,7 +14,7 @@ import httpx
 import pytest
 
 from sprawl.clock import SystemClock
-from sprawl.log.place import file_system_warning
+from sprawl.log.filesystem import file_system_warning
 from sprawl.log.store import FORMAT, LogStore, counter
 from tests.contract.tier_calls import (
     Start,

@@ -34,7 +34,7 @@ from sprawl.log.cloud.objects import (
     require_size,
 )
 from sprawl.log.cloud.place import StorePlace
-from sprawl.log.place import require_room, sync_folder
+from sprawl.log.filesystem import require_room, sync_folder
 
 _UPLOADS: Final = ".uploads"
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})

@@ -17,8 +17,8 @@ from typing import Final
 from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, NotAvailable
 from sprawl.log.checkpoint import subscriptions_state
+from sprawl.log.filesystem import sync_folder
 from sprawl.log.journal import JOURNAL_NAME, make_journal
-from sprawl.log.place import sync_folder
 from sprawl.log.recovery import (
     DOUBTED_STATE,
     FORGOTTEN_STATE,
