@@ -1,12 +1,13 @@
-"""What a node has to do in a second, as it reports it by gossip.
+"""Encode the per-second load that each node gossips for leader balancing.
 
-In: figures of a node. Out: ``Rates``, and its bytes. Invariants: all of it fits one datagram; the work of a slot
-arrives within 0.3 % and 0.05 a second. Bytes, little-endian::
+A report fits in one datagram. Each slot's work is accurate to 0.3% and 0.05 per second. The layout,
+with byte offsets, is little-endian::
 
-    0 u8 version = 1 · 1 f32 processor · 5 f32 appended · 9 f32 their bytes · 13 f32 delivered · 17 u16 n · 19 u16 m
-    21 n times the work of a slot, then m times a peak: u24 = slot · 4096 + round(128 · log2(1 + 10 · work))
+    0 u8 version = 1 · 1 f32 CPU · 5 f32 appended messages · 9 f32 appended bytes
+    13 f32 delivered messages · 17 u16 n · 19 u16 m
+    21 n slot rates, then m slot peaks: u24 = slot · 4096 + round(128 · log2(1 + 10 · work))
 
-Later versions may add bytes at the end. Source: docs/design/leaders.md, "Balancing".
+Later versions may add bytes at the end.
 """
 
 import math
@@ -19,15 +20,15 @@ from sprawl.cluster.load import SlotLoad
 from sprawl.limits import HOLDERS_COUNT_MAX
 
 _VERSION: Final = 1
-_HEAD: Final = struct.Struct("<B4f2H")
+_HEADER: Final = struct.Struct("<B4f2H")
 _SLOT_BYTES: Final = 3
 _CODES_COUNT: Final = 4_096
 _CODES_PER_DOUBLING: Final = 128
-_FIGURE_MAX: Final = 1e15
+_VALUE_MAX: Final = 1e15
 
 
 class Rates(NamedTuple):
-    """``appended`` is what came to all slots that the node leads, ``slots`` the busiest of them; the processor is the machine's."""
+    """A node's rates over all slots that it leads, its busiest slots, and the machine's CPU use."""
 
     cpu_percent: float = 0.0
     appended_per_s: float = 0.0
@@ -37,26 +38,29 @@ class Rates(NamedTuple):
 
 
 def encode_rates(rates: Rates) -> bytes:
-    """The body of a report."""
-    works = [_packed(told.slot, told.work) for told in rates.slots if told.work]
-    peaks = [_packed(told.slot, told.peak) for told in rates.slots if told.peak]
-    return b"".join([_HEAD.pack(_VERSION, *rates[:-1], len(works), len(peaks)), *works, *peaks])
+    """Encode rates as the body of a gossip report."""
+    works = [_packed(entry.slot, entry.work) for entry in rates.slots if entry.work]
+    peaks = [_packed(entry.slot, entry.peak) for entry in rates.slots if entry.peak]
+    return b"".join([_HEADER.pack(_VERSION, *rates[:-1], len(works), len(peaks)), *works, *peaks])
 
 
-# Each is looked at again and again until the next one comes.
+# The same report is read repeatedly until the next one arrives.
 @lru_cache(2 * HOLDERS_COUNT_MAX)
 def decode_rates(body: bytes) -> Rates | None:
-    """None for what is no report of this version."""
-    if len(body) < _HEAD.size:
+    """Decode a gossip report. Return None if it is invalid or has another version."""
+    if len(body) < _HEADER.size:
         return None
-    version, *figures, works_count, peaks_count = _HEAD.unpack_from(body)
-    peaks_at = _HEAD.size + works_count * _SLOT_BYTES
+    version, *totals, works_count, peaks_count = _HEADER.unpack_from(body)
+    peaks_at = _HEADER.size + works_count * _SLOT_BYTES
     end = peaks_at + peaks_count * _SLOT_BYTES
-    if version != _VERSION or len(body) < end or not all(0 <= x <= _FIGURE_MAX for x in figures):
+    if version != _VERSION or len(body) < end or not all(0 <= x <= _VALUE_MAX for x in totals):
         return None
-    works, peaks = dict(_unpacked(body[_HEAD.size : peaks_at])), dict(_unpacked(body[peaks_at:end]))
+    works, peaks = (
+        dict(_unpacked(body[_HEADER.size : peaks_at])),
+        dict(_unpacked(body[peaks_at:end])),
+    )
     slots = (SlotLoad(slot, works.get(slot, 0.0), peaks.get(slot, 0.0)) for slot in works | peaks)
-    cpu_percent, appended, appended_bytes, delivered = (round(x, 1) for x in figures)
+    cpu_percent, appended, appended_bytes, delivered = (round(x, 1) for x in totals)
     return Rates(cpu_percent, appended, appended_bytes, delivered, tuple(slots))
 
 

@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from sprawl.cluster.gossip.seal import _HEAD, _LENGTH, PURPOSE, Boot, _nonce
+from sprawl.cluster.gossip.seal import _HEADER, _LENGTH, PURPOSE, Boot, _nonce
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.frames import Frame, Kind
 from sprawl.cluster.links.handshake import PURPOSE as LINK_PURPOSE
@@ -106,7 +106,7 @@ class Peer:
 def sealed(body: bytes, boot: Boot, number: int) -> bytes:
     """A datagram of somebody who has the secret."""
     name = b"stranger"
-    head = _HEAD.pack(b"SG", 1, 0, *boot, number, len(name)) + name
+    head = _HEADER.pack(b"SG", 1, 0, *boot, number, len(name)) + name
     context = name + boot.counter.to_bytes(8) + boot.started_ns.to_bytes(8)
     plain = _LENGTH.pack(len(body)) + body
     return head + AESGCM(RING.derive(PURPOSE, context)[0]).encrypt(_nonce(number), plain, head)
@@ -165,8 +165,8 @@ def test_whatever_one_node_is_sent_the_cluster_goes_on(nodes: Nodes) -> None:
             assert publish(node, "t", sent[-1]).status_code == 201
         sizes.append(memory_bytes(first))
     log = first.log.read_text()
-    assert "refused: it has another cluster secret" in log
-    assert "sends datagrams that are no gossip" in log
+    assert "rejected: it has another cluster secret" in log
+    assert "sends non-gossip datagrams" in log
     assert "Link to node stranger is down: message between replicas: " in log
     assert sizes[-1] - sizes[1] < 4 * MIB, sizes
     assert [payloads(node, "t") for node in (first, *others)] == [sent] * 3

@@ -46,7 +46,9 @@ def test_a_secret_is_replaced_without_a_failed_request(nodes: Nodes, tmp_path: P
     assert payloads(third, "kept") == sent
     # It knows the new secret alone: gossip that went on with the old one would be refused, both ways.
     until_all_vote((first, second, third))
-    assert not [node.name for node in (first, second, third) if "refus" in node.log.read_text()]
+    for node in (first, second, third):
+        log = node.log.read_text()
+        assert "refus" not in log and "reject" not in log, node.name
     late = nodes.make("late", first, SPRAWL_CLUSTER_SECRET_FILE=str(old))
     late.start("/health")
     until(lambda: "different cluster secrets" in late.log.read_text())

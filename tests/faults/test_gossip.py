@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from sprawl.cluster.gossip import LAN, LOCAL, Pace
+from sprawl.cluster.gossip import LAN, LOCAL, GossipTiming
 from tests.faults.scene import per_form
 from tests.unit.cluster.gossip.network import Network
 
@@ -68,9 +68,9 @@ def steps(rng: Random) -> Iterator[Step]:
     yield at + _QUIET_MS, "look", ()
 
 
-def ours(script: list[Step], pace: Pace) -> list[set[str]]:
+def ours(script: list[Step], timing: GossipTiming) -> list[set[str]]:
     """Whom our nodes held for alive and suspect at each look: all others are dead to them, or not known any more."""
-    network, looks = Network(1, pace=pace), []
+    network, looks = Network(1, timing=timing), []
     begin_ns = network.now_ns
     for at_ms, what, nodes in script:
         network.run((begin_ns + at_ms * 1_000_000 - network.now_ns) / 1e9)
@@ -99,8 +99,10 @@ def _beliefs(network: Network) -> Iterator[str]:
             )
 
 
-@pytest.mark.parametrize("pace", [LAN, LOCAL], ids=["lan", "local"])
-def test_another_library_believes_the_same(foca: list[str], seed: int, pace: Pace) -> None:
+@pytest.mark.parametrize("timing", [LAN, LOCAL], ids=["lan", "local"])
+def test_another_library_believes_the_same(
+    foca: list[str], seed: int, timing: GossipTiming
+) -> None:
     for number in range(per_form(1, 3, 30)):
         script = list(steps(Random(f"{seed} {number}")))
         lines = (f"{at} {what} {' '.join(map(str, nodes))}\n" for at, what, nodes in script)
@@ -112,5 +114,5 @@ def test_another_library_believes_the_same(foca: list[str], seed: int, pace: Pac
             {word for word in line.split() if not word.endswith("=dead")}
             for line in said.stdout.splitlines()
         ]
-        for (at_ms, *_), our, their in zip(looks, ours(script, pace), theirs, strict=True):
+        for (at_ms, *_), our, their in zip(looks, ours(script, timing), theirs, strict=True):
             assert our == their, f"run {number} at {at_ms} ms of {script}"

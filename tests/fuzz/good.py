@@ -21,20 +21,20 @@ from sprawl.cluster.control.wire import encode_frame
 from sprawl.cluster.gossip import Member
 from sprawl.cluster.gossip.messages import (
     Ack,
-    Ask,
+    Broadcast,
     Datagram,
+    IndirectPing,
     Message,
     Nack,
-    News,
+    Page,
+    PageRequest,
     Ping,
-    Reach,
     Report,
-    Tell,
     Update,
     encoded,
     encoded_state,
 )
-from sprawl.cluster.gossip.seal import Reason, Sealer, refusal
+from sprawl.cluster.gossip.seal import Reason, Sealer, encode_rejection
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.frames import Kind, frame_head
 from sprawl.cluster.links.handshake import Acceptor, Dialer
@@ -69,10 +69,10 @@ _MESSAGES: Final[tuple[Message, ...]] = (
     Ping(1, "node-a", 0),
     Ack(2),
     Nack(3),
-    Reach(4, "node-c", 2, ("10.0.0.3", 7946)),
-    News(Report("node-b", 3, 9, b"report")),
-    Ask("node-a"),
-    Tell("node-d"),
+    IndirectPing(4, "node-c", 2, ("10.0.0.3", 7946)),
+    Broadcast(Report("node-b", 3, 9, b"report")),
+    PageRequest("node-a"),
+    Page("node-d"),
 )
 
 
@@ -89,7 +89,7 @@ def _gossip() -> dict[str, Mapping[str, bytes]]:
     own = Sealer(RING, "node-a", BOOT).seal(said[0])
     return {
         "gossip_datagram": _named(_MESSAGES, sealed)
-        | {"refusal": refusal(own, Reason.OTHER_CLUSTER)},
+        | {"refusal": encode_rejection(own, Reason.OTHER_CLUSTER)},
         "gossip_body": _named(_MESSAGES, map(encoded, said)),
         "gossip_state": {"state-2": encoded_state("c1", _UPDATES)},
     }

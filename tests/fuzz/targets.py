@@ -24,8 +24,8 @@ from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import DEFECT, Machine
 from sprawl.cluster.control.wire import decode_frame, encode_frame, to_engine
 from sprawl.cluster.gossip import LAN, Member, Swim
-from sprawl.cluster.gossip.messages import Datagram, News, decoded, decoded_state
-from sprawl.cluster.gossip.seal import Boot, Drop, Opener, Sealer, fault_of
+from sprawl.cluster.gossip.messages import Broadcast, Datagram, decoded, decoded_state
+from sprawl.cluster.gossip.seal import Boot, Drop, Opener, Sealer, check_header
 from sprawl.cluster.history_placement import HistoryPlacement
 from sprawl.cluster.links import Identity
 from sprawl.cluster.links.connection import _error_of
@@ -83,7 +83,7 @@ def _listen(datagram: Datagram) -> None:
     """A node of a cluster hears it, and goes on for as long as a suspicion lasts."""
     now_ns = SECOND_NS
     me = Member("node-a", 0, "alive", ("10.0.0.1", 7_946), b"mine")
-    swim = Swim(me, cluster_id="c1", pace=LAN, rng=Random(1), now_ns=now_ns)
+    swim = Swim(me, cluster_id="c1", timing=LAN, rng=Random(1), now_ns=now_ns)
     sealer = Sealer(RING, "node-a", BOOT)
     swim.receive(datagram, ("10.0.0.2", 7_946), now_ns)
     while now_ns < 10 * SECOND_NS:
@@ -98,10 +98,10 @@ def _listen(datagram: Datagram) -> None:
 def gossip_datagram(data: bytes) -> bool:
     """What the socket gives, from anybody."""
     sealer = Sealer(RING, "node-a", BOOT)
-    sealer.seal(Datagram("node-a", "c1", News()))
-    if sealer.refused(data) is not None:
+    sealer.seal(Datagram("node-a", "c1", Broadcast()))
+    if sealer.decode_rejection(data) is not None:
         return True
-    if fault_of(data) is not None:
+    if check_header(data) is not None:
         return False
     opened = Opener(RING).open(data, SECOND_NS)
     if isinstance(opened, Drop):

@@ -13,7 +13,7 @@ from random import Random
 from typing import Final, Protocol
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.gossip import Pace
+from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.links import Channel
 from tests.unit.cluster.gossip.network import MS, Network
 from tests.unit.cluster.gossip.network import Node as Gossiper
@@ -63,8 +63,8 @@ class Link:
 class Net(Network):
     """Nodes come by ``join`` and go by ``part_with``; what happens to them goes through ``at``."""
 
-    def __init__(self, rng: Random, folder: Path, pace: Pace) -> None:
-        super().__init__(rng.getrandbits(64), pace=pace)
+    def __init__(self, rng: Random, folder: Path, timing: GossipTiming) -> None:
+        super().__init__(rng.getrandbits(64), timing=timing)
         self.rng: Final = rng
         self.folder: Final = folder
         self.sides: dict[str, Side] = {}

@@ -30,7 +30,7 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state_machine import Outcome
-from sprawl.cluster.gossip import Pace
+from sprawl.cluster.gossip import GossipTiming
 from sprawl.log.cloud import mover
 from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
@@ -55,9 +55,9 @@ MOVED_S: Final = 60
 _DEDUP_WINDOW_S: Final = 600
 _EPOCH_NS: Final = 1_700_000_000 * SECOND_NS
 # Slower than the product: who notices a second later that somebody is gone has as much to get wrong, at a third of the cost.
-PACE: Final = Pace(
+PACE: Final = GossipTiming(
     probe_interval_ns=7 * SECOND_NS // 4,
-    news_interval_ns=SECOND_NS // 2,
+    broadcast_interval_ns=SECOND_NS // 2,
     rejoin_interval_ns=4 * SECOND_NS,
 )
 TIMING: Final = Timing(election_min_s=1.8, election_max_s=2.8, heartbeat_s=0.59, fallback_s=2.8)

@@ -1,8 +1,7 @@
-"""Requests that another node answers, and those that this one answers for others.
+"""Forward client connections to slot leaders, as streams multiplexed over peer links.
 
-In: bytes of a client for the leader of a slot. Out: the leader's answers. Invariants: a stream is in
-order; what one side does not take stops the other within one window; whoever loses a stream is told
-how much of what it wrote certainly never left. Source: docs/design/forwarding.md.
+Streams are ordered and flow-controlled: a stalled reader stops the writer within one window. When a
+stream is lost, the writer learns how many of its bytes were definitely not sent.
 """
 
 from sprawl.cluster.forward.forwarding import Forwarding

@@ -1,8 +1,7 @@
-"""Forwards requests of this node's clients to other nodes, and takes in theirs.
+"""Forward local clients' requests to peers, and accept the requests that peers forward.
 
-In: word of links that come up, go down and have room again; their frames. Out: frames. Invariants:
-what one turn of the loop brought for a node leaves as one frame, so do the answers; without a link a
-request waits a moment, then its client is told. Source: docs/design/forwarding.md.
+All data for a peer from one event loop iteration is sent as one frame. Without a link, a request
+waits briefly and then fails.
 """
 
 import asyncio
@@ -16,11 +15,14 @@ from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_LINK_WAIT_S
 
 
 class Forwarding:
-    """The streams with all nodes; ``node_id`` is this one, which has a way to itself.
+    """Manages the forwarding streams to every node, including a loopback to ``node_id`` itself.
 
-    ``send(node_id, body)`` puts a frame on the link's channel for forwarding; False without a link or
-    credit. ``hurry(node_id)`` has the link write it before this turn of the loop ends. ``accept()`` makes the protocol of a connection, as a listening socket would.
-    ``table_epoch()`` is that of the slot table in use. Requests for a node without a link wait ``link_wait_s`` for one.
+    Args:
+        send: Sends a frame to a peer. Returns False without a link or credit.
+        accept: Creates the protocol for an incoming connection, as for a listening socket.
+        hurry: Flushes a peer's link before the current event loop iteration ends.
+        table_epoch: Returns the epoch of the slot table in use.
+        link_wait_s: How long requests for a disconnected node wait for a link.
     """
 
     def __init__(
@@ -43,56 +45,62 @@ class Forwarding:
         self._peers = {node_id: self._new_streams(node_id)}
         self._unlinked: dict[str, Streams] = {}
         self.relays: Mapping[str, str] = {}
-        """Nodes that are reached through another one, which serves these requests as those of any client."""
+        """Maps each unreachable node to a peer that accepts its requests and forwards them."""
 
     @property
     def streams_count(self) -> int:
-        """Open streams, of both directions."""
+        """The number of open streams, incoming and outgoing."""
         return sum(streams.count for streams in self._peers.values())
 
     def open(self, node_id: str, address: str, port: int, hops: int, sink: Sink) -> Stream:
-        """A stream to a node for one client; when no link comes up in time, its sink is told."""
+        """Open a stream to a node for one client.
+
+        ``sink.cut`` is called if it has no link in time.
+        """
         may_relay = node_id not in self._peers and hops < FORWARD_HOPS_MAX
         relay = self.relays.get(node_id) if may_relay else None
         if relay is not None:
-            # The relay gets one hop, which has to be the last: of a leader that has just died
-            # each survivor believes that the others still reach it.
+            # Leave the relay exactly one hop. Just after a leader dies, each survivor assumes that
+            # the others still reach it, and requests would loop.
             node_id, hops = relay, FORWARD_HOPS_MAX - 1
         streams = self._peers.get(node_id) or self._unlinked.get(node_id)
         if streams is None:
             streams = self._unlinked[node_id] = self._new_streams(node_id)
-            self._loop.call_later(self._link_wait_s, self._give_up, node_id, streams)
+            self._loop.call_later(self._link_wait_s, self._expire_waiting, node_id, streams)
         stream = streams.open(address, port, hops, self._table_epoch(), sink)
         stream.is_relayed = relay is not None
         return stream
 
-    # --- What the links tell. ---
+    # --- Link events ---
 
     def link_up(self, node_id: str) -> None:
-        """There is a link to the node."""
+        """Start using a new link to a peer, and send the requests that were waiting for it."""
         self.link_down(node_id)
         streams = self._unlinked.pop(node_id, None) or self._new_streams(node_id)
         self._peers[node_id] = streams
         self._flush(node_id, streams)
 
     def link_down(self, node_id: str) -> None:
-        """There is none any more: its streams end."""
+        """Abort all streams to and from a peer."""
         if streams := self._peers.pop(node_id, None):
             streams.cut()
 
     def receive(self, node_id: str, body: bytes) -> None:
-        """Takes a frame of the node; raises LinkBroken for what is none, and the link ends."""
+        """Process a frame from a peer.
+
+        Raises LinkBroken, which closes the link, if it is invalid.
+        """
         if streams := self._peers.get(node_id):
             streams.receive(body)
-            # The answers that are there leave together.
+            # Send all responses that are ready in one frame.
             self._flush(node_id, streams)
 
     def credited(self, node_id: str) -> None:
-        """The link has room again."""
+        """Resume sending to a peer whose link has credit again."""
         if streams := self._peers.get(node_id):
             self._flush(node_id, streams)
 
-    # --- Inside. ---
+    # --- Internals ---
 
     def _new_streams(self, node_id: str) -> Streams:
         def wake() -> None:
@@ -105,7 +113,7 @@ class Forwarding:
         streams = Streams(self._accept, wake=wake, hurry=hurry, failed=self._failed)
         return streams
 
-    def _give_up(self, node_id: str, streams: Streams) -> None:
+    def _expire_waiting(self, node_id: str, streams: Streams) -> None:
         if self._unlinked.get(node_id) is streams:
             del self._unlinked[node_id]
             streams.cut()
@@ -117,17 +125,17 @@ class Forwarding:
             if node_id == self._node_id:
                 self._loop.call_soon(self.receive, node_id, frame)
             elif not self._send(node_id, frame):
-                # Its credit comes back, or the link is about to be reported down.
+                # Either credit will return, or the link is about to be reported down.
                 streams.give_back(frame)
                 return
 
     def _accept(self, address: str, port: int, hops: int, _epoch: int, stream: Stream) -> None:
-        # A newer table is on its way already, with the agreement.
+        # The epoch is unused: if the sender's table is newer, Raft is already delivering it.
         protocol = cast("asyncio.Protocol", self._new_protocol())
         client = Client(address, port, hops)
         protocol.connection_made(VirtualTransport(client, stream, protocol, self._loop))
 
     def _failed(self, error: Exception) -> None:
         self._loop.call_exception_handler(
-            {"message": "a forwarded connection met a defect", "exception": error}
+            {"message": "unexpected error in a forwarded connection", "exception": error}
         )

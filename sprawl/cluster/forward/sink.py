@@ -1,42 +1,41 @@
-"""What a stream between two nodes reports to, and whom it stands for.
+"""Callback interfaces of a forwarding stream.
 
-In: nothing. Out: ``Sink`` and ``Client``. Invariant: a sink hears nothing more after ``cut``, and on
-a stream that its side opened after ``ended``. Source: docs/design/forwarding.md.
+A sink gets no calls after ``cut`` or, on a stream that its own side opened, after ``ended``.
 """
 
 from typing import NamedTuple, Protocol
 
 
 class Client(NamedTuple):
-    """Whose connection a stream stands for."""
+    """The client whose connection a stream carries."""
 
     address: str
     port: int
     hops: int
-    """How often its requests were forwarded when they arrive."""
+    """How many times its requests have been forwarded on arrival."""
 
 
 class Sink(Protocol):
-    """Who is told what comes on a stream."""
+    """Receives a stream's data and state changes."""
 
     def fed(self, data: bytes) -> None:
-        """Bytes, in order."""
+        """Receive the next bytes of the stream."""
 
     def ended(self, unseen: int) -> None:
-        """The other side writes no more; of our bytes it did not look at the last ``unseen``."""
+        """Handle the peer's end of stream. It did not process our last ``unseen`` bytes."""
 
     def cut(self, unseen: int) -> None:
-        """The stream is gone; the last ``unseen`` bytes written certainly did not get there."""
+        """Handle the loss of the stream. The last ``unseen`` bytes definitely did not arrive."""
 
     def write_paused(self) -> None:
-        """More than the upper limit waits for credit."""
+        """Stop writing: the bytes waiting for credit exceed the high-water mark."""
 
     def write_resumed(self) -> None:
-        """No more than the lower limit waits any longer."""
+        """Resume writing: the bytes waiting for credit have fallen to the low-water mark."""
 
 
 class AcceptedSink(Sink, Protocol):
-    """The same for a stream that the other side opened."""
+    """The sink of a stream that the peer opened."""
 
     def closed(self) -> None:
-        """All that was written before ``end`` has left."""
+        """Handle a completed close: everything written before ``end`` has been sent."""

@@ -1,7 +1,6 @@
-"""A client's connection to another node, as the protocol of this node's edge sees it.
+"""Present a forwarded connection to the HTTP protocol as an asyncio transport.
 
-In: a stream of a link. Out: an asyncio transport over it. Invariants: those of a transport; the
-client's address is its peer's name.
+Its ``peername`` is the address of the original client.
 """
 
 import asyncio
@@ -36,45 +35,45 @@ class VirtualTransport(asyncio.Transport):
     # --- asyncio.Transport ---
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Sends bytes to the client's node."""
+        """Send bytes to the forwarding node."""
         if not self._is_closing:
             self._stream.write(data if type(data) is bytes else bytes(data))
 
     def writelines(self, list_of_data: Iterable[Any]) -> None:
-        """Sends pieces as one."""
+        """Send several buffers in one write."""
         self.write(b"".join(list_of_data))
 
     def get_write_buffer_size(self) -> int:
-        """Bytes that wait for the client's node to take them."""
+        """Return the number of bytes waiting for credit from the forwarding node."""
         return self._stream.backlog_bytes
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Above ``high`` the protocol is paused, at ``low`` it goes on."""
+        """Pause the protocol's writes above ``high`` buffered bytes, and resume them at ``low``."""
         assert high is not None
         assert low is not None
         self._stream.high, self._stream.low = high, low
 
     def pause_reading(self) -> None:
-        """No credit for the client's node: what is on its way still comes, one window at most."""
+        """Stop granting credit. Up to one window of data may still arrive."""
         self._stream.pause()
 
     def resume_reading(self) -> None:
-        """Goes on reading."""
+        """Grant credit again."""
         self._stream.resume()
 
     def is_closing(self) -> bool:
-        """Whether nothing more can be written."""
+        """Return True if the transport accepts no more writes."""
         return self._is_closing
 
     def close(self) -> None:
-        """Closes when everything was sent."""
+        """Close the stream once buffered data has been sent."""
         if self._is_closing:
             return
         self._is_closing = True
         self._stream.end()
 
     def abort(self, *, dismisses: bool = False) -> None:
-        """Closes now; with ``dismisses`` the client's node asks nobody else for the rest."""
+        """Reset the stream. With ``dismisses``, the forwarding node does not retry elsewhere."""
         if self._stream.is_open:
             self._is_closing = True
             self._stream.reset(dismisses=dismisses)
@@ -83,15 +82,15 @@ class VirtualTransport(asyncio.Transport):
     # --- Sink of the stream ---
 
     def closed(self) -> None:
-        """Everything was sent."""
+        """Notify the protocol that the close has completed."""
         self._loop.call_soon(self._protocol.connection_lost, None)
 
-    def ended(self, unseen: int) -> None:  # noqa: ARG002 # an answer was or was not given
-        """The client has sent everything."""
+    def ended(self, unseen: int) -> None:  # noqa: ARG002 # only the forwarding side retries
+        """Pass the client's end of stream to the protocol."""
         if not self._is_closing and not self._protocol.eof_received():
             self.close()
 
     def cut(self, unseen: int) -> None:  # noqa: ARG002
-        """The client, or the way to it, is gone."""
+        """Notify the protocol that the client or the link was lost."""
         self._is_closing = True
         self._protocol.connection_lost(None)

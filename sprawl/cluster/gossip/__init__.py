@@ -1,13 +1,22 @@
-"""Who is there: SWIM with Lifeguard over sealed datagrams.
+"""Failure detection: SWIM with the Lifeguard extensions, over encrypted UDP.
 
-In: seeds, a key ring, datagrams, time. Out: ``Member`` records and each change of them. Invariants: all of it
-is a hint, leadership changes elsewhere; the core (``Swim``) has no socket, clock or randomness of its own;
-whatever was not sealed by a key of the cluster changes nothing. Layer: in ``cluster``, beside the links.
+``Swim`` is the state machine and ``Gossip`` its I/O driver. Gossip only provides hints and never
+changes leadership itself. A datagram that no cluster key authenticates changes no state.
 """
 
 from sprawl.cluster.gossip.driver import Gossip
 from sprawl.cluster.gossip.member import Address, Member, State
 from sprawl.cluster.gossip.swim import Effects, Swim
-from sprawl.cluster.gossip.timing import LAN, LOCAL, Pace
+from sprawl.cluster.gossip.timing import LAN, LOCAL, GossipTiming
 
-__all__ = ["LAN", "LOCAL", "Address", "Effects", "Gossip", "Member", "Pace", "State", "Swim"]
+__all__ = [
+    "LAN",
+    "LOCAL",
+    "Address",
+    "Effects",
+    "Gossip",
+    "GossipTiming",
+    "Member",
+    "State",
+    "Swim",
+]

@@ -1,8 +1,4 @@
-"""What is passed on: the newest update of each member, a bounded number of times.
-
-In: updates. Out: those for one datagram. Invariants: one entry a member, so never more than members; what was
-sent least goes first; an entry ends after ``times_max`` datagrams.
-"""
+"""Queue membership updates to be piggybacked on outgoing datagrams."""
 
 import math
 
@@ -17,8 +13,8 @@ class _Entry(Struct):
     sent_count: int = 0
 
 
-class News:
-    """Updates on their way to everybody."""
+class BroadcastQueue:
+    """Keeps the latest update of each member until it has been sent O(log n) times."""
 
     def __init__(self) -> None:
         self._entries: dict[str, _Entry] = {}
@@ -30,24 +26,24 @@ class News:
         return node_id in self._entries
 
     def put(self, update: Update) -> None:
-        """Takes the place of what was said of the same member."""
+        """Queue an update, replacing any earlier one about the same member."""
         self._entries.pop(update.member.node_id, None)
         self._entries[update.member.node_id] = _Entry(update, size_of(update))
 
     def drop(self, node_id: str) -> None:
-        """Says nothing more of this member."""
+        """Discard the queued update about a member."""
         self._entries.pop(node_id, None)
 
-    def take(self, room_bytes: int, members_count: int) -> tuple[Update, ...]:
-        """Updates for one datagram, in at most ``room_bytes``."""
-        times_max = 4 * math.ceil(math.log10(members_count + 1))
+    def take(self, free_bytes: int, members_count: int) -> tuple[Update, ...]:
+        """Return the least-sent updates that fit in ``free_bytes``, and count them as sent."""
+        transmits_max = 4 * math.ceil(math.log10(members_count + 1))
         taken = []
         for entry in sorted(self._entries.values(), key=lambda entry: entry.sent_count):
-            if entry.size > room_bytes:
+            if entry.size > free_bytes:
                 continue
-            room_bytes -= entry.size
+            free_bytes -= entry.size
             entry.sent_count += 1
             taken.append(entry.update)
-            if entry.sent_count >= times_max:
+            if entry.sent_count >= transmits_max:
                 del self._entries[entry.update.member.node_id]
         return tuple(taken)

@@ -1,8 +1,7 @@
-"""Gossip on real sockets: performs what ``Swim`` decides.
+"""Run the ``Swim`` state machine on UDP sockets and timers.
 
-In: bound UDP sockets, a key ring, seeds by name. Out: members, each change of them, counters. Invariants: every
-datagram is opened before anything is done about it; without a secret only this host's addresses are heard;
-nothing here blocks the loop, and nothing runs after ``stop``. Source: docs/design/gossip.md.
+Every datagram is authenticated before it is processed. Without a cluster secret, only datagrams
+from this host are accepted. Nothing here blocks the event loop or runs after ``stop``.
 """
 
 import asyncio
@@ -14,9 +13,10 @@ from random import Random
 from typing import Any, Final
 
 from sprawl.clock import SECOND_NS, Clock
+from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.gossip.member import Address, Member
 from sprawl.cluster.gossip.messages import Report, Update, decoded_state, encoded_state, is_host
-from sprawl.cluster.gossip.rejection_log import REFUSED, REFUSES, Complaints
+from sprawl.cluster.gossip.rejection_log import REJECTED, REJECTED_BY, RejectionLog
 from sprawl.cluster.gossip.seal import (
     Boot,
     Drop,
@@ -24,11 +24,11 @@ from sprawl.cluster.gossip.seal import (
     Reason,
     Sealer,
     boot_of,
-    fault_of,
-    refusal,
+    check_header,
+    encode_rejection,
 )
 from sprawl.cluster.gossip.swim import Effects, Swim
-from sprawl.cluster.gossip.timing import LAN, LOCAL, Pace
+from sprawl.cluster.gossip.timing import LAN, LOCAL, GossipTiming
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
@@ -42,21 +42,23 @@ from sprawl.security import Here, KeyRing
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], object]
 Call = Callable[[str, bytes], Awaitable[bytes]]
-"""Sends a whole state to a node over a link and gives its own; SprawlError when there is no link."""
+"""Sends our full state over a link and returns the peer's; raises SprawlError without a link."""
 
-_LOOK_UP_S: Final = 1.0
-_LOOK_UP_AGAIN_S: Final = 30.0
+_RESOLVE_ALONE_S: Final = 1.0
+_RESOLVE_S: Final = 30.0
 
 
 class Gossip:
-    """This node among the others; constructed anywhere, started on the loop.
+    """One node's gossip endpoint. Call ``start`` on the event loop.
 
-    ``sockets`` are bound, non-blocking, and stay the caller's. ``advertise`` is the IP address and port that others
-    are told; ``boot_counter`` that of the data directory; ``cluster_id`` empty while the node has none.
-    ``on_change`` hears of each member whose state, address or metadata is another now; ``on_cluster_id`` of the
-    first cluster that a node without one meets. Without a ``pace`` it is that of one machine as long as all members
-    are on it. ``spawn`` starts a task; ``call``, where there are links, carries
-    whole states, and ``linked_boot`` says with which boot counter a node has one.
+    Args:
+        sockets: Bound, non-blocking UDP sockets. The caller keeps ownership.
+        advertise: The IP address and port announced to peers.
+        on_change: Receives each member whose state, address or metadata changed.
+        on_cluster_id: Receives the first cluster id seen, if ``cluster_id`` was empty.
+        timing: Defaults to ``LOCAL`` while all members are on this host, and ``LAN`` otherwise.
+        call: Exchanges full state over a link. Without it, the exchange uses datagrams.
+        linked_boot: Returns the boot counter of a connected peer.
     """
 
     def __init__(
@@ -75,7 +77,7 @@ class Gossip:
         seeds: Sequence[str] = (),
         cluster_id: str = "",
         meta: bytes = b"",
-        pace: Pace | None = None,
+        timing: GossipTiming | None = None,
         is_insecure: bool = False,
         here: Here | None = None,
         call: Call | None = None,
@@ -87,8 +89,8 @@ class Gossip:
             raise ValueError(f"{len(seeds)} seeds exceed gossip_seeds_max {GOSSIP_SEEDS_MAX}")
         _check_meta(meta)
         self.counts: Final[Counter[str]] = Counter()
-        """Datagrams: sent, received, unsent, dropped by cause."""
-        self._sockets: Final = {held.family: held for held in sockets}
+        """Counts of datagrams sent, received, unsent and dropped (by cause)."""
+        self._sockets: Final = {sock.family: sock for sock in sockets}
         self._clock: Final = clock
         self._spawn: Final = spawn
         self._on_change: Final = on_change
@@ -98,69 +100,69 @@ class Gossip:
         self._is_insecure: Final = is_insecure
         self._keys = keys
         self._here: Final = here or Here()
-        self._complaints: Final = Complaints()
+        self._rejection_log: Final = RejectionLog()
         boot = Boot(boot_counter, clock.now_ns())
         self._sealer: Final = Sealer(keys, node_id, boot)
         self._opener: Final = Opener(keys, linked_boot)
         self._swim: Final = Swim(
             Member(node_id, 0, "alive", advertise, meta),
             cluster_id=cluster_id,
-            pace=pace or LAN,
+            timing=timing or LAN,
             rng=rng,
             now_ns=clock.monotonic_ns(),
         )
-        self._has_pace: Final = pace is not None
+        self._has_fixed_timing: Final = timing is not None
         self._report_numbers: Final = itertools.count()
-        self._refused_s = (0, 0)
+        self._rejection_window = (0, 0)
         self._timer: asyncio.TimerHandle | None = None
         self._has_left: asyncio.Event = asyncio.Event()
         self._is_running = False
 
     @property
     def me(self) -> Member:
-        """This node, as others are told."""
+        """The member record that this node announces."""
         return self._swim.me
 
     @property
     def cluster_id(self) -> str:
-        """The cluster that this node was given, or else the first that it heard of; empty: none yet."""
+        """The configured cluster id, or else the first one seen; empty until then."""
         return self._swim.cluster_id
 
     @property
     def seeds(self) -> dict[Address, str]:
-        """The addresses of the seeds with the id of the node that answered there, or nothing."""
+        """Maps each seed address to the id of the node that responded there, or to ""."""
         return self._swim.seeds
 
     def members(self) -> tuple[Member, ...]:
-        """All members in the order of their ids, this node among them, dead ones for a day."""
+        """Return all members sorted by id, including this node and those dead for under a day."""
         return self._swim.members()
 
     def counters(self) -> dict[str, int]:
-        """All counters of gossip by name, and how slow this node takes itself for (0 is sound)."""
+        """Return all gossip counters and the local health score (0 is healthy)."""
         counted = self.counts + self._swim.counts
         return {**counted, "health_score": self._swim.health_score}
 
     def start(self) -> None:
-        """Listens, and looks for the seeds; on the running loop."""
+        """Start reading the sockets and resolving the seeds."""
         self._is_running = True
         loop = asyncio.get_running_loop()
-        for held in self._sockets.values():
-            loop.add_reader(held.fileno(), self._read, held)
+        for sock in self._sockets.values():
+            loop.add_reader(sock.fileno(), self._read, sock)
         if self._seeds:
-            self._spawn("gossip.seeds", self._look_up_seeds())
+            self._spawn("gossip.seeds", self._resolve_seeds())
         self._perform()
 
     def stop(self) -> None:
-        """Says nothing more and hears nothing; the others find out, unless ``leave`` came before."""
+        """Stop sending and receiving. Without a prior ``leave``, peers see this as a failure."""
         self._is_running = False
         loop = asyncio.get_running_loop()
-        for held in self._sockets.values():
-            loop.remove_reader(held.fileno())
+        for sock in self._sockets.values():
+            loop.remove_reader(sock.fileno())
         if self._timer is not None:
             self._timer.cancel()
 
     async def leave(self, timeout_s: float = 1.0) -> bool:
-        """Tells the others that this node goes; whether it was said often enough in time."""
+        """Announce a graceful leave. Return True if the broadcast finished within the timeout."""
         self._swim.leave()
         self._perform()
         try:
@@ -171,13 +173,13 @@ class Gossip:
         return True
 
     def set_meta(self, meta: bytes) -> None:
-        """Tells the others something else of this node; ValueError above ``gossip_meta_bytes_max``."""
+        """Announce new metadata. Raises ValueError above ``gossip_meta_bytes_max``."""
         _check_meta(meta)
         self._swim.set_meta(meta)
         self._arm()
 
     def report(self, body: bytes) -> None:
-        """Tells the others how this node is now, once; ValueError above ``gossip_report_bytes_max``."""
+        """Broadcast a status report once. Raises ValueError above ``gossip_report_bytes_max``."""
         if len(body) > GOSSIP_REPORT_BYTES_MAX:
             raise ValueError(
                 f"a report of {len(body)} bytes exceeds gossip_report_bytes_max {GOSSIP_REPORT_BYTES_MAX}"
@@ -187,21 +189,21 @@ class Gossip:
         self._perform()
 
     def reports(self) -> dict[str, bytes]:
-        """The newest report of each other member that has made one within ``gossip_report_s``."""
+        """Return each peer's latest report, unless it is older than ``gossip_report_s``."""
         return self._swim.reports(self._clock.monotonic_ns())
 
     def set_keys(self, keys: KeyRing) -> None:
-        """Goes on with another key ring, without a gap."""
+        """Switch to a new key ring without interrupting gossip."""
         self._keys = keys
         self._sealer.set_keys(keys)
         self._opener.set_keys(keys)
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """This node has become one of that cluster."""
+        """Set the id of the cluster that this node has joined."""
         self._swim.cluster_id = cluster_id
 
     def suspect(self, members: Iterable[tuple[str, Address]]) -> None:
-        """These belong to the cluster: those of whom nothing was heard yet are suspected, and can refute as any other."""
+        """Add those of ``members`` that gossip does not know as suspects, which they can refute."""
         me = self.me.node_id
         known = {member.node_id for member in self.members()}
         found = [
@@ -213,25 +215,25 @@ class Gossip:
         self._perform()
 
     def forget(self, node_id: str) -> None:
-        """Knows a member that is dead or has left no more, and no longer tries to reach it."""
+        """Drop a member that is dead or has left, and stop trying to reach it."""
         self._swim.forget(node_id)
 
-    def answer_state(self, node_id: str, body: bytes) -> bytes:
-        """The other end of ``call``: takes the state of ``node_id`` and gives that of this node."""
-        self._take_state(node_id, body)
+    def handle_exchange(self, node_id: str, body: bytes) -> bytes:
+        """Serve a full-state exchange: merge the peer's state and return this node's."""
+        self._merge_state(node_id, body)
         return encoded_state(self._swim.cluster_id, self._swim.updates())
 
-    # --- What comes in. ---
+    # --- Receiving ---
 
-    def _read(self, held: socket.socket) -> None:
-        """Takes what has arrived, up to a bound; the rest has its turn after others."""
+    def _read(self, sock: socket.socket) -> None:
+        """Process a bounded number of pending datagrams, so that other tasks are not starved."""
         for _ in range(GOSSIP_READS_MAX):
             try:
-                data, source = held.recvfrom(GOSSIP_DATAGRAM_BYTES_MAX + 1)
+                data, source = sock.recvfrom(GOSSIP_DATAGRAM_BYTES_MAX + 1)
             except BlockingIOError:
                 return
             except OSError:
-                # What an earlier datagram met on its way is told here.
+                # This is an ICMP error for a datagram sent earlier.
                 self.counts["unreachable"] += 1
                 continue
             self.counts["received"] += 1
@@ -239,52 +241,52 @@ class Gossip:
 
     def _receive(self, data: bytes, source: Address) -> None:
         now_ns = self._clock.monotonic_ns()
-        reason = self._sealer.refused(data)
+        reason = self._sealer.decode_rejection(data)
         if reason is not None:
             self.counts["refused_by_others"] += 1
-            self._complaints.say(REFUSES[reason], source, now_ns)
+            self._rejection_log.warn(REJECTED_BY[reason], source, now_ns)
             return
-        # Before a key is tried: without a secret everybody has it.
-        drop = fault_of(data)
-        if drop is None and not self._may_speak(source, now_ns):
-            self._refuse(data, source, Reason.NO_SECRET)
+        # Check the source before decrypting: without a secret, the key is public.
+        drop = check_header(data)
+        if drop is None and not self._is_allowed_source(source, now_ns):
+            self._reject(data, source, Reason.NO_SECRET)
             return
         opened = drop or self._opener.open(data, now_ns)
         if isinstance(opened, Drop):
             self.counts[opened] += 1
             if opened is Drop.FORGED:
-                self._refuse(data, source, Reason.OTHER_SECRET)
+                self._reject(data, source, Reason.OTHER_SECRET)
             elif opened is Drop.VERSION:
-                self._complaints.say(_OTHER_VERSION, source, now_ns)
+                self._rejection_log.warn(_OTHER_VERSION, source, now_ns)
             elif opened in (Drop.MALFORMED, Drop.OVERSIZED):
-                self._complaints.say(_NO_GOSSIP, source, now_ns)
+                self._rejection_log.warn(_NO_GOSSIP, source, now_ns)
             return
         if opened.sender == self.me.node_id and boot_of(data) != self._sealer.boot:
-            self._refuse(data, source, Reason.SAME_ID)
+            self._reject(data, source, Reason.SAME_ID)
             return
         self._swim.receive(opened, source, now_ns)
         effects = self._swim.take()
         if effects.foreign:
-            self._refuse(data, source, Reason.OTHER_CLUSTER)
+            self._reject(data, source, Reason.OTHER_CLUSTER)
         self._perform(effects)
 
-    def _may_speak(self, source: Address, now_ns: int) -> bool:
+    def _is_allowed_source(self, source: Address, now_ns: int) -> bool:
         is_open = self._keys.is_secret or self._is_insecure
         return is_open or self._here.has(source[0], now_ns)
 
-    def _refuse(self, data: bytes, source: Address, reason: Reason) -> None:
-        """Says why, here and there."""
+    def _reject(self, data: bytes, source: Address, reason: Reason) -> None:
+        """Log why a datagram is rejected and notify its sender, both rate-limited."""
         now_ns = self._clock.monotonic_ns()
         self.counts[f"refused_{reason.name.lower()}"] += 1
-        self._complaints.say(REFUSED[reason], source, now_ns)
-        second, count = self._refused_s
+        self._rejection_log.warn(REJECTED[reason], source, now_ns)
+        second, count = self._rejection_window
         if second != now_ns // SECOND_NS:
             second, count = now_ns // SECOND_NS, 0
-        self._refused_s = second, count + 1
+        self._rejection_window = second, count + 1
         if count < GOSSIP_REFUSALS_PER_S_MAX:
-            self._write(refusal(data, reason), source)
+            self._write(encode_rejection(data, reason), source)
 
-    # --- What goes out. ---
+    # --- Sending ---
 
     def _tick(self) -> None:
         self._swim.tick(self._clock.monotonic_ns())
@@ -297,28 +299,28 @@ class Gossip:
         for address, datagram in effects.datagrams:
             self._write(self._sealer.seal(datagram), address)
         now_ns = self._clock.monotonic_ns()
-        for address in effects.twins:
-            self._complaints.say(REFUSED[Reason.SAME_ID], address, now_ns)
+        for address in effects.duplicate_ids:
+            self._rejection_log.warn(REJECTED[Reason.SAME_ID], address, now_ns)
         if self._swim.has_left:
             self._has_left.set()
         for member in effects.exchanges:
             self._exchange(member, now_ns)
-        if effects.changes and not self._has_pace:
-            self._choose_pace(now_ns)
-        # Before others are told: whatever they do, gossip goes on.
+        if effects.changes and not self._has_fixed_timing:
+            self._choose_timing(now_ns)
+        # Set the timer first, so that gossip continues even if a callback raises.
         self._arm()
         if effects.cluster_id:
             self._on_cluster_id(effects.cluster_id)
         for member in effects.changes:
             self._on_change(member)
 
-    def _choose_pace(self, now_ns: int) -> None:
+    def _choose_timing(self, now_ns: int) -> None:
         present = (member for member in self._swim.members() if member.is_present)
         is_local = all(self._here.has(member.address[0], now_ns) for member in present)
-        self._swim.pace = LOCAL if is_local else LAN
+        self._swim.timing = LOCAL if is_local else LAN
 
     def _arm(self) -> None:
-        """Wakes up when the core has something to do."""
+        """Schedule a tick for the state machine's next deadline."""
         if self._timer is not None:
             self._timer.cancel()
         if self._is_running:
@@ -328,19 +330,19 @@ class Gossip:
 
     def _write(self, data: bytes, address: Address) -> None:
         family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-        held = self._sockets.get(family)
-        if held is None:
+        sock = self._sockets.get(family)
+        if sock is None:
             self.counts["unsent"] += 1
             return
         try:
-            held.sendto(data, address)
+            sock.sendto(data, address)
         except OSError:
-            # No route, or no room: as good as lost on the way, and probes find out.
+            # Treat a missing route or a full buffer as packet loss, which probes detect.
             self.counts["unsent"] += 1
         else:
             self.counts["sent"] += 1
 
-    # --- Whole states, and seeds. ---
+    # --- Full-state exchange and seeds ---
 
     def _exchange(self, member: Member, now_ns: int) -> None:
         if self._call is None:
@@ -351,15 +353,15 @@ class Gossip:
     async def _exchange_by_link(self, call: Call, member: Member) -> None:
         state = encoded_state(self._swim.cluster_id, self._swim.updates())
         try:
-            answer = await call(member.node_id, state)
+            response = await call(member.node_id, state)
         except SprawlError:
             self.counts["exchanges_without_link"] += 1
             self._swim.pull(member.address, self._clock.monotonic_ns())
         else:
-            self._take_state(member.node_id, answer)
+            self._merge_state(member.node_id, response)
         self._perform()
 
-    def _take_state(self, node_id: str, body: bytes) -> None:
+    def _merge_state(self, node_id: str, body: bytes) -> None:
         state = decoded_state(node_id, body)
         if state is None or not self._swim.is_ours(state.cluster_id):
             self.counts["states_refused"] += 1
@@ -367,38 +369,35 @@ class Gossip:
         self._swim.merge(state.updates, node_id, self._clock.monotonic_ns())
         self._arm()
 
-    async def _look_up_seeds(self) -> None:
-        """Keeps the addresses of the seeds as their names have them."""
+    async def _resolve_seeds(self) -> None:
+        """Re-resolve the seeds' host names periodically, and warn if no seed responds."""
         while self._is_running:
             found: dict[Address, None] = {}
             for seed in self._seeds:
-                found.update(dict.fromkeys(await self._look_up(seed)))
+                found.update(dict.fromkeys(await self._resolve(seed)))
             self._swim.set_seeds(found)
             self._arm()
-            await asyncio.sleep(_LOOK_UP_S if self._swim.is_alone else _LOOK_UP_AGAIN_S)
+            await asyncio.sleep(_RESOLVE_ALONE_S if self._swim.is_alone else _RESOLVE_S)
             if self._swim.is_alone:
                 for address in self._missing_seeds():
-                    self._complaints.say(_NO_ANSWER, address, self._clock.monotonic_ns())
+                    self._rejection_log.warn(_NO_RESPONSE, address, self._clock.monotonic_ns())
 
     def _missing_seeds(self) -> list[Address]:
-        """The seeds that are neither this node nor one that went in order."""
+        """Return the seeds other than this node and those that left gracefully."""
         gone = {member.node_id for member in self.members() if member.state == "left"}
-        unmissed = {self.me.node_id, *gone}
+        excluded = {self.me.node_id, *gone}
         return [
             address
             for address, node_id in self.seeds.items()
-            if address != self.me.address and node_id not in unmissed
+            if address != self.me.address and node_id not in excluded
         ]
 
-    async def _look_up(self, seed: str) -> list[Address]:
-        host, _, port = seed.rpartition(":")
+    async def _resolve(self, seed: str) -> list[Address]:
         loop = asyncio.get_running_loop()
         try:
-            found = await loop.getaddrinfo(
-                host.removeprefix("[").removesuffix("]"), int(port), type=socket.SOCK_DGRAM
-            )
+            found = await loop.getaddrinfo(*parse_address(seed), type=socket.SOCK_DGRAM)
         except (OSError, UnicodeError):
-            self._complaints.say(_NO_ADDRESS, seed, self._clock.monotonic_ns())
+            self._rejection_log.warn(_NO_ADDRESS, seed, self._clock.monotonic_ns())
             return []
         return [
             (str(address[0]), int(address[1]))
@@ -408,11 +407,11 @@ class Gossip:
 
 
 _OTHER_VERSION: Final = (
-    "node at %s refused: its gossip has another version; run neighbouring versions only"
+    "node at %s rejected: unsupported gossip version; run neighbouring versions only"
 )
-_NO_GOSSIP: Final = "%s sends datagrams that are no gossip to the cluster port; they are dropped"
-_NO_ANSWER: Final = "seed %s does not answer; it is asked again every second"
-_NO_ADDRESS: Final = "seed %s has no address; it is looked up again every second"
+_NO_GOSSIP: Final = "%s sends non-gossip datagrams to the cluster port; they are dropped"
+_NO_RESPONSE: Final = "seed %s does not respond; retrying every second"
+_NO_ADDRESS: Final = "seed %s cannot be resolved; retrying every second"
 
 
 def _check_meta(meta: bytes) -> None:

@@ -1,7 +1,6 @@
-"""A member of the cluster, as gossip knows it.
+"""The gossip record of a cluster member.
 
-In: nothing. Out: ``Member`` and its states. Invariant: of two records of one member the ``rank`` says
-which is newer, whoever told them in whatever order.
+Records of one member are ordered by ``rank``, whatever their source and order of arrival.
 """
 
 from typing import Annotated, Final, Literal, TypeAlias, get_args
@@ -11,7 +10,7 @@ from msgspec import Meta, Struct
 from sprawl.limits import GOSSIP_INCARNATION_MAX, GOSSIP_META_BYTES_MAX, NODE_ID_BYTES_MAX
 
 State = Literal["alive", "suspect", "dead", "left"]
-"""Later ones hold against earlier ones of the same incarnation."""
+"""For the same incarnation, a later state in this list overrides an earlier one."""
 
 NodeId = Annotated[str, Meta(pattern=rf"^[A-Za-z0-9_.:-]{{1,{NODE_ID_BYTES_MAX}}}\Z")]
 Incarnation = Annotated[int, Meta(ge=0, le=GOSSIP_INCARNATION_MAX)]
@@ -24,10 +23,9 @@ _RANKS: Final = {state: rank for rank, state in enumerate(get_args(State))}
 
 
 class Member(Struct, frozen=True, array_like=True):
-    """What is known of one node.
+    """One node's liveness state and cluster address.
 
-    ``address`` is where its cluster port is reached; ``meta`` is whatever it says of itself, not read
-    here, and empty in records that are passed on of members that are not alive.
+    ``meta`` is opaque data set by that node. It is gossiped only while the node is alive.
     """
 
     node_id: NodeId
@@ -38,10 +36,10 @@ class Member(Struct, frozen=True, array_like=True):
 
     @property
     def rank(self) -> tuple[int, int]:
-        """The record with the higher one is the newer one."""
+        """The ordering key: the record with the higher rank is newer."""
         return self.incarnation, _RANKS[self.state]
 
     @property
     def is_present(self) -> bool:
-        """Whether it can be spoken to: alive, or suspected only."""
+        """Whether the member is alive or only suspected."""
         return self.state in {"alive", "suspect"}

@@ -1,8 +1,6 @@
-"""What one datagram says, and its bytes before they are sealed.
+"""Gossip messages and their plaintext msgpack encoding.
 
-In: messages and updates, or bytes that a key of the cluster opened. Out: the other of both. Invariants:
-``decoded`` gives None for whatever is no body of ours and never raises; what it gives is within all
-bounds. Source: docs/design/gossip.md.
+Decoding never raises: it returns None for invalid input, and enforces all size limits.
 """
 
 from functools import lru_cache
@@ -16,11 +14,11 @@ from sprawl.cluster.gossip.member import Address, Incarnation, Member, NodeId
 from sprawl.limits import GOSSIP_ACCUSERS_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_REPORT_BYTES_MAX
 
 SEAL_BYTES: Final = 47
-"""What sealing adds to a body, beside the sender's id."""
+"""The header and encryption overhead of a datagram, excluding the sender's id."""
 
 _STATE_VERSION: Final = 1
 _CLUSTER_ID_LENGTH_MAX: Final = 64
-# The head of an array with more than 15 members, in place of that of an empty one.
+# The extra header bytes of a msgpack array with more than 15 elements.
 _ARRAY_BYTES: Final = 2
 
 Number = Annotated[int, Meta(ge=0, lt=1 << 62)]
@@ -28,7 +26,7 @@ After = Annotated[str, Meta(max_length=128)]
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=0):
-    """Asks ``target`` whether it is there; ``incarnation`` is the one that the sender knows."""
+    """Probes ``target``. ``incarnation`` is the target's incarnation as the sender knows it."""
 
     number: Number
     target: NodeId
@@ -36,19 +34,19 @@ class Ping(Struct, frozen=True, array_like=True, tag=0):
 
 
 class Ack(Struct, frozen=True, array_like=True, tag=1):
-    """The target of ``number`` is there."""
+    """Confirms that the target of probe ``number`` is alive."""
 
     number: Number
 
 
 class Nack(Struct, frozen=True, array_like=True, tag=2):
-    """A helper is there; it has heard nothing of the target of ``number`` yet."""
+    """Reports that an intermediary has had no ack yet from the target of probe ``number``."""
 
     number: Number
 
 
-class Reach(Struct, frozen=True, array_like=True, tag=3):
-    """Ping ``target`` for the sender."""
+class IndirectPing(Struct, frozen=True, array_like=True, tag=3):
+    """Asks the receiver to probe ``target`` on the sender's behalf (SWIM's ping-req)."""
 
     number: Number
     target: NodeId
@@ -57,7 +55,7 @@ class Reach(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Report(Struct, frozen=True, array_like=True):
-    """What a member says of itself for the moment; ``number`` counts its reports within one boot."""
+    """A member's short-lived status. ``number`` is a sequence number within one boot."""
 
     node_id: NodeId
     boot_counter: Annotated[int, Meta(ge=0)]
@@ -66,40 +64,40 @@ class Report(Struct, frozen=True, array_like=True):
 
     @property
     def rank(self) -> tuple[int, int]:
-        """The report with the higher one is the newer one."""
+        """The ordering key: the report with the higher rank is newer."""
         return self.boot_counter, self.number
 
 
-class News(Struct, frozen=True, array_like=True, tag=4):
-    """Asks for nothing: updates, and a report, which earlier versions pass over."""
+class Broadcast(Struct, frozen=True, array_like=True, tag=4):
+    """Carries updates and optionally a report, and needs no response."""
 
     report: Report | None = None
 
 
-class Ask(Struct, frozen=True, array_like=True, tag=5):
-    """Asks who is there, of those with ids above ``after``."""
+class PageRequest(Struct, frozen=True, array_like=True, tag=5):
+    """Requests a page of the member list, with the ids greater than ``after``."""
 
     after: After
 
 
-class Tell(Struct, frozen=True, array_like=True, tag=6):
-    """The updates are all members with ids up to ``until``; empty: all there are."""
+class Page(Struct, frozen=True, array_like=True, tag=6):
+    """Marks the datagram's updates as a page of members up to id ``until`` (empty: last page)."""
 
     until: After
 
 
-Message: TypeAlias = Ping | Ack | Nack | Reach | News | Ask | Tell
+Message: TypeAlias = Ping | Ack | Nack | IndirectPing | Broadcast | PageRequest | Page
 
 
 class Update(Struct, frozen=True, array_like=True):
-    """A member, and who suspects it."""
+    """A member record, with the nodes that suspect that member."""
 
     member: Member
     accusers: Annotated[tuple[NodeId, ...], Meta(max_length=GOSSIP_ACCUSERS_MAX)] = ()
 
 
 class Datagram(Struct, frozen=True):
-    """All that one datagram says; ``cluster_id`` is empty while the sender has none."""
+    """A message with piggybacked updates. ``cluster_id`` is empty until the sender has one."""
 
     sender: str
     cluster_id: str
@@ -115,19 +113,19 @@ _decoder: Final = msgspec.msgpack.Decoder(_Body)
 
 
 def encoded(datagram: Datagram) -> bytes:
-    """The body of a datagram."""
+    """Return the plaintext body of a datagram."""
     return _encoder.encode((datagram.cluster_id, datagram.message, datagram.updates))
 
 
 def decoded(sender: str, body: bytes) -> Datagram | None:
-    """What ``body`` says; None when it is no body of this version."""
+    """Decode a plaintext body. Return None if it is invalid."""
     try:
         cluster_id, message, updates = _decoder.decode(body)
-    # Text that is not UTF-8 is no error of msgspec's own.
+    # msgspec raises a plain UnicodeDecodeError for invalid UTF-8.
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return None
     named = [update.member.address for update in updates]
-    if isinstance(message, Reach):
+    if isinstance(message, IndirectPing):
         named.append(message.address)
     if not all(is_host(host) for host, _ in named):
         return None
@@ -135,29 +133,29 @@ def decoded(sender: str, body: bytes) -> Datagram | None:
 
 
 def encoded_state(cluster_id: str, updates: tuple[Update, ...]) -> bytes:
-    """A whole state, for an exchange over a link."""
-    return bytes([_STATE_VERSION]) + _encoder.encode((cluster_id, News(), updates))
+    """Encode the full member list for an exchange over a link."""
+    return bytes([_STATE_VERSION]) + _encoder.encode((cluster_id, Broadcast(), updates))
 
 
 def decoded_state(sender: str, body: bytes) -> Datagram | None:
-    """The whole state that ``sender`` sent over a link; None when it is none of this version."""
+    """Decode a full member list. Return None if it is invalid or has another version."""
     return decoded(sender, body[1:]) if body[:1] == bytes([_STATE_VERSION]) else None
 
 
 def size_of(update: Update) -> int:
-    """Bytes that it takes in a body."""
+    """Return the encoded size of an update in bytes."""
     return len(_encoder.encode(update))
 
 
-def room_beside(message: Message, sender: str, cluster_id: str) -> int:
-    """Bytes for updates in a datagram with ``message``."""
+def update_capacity(message: Message, sender: str, cluster_id: str) -> int:
+    """Return the bytes left for updates in a datagram that carries ``message``."""
     bare = len(_encoder.encode((cluster_id, message, ()))) + _ARRAY_BYTES
     return GOSSIP_DATAGRAM_BYTES_MAX - SEAL_BYTES - len(sender) - bare
 
 
 @lru_cache(maxsize=4_096)
 def is_host(text: str) -> bool:
-    """Whether it is the IP address of one host."""
+    """Return True if ``text`` is an IP address that is neither unspecified nor multicast."""
     try:
         address = ip_address(text)
     except ValueError:

@@ -1,7 +1,4 @@
-"""What was asked of whom and has no answer yet: probes, probes for others, whole states.
-
-In: nothing. Out: records with their deadlines. Invariant: none of them outlives its last deadline.
-"""
+"""Pending gossip requests. Each record is discarded at its final deadline."""
 
 from msgspec import Struct
 
@@ -9,22 +6,28 @@ from sprawl.cluster.gossip.member import Address
 
 
 class Probe(Struct):
-    """A member that must answer; ``help_ns`` is 0 once others were asked to help."""
+    """A ping awaiting its ack.
+
+    ``indirect_ns`` is when to probe indirectly, or 0 once that is done.
+    """
 
     target: str
-    help_ns: int
+    indirect_ns: int
     end_ns: int
     helpers_count: int = 0
     nacks_count: int = 0
 
     @property
     def next_ns(self) -> int:
-        """When something is to be done about it."""
-        return self.help_ns or self.end_ns
+        """The next deadline."""
+        return self.indirect_ns or self.end_ns
 
 
 class Relay(Struct):
-    """A ping sent for the node at ``address``, which calls it ``number``; ``nack_ns`` is 0 once it was told."""
+    """A ping sent on behalf of the node at ``address``, for its probe ``number``.
+
+    ``nack_ns`` is when to send that node a nack, or 0 once it has been sent.
+    """
 
     number: int
     address: Address
@@ -33,12 +36,12 @@ class Relay(Struct):
 
     @property
     def next_ns(self) -> int:
-        """When something is to be done about it."""
+        """The next deadline."""
         return self.nack_ns or self.end_ns
 
 
 class Pull(Struct):
-    """A whole state that is asked for page by page; ``tries_count`` further times when no answer comes."""
+    """A paged fetch of a peer's member list, with ``tries_count`` retries left for this page."""
 
     after: str
     end_ns: int

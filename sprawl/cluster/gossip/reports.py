@@ -1,8 +1,6 @@
-"""What members say of themselves that changes all the time: the newest report of each.
+"""Store each member's latest status report for ``GOSSIP_REPORT_S``.
 
-In: reports, time. Out: which of them are new, and so to be passed on; those that still hold. Invariants: a report changes
-nothing of what is believed of a member, so one that can only speak still dies; one report a member, for
-``GOSSIP_REPORT_S``. Source: docs/design/gossip.md, "Reports".
+Reports do not affect liveness, so a node that can send but not receive is still declared dead.
 """
 
 import math
@@ -12,36 +10,37 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip.messages import Report
 from sprawl.limits import GOSSIP_REPORT_S
 
-_HOLDS_NS: Final = int(GOSSIP_REPORT_S * SECOND_NS)
+_TTL_NS: Final = int(GOSSIP_REPORT_S * SECOND_NS)
 
 
 def fanout_count(members_count: int) -> int:
-    """To how many each member passes a report on, once: then all get it in 19 cases of 20 at least.
+    """Return how many peers each node forwards a report to, to reach all with 95% probability.
 
-    Kermarrec, Massoulié, Ganesh, "Probabilistic Reliable Dissemination in Large-Scale Systems", 2003.
+    Kermarrec, Massoulié, Ganesh, "Probabilistic Reliable Dissemination in Large-Scale Systems",
+    2003.
     """
     return math.ceil(math.log(members_count)) + 3
 
 
 class Reports:
-    """Those of the others, with the time at which each ends here."""
+    """The latest report of each peer, with its local expiry time."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[Report, int]] = {}
 
-    def hear(self, report: Report, now_ns: int) -> bool:
-        """Keeps it if it is newer than what holds of its member, and says whether it is."""
+    def merge(self, report: Report, now_ns: int) -> bool:
+        """Store a report unless an equal or newer one is current. Return True if it was stored."""
         known, end_ns = self._known.get(report.node_id, (report, now_ns))
         if now_ns < end_ns and report.rank <= known.rank:
             return False
-        self._known[report.node_id] = report, now_ns + _HOLDS_NS
+        self._known[report.node_id] = report, now_ns + _TTL_NS
         return True
 
     def bodies(self, now_ns: int) -> dict[str, bytes]:
-        """What holds, by member."""
+        """Return the bodies of the unexpired reports by node id."""
         known = self._known.items()
         return {node_id: report.body for node_id, (report, end_ns) in known if now_ns < end_ns}
 
     def forget_old(self, now_ns: int) -> None:
-        """Lets go of what holds no more."""
+        """Delete expired reports."""
         self._known = {name: one for name, one in self._known.items() if now_ns < one[1]}

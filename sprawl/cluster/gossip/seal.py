@@ -1,8 +1,7 @@
-"""Datagrams as bytes that only members of the cluster can write or read.
+"""Encrypt and authenticate gossip datagrams (RFC 5116), and reject replays (RFC 6479).
 
-In: datagrams, a key ring; bytes from anybody. Out: bytes; datagrams, or why there is none. Invariants: no key
-ever seals two datagrams with one number; of one boot of a sender each number is taken once; nothing is kept of a
-sender that no key has proven. Source: docs/design/gossip.md, "Bytes"; RFC 5116, RFC 6479.
+Each boot of a sender has its own key, and never reuses a sequence number. A receiver accepts each
+number once, and keeps no state for a sender until it has authenticated.
 """
 
 import struct
@@ -16,7 +15,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip.member import NodeId
-from sprawl.cluster.gossip.messages import SEAL_BYTES, Ask, Datagram, decoded, encoded
+from sprawl.cluster.gossip.messages import SEAL_BYTES, Datagram, PageRequest, decoded, encoded
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
     GOSSIP_REPLAY_WINDOW,
@@ -25,30 +24,31 @@ from sprawl.limits import (
 from sprawl.security import KeyRing
 
 PURPOSE: Final = b"gossip"
-"""What the key ring derives the keys for."""
+"""The key derivation label."""
 
 VERSION: Final = 1
 _MAGIC: Final = b"SG"
-_SEALED, _REFUSAL = 0, 1
-# Magic, version, kind, boot counter, its start, number; then the length of the sender's id, or a reason.
-_HEAD: Final = struct.Struct(">2sBBQQQB")
+_SEALED, _REJECTION = 0, 1
+# Magic, version, kind, boot counter, boot time, sequence number; then the length of the sender's id
+# or a rejection reason.
+_HEADER: Final = struct.Struct(">2sBBQQQB")
 _LENGTH: Final = struct.Struct(">H")
 _TAG_BYTES: Final = 16
-assert _HEAD.size + _LENGTH.size + _TAG_BYTES == SEAL_BYTES, "what a body has room for"
-# After so long a silence a sender may come back with an older boot: its data directory was lost, and
-# its clock, too.
+assert _HEADER.size + _LENGTH.size + _TAG_BYTES == SEAL_BYTES, "SEAL_BYTES must match the layout"
+# After this much silence a sender may return with an older boot: it may have lost both its data
+# directory and its clock.
 _SILENCE_NS: Final = 60 * SECOND_NS
 
 
 class Boot(NamedTuple):
-    """One life of a node: the boot counter of its data directory, and the wall clock at its start."""
+    """Identifies one run of a node by its boot counter and its wall-clock start time."""
 
     counter: int
     started_ns: int
 
 
 class Drop(StrEnum):
-    """Why a datagram was dropped; the names of its counters."""
+    """Why a datagram was dropped. The values are counter names."""
 
     OVERSIZED = "oversized"
     MALFORMED = "malformed"
@@ -59,7 +59,7 @@ class Drop(StrEnum):
 
 
 class Reason(IntEnum):
-    """Why a node refuses another, as a refusal says it."""
+    """The reason code in a rejection datagram."""
 
     NO_SECRET = 1
     OTHER_SECRET = 2
@@ -68,7 +68,7 @@ class Reason(IntEnum):
 
 
 class Sealer:
-    """Seals what ``sender`` says during one boot."""
+    """Encrypts the datagrams that ``sender`` sends during one boot."""
 
     def __init__(self, keys: KeyRing, sender: str, boot: Boot) -> None:
         self.boot: Final = boot
@@ -77,70 +77,74 @@ class Sealer:
         self.set_keys(keys)
 
     def set_keys(self, keys: KeyRing) -> None:
-        """Seals with the first of ``keys`` from now on."""
+        """Encrypt later datagrams with the first of ``keys``."""
         self._cipher = _ciphers(keys, self._sender, self.boot)[0]
 
     def seal(self, datagram: Datagram) -> bytes:
-        """The bytes of one datagram; those of the same one are others each time."""
+        """Encode and encrypt a datagram under the next sequence number."""
         body = encoded(datagram)
         self._number += 1
-        head = _HEAD.pack(_MAGIC, VERSION, _SEALED, *self.boot, self._number, len(self._sender))
-        head += self._sender
+        header = _HEADER.pack(_MAGIC, VERSION, _SEALED, *self.boot, self._number, len(self._sender))
+        header += self._sender
         plain = _LENGTH.pack(len(body)) + body
-        if isinstance(datagram.message, Ask):
-            plain = plain.ljust(GOSSIP_DATAGRAM_BYTES_MAX - len(head) - _TAG_BYTES, b"\0")
-        sealed = head + self._cipher.encrypt(_nonce(self._number), plain, head)
-        assert len(sealed) <= GOSSIP_DATAGRAM_BYTES_MAX, "updates were taken by their size"
+        if isinstance(datagram.message, PageRequest):
+            plain = plain.ljust(GOSSIP_DATAGRAM_BYTES_MAX - len(header) - _TAG_BYTES, b"\0")
+        sealed = header + self._cipher.encrypt(_nonce(self._number), plain, header)
+        assert len(sealed) <= GOSSIP_DATAGRAM_BYTES_MAX, "updates must be selected to fit"
         return sealed
 
-    def refused(self, data: bytes) -> Reason | None:
-        """Why one of the last datagrams was refused; None when ``data`` says nothing of the kind."""
-        if len(data) != _HEAD.size:
+    def decode_rejection(self, data: bytes) -> Reason | None:
+        """Return the reason if ``data`` rejects one of our recent datagrams, or else None."""
+        if len(data) != _HEADER.size:
             return None
-        magic, version, kind, counter, started_ns, number, reason = _HEAD.unpack(data)
+        magic, version, kind, counter, started_ns, number, reason = _HEADER.unpack(data)
         is_known = self._number - GOSSIP_REPLAY_WINDOW < number <= self._number
-        is_ours = (magic, version, kind) == (_MAGIC, VERSION, _REFUSAL)
+        is_ours = (magic, version, kind) == (_MAGIC, VERSION, _REJECTION)
         if not is_ours or Boot(counter, started_ns) != self.boot or not is_known:
             return None
         return Reason(reason) if reason in Reason.__members__.values() else None
 
 
-def refusal(data: bytes, reason: Reason) -> bytes:
-    """What is answered to a sealed datagram that is refused: shorter than any."""
-    _, _, _, counter, started_ns, number, _ = _HEAD.unpack_from(data)
-    return _HEAD.pack(_MAGIC, VERSION, _REFUSAL, counter, started_ns, number, reason)
+def encode_rejection(data: bytes, reason: Reason) -> bytes:
+    """Build the rejection of a datagram.
+
+    It is shorter than any datagram, to avoid amplification.
+    """
+    _, _, _, counter, started_ns, number, _ = _HEADER.unpack_from(data)
+    return _HEADER.pack(_MAGIC, VERSION, _REJECTION, counter, started_ns, number, reason)
 
 
-def fault_of(data: bytes) -> Drop | None:
-    """Why this cannot be a sealed datagram, whoever sent it; a look at the head."""
+def check_header(data: bytes) -> Drop | None:
+    """Check a datagram's size and plaintext header. Return the reason to drop it, or None."""
     if len(data) > GOSSIP_DATAGRAM_BYTES_MAX:
         return Drop.OVERSIZED
-    if len(data) <= _HEAD.size or not data.startswith(_MAGIC):
+    if len(data) <= _HEADER.size or not data.startswith(_MAGIC):
         return Drop.MALFORMED
-    _, version, kind, _, _, _, length = _HEAD.unpack_from(data)
+    _, version, kind, _, _, _, length = _HEADER.unpack_from(data)
     if version != VERSION:
         return Drop.VERSION
-    if kind != _SEALED or len(data) < _HEAD.size + length + _LENGTH.size + _TAG_BYTES:
+    if kind != _SEALED or len(data) < _HEADER.size + length + _LENGTH.size + _TAG_BYTES:
         return Drop.MALFORMED
     return None
 
 
 def boot_of(data: bytes) -> Boot:
-    """The boot in which a datagram was sealed that was opened."""
-    _, _, _, counter, started_ns, _, _ = _HEAD.unpack_from(data)
+    """Return the sender's boot from the header of an authenticated datagram."""
+    _, _, _, counter, started_ns, _, _ = _HEADER.unpack_from(data)
     return Boot(counter, started_ns)
 
 
 class _Sender(msgspec.Struct):
-    """What was heard of one sender; bit *n* of ``seen``: the number ``newest - n`` was.
+    """One sender's replay window. Bit *n* of ``seen`` means that ``newest - n`` was received.
 
-    ``highest`` has the highest counter and the latest start that it ever had, be it in two boots.
+    ``highest`` has the sender's highest boot counter and latest start time, which may come from
+    different boots.
     """
 
     boot: Boot
     highest: Boot
     ciphers: list[AESGCM]
-    heard_ns: int
+    received_ns: int
     newest: int = 0
     seen: int = 0
 
@@ -157,14 +161,14 @@ class _Sender(msgspec.Struct):
         else:
             self.seen |= 1 << -ahead
         self.newest = max(self.newest, number)
-        self.heard_ns = now_ns
+        self.received_ns = now_ns
 
 
 class Opener:
-    """Opens what members sealed, each datagram once.
+    """Decrypts datagrams from members, accepting each only once.
 
-    ``linked_boot`` gives the boot counter of the process to which there is a link: another one with
-    its id, on a copy of its directory, does not shut it out.
+    ``linked_boot`` returns the boot counter of a connected peer. It keeps a process started from a
+    copy of that peer's data directory from locking the original out.
     """
 
     def __init__(
@@ -175,19 +179,19 @@ class Opener:
         self._senders: dict[bytes, _Sender] = {}
 
     def set_keys(self, keys: KeyRing) -> None:
-        """Opens what any of ``keys`` sealed from now on; what was seen stays seen."""
+        """Accept datagrams encrypted with any of ``keys``. Replay windows are kept."""
         self._keys = keys
         for name, sender in self._senders.items():
             sender.ciphers = _ciphers(keys, name, sender.boot)
 
     def open(self, data: bytes, now_ns: int) -> Datagram | Drop:
-        """What it says, or why nothing was taken of it."""
-        drop = fault_of(data)
+        """Return the decrypted datagram, or the reason to drop it."""
+        drop = check_header(data)
         if drop is not None:
             return drop
-        _, _, _, counter, started_ns, number, length = _HEAD.unpack_from(data)
-        end = _HEAD.size + length
-        name, boot = data[_HEAD.size : end], Boot(counter, started_ns)
+        _, _, _, counter, started_ns, number, length = _HEADER.unpack_from(data)
+        end = _HEADER.size + length
+        name, boot = data[_HEADER.size : end], Boot(counter, started_ns)
         sender = self._senders.get(name)
         if sender is not None and sender.boot == boot:
             if sender.has_seen(number):
@@ -195,12 +199,12 @@ class Opener:
         else:
             highest = _highest(boot, sender, now_ns)
             linked = self._linked_boot(name.decode("ascii", "replace"))
-            # One start has one time: another one is that of a copy which was started as often.
+            # The same boot counter with another start time must come from a copied directory.
             is_copy = linked == counter and sender is not None and sender.boot.counter == counter
             if highest is None or linked not in (None, counter) or is_copy:
                 return Drop.STALE
             sender = _Sender(boot, highest, _ciphers(self._keys, name, boot), now_ns)
-        plain = _opened(sender.ciphers, _nonce(number), data[end:], data[:end])
+        plain = _decrypt(sender.ciphers, _nonce(number), data[end:], data[:end])
         if plain is None:
             return Drop.FORGED
         self._keep(name, sender)
@@ -209,16 +213,16 @@ class Opener:
 
     def _keep(self, name: bytes, sender: _Sender) -> None:
         if name not in self._senders and len(self._senders) >= MEMBERS_COUNT_MAX:
-            del self._senders[min(self._senders, key=lambda n: self._senders[n].heard_ns)]
+            del self._senders[min(self._senders, key=lambda n: self._senders[n].received_ns)]
         self._senders[name] = sender
 
 
 def _highest(boot: Boot, sender: _Sender | None, now_ns: int) -> Boot | None:
-    """The highest counter and start with this boot; None when it is an old one.
+    """Return the sender's highest counter and start time including ``boot``; None if it is stale.
 
-    One of both may be lower than before: a data directory was lost, or a clock is wrong.
+    Either value alone may decrease, after a lost data directory or with a wrong clock.
     """
-    if sender is None or now_ns - sender.heard_ns >= _SILENCE_NS:
+    if sender is None or now_ns - sender.received_ns >= _SILENCE_NS:
         return boot
     old = sender.highest
     if boot.counter <= old.counter and boot.started_ns <= old.started_ns:
@@ -235,24 +239,26 @@ def _nonce(number: int) -> bytes:
     return number.to_bytes(12)
 
 
-def _opened(ciphers: list[AESGCM], nonce: bytes, sealed: bytes, head: bytes) -> bytes | None:
+def _decrypt(ciphers: list[AESGCM], nonce: bytes, sealed: bytes, header: bytes) -> bytes | None:
     for cipher in ciphers:
         try:
-            return cipher.decrypt(nonce, sealed, head)
+            return cipher.decrypt(nonce, sealed, header)
         except InvalidTag:
             continue
     return None
 
 
 def _read(name: bytes, plain: bytes, size: int) -> Datagram | Drop:
-    """The datagram in what a key has opened."""
+    """Decode and validate a decrypted body."""
     body = plain[_LENGTH.size :][: _LENGTH.unpack_from(plain)[0]]
     try:
         sender = msgspec.convert(name.decode("ascii"), NodeId)
     except (UnicodeDecodeError, msgspec.ValidationError):
         return Drop.MALFORMED
     datagram = decoded(sender, body)
-    # An answer may be as long as the longest datagram, and is never longer than its question.
-    if datagram is None or (isinstance(datagram.message, Ask) and size < GOSSIP_DATAGRAM_BYTES_MAX):
+    # A page can fill a datagram, so its request must be padded to avoid amplification.
+    if datagram is None or (
+        isinstance(datagram.message, PageRequest) and size < GOSSIP_DATAGRAM_BYTES_MAX
+    ):
         return Drop.MALFORMED
     return datagram

@@ -1,7 +1,6 @@
-"""How fast gossip goes: all its intervals, for machines of a network and for nodes of one machine.
+"""Gossip intervals for a LAN and for nodes on one machine.
 
-In: nothing. Out: ``LAN`` and ``LOCAL``. Invariant: a member that answers within ``suspicion_min_ns`` is never
-held for dead. Source: docs/design/gossip.md.
+A member that responds within ``suspicion_min_ns`` is never declared dead.
 """
 
 from dataclasses import dataclass
@@ -13,14 +12,18 @@ _MS: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
-    """Intervals in nanoseconds.
+class GossipTiming:
+    """The intervals and fan-outs of the gossip protocol.
 
-    ``probe_interval_ns``: from one probe to the next. ``ack_timeout_ns``: until others are asked to help.
-    ``probe_timeout_ns``: until it has failed. ``suspicion_min_ns``, ``suspicion_max_ns``: a suspicion that all
-    confirm, that nobody else confirms. ``news_interval_ns``: between two rounds of news to ``fanout_count`` members.
-    ``rejoin_interval_ns``: between two tries to reach a seed or somebody dead. ``exchange_interval_ns``: between
-    two comparisons of whole states. ``forget_after_ns``: from a member's end until it is forgotten.
+    Attributes:
+        ack_timeout_ns: Time until a probe is retried through ``helpers_count`` other members.
+        probe_timeout_ns: Time until a probe fails.
+        suspicion_min_ns: Duration of a fully confirmed suspicion.
+        suspicion_max_ns: Duration of an unconfirmed suspicion.
+        broadcast_interval_ns: Time between broadcasts to ``fanout_count`` members.
+        rejoin_interval_ns: Time between attempts to reach a seed or a dead member.
+        exchange_interval_ns: Time between full-state exchanges.
+        forget_after_ns: How long a member is remembered after it died or left.
     """
 
     probe_interval_ns: int = 300 * _MS
@@ -30,13 +33,13 @@ class Pace:
     suspicion_max_ns: int = 8 * SECOND_NS
     confirmations_count: int = 2
     helpers_count: int = 3
-    news_interval_ns: int = 100 * _MS
+    broadcast_interval_ns: int = 100 * _MS
     fanout_count: int = 3
     rejoin_interval_ns: int = 500 * _MS
     exchange_interval_ns: int = 10 * SECOND_NS
     forget_after_ns: int = 86_400 * SECOND_NS
 
 
-LAN: Final = Pace()
-# The way is short, but the machine may be busy: only what does not lead to a death is faster.
-LOCAL: Final = Pace(ack_timeout_ns=100 * _MS, news_interval_ns=50 * _MS)
+LAN: Final = GossipTiming()
+# Latency is low but the machine may be busy, so timeouts that declare a node dead are unchanged.
+LOCAL: Final = GossipTiming(ack_timeout_ns=100 * _MS, broadcast_interval_ns=50 * _MS)

@@ -37,7 +37,7 @@ class Peers:
     def attach(self, gossip: Gossip, members: Iterable[Member]) -> None:
         """Start using ``gossip`` for liveness, and dial the initial members."""
         self._gossip = gossip
-        self._links.on_request(Channel.PUSH_PULL, gossip.answer_state)
+        self._links.on_request(Channel.PUSH_PULL, gossip.handle_exchange)
         self._connect(members)
 
     def detach(self) -> None:

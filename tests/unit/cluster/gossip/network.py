@@ -1,7 +1,6 @@
-"""A network of gossiping nodes in one thread, on a virtual clock, from a seed.
+"""A deterministic, single-threaded simulation of gossiping nodes on a virtual clock.
 
-In: a seed and faults. Out: what each node believed, and when. Every datagram goes through its bytes. The same seed gives
-the same run, to the last byte.
+Every datagram is encoded and decoded. The same seed reproduces a run byte for byte.
 """
 
 import heapq
@@ -13,7 +12,7 @@ from random import Random
 import xxhash
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.gossip import LAN, Address, Member, Pace, State, Swim
+from sprawl.cluster.gossip import LAN, Address, GossipTiming, Member, State, Swim
 from sprawl.cluster.gossip.messages import SEAL_BYTES, Report, decoded, encoded
 from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX
 
@@ -22,7 +21,7 @@ MS = 1_000_000
 
 @dataclass
 class Node:
-    """One node; ``inbox`` is what waits while it does not run."""
+    """A simulated node. ``inbox`` buffers datagrams while it is stalled."""
 
     swim: Swim
     address: Address
@@ -30,17 +29,17 @@ class Node:
     wakes_ns: Callable[[], int] | None = None
     next_wake_ns: int = 0
     due_ns: int | None = None
-    """When its timer ends, while one runs."""
+    """The deadline of its pending timer."""
     inbox: list[tuple[bytes, str, Address]] = field(default_factory=list)
     seen: list[tuple[int, str, State]] = field(default_factory=list)
-    """Every change that it told its host: when, who, what."""
+    """Every membership change that it reported, as (time, node id, state)."""
 
     def states(self) -> dict[str, State]:
         return {member.node_id: member.state for member in self.swim.members()}
 
 
 class Network:
-    """``loss`` and ``duplicates`` are shares of datagrams; each one takes ``delay_ms``, at random."""
+    """A network with ``loss`` and ``duplicates`` probabilities and a uniform ``delay_ms`` range."""
 
     def __init__(
         self,
@@ -49,23 +48,23 @@ class Network:
         loss: float = 0.0,
         duplicates: float = 0.0,
         delay_ms: tuple[float, float] = (0.1, 2.0),
-        pace: Pace = LAN,
+        timing: GossipTiming = LAN,
     ) -> None:
         self.now_ns = SECOND_NS
         self.nodes: dict[str, Node] = {}
         self.loss, self.duplicates, self.delay_ms = loss, duplicates, delay_ms
         self.blocked: dict[tuple[str, str], None] = {}
-        """Pairs (from, to) between which nothing arrives."""
+        """The (source, destination) pairs whose datagrams are dropped."""
         self.datagrams_count = self.bytes_count = self.changes_count = 0
         self._rng = Random(seed)
-        self._pace = pace
+        self._timing = timing
         self._events: list[tuple[int, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._trace = xxhash.xxh3_128()
 
     @property
     def trace(self) -> str:
-        """Tells two runs apart."""
+        """A hash of all traffic so far."""
         return self._trace.hexdigest()
 
     def start(
@@ -77,14 +76,14 @@ class Network:
         meta: bytes = b"",
         port: int = 7946,
     ) -> Node:
-        """Starts a node, anew if it ran before; it knows nothing then."""
+        """Start or restart a node with empty state."""
         number = list(self.nodes).index(name) if name in self.nodes else len(self.nodes)
         address = (f"10.0.{number // 250}.{number % 250 + 1}", port)
         swim = Swim(
             Member(name, 0, "alive", address, meta),
             cluster_id=cluster_id,
             seeds=[self.nodes[seed].address for seed in seeds],
-            pace=self._pace,
+            timing=self._timing,
             rng=Random(self._rng.getrandbits(64)),
             now_ns=self.now_ns,
         )
@@ -95,7 +94,7 @@ class Network:
         return node
 
     def form(self, count: int) -> list[str]:
-        """Starts ``count`` nodes that have the first for their seed, and waits until all know all."""
+        """Start ``count`` nodes with the first as their seed, and run until they converge."""
         names = [f"n{number}" for number in range(count)]
         for name in names:
             self.start(name, names[:1] if self.nodes else ())
@@ -110,13 +109,13 @@ class Network:
         self._perform(name, self.nodes[name])
 
     def slow(self, name: str, late_ms: tuple[float, float]) -> None:
-        """From now on the node runs for a moment, then stands still for so long."""
+        """Make a node alternate between running briefly and stalling for ``late_ms``."""
         node = self.nodes[name]
         node.wakes_ns = lambda: int(self._rng.uniform(*late_ms) * MS)
         self._sleep(name, node)
 
     def part(self, *groups: Iterable[str]) -> None:
-        """Nothing gets from one of the groups to another."""
+        """Drop all traffic between the groups."""
         sides = [list(group) for group in groups]
         for one, other in itertools.permutations(sides, 2):
             self.blocked.update(dict.fromkeys(itertools.product(one, other)))
@@ -125,7 +124,7 @@ class Network:
         self.blocked.clear()
 
     def agree(self, names: Iterable[str], state: State = "alive") -> bool:
-        """Whether each of them has each of them in ``state``."""
+        """Return True if all named nodes see each other in ``state``."""
         names = list(names)
         found = [self.nodes[name].states() for name in names]
         return all(states.get(name) == state for states in found for name in names)
@@ -134,7 +133,7 @@ class Network:
         self.run_until(lambda: False, seconds)
 
     def run_until(self, is_met: Callable[[], bool], seconds: float) -> float | None:
-        """Seconds until the condition held; None when it never did. It is about what nodes see of others."""
+        """Run until a membership condition holds; return the elapsed seconds or None."""
         begin_ns = self.now_ns
         end_ns = begin_ns + int(seconds * SECOND_NS)
         looked = -1
@@ -148,7 +147,7 @@ class Network:
         return (self.now_ns - begin_ns) / SECOND_NS
 
     def changes(self, state: State) -> list[tuple[str, str]]:
-        """Who saw whom in ``state``."""
+        """Return an (observer, member) pair for each transition to ``state``."""
         return [
             (name, who)
             for name, node in self.nodes.items()
@@ -210,7 +209,7 @@ class Network:
     def _tick(self, name: str, node: Node) -> None:
         if node.is_up and self.now_ns >= node.next_wake_ns:
             node.swim.tick(self.now_ns)
-            assert node.swim.deadline_ns > self.now_ns, "what is due is done"
+            assert node.swim.deadline_ns > self.now_ns, "tick must run all expired timers"
             self._perform(name, node)
 
     def _sleep(self, name: str, node: Node) -> None:
@@ -219,7 +218,7 @@ class Network:
         self._at(node.next_wake_ns, lambda: self._wake(name, node))
 
     def _wake(self, name: str, node: Node) -> None:
-        """As uvloop does after a pause: first what is due, then what has arrived."""
+        """Resume after a stall as uvloop does: timers first, then received datagrams."""
         if node.swim.deadline_ns <= self.now_ns:
             self._tick(name, node)
         inbox, node.inbox = node.inbox, []

@@ -1,4 +1,4 @@
-"""Real sockets on the loopback."""
+"""The gossip driver on real loopback sockets."""
 
 import asyncio
 import logging
@@ -22,24 +22,24 @@ SECRET = KeyRing([b"a secret of this test"])
 
 
 class Elsewhere(Here):
-    """A host that holds every peer for one of another host."""
+    """Treats every address as remote."""
 
     def has(self, address: str, now_ns: int) -> bool:
         return False
 
 
 class OneAddress(Here):
-    """A host with one address: another loopback one is that of another host."""
+    """Treats only 127.0.0.1 as local."""
 
     def has(self, address: str, now_ns: int) -> bool:
         return address == "127.0.0.1"
 
 
 class Nodes:
-    """Hosts on ports of their own."""
+    """Starts gossip drivers, each on its own port."""
 
     def __init__(self) -> None:
-        self.hosts: list[Gossip] = []
+        self.drivers: list[Gossip] = []
         self.changes: list[tuple[str, Member]] = []
         self._sockets: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
@@ -52,15 +52,15 @@ class Nodes:
         port: int = 0,
         **options: Any,
     ) -> Gossip:
-        held = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        held.setblocking(False)
-        held.bind((address, port))
-        self._sockets.append(held)
-        defaults = {"keys": SECRET, "boot_counter": 1, "pace": LOCAL, "cluster_id": "c"}
-        host = Gossip(
-            [held],
+        sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        sock.setblocking(False)
+        sock.bind((address, port))
+        self._sockets.append(sock)
+        defaults = {"keys": SECRET, "boot_counter": 1, "timing": LOCAL, "cluster_id": "c"}
+        driver = Gossip(
+            [sock],
             node_id=name,
-            advertise=held.getsockname(),
+            advertise=sock.getsockname(),
             clock=SystemClock(),
             rng=Random(name),
             spawn=self._spawn,
@@ -68,21 +68,21 @@ class Nodes:
             seeds=seeds,
             **defaults | options,
         )
-        host.start()
-        self.hosts.append(host)
-        return host
+        driver.start()
+        self.drivers.append(driver)
+        return driver
 
     def _spawn(self, name: str, work: Any) -> None:
         self._tasks.append(asyncio.get_running_loop().create_task(work, name=name))
 
     async def stop(self) -> None:
-        for host in self.hosts:
-            host.stop()
+        for driver in self.drivers:
+            driver.stop()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        for held in self._sockets:
-            held.close()
+        for sock in self._sockets:
+            sock.close()
 
 
 @pytest.fixture
@@ -92,12 +92,12 @@ async def nodes() -> AsyncIterator[Nodes]:
     await found.stop()
 
 
-def seed(host: Gossip) -> tuple[str]:
-    return (f"localhost:{host.me.address[1]}",)
+def seed(driver: Gossip) -> tuple[str]:
+    return (f"localhost:{driver.me.address[1]}",)
 
 
 async def until(is_met: Callable[[], object], timeout_s: float = 20) -> float:
-    """Seconds until the condition held."""
+    """Wait for a condition and return the elapsed seconds."""
     loop = asyncio.get_running_loop()
     begin = loop.time()
     async with asyncio.timeout(timeout_s):
@@ -106,8 +106,8 @@ async def until(is_met: Callable[[], object], timeout_s: float = 20) -> float:
     return loop.time() - begin
 
 
-def alive(host: Gossip) -> list[str]:
-    return [member.node_id for member in host.members() if member.state == "alive"]
+def alive(driver: Gossip) -> list[str]:
+    return [member.node_id for member in driver.members() if member.state == "alive"]
 
 
 @pytest.mark.parametrize("count", [2, 10])
@@ -115,20 +115,20 @@ async def test_nodes_form_a_cluster(nodes: Nodes, count: int) -> None:
     first = nodes.start("n0", meta=b"http 8080")
     for number in range(1, count):
         nodes.start(f"n{number}", seed(first), cluster_id="")
-    await until(lambda: all(len(alive(host)) == count for host in nodes.hosts))
-    assert {host.cluster_id for host in nodes.hosts} == {"c"}
-    assert [host.members()[0].meta for host in nodes.hosts] == [b"http 8080"] * count
-    assert ("n1", nodes.hosts[0].me) in nodes.changes
+    await until(lambda: all(len(alive(driver)) == count for driver in nodes.drivers))
+    assert {driver.cluster_id for driver in nodes.drivers} == {"c"}
+    assert [driver.members()[0].meta for driver in nodes.drivers] == [b"http 8080"] * count
+    assert ("n1", nodes.drivers[0].me) in nodes.changes
 
 
 def test_nodes_form_a_cluster_under_uvloop() -> None:
     async def form() -> None:
         nodes = Nodes()
         first = nodes.start("n0")
-        # Nothing is there, and nothing can be sent to the other.
+        # One extra seed has no listener, and sending to the other fails.
         nodes.start("n1", (*seed(first), "127.0.0.1:1", "255.255.255.255:1"))
-        await until(lambda: all(len(alive(host)) == 2 for host in nodes.hosts))
-        await until(lambda: nodes.hosts[1].counters().get("unsent"))
+        await until(lambda: all(len(alive(driver)) == 2 for driver in nodes.drivers))
+        await until(lambda: nodes.drivers[1].counters().get("unsent"))
         await nodes.stop()
 
     uvloop.run(form())
@@ -143,11 +143,11 @@ async def test_a_first_node_may_name_itself_as_its_seed(nodes: Nodes) -> None:
     assert own.members() == (own.me,)
 
 
-async def test_who_is_alone_names_the_seed_that_died_and_not_itself(
+async def test_lone_node_warns_about_the_dead_seed_but_not_itself(
     nodes: Nodes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.cluster.gossip.driver._LOOK_UP_AGAIN_S", 0.02)
-    # Each may have missed the other one when it began.
+    monkeypatch.setattr("sprawl.cluster.gossip.driver._RESOLVE_S", 0.02)
+    # Disable rate limiting: the same warning may have been logged during startup.
     monkeypatch.setattr("sprawl.cluster.gossip.rejection_log._PAUSE_NS", 0)
     ports = free_ports(2)
     seeds = tuple(f"127.0.0.1:{port}" for port in ports)
@@ -155,23 +155,23 @@ async def test_who_is_alone_names_the_seed_that_died_and_not_itself(
     await until(lambda: len(alive(first)) == len(alive(other)) == 2)
     caplog.clear()
     other.stop()
-    await until(lambda: "does not answer" in caplog.text)
-    said = [line.split()[1] for line in caplog.messages if "does not answer" in line]
-    assert said == [seeds[1]]
+    await until(lambda: "does not respond" in caplog.text)
+    logged = [line.split()[1] for line in caplog.messages if "does not respond" in line]
+    assert logged == [seeds[1]]
 
 
-async def test_a_cluster_that_is_made_is_heard_of(nodes: Nodes) -> None:
-    heard: list[str] = []
+async def test_new_cluster_id_reaches_peers(nodes: Nodes) -> None:
+    received: list[str] = []
     first = nodes.start("n0", cluster_id="")
-    other = nodes.start("n1", seed(first), cluster_id="", on_cluster_id=heard.append)
+    other = nodes.start("n1", seed(first), cluster_id="", on_cluster_id=received.append)
     await until(lambda: len(alive(first)) == len(alive(other)) == 2)
-    assert (other.cluster_id, heard) == ("", [])
+    assert (other.cluster_id, received) == ("", [])
     first.set_cluster_id("made")
-    await until(lambda: heard)
-    assert (other.cluster_id, heard) == ("made", ["made"])
+    await until(lambda: received)
+    assert (other.cluster_id, received) == ("made", ["made"])
 
 
-async def test_who_leaves_is_known_to_have_left(nodes: Nodes) -> None:
+async def test_graceful_leave_reaches_peers(nodes: Nodes) -> None:
     first = nodes.start("n0")
     other = nodes.start("n1", seed(first))
     await until(lambda: len(alive(first)) == len(alive(other)) == 2)
@@ -180,7 +180,7 @@ async def test_who_leaves_is_known_to_have_left(nodes: Nodes) -> None:
     await until(lambda: [member.state for member in first.members()] == ["alive", "left"])
 
 
-async def test_who_was_never_heard_dies_and_who_was_is_not_suspected(nodes: Nodes) -> None:
+async def test_suspect_affects_only_unknown_members(nodes: Nodes) -> None:
     first = nodes.start("n0")
     other = nodes.start("n1", seed(first))
     await until(lambda: len(alive(first)) == len(alive(other)) == 2)
@@ -190,12 +190,14 @@ async def test_who_was_never_heard_dies_and_who_was_is_not_suspected(nodes: Node
         first.suspect([("n1", other.me.address), ("n2", silent.getsockname())])
         assert [member.state for member in first.members()] == ["alive", "alive", "suspect"]
         states = {"n0": "alive", "n1": "alive", "n2": "dead"}
-        for host in (first, other):
-            await until(lambda host=host: {m.node_id: m.state for m in host.members()} == states)
+        for driver in (first, other):
+            await until(
+                lambda driver=driver: {m.node_id: m.state for m in driver.members()} == states
+            )
     assert other.me.incarnation == 0
 
 
-async def test_who_was_never_heard_refutes(nodes: Nodes) -> None:
+async def test_live_unknown_member_refutes_suspicion(nodes: Nodes) -> None:
     first, other = nodes.start("n0"), nodes.start("n1")
     first.suspect([("n1", other.me.address)])
     await until(lambda: len(alive(first)) == len(alive(other)) == 2)
@@ -227,7 +229,7 @@ async def test_metadata_arrives_and_is_bounded(nodes: Nodes) -> None:
     ],
     ids=["other secret", "one has none", "other host", "other cluster"],
 )
-async def test_a_refusal_is_one_line_on_both_sides(
+async def test_rejection_is_logged_once_on_both_sides(
     nodes: Nodes,
     caplog: pytest.LogCaptureFixture,
     first: dict[str, Any],
@@ -239,25 +241,25 @@ async def test_a_refusal_is_one_line_on_both_sides(
     one = nodes.start("n0", **first)
     other = nodes.start("n1", seed(one), **second)
     await until(lambda: other.counters().get("refused_by_others", 0) >= 3)
-    refused = [line for line in caplog.messages if f":{other.me.address[1]} refused" in line]
-    refuses = [line for line in caplog.messages if f":{one.me.address[1]} refuses" in line]
-    assert len(refused) == len(refuses) == 1
-    assert here in refused[0]
-    assert there in refuses[0]
+    rejected = [line for line in caplog.messages if f":{other.me.address[1]} rejected" in line]
+    rejects = [line for line in caplog.messages if f":{one.me.address[1]} rejects" in line]
+    assert len(rejected) == len(rejects) == 1
+    assert here in rejected[0]
+    assert there in rejects[0]
     assert alive(one) == ["n0"]
     assert alive(other) == ["n1"]
 
 
-async def test_a_second_node_with_the_same_id_is_refused(
+async def test_duplicate_node_id_is_rejected(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
     first = nodes.start("n0")
-    twin = nodes.start("n0", seed(first), boot_counter=9)
-    await until(lambda: twin.counters().get("refused_by_others"))
+    duplicate = nodes.start("n0", seed(first), boot_counter=9)
+    await until(lambda: duplicate.counters().get("refused_by_others"))
     assert any("has the same id" in line for line in caplog.messages)
 
 
-async def test_other_hosts_are_heard_without_a_secret_when_asked_for(nodes: Nodes) -> None:
+async def test_insecure_mode_accepts_remote_hosts_without_a_secret(nodes: Nodes) -> None:
     options = {"keys": KeyRing(), "here": Elsewhere(), "is_insecure": True}
     first = nodes.start("n0", **options)
     other = nodes.start("n1", seed(first), **options)
@@ -267,12 +269,12 @@ async def test_other_hosts_are_heard_without_a_secret_when_asked_for(nodes: Node
 async def test_noise_on_the_port_changes_nothing(nodes: Nodes) -> None:
     first = nodes.start("n0")
     noise = Random(1)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as held:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for sent in range(100):
             size = noise.choice([0, 1, 29, 100, 1_400, 1_401, 60_000])
             head = noise.choice([b"", b"SG", b"SG\x01\x00", b"SG\x01\x00" + bytes(25)])
-            held.sendto(head + noise.randbytes(size), first.me.address)
-            # One after another: the kernel drops what has no room.
+            sock.sendto(head + noise.randbytes(size), first.me.address)
+            # Send one at a time, or the kernel drops datagrams when its buffer is full.
             await until(lambda sent=sent: first.counters().get("received", 0) > sent)
     counters = first.counters()
     dropped = [counters[cause] for cause in ("oversized", "malformed", "forged", "version")]
@@ -281,24 +283,26 @@ async def test_noise_on_the_port_changes_nothing(nodes: Nodes) -> None:
     assert first.members() == (first.me,)
 
 
-async def test_whole_states_go_over_a_link_where_there_is_one(nodes: Nodes) -> None:
-    asked: list[str] = []
+async def test_full_state_exchange_prefers_a_link(nodes: Nodes) -> None:
+    calls: list[str] = []
 
     async def call(node_id: str, body: bytes) -> bytes:
-        asked.append(node_id)
-        if len(asked) == 1:
+        calls.append(node_id)
+        if len(calls) == 1:
             raise Unavailable("no link yet")
-        return first.answer_state("n1", body)
+        return first.handle_exchange("n1", body)
 
     first = nodes.start("n0")
-    nodes.start("n1", seed(first), pace=replace(LOCAL, exchange_interval_ns=50_000_000), call=call)
-    await until(lambda: len(asked) >= 3)
-    counters = nodes.hosts[1].counters()
+    nodes.start(
+        "n1", seed(first), timing=replace(LOCAL, exchange_interval_ns=50_000_000), call=call
+    )
+    await until(lambda: len(calls) >= 3)
+    counters = nodes.drivers[1].counters()
     assert counters["exchanges_without_link"] == 1
     assert "states_refused" not in counters
 
 
-async def test_a_state_that_came_over_a_link_names_members_of_which_no_datagram_told(
+async def test_full_state_exchange_adds_unknown_members(
     nodes: Nodes,
 ) -> None:
     first, second = nodes.start("n0"), nodes.start("n1")
@@ -307,23 +311,23 @@ async def test_a_state_that_came_over_a_link_names_members_of_which_no_datagram_
     second.stop()
     third.stop()
     own = encoded_state("c", first._swim.updates())
-    first.answer_state("n1", second.answer_state("n0", own))
+    first.handle_exchange("n1", second.handle_exchange("n0", own))
     assert [member.node_id for member in first.members()] == ["n0", "n1", "n2"]
 
 
-async def test_the_pace_is_that_of_one_machine_while_all_are_on_it(nodes: Nodes) -> None:
-    first = nodes.start("n1", pace=None, here=OneAddress())
+async def test_local_timing_is_used_while_all_members_are_on_one_host(nodes: Nodes) -> None:
+    first = nodes.start("n1", timing=None, here=OneAddress())
     nodes.start("n2", seed(first))
     await until(lambda: len(first.members()) == 2)
-    assert first._swim.pace is LOCAL
+    assert first._swim.timing is LOCAL
     third = nodes.start("n3", seed(first), "127.0.0.2")
     await until(lambda: len(first.members()) == 3)
-    assert first._swim.pace is LAN
+    assert first._swim.timing is LAN
     await third.leave()
-    await until(lambda: first._swim.pace is LOCAL)
+    await until(lambda: first._swim.timing is LOCAL)
 
 
-async def test_the_others_hear_the_newest_report(nodes: Nodes) -> None:
+async def test_peers_receive_the_latest_report(nodes: Nodes) -> None:
     first = nodes.start("a")
     second = nodes.start("b", seed(first))
     await until(lambda: alive(first) == alive(second) == ["a", "b"])

@@ -1,4 +1,4 @@
-"""Bodies of datagrams: any bytes are read without harm, and what is written is read."""
+"""Gossip bodies round-trip, and arbitrary bytes decode safely."""
 
 import msgspec
 import pytest
@@ -9,20 +9,20 @@ from sprawl.cluster.gossip.member import Member
 from sprawl.cluster.gossip.messages import (
     SEAL_BYTES,
     Ack,
-    Ask,
+    Broadcast,
     Datagram,
+    IndirectPing,
     Nack,
-    News,
+    Page,
+    PageRequest,
     Ping,
-    Reach,
-    Tell,
     Update,
     decoded,
     decoded_state,
     encoded,
     encoded_state,
-    room_beside,
     size_of,
+    update_capacity,
 )
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
@@ -51,10 +51,10 @@ messages = st.one_of(
     st.builds(Ping, numbers, ids, incarnations),
     st.builds(Ack, numbers),
     st.builds(Nack, numbers),
-    st.builds(Reach, numbers, ids, incarnations, addresses),
-    st.builds(News),
-    st.builds(Ask, ids),
-    st.builds(Tell, ids),
+    st.builds(IndirectPing, numbers, ids, incarnations, addresses),
+    st.builds(Broadcast),
+    st.builds(PageRequest, ids),
+    st.builds(Page, ids),
 )
 datagrams = st.builds(
     Datagram, ids, st.text("0123456789abcdef", max_size=32), messages, st.lists(updates).map(tuple)
@@ -62,7 +62,7 @@ datagrams = st.builds(
 
 
 @given(datagrams)
-def test_what_is_written_is_read(datagram: Datagram) -> None:
+def test_datagram_round_trips(datagram: Datagram) -> None:
     assert decoded(datagram.sender, encoded(datagram)) == datagram
     state = encoded_state(datagram.cluster_id, datagram.updates)
     read = decoded_state("n", state)
@@ -71,29 +71,29 @@ def test_what_is_written_is_read(datagram: Datagram) -> None:
 
 
 @given(st.binary())
-def test_any_bytes_are_read_without_harm(body: bytes) -> None:
+def test_arbitrary_bytes_decode_safely(body: bytes) -> None:
     assert decoded("n", body) is None or isinstance(decoded("n", body), Datagram)
     assert decoded_state("n", body) is None or body[0] == 1
 
 
 @given(datagrams, st.data())
-def test_a_damaged_body_is_read_without_harm(datagram: Datagram, data: st.DataObject) -> None:
+def test_corrupt_body_decodes_safely(datagram: Datagram, data: st.DataObject) -> None:
     body = bytearray(encoded(datagram))
     for _ in range(data.draw(st.integers(1, 4))):
         body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
     cut = data.draw(st.integers(0, len(body)))
-    for damaged in (bytes(body), bytes(body[:cut])):
-        read = decoded("n", damaged)
+    for corrupt in (bytes(body), bytes(body[:cut])):
+        read = decoded("n", corrupt)
         assert read is None or decoded("n", encoded(read)) == read
 
 
 @given(datagrams)
-def test_the_room_for_updates_is_never_overstated(datagram: Datagram) -> None:
-    room = room_beside(datagram.message, datagram.sender, datagram.cluster_id)
+def test_update_capacity_is_never_overstated(datagram: Datagram) -> None:
+    capacity = update_capacity(datagram.message, datagram.sender, datagram.cluster_id)
     taken = []
     for update in datagram.updates:
-        if size_of(update) <= room:
-            room -= size_of(update)
+        if size_of(update) <= capacity:
+            capacity -= size_of(update)
             taken.append(update)
     body = encoded(msgspec.structs.replace(datagram, updates=tuple(taken)))
     assert len(body) + len(datagram.sender) + SEAL_BYTES <= GOSSIP_DATAGRAM_BYTES_MAX
@@ -101,12 +101,12 @@ def test_the_room_for_updates_is_never_overstated(datagram: Datagram) -> None:
 
 def test_the_longest_record_fits_beside_the_longest_message() -> None:
     name, host = "n" * NODE_ID_BYTES_MAX, "1111:2222:3333:4444:5555:6666:7777:8888"
-    reach = Reach((1 << 62) - 1, name, GOSSIP_INCARNATION_MAX, (host, 65_535))
+    reach = IndirectPing((1 << 62) - 1, name, GOSSIP_INCARNATION_MAX, (host, 65_535))
     alive = Member(name, GOSSIP_INCARNATION_MAX, "alive", (host, 65_535), b"m" * 512)
     suspect = Update(msgspec.structs.replace(alive, state="suspect", meta=b""), (name,) * 3)
-    room = room_beside(reach, name, "c" * 32)
-    assert size_of(Update(alive)) <= room
-    assert size_of(suspect) <= room
+    capacity = update_capacity(reach, name, "c" * 32)
+    assert size_of(Update(alive)) <= capacity
+    assert size_of(suspect) <= capacity
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ def test_the_longest_record_fits_beside_the_longest_message() -> None:
         ["n", 1, "alive", ["10.0.0.1", 1], bytes(513)],
     ],
 )
-def test_a_member_out_of_bounds_is_none(member: list[object]) -> None:
+def test_out_of_range_member_is_rejected(member: list[object]) -> None:
     def body(value: list[object]) -> bytes:
         return msgspec.msgpack.encode(["", [4], [[value, []]]])
 

@@ -1,21 +1,21 @@
-"""Whole clusters on a virtual clock: who is held for dead, when, and who wrongly."""
+"""Failure detection time and false positives in simulated clusters."""
 
 import math
 
 import pytest
 
-from sprawl.cluster.gossip import LAN, LOCAL, Pace
+from sprawl.cluster.gossip import LAN, LOCAL, GossipTiming
 from tests.unit.cluster.gossip.network import Network
 
 SEEDS = range(5)
 
 
-def p99(figures: list[float]) -> float:
-    return sorted(figures)[math.ceil(0.99 * len(figures)) - 1]
+def p99(values: list[float]) -> float:
+    return sorted(values)[math.ceil(0.99 * len(values)) - 1]
 
 
 def detection_s(network: Network, names: list[str]) -> float:
-    """Seconds until all others know that the last one is dead."""
+    """Kill the last node and return the seconds until all others declare it dead."""
     *others, last = names
     network.kill(last)
     found = network.run_until(
@@ -25,22 +25,22 @@ def detection_s(network: Network, names: list[str]) -> float:
     return found
 
 
-def test_who_hears_nobody_takes_itself_for_slow_and_not_who_misses_one() -> None:
-    """Lifeguard: the others say that they could not reach it either."""
+def test_health_score_rises_on_isolation_but_not_on_a_peer_failure() -> None:
+    """Lifeguard's nacks show that other nodes cannot reach the failed peer either."""
     network = Network(1)
     *others, last = network.form(5)
     detection_s(network, [*others, last])
     assert sum(network.nodes[name].swim.counts["probes_failed"] for name in others) > 0
     assert [network.nodes[name].swim.health_score for name in others] == [0] * 4
-    cut, *rest = (network.nodes[name].swim for name in others)
+    isolated, *rest = (network.nodes[name].swim for name in others)
     network.part(others[:1], others[1:])
-    before = cut.counts["probes"], rest[0].counts["probes"]
+    before = isolated.counts["probes"], rest[0].counts["probes"]
     network.run(5)
-    assert cut.health_score > 0
-    assert cut.counts["probes"] - before[0] < rest[0].counts["probes"] - before[1]
+    assert isolated.health_score > 0
+    assert isolated.counts["probes"] - before[0] < rest[0].counts["probes"] - before[1]
     network.heal()
     network.run(120)
-    assert cut.health_score == 0
+    assert isolated.health_score == 0
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
@@ -58,21 +58,23 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert run(1) != run(2)
 
 
-@pytest.mark.parametrize("pace", [LAN, LOCAL])
+@pytest.mark.parametrize("timing", [LAN, LOCAL])
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.long
-def test_nobody_dies_at_5_percent_loss_with_one_slow_member(seed: int, pace: Pace) -> None:
-    network = Network(seed, loss=0.05, duplicates=0.02, delay_ms=(0.1, 20), pace=pace)
+def test_no_false_positives_at_5_percent_loss_with_one_slow_member(
+    seed: int, timing: GossipTiming
+) -> None:
+    network = Network(seed, loss=0.05, duplicates=0.02, delay_ms=(0.1, 20), timing=timing)
     network.form(5)
     network.slow("n2", (90, 1_000))
     network.run(600)
     assert network.changes("dead") == []
-    # The slow one is met again and again, or this shows nothing.
+    # The test is meaningful only if the slow node stalled often.
     assert network.nodes["n2"].swim.counts["stalls"] > 100
 
 
 @pytest.mark.parametrize("loss", [0.05, 0.3])
-def test_nobody_dies_where_datagrams_take_long_and_overtake_each_other(loss: float) -> None:
+def test_no_false_positives_with_delay_and_reordering(loss: float) -> None:
     network = Network(1, loss=loss, duplicates=0.1, delay_ms=(100, 300))
     network.form(5)
     network.run(150)
@@ -80,7 +82,7 @@ def test_nobody_dies_where_datagrams_take_long_and_overtake_each_other(loss: flo
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_all_know_all_within_10_s_at_30_percent_loss(seed: int) -> None:
+def test_cluster_converges_within_10_s_at_30_percent_loss(seed: int) -> None:
     network = Network(seed, loss=0.3, duplicates=0.1, delay_ms=(100, 300))
     begin_ns = network.now_ns
     network.form(5)
@@ -88,21 +90,21 @@ def test_all_know_all_within_10_s_at_30_percent_loss(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("count", "pace"), [(2, LAN), (3, LAN), (5, LAN), (10, LAN), (5, LOCAL)])
-def test_a_death_is_known_to_all_within_5_s(count: int, pace: Pace) -> None:
+@pytest.mark.parametrize(("count", "timing"), [(2, LAN), (3, LAN), (5, LAN), (10, LAN), (5, LOCAL)])
+def test_failure_is_detected_everywhere_within_5_s(count: int, timing: GossipTiming) -> None:
     found = []
     for seed in range(100 if count < 10 else 30):
-        network = Network(seed, pace=pace)
+        network = Network(seed, timing=timing)
         names = network.form(count)
         network.run(2 + seed * 0.037)
         found.append(detection_s(network, names))
     assert p99(found) <= 5.0
-    # Sooner would be sooner than a member may take to answer.
+    # A member has at least the minimum suspicion timeout to respond.
     assert min(found) >= 2.0
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_clusters_that_were_apart_are_one_within_2_s(seed: int) -> None:
+def test_healed_partition_converges_within_2_s(seed: int) -> None:
     network = Network(seed)
     names = network.form(5)
     network.part(names[:2], names[2:])
@@ -123,8 +125,8 @@ def test_clusters_that_were_apart_are_one_within_2_s(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_way_that_works_in_one_direction_only_kills_nobody(seed: int) -> None:
-    """The others ask for it, and carry the word of the one that is heard nowhere directly."""
+def test_one_way_link_failure_causes_no_false_positives(seed: int) -> None:
+    """Indirect probes route around the broken direction."""
     network = Network(seed)
     network.form(5)
     network.blocked["n1", "n2"] = None
@@ -132,7 +134,7 @@ def test_a_way_that_works_in_one_direction_only_kills_nobody(seed: int) -> None:
     assert network.changes("dead") == []
 
 
-def test_a_node_that_stood_still_holds_nobody_for_dead() -> None:
+def test_stalled_node_declares_no_peer_dead() -> None:
     network = Network(3)
     names = network.form(5)
     network.slow("n1", (20_000, 20_000))
@@ -143,7 +145,7 @@ def test_a_node_that_stood_still_holds_nobody_for_dead() -> None:
     assert {who for _, who in network.changes("dead")} == {"n1"}
 
 
-def test_who_leaves_is_no_death_and_comes_back() -> None:
+def test_node_that_leaves_is_not_declared_dead_and_can_rejoin() -> None:
     network = Network(4)
     names = network.form(5)
     network.nodes["n3"].swim.leave()
@@ -208,7 +210,7 @@ def test_metadata_reaches_all_within_a_second() -> None:
     )
 
 
-def test_a_large_cluster_is_told_page_by_page() -> None:
+def test_large_member_list_is_sent_in_pages() -> None:
     network = Network(8)
     names = [f"n{number}" for number in range(40)]
     for name in names:
@@ -218,7 +220,7 @@ def test_a_large_cluster_is_told_page_by_page() -> None:
     assert network.run_until(lambda: len(network.nodes["late"].states()) == 41, 1) is not None
 
 
-def test_a_node_without_a_cluster_takes_that_of_its_seed() -> None:
+def test_node_without_a_cluster_id_adopts_that_of_its_seed() -> None:
     network = Network(9)
     network.start("n0", cluster_id="a")
     network.start("n1", ["n0"])
@@ -227,7 +229,7 @@ def test_a_node_without_a_cluster_takes_that_of_its_seed() -> None:
     assert network.agree(["n0", "n1"])
 
 
-def test_clusters_with_other_ids_stay_apart() -> None:
+def test_clusters_with_different_ids_do_not_merge() -> None:
     network = Network(10)
     network.start("n0", cluster_id="a")
     network.start("n1", ["n0"], cluster_id="b")
@@ -237,7 +239,7 @@ def test_clusters_with_other_ids_stay_apart() -> None:
     assert network.nodes["n0"].swim.counts["foreign_cluster"] > 0
 
 
-def test_an_idle_cluster_says_little() -> None:
+def test_idle_cluster_sends_few_datagrams() -> None:
     network = Network(11)
     network.form(5)
     network.run(10)
