@@ -50,7 +50,7 @@ def test_only_who_has_a_certificate_of_the_cluster_gets_in(nodes: Nodes, tmp_pat
     authority.equip(tmp_path / "former", "node", successor)
     late = nodes.make("late", first, **secret, SPRAWL_CLUSTER_TLS_DIR=str(tmp_path / "former"))
     late.start("/health")
-    until(partial(is_refused, late, "its ca.crt may lack the authority"))
+    until(partial(is_refused, late, "its ca.crt may lack the issuer"))
     assert len(ask(first, "/v1/cluster")["members"]) == 3
 
 
@@ -65,7 +65,7 @@ def test_a_certificate_that_expired_is_told_of_and_replaced(nodes: Nodes, tmp_pa
     late = nodes.make("late", first, **secret, SPRAWL_CLUSTER_TLS_DIR=str(its))
     late.start("/health")
     until(lambda: f"{its}/tls.crt expired at " in late.log.read_text())
-    until(partial(is_refused, late, "or that has expired, or is not for clients"))
+    until(partial(is_refused, late, "has expired or does not allow client"))
 
     authority.equip(ours, "node")
     until(lambda: f"{ours}/tls.crt expired at " in first.log.read_text())

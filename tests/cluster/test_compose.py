@@ -156,7 +156,7 @@ def test_a_second_cluster_that_the_seed_founded_unseen_ends_once_it_is_found(
     # It does not go on with that, though nobody calls.
     signal_others(signal.SIGSTOP)
     first.spawn()
-    until(lambda: first.is_ready() or "gave no answer" in first.log.read_text())
+    until(lambda: first.is_ready() or "did not respond" in first.log.read_text())
     assert publish(first, "t", "lost").status_code == 503
     signal_others(signal.SIGCONT)
     if has_taken:

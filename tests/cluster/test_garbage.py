@@ -13,7 +13,7 @@ from sprawl.cluster.gossip.seal import _HEADER, _LENGTH, PURPOSE, Boot, _nonce
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.frames import Frame, Kind
 from sprawl.cluster.links.handshake import PURPOSE as LINK_PURPOSE
-from sprawl.cluster.links.handshake import Dialer, Draw, take_greeting
+from sprawl.cluster.links.handshake import Dialer, KeyMaterial, take_greeting
 from sprawl.cluster.links.hello import Identity
 from sprawl.cluster.links.link import Link
 from sprawl.security import KeyRing
@@ -60,7 +60,7 @@ class Peer:
 
     def __init__(self, node: NodeProcess, cluster_id: str, rng: Random) -> None:
         who = Identity("stranger", 1, ("127.0.0.1", 1), cluster_id)
-        draw = Draw(rng.randbytes(32), rng.randbytes(32))
+        draw = KeyMaterial(rng.randbytes(32), rng.randbytes(32))
         dialer = Dialer(who, RING.derive(LINK_PURPOSE), draw)
         self._socket = socket.create_connection(("127.0.0.1", node.bind_port), timeout=60)
         self._socket.sendall(dialer.dial())

@@ -36,10 +36,10 @@ from sprawl.cluster.gossip.messages import (
 )
 from sprawl.cluster.gossip.seal import Reason, Sealer, encode_rejection
 from sprawl.cluster.links.channels import Channel
-from sprawl.cluster.links.frames import Kind, frame_head
+from sprawl.cluster.links.frames import Kind, frame_header
 from sprawl.cluster.links.handshake import Acceptor, Dialer
-from sprawl.cluster.links.hello import Refusal
-from sprawl.cluster.links.hello import refusal as link_refusal
+from sprawl.cluster.links.hello import Rejection
+from sprawl.cluster.links.hello import encode_rejection as link_refusal
 from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
@@ -101,14 +101,14 @@ def _links() -> dict[str, Mapping[str, bytes]]:
     acceptor = Acceptor([LINK_KEY], dial[8:])
     accept = acceptor.accept(ACCEPTOR, ACCEPTOR_DRAW)
     _, _, proof = dialer.accepted(accept[8:])
-    ask = Dialer(DIALER, [LINK_KEY], DIALER_DRAW, is_ask=True).dial()
+    ask = Dialer(DIALER, [LINK_KEY], DIALER_DRAW, is_one_shot=True).dial()
     frames = [
-        frame_head(Kind.CREDIT, Channel.FORWARD, 1 << 20, 0),
-        frame_head(Kind.MESSAGE, Channel.RAFT, 0, 3) + b"one",
-        frame_head(Kind.REQUEST, Channel.TABLE, 1, 4) + b"load",
-        frame_head(Kind.PART, Channel.REPLICATION, 0, 4) + b"runs",
-        frame_head(Kind.MESSAGE, Channel.REPLICATION, 0, 2) + b"!!",
-        frame_head(Kind.PING, Channel.RAFT, 9, 0),
+        frame_header(Kind.CREDIT, Channel.FORWARD, 1 << 20, 0),
+        frame_header(Kind.MESSAGE, Channel.RAFT, 0, 3) + b"one",
+        frame_header(Kind.REQUEST, Channel.TABLE, 1, 4) + b"load",
+        frame_header(Kind.PART, Channel.REPLICATION, 0, 4) + b"runs",
+        frame_header(Kind.MESSAGE, Channel.REPLICATION, 0, 2) + b"!!",
+        frame_header(Kind.PING, Channel.RAFT, 9, 0),
     ]
     told = ("no_leader", "slot 7 has no leader", "slot", 1, {"slot": 7})
     return {
@@ -118,7 +118,7 @@ def _links() -> dict[str, Mapping[str, bytes]]:
             "ask-4": ask,
             "accept-4": accept,
             "proof-4": proof,
-            "refusal": link_refusal(Refusal.WRONG_CLUSTER),
+            "refusal": link_refusal(Rejection.WRONG_CLUSTER),
         },
         "record": {"frames": RecordSealer(RECORD_KEYS.opening).seal(b"".join(frames))},
         "frames": {"all": b"".join(frames)},

@@ -28,15 +28,15 @@ from sprawl.cluster.gossip.messages import Broadcast, Datagram, decoded, decoded
 from sprawl.cluster.gossip.seal import Boot, Drop, Opener, Sealer, check_header
 from sprawl.cluster.history_placement import HistoryPlacement
 from sprawl.cluster.links import Identity
-from sprawl.cluster.links.connection import _error_of
+from sprawl.cluster.links.connection import _decode_error
 from sprawl.cluster.links.handshake import (
     TAG_BYTES,
     Acceptor,
     Dialer,
-    Draw,
+    KeyMaterial,
     Keys,
+    decode_rejection,
     take_greeting,
-    told,
 )
 from sprawl.cluster.links.handshake import _digest as digest
 from sprawl.cluster.links.handshake import _tag as tag
@@ -72,8 +72,8 @@ LINK_KEY: Final = b"k" * 32
 RECORD_KEYS: Final = Keys(b"s" * 32, b"o" * 32)
 DIALER: Final = Identity("node-a", 1, ("10.0.0.1", 7_946), "c1")
 ACCEPTOR: Final = Identity("node-b", 2, ("10.0.0.2", 7_946), "c1")
-DIALER_DRAW: Final = Draw(b"d" * 32, b"1" * 32)
-ACCEPTOR_DRAW: Final = Draw(b"a" * 32, b"2" * 32)
+DIALER_DRAW: Final = KeyMaterial(b"d" * 32, b"1" * 32)
+ACCEPTOR_DRAW: Final = KeyMaterial(b"a" * 32, b"2" * 32)
 
 
 # --- Gossip. ---
@@ -153,7 +153,7 @@ def _dialer() -> Dialer:
 
 def _greet(kind: Greeting, body: bytes) -> bool:
     if kind is Greeting.REFUSAL:
-        return bool(told(body).detail)
+        return bool(decode_rejection(body).detail)
     if kind is Greeting.ACCEPT:
         _dialer().accepted(body)
         return True
@@ -188,7 +188,7 @@ def frames(data: bytes) -> bool:
 
 def failure(data: bytes) -> bool:
     """An error in the place of an answer: it is raised at the caller, and may be told to a client."""
-    error = _error_of(data)
+    error = _decode_error(data)
     assert isinstance(error, SprawlError)
     assert isinstance(error.detail, str)
     assert error.retry_after_s is None or error.retry_after_s >= 0

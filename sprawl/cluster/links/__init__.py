@@ -1,9 +1,8 @@
-"""One authenticated, encrypted connection between two nodes, shared by all who speak to each other.
+"""Peer links: one authenticated, encrypted TCP connection per pair of nodes.
 
-In: messages and requests for a node, by channel. Out: the same from other nodes, and word of links
-that came up or went down. Invariants: per channel in order within a connection, nothing promised
-across two; nothing waits unbounded; nobody without a secret of the cluster gets further than its
-first message. Source: docs/design/links.md.
+A link multiplexes channels of messages and requests. Each channel is ordered within one connection;
+nothing is guaranteed across a reconnect. All buffers are bounded. A peer without a cluster secret
+is rejected at its first message. See docs/design/protocols.md.
 """
 
 from sprawl.cluster.links.channels import Channel

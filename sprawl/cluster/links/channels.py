@@ -1,7 +1,6 @@
-"""The streams that share a link.
+"""The channels of a link, with their priority and flow-control credit.
 
-In: nothing. Out: ``Channel`` and what each is granted. Invariants: a channel has credit of its own,
-so none waits for another's; what keeps a cluster together goes out before what is merely a lot.
+Each channel has its own credit, so none blocks another. Control traffic is sent before bulk data.
 """
 
 from collections.abc import Mapping
@@ -12,22 +11,22 @@ from sprawl.limits import LINK_BULK_CREDIT_BYTES, LINK_CREDIT_BYTES
 
 
 class Channel(IntEnum):
-    """What a frame belongs to; the numbers are on the wire and never change their meaning."""
+    """The subsystem that a frame is for. The numbers are part of the wire protocol."""
 
     RAFT = 1
     PUSH_PULL = 2
     REPLICATION = 3
     ACKS = 4
-    """What followers answer to replication: never behind batches that go the same way."""
+    """Replication acks. They have their own channel so that they never queue behind batches."""
     FORWARD = 5
     TABLE = 6
     JOIN = 7
-    """Open to peers that are no members yet."""
+    """The only channel open to non-members."""
     CLOUD = 8
 
 
 URGENT: Final = frozenset({Channel.RAFT, Channel.PUSH_PULL, Channel.ACKS})
-"""Channels whose frames overtake those of the others at the sender."""
+"""Channels whose frames the sender writes ahead of all others."""
 
 CREDIT: Final[Mapping[int, int]] = {
     channel: LINK_BULK_CREDIT_BYTES
@@ -35,6 +34,6 @@ CREDIT: Final[Mapping[int, int]] = {
     else LINK_CREDIT_BYTES
     for channel in Channel
 }
-"""Bytes that a node grants each peer on each channel."""
+"""The flow-control window of each channel, in bytes per peer."""
 
 CHANNELS_END: Final = max(Channel) + 1

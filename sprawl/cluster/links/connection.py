@@ -1,9 +1,8 @@
-"""One socket between two nodes: its handshake, then its link.
+"""The asyncio protocol of one peer connection: it runs the handshake, then drives a ``Link``.
 
-In: events of the transport, calls of ``Links``. Out: writes, and what the peer sent, to the owner.
-Invariants: what is sent in one tick of the loop leaves as one record; until a stranger has proved
-who it is, it costs a few kilobytes and a few seconds; each call ends, with an answer, an error or at
-its deadline; after an error nothing of the peer is looked at.
+Frames sent in one event loop iteration are written as one record. An unauthenticated peer can use
+only a few kilobytes for a few seconds. Every call ends with a response, an error or a timeout.
+Input after an error is ignored.
 """
 
 import asyncio
@@ -22,13 +21,13 @@ from sprawl.cluster.links.frames import Kind
 from sprawl.cluster.links.handshake import (
     Acceptor,
     Dialer,
-    Draw,
+    KeyMaterial,
     Keys,
-    refused,
+    decode_rejection,
+    rejection_error,
     take_greeting,
-    told,
 )
-from sprawl.cluster.links.hello import Greeting, Hello, Identity, Refusal, refusal
+from sprawl.cluster.links.hello import Greeting, Hello, Identity, Rejection, encode_rejection
 from sprawl.cluster.links.link import Link
 from sprawl.errors import (
     REGISTRY,
@@ -50,81 +49,85 @@ from sprawl.limits import (
     LINK_WRITE_BYTES_MAX,
 )
 
-_FAREWELL_S: Final = 1.0
-"""How long a peer that was refused has to read why."""
+_REJECTION_LINGER_S: Final = 1.0
+"""How long a rejected peer has to read the reason before the socket is reset."""
 
 
-# Why a peer may end a connection without a word.
+# Hints for a peer that closes the connection without responding.
 _NEEDS_TLS: Final = "if it has a SPRAWL_CLUSTER_TLS_DIR, this node needs one, too"
-_NOT_BELIEVED: Final = "its ca.crt may lack the authority of this node's certificate, or that has expired, or is not for clients"
+_UNTRUSTED: Final = (
+    "its ca.crt may lack the issuer of this node's certificate, or that certificate "
+    "has expired or does not allow client authentication"
+)
 _RESET_AT_CLOSE: Final = struct.pack("ii", 1, 0)
 
 
 class Stage(IntEnum):
-    """How far a connection is."""
+    """The lifecycle stage of a connection."""
 
-    GREETING = 0
-    PROVED = 1
-    """The peer is known; it has not sent a record yet."""
+    HANDSHAKE = 0
+    AUTHENTICATED = 1
+    """The peer is authenticated but has not sent an encrypted record yet."""
     UP = 2
-    OVER = 3
+    CLOSED = 3
 
 
 class Owner(Protocol):
-    """What a connection asks and tells."""
+    """The callbacks that a connection needs from ``Links``."""
 
     traffic_bytes: int
-    """Bytes that all links took and gave, as they were on the line."""
+    """Total encrypted bytes sent and received on all links."""
 
     def identity(self) -> Identity:
-        """Who we are."""
+        """Return the local node's identity."""
 
     def keys(self) -> Sequence[bytes]:
-        """Keys of the handshake, the sealing one first."""
+        """Return the handshake keys. The first is used for dialing."""
 
-    def draw(self) -> Draw:
-        """What is random of one handshake."""
+    def key_material(self) -> KeyMaterial:
+        """Generate the nonce and private key for one handshake."""
 
-    def reach(self, connection: "Connection") -> None:
-        """Raises LinkRefused for a peer whose address alone keeps it out."""
+    def register(self, connection: "Connection") -> None:
+        """Register a new socket. Raises LinkRefused to reject it before the handshake."""
 
     def admit(self, connection: "Connection", peer: Hello) -> None:
-        """Raises LinkRefused for a peer that is not let in."""
+        """Check a peer's hello. Raises LinkRefused to reject the peer."""
 
     def proved(self, connection: "Connection", peer: Hello) -> None:
-        """A peer that dialed us is what it said."""
+        """Handle the successful authentication of an incoming connection."""
 
     def came_up(self, connection: "Connection") -> None:
-        """Both sides are known to each other."""
+        """Handle a connection that both sides have authenticated."""
 
     def message(self, connection: "Connection", channel: int, body: bytes) -> None:
-        """The peer sent a message."""
+        """Handle a one-way message from the peer."""
 
     def request(self, connection: "Connection", channel: int, request_id: int, body: bytes) -> None:
-        """The peer wants an answer."""
+        """Handle a request, and respond through ``reply`` or ``fail``."""
 
     def credited(self, connection: "Connection") -> None:
-        """A refused send may go now."""
+        """Handle new credit, after a send had failed for lack of it."""
 
     def ended(self, connection: "Connection", error: SprawlError) -> None:
-        """The connection is over."""
+        """Handle the close of a connection."""
 
 
 class Connection(asyncio.Protocol):
-    """One side of a connection; ``expected`` is the node that was dialed, empty for any.
+    """One end of a peer connection. Sending raises ConnectionFailed unless it is up.
 
-    Calls raise ConnectionFailed unless the connection is up.
+    ``expected`` is the id of the dialed node, or "" to accept any. With ``is_one_shot`` the
+    connection carries a single join request and does not become a link.
     """
 
     def __init__(
-        self, owner: Owner, *, is_dialer: bool, expected: str = "", is_ask: bool = False
+        self, owner: Owner, *, is_dialer: bool, expected: str = "", is_one_shot: bool = False
     ) -> None:
         self.is_dialer: Final = is_dialer
-        self.is_ask = is_ask
+        self.is_one_shot = is_one_shot
         self.expected: Final = expected
-        self.stage = Stage.GREETING
+        self.stage = Stage.HANDSHAKE
         self.peer: Identity | None = None
-        # The newest version that the peer speaks.
+        # The highest protocol version that the peer supports.
         self.version = 0
         self.host = ""
         self.error: SprawlError | None = None
@@ -138,48 +141,48 @@ class Connection(asyncio.Protocol):
         self._link: Link | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._is_flushing = False
-        self._is_refused = False
+        self._is_blocked = False
         self._calls: dict[int, tuple[asyncio.Future[bytes], float]] = {}
         self._deadline: asyncio.TimerHandle | None = None
 
-    # --- Events of the transport. ---
+    # --- Transport events ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begins the handshake."""
-        # uvloop's transports have the methods, not the base class.
+        """Configure the socket and start the handshake."""
+        # uvloop's transports implement the interface without inheriting from it.
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=LINK_WRITE_BYTES_MAX)
-        self._timer = self._loop.call_later(LINK_HANDSHAKE_S, self._is_late)
-        # What the kernel holds cannot be overtaken by what is urgent.
+        self._timer = self._loop.call_later(LINK_HANDSHAKE_S, self._on_handshake_timeout)
+        # Keep the kernel's send queue short, because urgent frames cannot overtake it.
         transport.get_extra_info("socket").setsockopt(
             socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX
         )
         name = transport.get_extra_info("peername")
         self.host = str(name[0]) if name else ""
         if name and name == transport.get_extra_info("sockname"):
-            self._give_back(transport)
+            self._reset_self_connection(transport)
             return
         try:
-            self._owner.reach(self)
+            self._owner.register(self)
             if self.is_dialer:
                 self._dialer = Dialer(
                     self._owner.identity(),
                     self._owner.keys(),
-                    self._owner.draw(),
-                    is_ask=self.is_ask,
+                    self._owner.key_material(),
+                    is_one_shot=self.is_one_shot,
                 )
                 self._transport.write(self._dialer.dial())
         except LinkRefused as error:
-            self._refuse(error)
+            self._reject(error)
 
     def data_received(self, data: bytes) -> None:
-        """Goes on with the handshake, or hands on what the peer sent."""
-        if self.stage is Stage.OVER:
+        """Continue the handshake, or dispatch the received frames."""
+        if self.stage is Stage.CLOSED:
             return
         try:
             if self._link is None:
                 self._received += data
-                self._greet()
+                self._continue_handshake()
                 if self._link is None:
                     return
                 data = bytes(self._received)
@@ -187,70 +190,70 @@ class Connection(asyncio.Protocol):
                 if not data:
                     return
             self._owner.traffic_bytes += len(data)
-            self._take_in(self._link, data)
+            self._dispatch(self._link, data)
         except LinkRefused as error:
-            self._refuse(error)
+            self._reject(error)
         except LinkBroken as error:
             self.close(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Ends what waits for the peer."""
-        why = f"the connection ended: {exc or 'by the peer'}"
+        """Fail all pending calls and notify the owner."""
+        why = f"connection lost: {exc or 'closed by the peer'}"
         if exc is None and self._dialer is not None:
             is_tls = self._transport and self._transport.get_extra_info("ssl_object")
-            why += f", which said nothing: {_NOT_BELIEVED if is_tls else _NEEDS_TLS}"
+            why += f" without a handshake response: {_UNTRUSTED if is_tls else _NEEDS_TLS}"
         self._end(ConnectionFailed(why, code=_LOST))
         if self._timer:
             self._timer.cancel()
         self._transport = None
 
     def resume_writing(self) -> None:
-        """The socket took what was too much."""
+        """Write queued records now that the socket buffer has drained."""
         self._flush()
 
-    # --- What the host wants. ---
+    # --- Operations ---
 
     def send(self, channel: int, body: bytes) -> bool:
-        """Sends a message; False without credit."""
+        """Queue a one-way message. Return False if the channel has no credit."""
         link = self._up()
         if not link.send(channel, body):
-            self._is_refused = True
+            self._is_blocked = True
             return False
         if not self._is_flushing:
             self._flush_soon()
         return True
 
-    def hurry(self) -> None:
-        """Writes what was sent, instead of at the end of this turn of the loop."""
+    def flush(self) -> None:
+        """Write queued frames now instead of at the end of this event loop iteration."""
         if self._link is not None and self._transport is not None:
             self._write(self._link, self._transport)
 
     def call(self, channel: int, body: bytes, timeout_s: float) -> asyncio.Future[bytes]:
-        """Sends a request; the future ends with its answer, its error, or at the deadline."""
+        """Send a request and return a future of its response. Raises Unavailable if busy."""
         link = self._up()
         request_id = link.request(channel, body)
         if not request_id:
-            self._is_refused = True
+            self._is_blocked = True
             raise Unavailable(
-                f"the other node has not dealt with what it was sent on the channel "
-                f"{Channel(channel).name.lower()}, or with link_requests_max {LINK_REQUESTS_MAX}",
+                f"the peer is busy: no credit on channel "
+                f"{Channel(channel).name.lower()}, or link_requests_max {LINK_REQUESTS_MAX} reached",
                 code="busy",
             )
-        answer: asyncio.Future[bytes] = self._loop.create_future()
+        response: asyncio.Future[bytes] = self._loop.create_future()
         deadline = self._loop.time() + timeout_s
-        self._calls[request_id] = answer, deadline
+        self._calls[request_id] = response, deadline
         if self._deadline is None or deadline < self._deadline.when():
             self._arm(deadline)
         if not self._is_flushing:
             self._flush_soon()
-        return answer
+        return response
 
     def credit(self, channel: int) -> int:
-        """Bytes that may be sent on the channel now."""
+        """Return the bytes that may be sent on the channel now."""
         return self._link.credit(channel) if self._link else 0
 
     def reply(self, request_id: int, body: bytes) -> None:
-        """Answers a request; nothing when the connection is over."""
+        """Respond to a request. Do nothing if the connection has closed."""
         if self.stage is not Stage.UP or self._link is None:
             return
         try:
@@ -261,51 +264,60 @@ class Connection(asyncio.Protocol):
             self._flush_soon()
 
     def fail(self, request_id: int, error: SprawlError) -> None:
-        """Answers a request with an error, which is raised at the caller."""
+        """Respond to a request with an error, which is raised in the caller."""
         if self.stage is not Stage.UP or self._link is None:
             return
-        told = (error.code, error.detail, error.location, error.retry_after_s, dict(error.members))
-        self._link.reply(request_id, orjson.dumps(told, default=str), Kind.FAILURE)
+        fields = (
+            error.code,
+            error.detail,
+            error.location,
+            error.retry_after_s,
+            dict(error.members),
+        )
+        self._link.reply(request_id, orjson.dumps(fields, default=str), Kind.FAILURE)
         if not self._is_flushing:
             self._flush_soon()
 
     @property
-    def unanswered_looks(self) -> int:
-        """Looks since the peer has answered one."""
-        return 0 if self._link is None else self._link.unanswered_looks
+    def missed_heartbeats(self) -> int:
+        """The number of heartbeats since the peer's last pong."""
+        return 0 if self._link is None else self._link.missed_heartbeats
 
-    def look(self, *, in_doubt: bool) -> None:
-        """Asks the peer for a sign of life, and gives it up when there is none, ``in_doubt`` sooner."""
-        if self._link is None or self.stage is Stage.OVER:
+    def heartbeat(self, *, in_doubt: bool) -> None:
+        """Ping the peer, or close the connection if it has been silent for too long.
+
+        ``in_doubt`` shortens that timeout.
+        """
+        if self._link is None or self.stage is Stage.CLOSED:
             return
-        if self._link.look(in_doubt=in_doubt):
+        if self._link.heartbeat(in_doubt=in_doubt):
             self._flush()
         else:
-            self.close(ConnectionFailed("the other node gives no sign of life", code=_LOST))
+            self.close(ConnectionFailed("the peer does not respond to heartbeats", code=_LOST))
 
-    def doubt(self) -> None:
-        """There is reason to think that the peer is gone."""
-        if self._link is not None and self.stage is not Stage.OVER:
-            self._link.doubt()
+    def suspect(self) -> None:
+        """Ping a peer that may be down, and shorten its timeout until it responds."""
+        if self._link is not None and self.stage is not Stage.CLOSED:
+            self._link.suspect()
             self._flush()
 
     def close(self, error: SprawlError) -> None:
-        """Ends the connection at once."""
+        """Abort the connection immediately."""
         if self._transport:
             self._transport.abort()
         self._end(error)
 
-    # --- Inside. ---
+    # --- Internals ---
 
-    def _give_back(self, transport: asyncio.BaseTransport) -> None:
-        """Ends a connection of a port to itself: nobody listens there, and the kernel drew it for our side.
+    def _reset_self_connection(self, transport: asyncio.BaseTransport) -> None:
+        """Reset a TCP self-connection: the kernel chose the dialed, unused port as our source.
 
-        It ends by a reset, since the port would be taken for a minute otherwise, and its node could not start.
+        A normal close would hold the port in TIME_WAIT for a minute, and its node could not start.
         """
         transport.get_extra_info("socket").setsockopt(
             socket.SOL_SOCKET, socket.SO_LINGER, _RESET_AT_CLOSE
         )
-        error = ConnectionFailed("nobody listens there")
+        error = ConnectionFailed("nothing is listening at that address")
         error.__cause__ = ConnectionRefusedError()
         self.close(error)
 
@@ -314,8 +326,8 @@ class Connection(asyncio.Protocol):
             raise ConnectionFailed("there is no link to the node")
         return self._link
 
-    def _greet(self) -> None:
-        """Goes through the messages of the handshake that are there."""
+    def _continue_handshake(self) -> None:
+        """Process all complete handshake messages in the buffer."""
         assert self._transport is not None
         while self._link is None:
             message = take_greeting(self._received)
@@ -323,38 +335,38 @@ class Connection(asyncio.Protocol):
                 return
             kind, body = message
             if kind is Greeting.REFUSAL:
-                self.close(told(body))
+                self.close(decode_rejection(body))
                 return
             if kind is Greeting.DIAL and not self.is_dialer and self._acceptor is None:
                 self._acceptor = Acceptor(self._owner.keys(), body)
-                self.is_ask = self._acceptor.peer.is_ask
+                self.is_one_shot = self._acceptor.peer.is_one_shot
                 self._owner.admit(self, self._acceptor.peer)
-                answer = self._acceptor.accept(self._owner.identity(), self._owner.draw())
-                self._transport.write(answer)
+                response = self._acceptor.accept(self._owner.identity(), self._owner.key_material())
+                self._transport.write(response)
             elif kind is Greeting.PROOF and self._acceptor is not None:
                 keys = self._acceptor.proved(body)
                 self._owner.proved(self, self._acceptor.peer)
-                self._prove(self._acceptor.peer, keys)
+                self._start_link(self._acceptor.peer, keys)
             elif kind is Greeting.ACCEPT and self._dialer is not None:
                 peer, keys, proof = self._dialer.accepted(body)
                 if self.expected and peer.identity.node_id != self.expected:
-                    raise refused(Refusal.WRONG_NODE)
+                    raise rejection_error(Rejection.WRONG_NODE)
                 self._owner.admit(self, peer)
                 self._transport.write(proof)
-                self._prove(peer, keys)
+                self._start_link(peer, keys)
             else:
-                raise LinkBroken(f"a message {kind.name} of the handshake out of turn")
+                raise LinkBroken(f"unexpected {kind.name} message in the handshake")
 
-    def _prove(self, peer: Hello, keys: Keys) -> None:
+    def _start_link(self, peer: Hello, keys: Keys) -> None:
         self.peer, self.version = peer.identity, peer.versions[1]
-        self.stage = Stage.PROVED
+        self.stage = Stage.AUTHENTICATED
         self._link = Link(keys, peer.channel_max)
         self._dialer = self._acceptor = None
         self._flush()
 
-    def _take_in(self, link: Link, data: bytes) -> None:
+    def _dispatch(self, link: Link, data: bytes) -> None:
         frames = link.receive(data)
-        if self.stage is Stage.PROVED:
+        if self.stage is Stage.AUTHENTICATED:
             self.stage = Stage.UP
             if self._timer:
                 self._timer.cancel()
@@ -363,22 +375,22 @@ class Connection(asyncio.Protocol):
                 self.up.set_result(None)
         calls, owner = self._calls, self._owner
         for kind, channel, frame_id, body in frames:
-            if self.stage is Stage.OVER:
+            if self.stage is Stage.CLOSED:
                 return
             if kind == Kind.REQUEST:
                 owner.request(self, channel, frame_id, body)
             elif kind == Kind.MESSAGE:
                 owner.message(self, channel, body)
             else:
-                # Nobody waits any more where a deadline has passed.
-                answer = calls.pop(frame_id, None)
-                if answer is not None and not answer[0].done():
+                # The call is gone if it has timed out.
+                response = calls.pop(frame_id, None)
+                if response is not None and not response[0].done():
                     if kind == Kind.REPLY:
-                        answer[0].set_result(body)
+                        response[0].set_result(body)
                     else:
-                        answer[0].set_exception(_error_of(body))
-        if self._is_refused and link.is_credited:
-            self._is_refused = False
+                        response[0].set_exception(_decode_error(body))
+        if self._is_blocked and link.is_credited:
+            self._is_blocked = False
             owner.credited(self)
         link.is_credited = False
         if link.unsent_bytes and not self._is_flushing:
@@ -389,18 +401,18 @@ class Connection(asyncio.Protocol):
         self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Writes what was sent in this tick, as far as the socket takes it."""
+        """Write queued frames, and close the connection if too much data remains unsent."""
         self._is_flushing = False
         link, transport = self._link, self._transport
-        if link is None or transport is None or self.stage is Stage.OVER:
+        if link is None or transport is None or self.stage is Stage.CLOSED:
             return
         self._write(link, transport)
         if link.unsent_bytes + transport.get_write_buffer_size() > LINK_UNSENT_BYTES_MAX:
-            self.close(ConnectionFailed("the other node does not read", code=_LOST))
+            self.close(ConnectionFailed("the peer is not reading", code=_LOST))
 
     def _write(self, link: Link, transport: asyncio.Transport) -> None:
         waiting = transport.get_write_buffer_size
-        while record := link.take(is_room=waiting() <= LINK_WRITE_BYTES_MAX):
+        while record := link.take(allow_bulk=waiting() <= LINK_WRITE_BYTES_MAX):
             self._owner.traffic_bytes += len(record)
             transport.write(record)
 
@@ -410,49 +422,49 @@ class Connection(asyncio.Protocol):
         self._deadline = self._loop.call_at(deadline, self._expire)
 
     def _expire(self) -> None:
-        """Ends the calls whose time is over, and waits for the next."""
+        """Fail the calls that have timed out, and set the timer for the next deadline."""
         self._deadline = None
         now = self._loop.time()
         for request_id in [i for i, (_, deadline) in self._calls.items() if deadline <= now]:
-            answer, _ = self._calls.pop(request_id)
-            if not answer.done():
-                answer.set_exception(Timeout("the other node gave no answer in time"))
+            response, _ = self._calls.pop(request_id)
+            if not response.done():
+                response.set_exception(Timeout("the request to the peer timed out"))
         if self._calls:
             self._arm(min(deadline for _, deadline in self._calls.values()))
 
-    def _is_late(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         if self.stage is not Stage.UP:
             self.close(
                 ConnectionFailed(f"no handshake within link_handshake_s {LINK_HANDSHAKE_S:g}")
             )
 
-    def _refuse(self, error: LinkRefused) -> None:
-        """Tells the peer why, unless it was the peer that told us, and lets it read that."""
+    def _reject(self, error: LinkRefused) -> None:
+        """Send the reason for a rejection, and give the peer a moment to read it before closing."""
         transport = self._transport
         if transport and not transport.is_closing():
-            transport.write(refusal(Refusal[str(error.members["reason"]).upper()]))
+            transport.write(encode_rejection(Rejection[str(error.members["reason"]).upper()]))
             if transport.can_write_eof():
                 transport.write_eof()
             if self._timer:
                 self._timer.cancel()
-            self._timer = self._loop.call_later(_FAREWELL_S, transport.abort)
+            self._timer = self._loop.call_later(_REJECTION_LINGER_S, transport.abort)
         self._end(error)
 
     def _end(self, error: SprawlError) -> None:
-        if self.stage is Stage.OVER:
+        if self.stage is Stage.CLOSED:
             return
-        self.stage = Stage.OVER
+        self.stage = Stage.CLOSED
         self.error = error
         if self._deadline:
             self._deadline.cancel()
         if not self.up.done():
             self.up.set_exception(error)
-            self.up.exception()  # whoever waits for it is told; others need not ask
-        for answer, _ in self._calls.values():
-            if not answer.done():
-                answer.set_exception(
+            self.up.exception()  # mark it retrieved, in case no task awaits it
+        for response, _ in self._calls.values():
+            if not response.done():
+                response.set_exception(
                     ConnectionFailed(
-                        f"the link ended before the answer: {error.detail}", code=_LOST
+                        f"the link closed before the response arrived: {error.detail}", code=_LOST
                     )
                 )
         self._calls.clear()
@@ -462,23 +474,23 @@ class Connection(asyncio.Protocol):
 _LOST: Final = "connection_lost"
 
 
-# Code, detail, location, seconds after which to ask again, further members: as `Connection.fail` has them.
+# The array that `Connection.fail` sends: code, detail, location, retry delay, extra fields.
 _failures: Final = msgspec.json.Decoder(
     tuple[str, str, str, Annotated[int, Meta(ge=0)] | None, dict[str, Any]]
 )
 
 
-def _error_of(body: bytes) -> SprawlError:
+def _decode_error(body: bytes) -> SprawlError:
     try:
         code, detail, location, retry_after_s, members = _failures.decode(body)
     except ValueError as error:
         return _internal(error)
     if code in REGISTRY:
         return error_for(code, detail, location, retry_after_s=retry_after_s, members=members)
-    return InternalError(f"the other node answered with the unknown error {code!r}")
+    return InternalError(f"the peer returned the unknown error code {code!r}")
 
 
 def _internal(error: Exception) -> InternalError:
-    answer = InternalError("the other node answered with an error that cannot be read")
-    answer.__cause__ = error
-    return answer
+    response = InternalError("the peer returned a malformed error")
+    response.__cause__ = error
+    return response

@@ -1,8 +1,7 @@
-"""Frames: the units that share a link, as bytes.
+"""Encode and decode the frames inside a link's encrypted records.
 
-In: kind, channel, id, body. Out: the same from bytes. Invariants: frames never cross the end of the
-record that holds them, so a length is checked against bytes that are there, and nothing is allocated
-by what a peer claims. Source: docs/design/links.md.
+A frame never spans records. Its length is therefore checked against bytes already received, and
+never determines an allocation.
 """
 
 import struct
@@ -16,23 +15,23 @@ HEAD: Final = struct.Struct("<IBBHQ")
 
 
 class Kind(IntEnum):
-    """What a frame is; the numbers are on the wire."""
+    """The type of a frame. The numbers are part of the wire protocol."""
 
     MESSAGE = 1
     REQUEST = 2
     REPLY = 3
     FAILURE = 4
-    """Instead of a reply: code and detail of an error."""
+    """An error response, sent instead of a ``REPLY``."""
     PART = 5
-    """The next bytes of the body that a later frame of the channel ends."""
+    """A fragment of a large body, which a later frame on the same channel completes."""
     CREDIT = 6
-    """The peer may send so many bytes (the id) more on the channel."""
+    """Grants the receiver ``id`` more bytes of credit on the channel."""
     PING = 7
     PONG = 8
 
 
 class Frame(NamedTuple):
-    """One frame; the id pairs requests and replies and is 0 for messages."""
+    """A decoded frame. ``id`` matches a reply to its request, and is 0 for a message."""
 
     kind: int
     channel: int
@@ -40,23 +39,23 @@ class Frame(NamedTuple):
     body: bytes
 
 
-def frame_head(kind: Kind, channel: int, frame_id: int, body_bytes: int) -> bytes:
-    """Everything of a frame before its body."""
+def frame_header(kind: Kind, channel: int, frame_id: int, body_bytes: int) -> bytes:
+    """Encode a frame header."""
     return HEAD.pack(body_bytes, channel, kind, 0, frame_id)
 
 
-def frames_of(record: bytes) -> list[Frame]:
-    """The frames of one record; LinkBroken when they do not fill it exactly."""
+def decode_frames(record: bytes) -> list[Frame]:
+    """Split a decrypted record into frames. Raises LinkBroken unless they fill it exactly."""
     found = []
     at, end = 0, len(record)
     head_bytes, unpack = HEAD.size, HEAD.unpack_from
     while at < end:
         start = at + head_bytes
         if start > end:
-            raise LinkBroken("the head of a frame is cut")
+            raise LinkBroken("truncated frame header")
         size, channel, kind, _, frame_id = unpack(record, at)
         at = start + size
         if at > end or not 1 <= kind <= 8 or not 1 <= channel < CHANNELS_END:
-            raise LinkBroken(f"no frame has kind {kind}, channel {channel} and {size} bytes here")
+            raise LinkBroken(f"invalid frame: kind {kind}, channel {channel}, {size} bytes")
         found.append(Frame(kind, channel, frame_id, record[start:at]))
     return found

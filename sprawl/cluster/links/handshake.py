@@ -1,9 +1,8 @@
-"""Who is at the other end: both prove that they hold a secret of the cluster, and agree on keys.
+"""Mutual authentication with a cluster secret, and session key agreement (RFC 7748, RFC 5869).
 
-In: identities, nonces and private keys that the host drew, bytes of the peer. Out: bytes for it, its
-``Hello``, and ``Keys``. Invariants: no clock, socket or randomness here; each tag names its role and
-covers all that was said before, so nothing recorded or sent back proves anything; nobody who has no
-secret learns more than that it is wrong. Source: docs/design/links.md; RFC 7748, RFC 5869.
+There is no I/O, clock or randomness here. Each HMAC tag covers its message type and all earlier
+messages, which defeats replay and reflection. A peer without a secret learns only that it was
+rejected.
 """
 
 import hashlib
@@ -23,7 +22,7 @@ from sprawl.cluster.links.hello import (
     Greeting,
     Hello,
     Identity,
-    Refusal,
+    Rejection,
     common_version,
     greeting,
 )
@@ -31,7 +30,7 @@ from sprawl.errors import LinkBroken, LinkRefused
 from sprawl.limits import LINK_GREETING_BYTES_MAX
 
 PURPOSE: Final = b"link"
-"""What the key ring derives the keys of the tags for."""
+"""The derivation label of the handshake's HMAC keys."""
 
 # The first byte of a TLS handshake, and of an alert (RFC 8446).
 _TLS: Final = (b"\x16", b"\x15")
@@ -40,40 +39,43 @@ PRIVATE_BYTES: Final = 32
 
 
 class Keys(Struct, frozen=True):
-    """Keys of the sealed records, one for each direction."""
+    """The session keys that encrypt outgoing and decrypt incoming records."""
 
     sealing: bytes
     opening: bytes
 
 
-class Draw(Struct, frozen=True):
-    """What a host draws at random for one handshake."""
+class KeyMaterial(Struct, frozen=True):
+    """The random nonce and X25519 private key of one handshake."""
 
     nonce: bytes
     private_key: bytes
 
 
-def refused(reason: Refusal, who: str = "") -> LinkRefused:
-    """The error for a reason; ``members["reason"]`` names it in lower case. ``who`` is for our own log."""
-    return LinkRefused(who + REASONS[reason], members={"reason": reason.name.lower()})
+def rejection_error(reason: Rejection, context: str = "") -> LinkRefused:
+    """Build the error for a rejection, with the lower-case reason in ``members["reason"]``.
+
+    ``context`` is a prefix for the local log, and is not sent to the peer.
+    """
+    return LinkRefused(context + REASONS[reason], members={"reason": reason.name.lower()})
 
 
 def take_greeting(received: bytearray) -> tuple[Greeting, bytes] | None:
-    """Removes the first whole message of a handshake; None while it is not whole.
+    """Remove and return the first handshake message in a buffer, or None if it is incomplete.
 
-    Raises LinkBroken for what is none.
+    Raises LinkBroken if the buffer does not start with a handshake message.
     """
     if bytes(received[:1]) in _TLS:
         raise LinkBroken(
-            "one of the two nodes speaks TLS: both need SPRAWL_CLUSTER_TLS_DIR, or none"
+            "only one of the two nodes uses TLS: set SPRAWL_CLUSTER_TLS_DIR on both or neither"
         )
     if not MAGIC.startswith(received[: len(MAGIC)]):
-        raise LinkBroken("the peer does not speak the protocol of links")
+        raise LinkBroken("the peer does not use the link protocol")
     if len(received) < HEAD.size:
         return None
     _, kind, _, size = HEAD.unpack_from(received)
     if size > LINK_GREETING_BYTES_MAX or kind not in Greeting.__members__.values():
-        raise LinkBroken(f"no message of a handshake has kind {kind} and {size} bytes")
+        raise LinkBroken(f"invalid handshake message: kind {kind}, {size} bytes")
     if len(received) < HEAD.size + size:
         return None
     body = bytes(received[HEAD.size : HEAD.size + size])
@@ -81,38 +83,48 @@ def take_greeting(received: bytearray) -> tuple[Greeting, bytes] | None:
     return Greeting(kind), body
 
 
-def told(body: bytes) -> LinkRefused:
-    """The error for the body of a peer's REFUSAL."""
-    if len(body) != 1 or body[0] not in Refusal.__members__.values():
-        raise LinkBroken("the peer refuses for a reason that this version does not know")
-    return refused(Refusal(body[0]))
+def decode_rejection(body: bytes) -> LinkRefused:
+    """Convert the body of a peer's rejection message into an error."""
+    if len(body) != 1 or body[0] not in Rejection.__members__.values():
+        raise LinkBroken("the peer rejected the connection with an unknown reason code")
+    return rejection_error(Rejection(body[0]))
 
 
 class Dialer:
-    """The side that opened the connection."""
+    """The initiating side of a handshake."""
 
     def __init__(
-        self, identity: Identity, keys: Sequence[bytes], draw: Draw, *, is_ask: bool = False
+        self,
+        identity: Identity,
+        keys: Sequence[bytes],
+        key_material: KeyMaterial,
+        *,
+        is_one_shot: bool = False,
     ) -> None:
         self._key: Final = keys[0]
-        self._private: Final = X25519PrivateKey.from_private_bytes(draw.private_key)
-        self._hello: Final = Hello(identity, draw.nonce, _public(self._private), is_ask)
+        self._private: Final = X25519PrivateKey.from_private_bytes(key_material.private_key)
+        self._hello: Final = Hello(
+            identity, key_material.nonce, _public(self._private), is_one_shot
+        )
         body = self._hello.encode()
         self._body: Final = body + _tag(self._key, Greeting.DIAL, body)
 
     def dial(self) -> bytes:
-        """The first message."""
+        """Return the DIAL message that opens the handshake."""
         return greeting(Greeting.DIAL, self._body)
 
     def accepted(self, body: bytes) -> tuple[Hello, Keys, bytes]:
-        """The peer behind the body of its ACCEPT, the keys, and the message that proves us."""
-        said, tag = body[:-TAG_BYTES], body[-TAG_BYTES:]
+        """Verify an ACCEPT body.
+
+        Return the peer's hello, the session keys and our PROOF message.
+        """
+        payload, tag = body[:-TAG_BYTES], body[-TAG_BYTES:]
         before = _digest(self._body)
-        if not hmac.compare_digest(_tag(self._key, Greeting.ACCEPT, before + said), tag):
-            raise refused(Refusal.WRONG_SECRET)
-        peer = Hello.decode(said)
+        if not hmac.compare_digest(_tag(self._key, Greeting.ACCEPT, before + payload), tag):
+            raise rejection_error(Rejection.WRONG_SECRET)
+        peer = Hello.decode(payload)
         if not common_version(self._hello.versions, peer.versions):
-            raise refused(Refusal.NO_COMMON_VERSION)
+            raise rejection_error(Rejection.NO_COMMON_VERSION)
         transcript = _digest(self._body + body)
         ours, theirs = _session(
             self._key, self._private, peer, self._hello.nonce + peer.nonce, transcript
@@ -122,40 +134,43 @@ class Dialer:
 
 
 class Acceptor:
-    """The side that was called; raises for a peer that holds none of the secrets."""
+    """The responding side of a handshake.
+
+    Raises LinkRefused if no key verifies the DIAL ``body``.
+    """
 
     def __init__(self, keys: Sequence[bytes], body: bytes) -> None:
-        said, tag = body[:-TAG_BYTES], body[-TAG_BYTES:]
-        # The key that the peer seals with, wherever it stands in our ring, serves both sides.
-        found = [k for k in keys if hmac.compare_digest(_tag(k, Greeting.DIAL, said), tag)]
+        payload, tag = body[:-TAG_BYTES], body[-TAG_BYTES:]
+        # Both sides use the dialer's key, wherever it is in our ring.
+        found = [k for k in keys if hmac.compare_digest(_tag(k, Greeting.DIAL, payload), tag)]
         if not found:
-            raise refused(Refusal.WRONG_SECRET)
-        self.peer: Final = Hello.decode(said)
+            raise rejection_error(Rejection.WRONG_SECRET)
+        self.peer: Final = Hello.decode(payload)
         self._key: Final = found[0]
-        self._heard: Final = body
+        self._dial_body: Final = body
         self._transcript = b""
         self._keys: Keys | None = None
 
-    def accept(self, identity: Identity, draw: Draw) -> bytes:
-        """The answer, after which only ``proved`` is left; raises without a common version."""
-        private = X25519PrivateKey.from_private_bytes(draw.private_key)
-        hello = Hello(identity, draw.nonce, _public(private), self.peer.is_ask)
+    def accept(self, identity: Identity, key_material: KeyMaterial) -> bytes:
+        """Return the ACCEPT message. Raises LinkRefused if there is no common protocol version."""
+        private = X25519PrivateKey.from_private_bytes(key_material.private_key)
+        hello = Hello(identity, key_material.nonce, _public(private), self.peer.is_one_shot)
         if not common_version(hello.versions, self.peer.versions):
-            raise refused(Refusal.NO_COMMON_VERSION)
-        said = hello.encode()
-        body = said + _tag(self._key, Greeting.ACCEPT, _digest(self._heard) + said)
-        self._transcript = _digest(self._heard + body)
+            raise rejection_error(Rejection.NO_COMMON_VERSION)
+        payload = hello.encode()
+        body = payload + _tag(self._key, Greeting.ACCEPT, _digest(self._dial_body) + payload)
+        self._transcript = _digest(self._dial_body + body)
         nonces = self.peer.nonce + hello.nonce
         theirs, ours = _session(self._key, private, self.peer, nonces, self._transcript)
         self._keys = Keys(ours, theirs)
         return greeting(Greeting.ACCEPT, body)
 
     def proved(self, body: bytes) -> Keys:
-        """The keys, once the peer has shown that its first message was not a recorded one."""
+        """Verify the PROOF that the DIAL was not a replay, and return the session keys."""
         if self._keys is None or not hmac.compare_digest(
             _tag(self._key, Greeting.PROOF, self._transcript), body
         ):
-            raise refused(Refusal.WRONG_SECRET)
+            raise rejection_error(Rejection.WRONG_SECRET)
         return self._keys
 
 
@@ -174,11 +189,11 @@ def _tag(key: bytes, role: Greeting, data: bytes) -> bytes:
 def _session(
     key: bytes, private: X25519PrivateKey, peer: Hello, nonces: bytes, transcript: bytes
 ) -> tuple[bytes, bytes]:
-    """The keys of the dialer's records and of the acceptor's."""
+    """Derive the session keys for the dialer's records and for the acceptor's."""
     try:
         shared = private.exchange(X25519PublicKey.from_public_bytes(peer.public_key))
     except ValueError as error:
-        raise LinkBroken("the public key of the peer is none") from error
+        raise LinkBroken("the peer's public key is invalid") from error
     hkdf = HKDF(algorithm=SHA256(), length=64, salt=nonces, info=b"sprawl link" + transcript)
     both = hkdf.derive(shared + key)
     return both[:32], both[32:]

@@ -1,8 +1,6 @@
-"""What two nodes tell each other before anything else: bytes of the hello, and reasons to refuse.
+"""The wire format of the handshake: hello messages and rejection reasons.
 
-In: an identity. Out: bytes, and ``Hello`` from bytes. Invariants: every length is checked before
-what it measures is read; a hello of a later version has the same members in the same places and
-more behind them. Source: docs/design/links.md.
+Every length is validated before use. Later versions may only append fields to a hello.
 """
 
 import struct
@@ -17,13 +15,13 @@ from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES
 VERSION_MIN: Final = 1
 VERSION_MAX: Final = 3
 VERSION_SLOTS: Final = 2
-"""From this one on a node can serve subscriptions in their slots; the bytes are the same."""
+"""The first version that serves subscriptions at their slots' leaders. The format is unchanged."""
 VERSION_PARTS: Final = 3
-"""The same of subscriptions in parts."""
+"""The first version that shards subscriptions by partition."""
 NONCE_BYTES: Final = 32
 PUBLIC_BYTES: Final = 32
 CLUSTER_ID_BYTES_MAX: Final = 64
-# Of versions that did not say it.
+# Assumed for a peer that does not send its highest channel.
 _FIRST_CHANNEL_MAX: Final = 7
 
 MAGIC: Final = b"SPRL"
@@ -32,7 +30,7 @@ _FIXED: Final = struct.Struct(f"<BBBBQ{NONCE_BYTES}s{PUBLIC_BYTES}sH")
 
 
 class Greeting(IntEnum):
-    """The messages that come before the first sealed record."""
+    """The type of a handshake message."""
 
     DIAL = 1
     ACCEPT = 2
@@ -40,8 +38,8 @@ class Greeting(IntEnum):
     REFUSAL = 4
 
 
-class Refusal(IntEnum):
-    """Why a node does not let another in; the numbers are on the wire."""
+class Rejection(IntEnum):
+    """Why a connection is rejected. The numbers are part of the wire protocol."""
 
     NO_SECRET = 1
     WRONG_SECRET = 2
@@ -57,31 +55,28 @@ class Refusal(IntEnum):
 
 
 REASONS: Final = {
-    Refusal.NO_SECRET: "without a cluster secret only nodes of one host form a cluster: set "
+    Rejection.NO_SECRET: "without a cluster secret only nodes of one host form a cluster: set "
     "SPRAWL_CLUSTER_SECRET to the same value on every node",
-    Refusal.WRONG_SECRET: "the two nodes have different cluster secrets: SPRAWL_CLUSTER_SECRET must "
+    Rejection.WRONG_SECRET: "the two nodes have different cluster secrets: SPRAWL_CLUSTER_SECRET must "
     "be the same on every node",
-    Refusal.NO_COMMON_VERSION: "the two nodes have no version of the link protocol in common: "
+    Rejection.NO_COMMON_VERSION: "the two nodes have no version of the link protocol in common: "
     "upgrade the older one",
-    Refusal.WRONG_CLUSTER: "the two nodes belong to different clusters",
-    Refusal.NO_CLUSTER_YET: "one of the two nodes is only starting, and in no cluster yet",
-    Refusal.SELF: "the address is that of the node itself",
-    Refusal.ID_IN_USE: "another node with the same node id is there: each needs its own -nodeId and data directory, no "
-    "copy; or its old process is still being given up",
-    Refusal.REMOVED: "the node was removed from the cluster",
-    Refusal.DUPLICATE: "the other node is already connecting",
-    Refusal.WRONG_NODE: "another node than expected answers at the address",
-    Refusal.FULL: "the node has as many links as members_count_max allows",
+    Rejection.WRONG_CLUSTER: "the two nodes belong to different clusters",
+    Rejection.NO_CLUSTER_YET: "one of the two nodes is still starting and has no cluster yet",
+    Rejection.SELF: "the node connected to its own address",
+    Rejection.ID_IN_USE: "another node with the same node id is running: each needs its own "
+    "-nodeId and data directory (not a copy); or its previous process has not timed out yet",
+    Rejection.REMOVED: "the node was removed from the cluster",
+    Rejection.DUPLICATE: "the other node is already connecting",
+    Rejection.WRONG_NODE: "a different node is listening at the address",
+    Rejection.FULL: "the node has as many links as members_count_max allows",
 }
-"""What is told of each, on both sides; nothing that a peer wrote is in it."""
+"""The error text that both sides log. It never includes peer-supplied data."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who a node is: its id, the number of its start, where others reach it, and its cluster.
-
-    ``cluster_id`` is empty while the node joins one.
-    """
+    """A node's id, boot counter, advertised address and cluster id (empty until it has joined)."""
 
     node_id: str
     boot: int
@@ -91,55 +86,60 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """One side's part of a handshake; ``is_ask``: one question is asked, no link is wanted.
+    """One side's identity, key material and capabilities.
 
-    A frame of a channel above ``channel_max`` would end the link.
+    ``is_one_shot`` marks a connection for a single join request. ``channel_max`` is the highest
+    channel that the sender knows; a frame on a higher one would close the link.
     """
 
     identity: Identity
     nonce: bytes
     public_key: bytes
-    is_ask: bool = False
+    is_one_shot: bool = False
     versions: tuple[int, int] = (VERSION_MIN, VERSION_MAX)
     channel_max: int = CHANNELS_END - 1
 
     def encode(self) -> bytes:
-        """The bytes of the hello, without head and tag."""
-        who = self.identity
-        head = *self.versions, self.is_ask, self.channel_max, who.boot
-        fixed = _FIXED.pack(*head, self.nonce, self.public_key, who.address[1])
-        return fixed + b"".join(map(_text, (who.cluster_id, who.node_id, who.address[0])))
+        """Encode the hello, without the message header and the HMAC tag."""
+        identity = self.identity
+        head = *self.versions, self.is_one_shot, self.channel_max, identity.boot
+        fixed = _FIXED.pack(*head, self.nonce, self.public_key, identity.address[1])
+        return fixed + b"".join(
+            map(_text, (identity.cluster_id, identity.node_id, identity.address[0]))
+        )
 
     @classmethod
     def decode(cls, data: bytes) -> "Hello":
-        """The hello of ``data``; LinkBroken for anything else."""
+        """Decode a hello. Raises LinkBroken if it is malformed."""
         if len(data) < _FIXED.size:
             raise LinkBroken(f"a hello of {len(data)} bytes is too short")
-        low, high, is_ask, channel_max, boot, nonce, public_key, port = _FIXED.unpack_from(data)
+        low, high, is_one_shot, channel_max, boot, nonce, public_key, port = _FIXED.unpack_from(
+            data
+        )
         cluster_id, at = _text_at(data, _FIXED.size, CLUSTER_ID_BYTES_MAX)
         node_id, at = _text_at(data, at, NODE_ID_BYTES_MAX)
         host, at = _text_at(data, at, HOST_BYTES_MAX)
         if not node_id or low > high:
-            raise LinkBroken("a hello without a node id or with its versions reversed")
+            raise LinkBroken("invalid hello: empty node id or reversed version range")
         identity = Identity(node_id, boot, (host, port), cluster_id)
         known = channel_max or _FIRST_CHANNEL_MAX
-        return cls(identity, nonce, public_key, bool(is_ask), (low, high), known)
+        return cls(identity, nonce, public_key, bool(is_one_shot), (low, high), known)
 
 
 def greeting(kind: Greeting, *parts: bytes) -> bytes:
-    """A message of the handshake with its head."""
+    """Encode a handshake message with its header."""
     size = sum(map(len, parts))
-    assert size <= LINK_GREETING_BYTES_MAX, "what a node says of itself has bounds"
+    assert size <= LINK_GREETING_BYTES_MAX, "all hello fields are bounded"
     return b"".join((HEAD.pack(MAGIC, kind, 0, size), *parts))
 
 
-def refusal(reason: Refusal) -> bytes:
-    """The message that tells a peer why it is not let in."""
+def encode_rejection(reason: Rejection) -> bytes:
+    """Encode the handshake message that rejects a peer."""
     return greeting(Greeting.REFUSAL, bytes((reason,)))
 
 
 def common_version(one: tuple[int, int], other: tuple[int, int]) -> int:
-    """The newest version that both sides speak, 0 for none."""
+    """Return the highest version in both inclusive ranges, or 0 if they do not overlap."""
     newest = min(one[1], other[1])
     return newest if newest >= max(one[0], other[0]) else 0
 
@@ -153,11 +153,11 @@ def _text_at(data: bytes, at: int, bytes_max: int) -> tuple[str, int]:
     size = data[at] if at < len(data) else -1
     end = at + 1 + size
     if not 0 <= size <= bytes_max or end > len(data):
-        raise LinkBroken("a text of a hello is longer than it may be, or cut")
+        raise LinkBroken("invalid hello: a string is too long or truncated")
     try:
         text = data[at + 1 : end].decode()
     except UnicodeDecodeError as error:
-        raise LinkBroken("a text of a hello is not UTF-8") from error
+        raise LinkBroken("invalid hello: a string is not UTF-8") from error
     if not text.isprintable():
-        raise LinkBroken("a text of a hello has characters that do not print")
+        raise LinkBroken("invalid hello: a string has unprintable characters")
     return text, end

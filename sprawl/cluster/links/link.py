@@ -1,16 +1,14 @@
-"""One link without its socket: frames with credit in, sealed records out, and the way back.
+"""The state machine of an established link: framing, flow control, encryption and heartbeats.
 
-In: bytes of the peer, what the host sends, and its looks at the link. Out: frames that were sent to
-us, and records. Invariants: no clock, socket or randomness here; what waits is bounded by the credit
-that the peer granted; a channel never waits for the credit of another, replies and acks for none;
-after LinkBroken nothing more is given. Source: docs/design/links.md.
+It has no I/O, clock or randomness. Queued data is bounded by the credit that the peer granted. No
+channel waits for another's credit, and replies need none. A link is unusable after LinkBroken.
 """
 
 from collections import deque
 from typing import Final
 
 from sprawl.cluster.links.channels import CHANNELS_END, CREDIT, URGENT
-from sprawl.cluster.links.frames import HEAD, Frame, Kind, frame_head, frames_of
+from sprawl.cluster.links.frames import HEAD, Frame, Kind, decode_frames, frame_header
 from sprawl.cluster.links.handshake import Keys
 from sprawl.cluster.links.seal import Opener, Sealer
 from sprawl.errors import LinkBroken, TooLarge
@@ -22,21 +20,21 @@ from sprawl.limits import (
     LINK_SILENT_LOOKS_MAX,
 )
 
-_RETURNED_SHARE: Final = 4
-"""Credit is given back when one part in so many of it was used."""
+_CREDIT_RETURN_DIVISOR: Final = 4
+"""Credit is returned once 1/n of a channel's window has been processed."""
 
 _CREDIT_MAX: Final = 1 << 40
-"""What no sum of grants of a sound peer reaches."""
+"""More accumulated credit than this indicates a faulty peer."""
 
 _CONTROL: Final = 1
-"""The channel that pings name; they belong to none."""
+"""The placeholder channel of pings and pongs."""
 
 
 class Link:
-    """The state of one connection after its handshake.
+    """Turns messages and requests into encrypted records, and received bytes into frames.
 
-    ``unsent_bytes`` is what waits here for ``take``; ``is_credited`` is set when something that was
-    refused may go, and reset by the host. The peer knows no channel above ``channel_max``.
+    ``is_credited`` is set when a blocked send may succeed; the driver resets it. ``channel_max`` is
+    the highest channel that the peer knows.
     """
 
     def __init__(self, keys: Keys, channel_max: int = CHANNELS_END - 1) -> None:
@@ -47,40 +45,43 @@ class Link:
         self._queues: Final = [
             self._urgent if c in URGENT else self._bulk for c in range(CHANNELS_END)
         ]
-        # Bytes that we may send; bytes of the peer that are not dealt with or not given back; and of
-        # these the part that is dealt with.
+        # Per channel: bytes that we may send; received bytes whose credit has not been returned;
+        # and the part of those that has been processed.
         self._credit: Final = [0] * CHANNELS_END
         self._charged: Final = [0] * CHANNELS_END
         self._settled: Final = [0] * CHANNELS_END
         self._parts: Final[dict[int, _Parts]] = {}
         self._requests: Final[dict[int, tuple[int, int]]] = {}
         self._request_id = 0
-        # Requests of ours that the peer has not answered, whether somebody still waits or not.
-        self._asked_count = 0
+        # Our requests without a response, including those that timed out locally.
+        self._pending_count = 0
         self.is_credited = False
-        self._is_heard = True
-        self._is_doubted = False
-        self._silent_looks = self._unanswered_looks = 0
+        self._has_received = True
+        self._is_suspected = False
+        self._silent_heartbeats = self._missed_heartbeats = 0
         for channel, granted in CREDIT.items():
             if channel <= channel_max:
-                self._urgent.add(frame_head(Kind.CREDIT, channel, granted, 0), b"")
+                self._urgent.add(frame_header(Kind.CREDIT, channel, granted, 0), b"")
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that wait here."""
+        """The queued bytes that ``take`` has not returned yet."""
         return self._urgent.bytes + self._bulk.bytes
 
     @property
-    def unanswered_looks(self) -> int:
-        """Looks since the peer has shown that it hears this node: what it sends by itself comes for seconds after it has ceased to."""
-        return self._unanswered_looks
+    def missed_heartbeats(self) -> int:
+        """The number of heartbeats since the last pong.
+
+        Other traffic does not count: it can continue for seconds after the peer stopped receiving.
+        """
+        return self._missed_heartbeats
 
     def credit(self, channel: int) -> int:
-        """Bytes that may be sent on the channel now; a last body may overdraw them."""
+        """Return the channel's credit in bytes. While it is positive, one body may exceed it."""
         return self._credit[channel]
 
     def send(self, channel: int, body: bytes) -> bool:
-        """Sends a message unless the channel has no credit."""
+        """Queue a one-way message. Return False if the channel has no credit."""
         if self._credit[channel] <= 0:
             return False
         self._add(Kind.MESSAGE, channel, 0, body)
@@ -88,103 +89,105 @@ class Link:
         return True
 
     def request(self, channel: int, body: bytes) -> int:
-        """Sends a request and gives its id, 0 without credit or with too many unanswered."""
-        if self._credit[channel] <= 0 or self._asked_count >= LINK_REQUESTS_MAX:
+        """Queue a request and return its id, or 0 without credit or with too many pending."""
+        if self._credit[channel] <= 0 or self._pending_count >= LINK_REQUESTS_MAX:
             return 0
         self._add(Kind.REQUEST, channel, self._request_id + 1, body)
         self._credit[channel] -= HEAD.size + len(body)
         self._request_id += 1
-        self._asked_count += 1
+        self._pending_count += 1
         return self._request_id
 
     def reply(self, request_id: int, body: bytes, kind: Kind = Kind.REPLY) -> None:
-        """Answers a request of the peer, once; after TooLarge it is still open."""
+        """Queue the only response to a request. After TooLarge the request is still pending."""
         channel, cost = self._requests[request_id]
         self._add(kind, channel, request_id, body)
         del self._requests[request_id]
         self._settle(channel, cost)
 
     def receive(self, data: bytes) -> list[Frame]:
-        """Messages, requests, replies and failures that are whole now.
+        """Decrypt received bytes and return the complete messages, requests and responses.
 
-        Messages are taken to be dealt with when the next record is taken. Raises LinkBroken; the
-        connection is over then.
+        The caller must process the messages before the next ``take``, which may return their
+        credit. Raises LinkBroken, after which the connection must be closed.
         """
-        self._is_heard = True
+        self._has_received = True
         found = []
         for record in self._opener.open(data):
-            for frame in frames_of(record):
+            for frame in decode_frames(record):
                 kind, channel, frame_id, _ = frame
                 if kind >= Kind.PART:
                     self._control(frame)
                     continue
                 if self._parts and channel in self._parts:
-                    frame = self._parts.pop(channel).whole(frame)  # noqa: PLW2901 # it was a part
+                    frame = self._parts.pop(channel).finish(frame)  # noqa: PLW2901 # reassembled
                 if kind == Kind.REQUEST:
                     cost = self._charge(channel, frame.body)
                     if frame_id in self._requests or len(self._requests) >= LINK_REQUESTS_MAX:
                         raise LinkBroken(
-                            f"request {frame_id} is open or one above link_requests_max "
+                            f"request {frame_id} is already pending or exceeds link_requests_max "
                             f"{LINK_REQUESTS_MAX}"
                         )
                     self._requests[frame_id] = channel, cost
                 elif kind == Kind.MESSAGE:
                     self._settle(channel, self._charge(channel, frame.body))
                 else:
-                    self._answered()
+                    self._on_response()
                 found.append(frame)
         return found
 
-    def take(self, *, is_room: bool = True) -> bytes:
-        """The next record to write, empty for none; without room only what is urgent."""
-        queue = self._urgent if self._urgent.bytes or not is_room else self._bulk
+    def take(self, *, allow_bulk: bool = True) -> bytes:
+        """Return the next record to write, or b"". Without ``allow_bulk``, only urgent frames."""
+        queue = self._urgent if self._urgent.bytes or not allow_bulk else self._bulk
         return self._sealer.seal(queue.take()) if queue.bytes else b""
 
-    def look(self, *, in_doubt: bool) -> bool:
-        """Whether the peer still lives, asked in equal pauses; asks it for a sign each time.
+    def heartbeat(self, *, in_doubt: bool) -> bool:
+        """Queue a ping, and return False if the peer has been silent for too long.
 
-        ``in_doubt`` it has less time to give one.
+        Call this at a fixed interval. ``in_doubt`` shortens the timeout.
         """
-        self._unanswered_looks += 1
-        self._urgent.add(frame_head(Kind.PING, _CONTROL, 0, 0), b"")
-        if self._is_heard:
-            self._is_heard = self._is_doubted = False
-            self._silent_looks = 0
+        self._missed_heartbeats += 1
+        self._urgent.add(frame_header(Kind.PING, _CONTROL, 0, 0), b"")
+        if self._has_received:
+            self._has_received = self._is_suspected = False
+            self._silent_heartbeats = 0
             return True
-        self._silent_looks += 1
-        in_doubt |= self._is_doubted
-        return self._silent_looks < (LINK_DOUBTED_LOOKS_MAX if in_doubt else LINK_SILENT_LOOKS_MAX)
+        self._silent_heartbeats += 1
+        in_doubt |= self._is_suspected
+        return self._silent_heartbeats < (
+            LINK_DOUBTED_LOOKS_MAX if in_doubt else LINK_SILENT_LOOKS_MAX
+        )
 
-    def doubt(self) -> None:
-        """There is reason to think that the peer is gone: it has less time to show that it is not."""
-        if self._is_doubted:
-            # However often somebody else wants its place: one sign of life is enough.
+    def suspect(self) -> None:
+        """Ping a peer that may be down, and shorten its timeout until it responds."""
+        if self._is_suspected:
+            # Repeated suspicion must not discard a response that has already arrived.
             return
-        self._is_heard, self._is_doubted = False, True
-        self._urgent.add(frame_head(Kind.PING, _CONTROL, 0, 0), b"")
+        self._has_received, self._is_suspected = False, True
+        self._urgent.add(frame_header(Kind.PING, _CONTROL, 0, 0), b"")
 
     def _add(self, kind: Kind, channel: int, frame_id: int, body: bytes) -> None:
         queue, size = self._queues[channel], len(body)
         if size > LINK_PART_BYTES:
             if size > LINK_BODY_BYTES_MAX:
                 raise TooLarge(
-                    f"a body of {size} bytes for another node, link_body_bytes_max is "
+                    f"a body of {size} bytes for a peer exceeds link_body_bytes_max "
                     f"{LINK_BODY_BYTES_MAX}"
                 )
             view, at = memoryview(body), 0
             while size - at > LINK_PART_BYTES:
                 part = view[at : at + LINK_PART_BYTES]
-                queue.add(frame_head(Kind.PART, channel, frame_id, LINK_PART_BYTES), part)
+                queue.add(frame_header(Kind.PART, channel, frame_id, LINK_PART_BYTES), part)
                 at += LINK_PART_BYTES
-            queue.add(frame_head(kind, channel, frame_id, size - at), view[at:])
+            queue.add(frame_header(kind, channel, frame_id, size - at), view[at:])
             return
         queue.add(HEAD.pack(size, channel, kind, 0, frame_id), body)
 
-    def _answered(self) -> None:
-        if not self._asked_count:
-            raise LinkBroken("an answer to nothing that was asked")
-        self.is_credited |= self._asked_count == LINK_REQUESTS_MAX
-        self._asked_count -= 1
+    def _on_response(self) -> None:
+        if not self._pending_count:
+            raise LinkBroken("received a response with no request pending")
+        self.is_credited |= self._pending_count == LINK_REQUESTS_MAX
+        self._pending_count -= 1
 
     def _control(self, frame: Frame) -> None:
         kind, channel, number, body = frame
@@ -194,11 +197,13 @@ class Link:
             self._credit[channel] += number
             self.is_credited = True
             if self._credit[channel] > _CREDIT_MAX:
-                raise LinkBroken(f"the peer grants {number} bytes on channel {channel}")
+                raise LinkBroken(
+                    f"the peer granted excessive credit: {number} bytes on channel {channel}"
+                )
         elif kind == Kind.PING:
-            self._urgent.add(frame_head(Kind.PONG, _CONTROL, number, 0), b"")
+            self._urgent.add(frame_header(Kind.PONG, _CONTROL, number, 0), b"")
         elif kind == Kind.PONG:
-            self._unanswered_looks = 0
+            self._missed_heartbeats = 0
 
     def _charge(self, channel: int, body: bytes) -> int:
         if self._charged[channel] >= CREDIT[channel]:
@@ -209,15 +214,15 @@ class Link:
 
     def _settle(self, channel: int, cost: int) -> None:
         settled = self._settled[channel] + cost
-        if settled * _RETURNED_SHARE >= CREDIT[channel]:
-            self._urgent.add(frame_head(Kind.CREDIT, channel, settled, 0), b"")
+        if settled * _CREDIT_RETURN_DIVISOR >= CREDIT[channel]:
+            self._urgent.add(frame_header(Kind.CREDIT, channel, settled, 0), b"")
             self._charged[channel] -= settled
             settled = 0
         self._settled[channel] = settled
 
 
 class _Queue:
-    """Frames that wait, already put together as records."""
+    """Outgoing frames, grouped into records."""
 
     def __init__(self) -> None:
         self.bytes = 0
@@ -245,7 +250,7 @@ class _Queue:
 
 
 class _Parts:
-    """The beginning of a body whose end has not come."""
+    """Reassembles a body from ``PART`` frames."""
 
     def __init__(self, frame_id: int) -> None:
         self._id = frame_id
@@ -256,11 +261,11 @@ class _Parts:
         self._size += len(piece)
         if frame_id != self._id or not piece or self._size > LINK_BODY_BYTES_MAX:
             raise LinkBroken(
-                f"a part of another body, an empty one, or one above link_body_bytes_max "
+                f"invalid body fragment: wrong id, empty, or above link_body_bytes_max "
                 f"{LINK_BODY_BYTES_MAX}"
             )
         self._pieces.append(piece)
 
-    def whole(self, last: Frame) -> Frame:
+    def finish(self, last: Frame) -> Frame:
         self.add(last.id, last.body)
         return last._replace(body=b"".join(self._pieces))

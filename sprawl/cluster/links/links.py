@@ -1,9 +1,7 @@
-"""The links of a node: one to each peer, kept up for as long as the peer is wanted.
+"""Maintain one link to each peer, and send messages and requests by node id.
 
-In: peers to connect to, sockets to listen on. Out: messages, requests and answers by node id.
-Invariants: of two connections to one node one is kept, and both sides keep the same; a node id
-belongs to one process; what is refused is told to both sides and written once in a while.
-Source: docs/design/links.md.
+If two nodes dial each other at once, both keep the same connection. Only one process per node id
+can be connected. A rejection is reported on both sides, with rate-limited logging.
 """
 
 import asyncio
@@ -17,10 +15,11 @@ from functools import partial
 from typing import Any, Final
 
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import Connection, Stage
-from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, Draw, refused
-from sprawl.cluster.links.hello import NONCE_BYTES, VERSION_MIN, Hello, Identity, Refusal
+from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, KeyMaterial, rejection_error
+from sprawl.cluster.links.hello import NONCE_BYTES, VERSION_MIN, Hello, Identity, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.errors import (
     Closed,
@@ -48,26 +47,28 @@ from sprawl.security import Certificates, Here, KeyRing
 
 _log: Final = logging.getLogger("sprawl.links")
 
-# For so long a node that says hello, and does not prove that it is there, is left to make the link.
+# We defer our own dial for this long to a peer that has sent a hello but not authenticated.
 _HELLO_S: Final = 1.0
 
-Address = tuple[str, int]
 MessageHandler = Callable[[str, bytes], None]
 RequestHandler = Callable[[str, bytes], bytes | Awaitable[bytes]]
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 
 
 class Links:
-    """All links of a node; made on the loop.
+    """A node's links to its peers. Create it on the event loop.
 
-    ``spawn`` starts a task by name, as ``node.tasks`` does; ``entropy`` gives random bytes for
-    keys. ``is_insecure`` lets nodes of other hosts in although the ring has no secret.
-    ``is_removed`` names nodes that are no members any more. ``on_up(identity)`` and
-    ``on_down(node_id)`` come in turns for each node; ``on_credit(node_id)`` says that a ``send``
-    that was refused may be tried again; ``on_vacant(node_id)`` that a node became one of ``vacant``;
-    ``on_rival(node_id, seconds)`` that for so long the node has refused this one, since it has a link
-    to another process with the same id; ``on_called(address)`` that a member of another cluster looks for one of its own here;
-    ``on_unanswering()`` that ``unanswering`` has changed.
+    Args:
+        entropy: Returns random bytes for keys.
+        is_insecure: Accept nodes on other hosts even if ``ring`` has no secret.
+        is_removed: Returns True for a former member, whose links are rejected.
+        on_up: Called when a link opens. It alternates with ``on_down`` for each node.
+        on_credit: Called when a ``send`` that lacked credit may be retried.
+        on_not_listening: Called when a node is added to ``not_listening``.
+        on_id_conflict: Receives a peer that is linked to another process with our node id, and the
+            seconds for which it has been rejecting us.
+        on_foreign_dial: Receives the address of another cluster's member that dialed this node.
+        on_unresponsive: Called when ``unresponsive`` changes.
     """
 
     def __init__(
@@ -84,13 +85,13 @@ class Links:
         on_up: Callable[[Identity], None] = lambda _: None,
         on_down: Callable[[str], None] = lambda _: None,
         on_credit: Callable[[str], None] = lambda _: None,
-        on_vacant: Callable[[str], None] = lambda _: None,
-        on_rival: Callable[[str, float], None] = lambda *_: None,
-        on_called: Callable[[Address], None] = lambda _: None,
-        on_unanswering: Callable[[], None] = lambda: None,
+        on_not_listening: Callable[[str], None] = lambda _: None,
+        on_id_conflict: Callable[[str, float], None] = lambda *_: None,
+        on_foreign_dial: Callable[[Address], None] = lambda _: None,
+        on_unresponsive: Callable[[], None] = lambda: None,
     ) -> None:
         self.traffic_bytes = 0
-        # There is reason to think that this node is cut off: whoever is silent is given up sooner.
+        # Set while this node may be partitioned; silent peers then time out sooner.
         self.in_doubt = False
         self._identity = identity
         self._certificates: Final = certificates
@@ -104,67 +105,69 @@ class Links:
         self._on_up = on_up
         self._on_down = on_down
         self._on_credit = on_credit
-        self._on_vacant = on_vacant
-        self._on_rival = on_rival
-        self._on_called = on_called
-        self._on_unanswering = on_unanswering
-        self._unanswering: frozenset[str] = frozenset()
+        self._on_not_listening = on_not_listening
+        self._on_id_conflict = on_id_conflict
+        self._on_foreign_dial = on_foreign_dial
+        self._on_unresponsive = on_unresponsive
+        self._unresponsive: frozenset[str] = frozenset()
         self._loop = asyncio.get_running_loop()
         self._messages: dict[int, MessageHandler] = {}
         self._requests: dict[int, RequestHandler] = {}
         self._servers: list[asyncio.Server] = []
         self._peers: dict[str, _Peer] = {}
         self._links: dict[str, Connection] = {}
-        self._strangers: dict[Connection, None] = {}
-        # Connections of others that we answered, by node: while there is one we open none.
-        self._answered: dict[str, Connection] = {}
+        self._pending: dict[Connection, None] = {}
+        # Incoming handshakes in progress, by node. We do not dial a node that has one.
+        self._incoming: dict[str, Connection] = {}
         self._throttle = LogThrottle()
-        self._looking: asyncio.Task[None] | None = None
+        self._heartbeat_task: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._version_min = VERSION_MIN
 
     @property
     def node_ids(self) -> tuple[str, ...]:
-        """The nodes to which there is a link now."""
+        """The ids of the connected peers."""
         return tuple(self._links)
 
     def boot(self, node_id: str) -> int | None:
-        """The boot counter of the process to which there is a link; None without one."""
+        """Return a connected peer's boot counter, or None if there is no link to it."""
         connection = self._links.get(node_id)
         return connection.peer.boot if connection and connection.peer else None
 
     @property
-    def vacant(self) -> frozenset[str]:
-        """Wanted nodes whose machine answered that nobody listens at their address: their process is gone."""
-        return frozenset(node_id for node_id, peer in self._peers.items() if peer.is_vacant)
+    def not_listening(self) -> frozenset[str]:
+        """Peers whose host refused the TCP connection, which shows that their process is down."""
+        return frozenset(node_id for node_id, peer in self._peers.items() if peer.is_port_closed)
 
     @property
-    def refusals(self) -> dict[str, str]:
-        """Wanted nodes with which the last try ended in a refusal, and why."""
+    def rejections(self) -> dict[str, str]:
+        """The error of each disconnected peer whose last handshake was rejected."""
         peers = (peer for peer in self._peers.values() if peer.node_id not in self._links)
-        return {peer.node_id: peer.refusal for peer in peers if peer.refusal}
+        return {peer.node_id: peer.rejection for peer in peers if peer.rejection}
 
     @property
-    def unanswering(self) -> frozenset[str]:
-        """Nodes that have answered none of the last looks, whether their link has lasted through these or not."""
-        looks = {node_id: peer.unanswered_looks for node_id, peer in self._peers.items()}
-        looks |= {node_id: link.unanswered_looks for node_id, link in self._links.items()}
-        return frozenset(name for name, count in looks.items() if count > LINK_UNANSWERED_LOOKS_MAX)
+    def unresponsive(self) -> frozenset[str]:
+        """Peers that missed the last few heartbeats, whether or not their link is still open."""
+        missed = {node_id: peer.missed_heartbeats for node_id, peer in self._peers.items()}
+        missed |= {node_id: link.missed_heartbeats for node_id, link in self._links.items()}
+        return frozenset(
+            name for name, count in missed.items() if count > LINK_UNANSWERED_LOOKS_MAX
+        )
 
     def on_message(self, channel: Channel, handler: MessageHandler) -> None:
-        """``handler(node_id, body)`` gets the messages of a channel, in order."""
+        """Register ``handler(node_id, body)`` to receive a channel's messages in order."""
         self._messages[channel] = handler
 
     def on_request(self, channel: Channel, handler: RequestHandler) -> None:
-        """``handler(node_id, body)`` answers the requests of a channel.
+        """Register ``handler(node_id, body)`` to serve a channel's requests.
 
-        With bytes, a future of them, or a coroutine, which costs a task each. What it raises is
-        raised at the caller.
+        It returns bytes, a future, or a coroutine, which costs a task per request. An error that it
+        raises is raised in the remote caller.
         """
         self._requests[channel] = handler
 
     async def start(self, sockets: Sequence[socket.socket]) -> None:
-        """Listens on bound TCP sockets, which belong to the links from then on."""
+        """Take ownership of bound TCP sockets, listen on them, and start sending heartbeats."""
         known = self._certificates
         for bound in sockets:
             server = await self._loop.create_server(
@@ -175,60 +178,63 @@ class Links:
                 ssl_handshake_timeout=LINK_HANDSHAKE_S if known else None,
             )
             self._servers.append(server)
-        self._looking = self._spawn("links.look", self._keep_looking())
+        self._heartbeat_task = self._spawn("links.heartbeat", self._run_heartbeats())
 
     async def stop(self) -> None:
-        """Ends every link; calls that are open fail with ConnectionFailed."""
+        """Close all links and listeners. Pending calls fail with ConnectionFailed."""
         self._is_stopped = True
         for server in self._servers:
             server.close()
-        tasks = {peer.task for peer in self._peers.values()} | {self._looking}
+        tasks = {peer.task for peer in self._peers.values()} | {self._heartbeat_task}
         for node_id in tuple(self._peers):
             self.forget(node_id)
-        for connection in (*self._links.values(), *self._strangers):
-            connection.close(Closed("the node stops"))
-        if self._looking:
-            self._looking.cancel()
+        for connection in (*self._links.values(), *self._pending):
+            connection.close(Closed("the node is stopping"))
+        if self._heartbeat_task:
+            self._heartbeat_task.cancel()
         if running := {task for task in tasks if task}:
             await asyncio.wait(running)
 
-    def look(self) -> None:
-        """Asks every peer for a sign of life, and gives up who has given none; ``start`` has that done in equal pauses."""
+    def heartbeat(self) -> None:
+        """Ping every peer and close links that have timed out.
+
+        Runs periodically after ``start``.
+        """
         for node_id in self._peers.keys() - self._links.keys():
-            self._peers[node_id].unanswered_looks += 1
-        for connection in (*self._links.values(), *self._strangers):
-            connection.look(in_doubt=self.in_doubt)
-        if (unanswering := self.unanswering) != self._unanswering:
-            self._unanswering = unanswering
-            self._on_unanswering()
+            self._peers[node_id].missed_heartbeats += 1
+        for connection in (*self._links.values(), *self._pending):
+            connection.heartbeat(in_doubt=self.in_doubt)
+        if (unresponsive := self.unresponsive) != self._unresponsive:
+            self._unresponsive = unresponsive
+            self._on_unresponsive()
 
     def join(self, cluster_id: str) -> None:
-        """The node belongs to this cluster now; links to nodes of another one end."""
-        who = self._identity
-        self._identity = Identity(who.node_id, who.boot, who.address, cluster_id)
-        # Also those that were admitted, and are about to be links.
-        coming = [connection for connection in self._strangers if not connection.is_ask]
+        """Set this node's cluster id, and close links to nodes of other clusters."""
+        own = self._identity
+        self._identity = Identity(own.node_id, own.boot, own.address, cluster_id)
+        # Include admitted connections that are about to become links.
+        coming = [connection for connection in self._pending if not connection.is_one_shot]
         for connection in (*self._links.values(), *coming):
             if connection.peer and connection.peer.cluster_id != cluster_id:
-                connection.close(refused(Refusal.WRONG_CLUSTER))
+                connection.close(rejection_error(Rejection.WRONG_CLUSTER))
 
     def older(self, version: int) -> set[str]:
-        """Nodes with a link that do not speak this version."""
+        """Return the connected peers that do not support protocol ``version``."""
         return {node_id for node_id, link in self._links.items() if link.version < version}
 
     def require(self, version: int) -> None:
-        """Nodes that do not speak this version are refused from now on, and links to them end."""
+        """Close and from now on reject links to peers that do not support protocol ``version``."""
         self._version_min = version
-        for connection in (*self._links.values(), *self._strangers):
+        for connection in (*self._links.values(), *self._pending):
             if connection.peer and connection.version < version:
-                connection.close(refused(Refusal.NO_COMMON_VERSION))
+                connection.close(rejection_error(Rejection.NO_COMMON_VERSION))
 
     def use_ring(self, ring: KeyRing) -> None:
-        """Later handshakes use these secrets; links that are up stay."""
+        """Use new cluster secrets for later handshakes. Established links stay up."""
         self._keys = ring.derive(PURPOSE)
 
     def connect(self, node_id: str, address: Address) -> None:
-        """Keeps a link to the node, at this address from now on, until ``forget``."""
+        """Keep a link to the node at ``address``, reconnecting as needed until ``forget``."""
         assert node_id != self._identity.node_id, "a node needs no link to itself"
         if self._is_stopped:
             raise Closed("the links were stopped")
@@ -241,232 +247,239 @@ class Links:
         peer.task = self._spawn("links.dial", self._dial(peer))
 
     def forget(self, node_id: str) -> None:
-        """Wants no link to the node any more and ends the one there is."""
+        """Close the link to a node and stop reconnecting."""
         peer = self._peers.pop(node_id, None)
         if peer and peer.task:
             peer.task.cancel()
         if connection := self._links.get(node_id):
-            connection.close(Closed("the node is not wanted any more"))
+            connection.close(Closed("the link is no longer needed"))
 
     def send(self, node_id: str, channel: Channel, body: bytes) -> bool:
-        """Sends a message; False without a link or credit, and then nothing was sent.
+        """Queue a one-way message. Return False, sending nothing, without a link or credit.
 
-        True promises nothing: the link may end before the message is there.
+        True does not guarantee delivery, because the link may close first.
         """
         connection = self._links.get(node_id)
         return connection is not None and connection.send(channel, body)
 
-    def hurry(self, node_id: str) -> None:
-        """Has what was sent leave now: this turn of the loop may go on for long."""
+    def flush(self, node_id: str) -> None:
+        """Write a peer's queued frames now instead of at the end of this event loop iteration."""
         if connection := self._links.get(node_id):
-            connection.hurry()
+            connection.flush()
 
     def credit(self, node_id: str, channel: Channel) -> int:
-        """Bytes that may be sent now, 0 without a link; a last body may overdraw them."""
+        """Return a channel's credit in bytes, or 0 without a link. One body may exceed it."""
         connection = self._links.get(node_id)
         return connection.credit(channel) if connection else 0
 
     def call(
         self, node_id: str, channel: Channel, body: bytes, timeout_s: float
     ) -> "asyncio.Future[bytes]":
-        """Asks the node; the future has its answer or the error that it raised.
+        """Send a request and return a future of the peer's response or error.
 
-        Raises at once, and nothing was sent: ConnectionFailed (``connection_failed``) without a
-        link, Unavailable (``busy``) without credit, TooLarge. The future fails with ConnectionFailed
-        (``connection_lost``) or Timeout when it is unknown what the node did.
+        If nothing was sent, this raises at once: ConnectionFailed (``connection_failed``) without a
+        link, Unavailable (``busy``) without credit, or TooLarge. If the outcome is unknown, the
+        future fails with ConnectionFailed (``connection_lost``) or Timeout.
         """
         connection = self._links.get(node_id)
         if connection is None:
             raise ConnectionFailed(f"there is no link to node {short_id(node_id)}")
         return connection.call(channel, body, timeout_s)
 
-    async def ask(self, address: Address, body: bytes, timeout_s: float) -> bytes:
-        """Asks whoever listens at the address on the channel ``JOIN``, on a connection of its own.
+    async def call_address(self, address: Address, body: bytes, timeout_s: float) -> bytes:
+        """Send a ``JOIN`` request to an address on a one-shot connection; return the response.
 
-        Raises ConnectionFailed, Timeout, LinkRefused (``members["reason"]``, ``self`` for our own
-        address), and what the handler there raised.
+        Raises ConnectionFailed, Timeout, the remote handler's error, or LinkRefused, whose
+        ``members["reason"]`` is ``self`` if the address is this node's own.
         """
         connection: Connection | None = None
         try:
             async with asyncio.timeout(timeout_s):
-                connection = await self._open(address, is_ask=True)
+                connection = await self._open(address, is_one_shot=True)
                 await connection.up
                 return await connection.call(Channel.JOIN, body, timeout_s)
         except TimeoutError:
-            raise Timeout(f"{_text(address)} gave no answer within {timeout_s:g} s") from None
+            raise Timeout(
+                f"{format_address(*address)} did not respond within {timeout_s:g} s"
+            ) from None
         finally:
             if connection:
-                connection.close(Closed("the question was answered"))
+                connection.close(Closed("the request is complete"))
 
-    # --- What connections ask and tell. ---
+    # --- Callbacks for connections ---
 
     def identity(self) -> Identity:
-        """Who we are."""
+        """Return the local node's identity."""
         return self._identity
 
     def keys(self) -> Sequence[bytes]:
-        """Keys of the handshake."""
+        """Return the handshake keys. The first is used for dialing."""
         return self._keys
 
-    def draw(self) -> Draw:
-        """What is random of one handshake."""
-        return Draw(self._entropy(NONCE_BYTES), self._entropy(PRIVATE_BYTES))
+    def key_material(self) -> KeyMaterial:
+        """Generate the nonce and private key for one handshake."""
+        return KeyMaterial(self._entropy(NONCE_BYTES), self._entropy(PRIVATE_BYTES))
 
-    def reach(self, connection: Connection) -> None:
-        """Bounds strangers, and refuses those of other hosts when there is no secret."""
-        if len(self._strangers) >= LINK_STRANGERS_MAX:
-            # Who has proved itself may wait until it is taken in.
-            unknown = (one for one in self._strangers if one.stage < Stage.PROVED)
-            oldest = next(unknown, None) or next(iter(self._strangers))
-            oldest.close(ConnectionFailed("too many connections have not said who they are"))
-        self._strangers[connection] = None
+    def register(self, connection: Connection) -> None:
+        """Track a new socket, evicting the oldest pending one at the limit.
+
+        Raises LinkRefused for a redundant dial, or for a remote host if there is no cluster secret.
+        """
+        if len(self._pending) >= LINK_STRANGERS_MAX:
+            # Spare authenticated connections: they may be waiting for a join to complete.
+            unknown = (one for one in self._pending if one.stage < Stage.AUTHENTICATED)
+            oldest = next(unknown, None) or next(iter(self._pending))
+            oldest.close(ConnectionFailed("too many unauthenticated connections"))
+        self._pending[connection] = None
         now_ns = round(self._loop.time() * SECOND_NS)
         if not self._is_open_to_all and not self._here.has(connection.host, now_ns):
-            raise refused(Refusal.NO_SECRET)
+            raise rejection_error(Rejection.NO_SECRET)
         peer = self._peers.get(connection.expected)
-        is_coming = connection.expected in self._answered and not (peer and self._is_late(peer))
+        is_coming = connection.expected in self._incoming and not (
+            peer and self._is_hello_overdue(peer)
+        )
         if is_coming or connection.expected in self._links:
-            raise refused(Refusal.DUPLICATE)
+            raise rejection_error(Rejection.DUPLICATE)
         if peer:
             peer.dial = connection
 
     def admit(self, connection: Connection, peer: Hello) -> None:
-        """Refuses what must not become a link."""
-        who, own = peer.identity, self._identity
-        if who.node_id == own.node_id:
-            if (who.boot, who.address) == (own.boot, own.address):
-                raise refused(Refusal.SELF)
-            place = f"it is node {short_id(who.node_id)}, as this one is, at {_text(who.address)}; "
-            raise refused(Refusal.ID_IN_USE, place)
+        """Check a peer's identity and cluster. Raises LinkRefused to reject it."""
+        remote, own = peer.identity, self._identity
+        if remote.node_id == own.node_id:
+            if (remote.boot, remote.address) == (own.boot, own.address):
+                raise rejection_error(Rejection.SELF)
+            context = f"it is node {short_id(remote.node_id)}, as this one is, at {format_address(*remote.address)}; "
+            raise rejection_error(Rejection.ID_IN_USE, context)
         if peer.versions[1] < self._version_min:
-            raise refused(Refusal.NO_COMMON_VERSION)
-        # Whoever only asks may want to be taken in anew, or to know who looks for it.
-        if not connection.is_ask and self._is_removed(who.node_id):
-            raise refused(Refusal.REMOVED)
-        if connection.is_ask:
+            raise rejection_error(Rejection.NO_COMMON_VERSION)
+        # A removed node may still send one-shot requests, to rejoin or to identify a caller.
+        if not connection.is_one_shot and self._is_removed(remote.node_id):
+            raise rejection_error(Rejection.REMOVED)
+        if connection.is_one_shot:
             return
-        if who.cluster_id != own.cluster_id:
-            if who.cluster_id and not connection.is_dialer:
-                self._on_called(who.address)
-            is_known = who.cluster_id and own.cluster_id
-            raise refused(Refusal.WRONG_CLUSTER if is_known else Refusal.NO_CLUSTER_YET)
-        link = self._links.get(who.node_id)
+        if remote.cluster_id != own.cluster_id:
+            if remote.cluster_id and not connection.is_dialer:
+                self._on_foreign_dial(remote.address)
+            is_known = remote.cluster_id and own.cluster_id
+            raise rejection_error(Rejection.WRONG_CLUSTER if is_known else Rejection.NO_CLUSTER_YET)
+        link = self._links.get(remote.node_id)
         if link is None:
             if len(self._links) >= MEMBERS_COUNT_MAX:
-                raise refused(Refusal.FULL)
-        elif link.peer and (link.peer.address != who.address or link.peer.boot > who.boot):
-            # The old process may be gone without a word; then the next try finds the way free.
-            link.doubt()
-            places = f"it is node {short_id(who.node_id)} at {_text(who.address)}, as is one at {_text(link.peer.address)}; "
-            raise refused(Refusal.ID_IN_USE, places)
+                raise rejection_error(Rejection.FULL)
+        elif link.peer and (link.peer.address != remote.address or link.peer.boot > remote.boot):
+            # If the old process died silently, its link times out and a retry succeeds.
+            link.suspect()
+            context = f"it is node {short_id(remote.node_id)} at {format_address(*remote.address)}, as is one at {format_address(*link.peer.address)}; "
+            raise rejection_error(Rejection.ID_IN_USE, context)
         if not connection.is_dialer:
-            self._prefer(connection, who.node_id)
+            self._break_tie(connection, remote.node_id)
 
-    def _prefer(self, connection: Connection, node_id: str) -> None:
-        """Keeps one of two connections that are being made.
+    def _break_tie(self, connection: Connection, node_id: str) -> None:
+        """Choose between an incoming connection and our own simultaneous dial.
 
-        The node with the lesser id decides: its own once that has said hello, else the other's.
+        The node with the lower id decides: it keeps its own dial if that has sent a hello.
         """
         peer = self._peers.get(node_id)
         dial = peer.dial if peer else None
         if dial and dial.stage < Stage.UP and self._identity.node_id < node_id:
-            raise refused(Refusal.DUPLICATE)
-        self._answered[node_id] = connection
+            raise rejection_error(Rejection.DUPLICATE)
+        self._incoming[node_id] = connection
         if peer and peer.hello_s is None:
             peer.hello_s = self._loop.time()
 
-    def _is_late(self, peer: "_Peer") -> bool:
-        """Whether a node says hello and does not prove that it is there: somebody may repeat what it once said."""
+    def _is_hello_overdue(self, peer: "_Peer") -> bool:
+        """Return True if a peer's hello is unauthenticated for so long that it may be a replay."""
         return peer.hello_s is not None and self._loop.time() - peer.hello_s > _HELLO_S
 
     def proved(self, connection: Connection, peer: Hello) -> None:
-        """Gives up our own dial for that of the peer; not before: its hello may be a recorded one."""
+        """Abandon our own dial to a peer, now that its hello is known not to be a replay."""
         wanted = self._peers.get(peer.identity.node_id)
-        if wanted and wanted.dial and not connection.is_ask and wanted.dial.stage < Stage.UP:
-            wanted.dial.close(refused(Refusal.DUPLICATE))
+        if wanted and wanted.dial and not connection.is_one_shot and wanted.dial.stage < Stage.UP:
+            wanted.dial.close(rejection_error(Rejection.DUPLICATE))
 
     def came_up(self, connection: Connection) -> None:
-        """The connection is the link to its node now, instead of an older one."""
-        if connection.is_ask:
+        """Make the connection the link to its node, replacing any older one."""
+        if connection.is_one_shot:
             return
         assert connection.peer is not None, "a connection that is up knows its peer"
         node_id = connection.peer.node_id
-        self._leave(connection)
+        self._untrack(connection)
         if older := self._links.get(node_id):
-            older.close(ConnectionFailed("the other node connected anew", code="connection_lost"))
+            older.close(ConnectionFailed("the peer reconnected", code="connection_lost"))
         self._links[node_id] = connection
         if wanted := self._peers.get(node_id):
-            wanted.up_s, wanted.is_vacant, wanted.rival_s = self._loop.time(), False, None
-            wanted.hello_s, wanted.refusal = None, ""
+            wanted.up_s, wanted.is_port_closed, wanted.conflict_s = self._loop.time(), False, None
+            wanted.hello_s, wanted.rejection = None, ""
         _log.info("Link to node %s is up", short_id(node_id), extra={"host": connection.host})
         self._on_up(connection.peer)
 
     def ended(self, connection: Connection, error: SprawlError) -> None:
-        """The connection is over; its node is dialed again when it is wanted."""
-        self._leave(connection)
+        """Forget a closed connection. If it was a link, report it down and trigger a redial."""
+        self._untrack(connection)
         node_id = connection.peer.node_id if connection.peer else ""
         is_link = self._links.get(node_id) is connection
         if is_link:
             del self._links[node_id]
             _log.info("Link to node %s is down: %s", short_id(node_id), error.detail)
-        elif connection.is_ask and error.members.get("reason") == "self":
-            # Its own question: a node may be among its seeds.
+        elif connection.is_one_shot and error.members.get("reason") == "self":
+            # This is expected: a node may be in its own seed list.
             pass
         elif not connection.is_dialer and isinstance(error, LinkRefused | LinkBroken):
-            self._tell(connection.host, error)
+            self._log_failure(connection.host, error)
         if is_link:
             if peer := self._peers.get(node_id):
-                peer.unanswered_looks = connection.unanswered_looks
+                peer.missed_heartbeats = connection.missed_heartbeats
                 peer.is_down.set()
             self._on_down(node_id)
 
     def credited(self, connection: Connection) -> None:
-        """A refused send may go now."""
-        if connection.peer and not connection.is_ask:
+        """Report that a blocked send may be retried."""
+        if connection.peer and not connection.is_one_shot:
             self._on_credit(connection.peer.node_id)
 
     def message(self, connection: Connection, channel: int, body: bytes) -> None:
-        """Gives a message to its handler."""
+        """Pass a message to its channel's handler."""
         handler = self._messages.get(channel)
-        if handler is None or connection.is_ask:
-            raise LinkBroken(f"nobody here takes messages on channel {channel}")
+        if handler is None or connection.is_one_shot:
+            raise LinkBroken(f"no handler for messages on channel {channel}")
         assert connection.peer is not None
         handler(connection.peer.node_id, body)
 
     def request(self, connection: Connection, channel: int, request_id: int, body: bytes) -> None:
-        """Gives a request to its handler, and the answer to the peer."""
+        """Pass a request to its channel's handler, and send the result to the peer."""
         handler = self._requests.get(channel)
-        if handler is None or (connection.is_ask and channel != Channel.JOIN):
+        if handler is None or (connection.is_one_shot and channel != Channel.JOIN):
             connection.fail(
-                request_id, NotAvailable(f"nobody here answers requests on channel {channel}")
+                request_id, NotAvailable(f"no handler for requests on channel {channel}")
             )
             return
         assert connection.peer is not None
         try:
-            answer = handler(connection.peer.node_id, body)
-        except Exception as error:  # noqa: BLE001 # told to the caller, and logged when it is a defect
-            connection.fail(request_id, _told_error(error))
+            response = handler(connection.peer.node_id, body)
+        except Exception as error:  # noqa: BLE001 # returned to the caller
+            connection.fail(request_id, _remote_error(error))
             return
-        if isinstance(answer, bytes):
-            connection.reply(request_id, answer)
-        elif isinstance(answer, asyncio.Future):
-            answer.add_done_callback(partial(_answered, connection, request_id))
+        if isinstance(response, bytes):
+            connection.reply(request_id, response)
+        elif isinstance(response, asyncio.Future):
+            response.add_done_callback(partial(_respond_from_future, connection, request_id))
         else:
-            self._spawn("links.request", _answer(connection, request_id, answer))
+            self._spawn("links.request", _respond(connection, request_id, response))
 
-    # --- Inside. ---
+    # --- Internals ---
 
-    def _leave(self, connection: Connection) -> None:
-        """The connection is no stranger any more, or none at all."""
-        self._strangers.pop(connection, None)
-        for node_id in [i for i, answered in self._answered.items() if answered is connection]:
-            del self._answered[node_id]
+    def _untrack(self, connection: Connection) -> None:
+        """Stop tracking a pending connection that has become a link or has closed."""
+        self._pending.pop(connection, None)
+        for node_id in [i for i, incoming in self._incoming.items() if incoming is connection]:
+            del self._incoming[node_id]
 
     async def _open(
-        self, address: Address, *, expected: str = "", is_ask: bool = False
+        self, address: Address, *, expected: str = "", is_one_shot: bool = False
     ) -> Connection:
         known = self._certificates
-        connection = Connection(self, is_dialer=True, expected=expected, is_ask=is_ask)
+        connection = Connection(self, is_dialer=True, expected=expected, is_one_shot=is_one_shot)
         try:
             await self._loop.create_connection(
                 lambda: connection,
@@ -474,121 +487,122 @@ class Links:
                 ssl=known.dialing if known else None,
                 ssl_handshake_timeout=LINK_HANDSHAKE_S if known else None,
             )
-        # The last two: a name or a port that no address can have.
+        # ValueError and OverflowError indicate an invalid host name or port.
         except (OSError, ValueError, OverflowError) as error:
-            raise ConnectionFailed(f"{_text(address)} cannot be reached: {error}") from error
+            raise ConnectionFailed(
+                f"{format_address(*address)} cannot be reached: {error}"
+            ) from error
         except BaseException:
-            # The loop tells nobody of what it closes when the time of a try is over, though that may have been made.
-            connection.close(Closed("the try was given up"))
+            # On cancellation the event loop may close an established socket without notifying us.
+            connection.close(Closed("the connection attempt was cancelled"))
             raise
         return connection
 
     async def _dial(self, peer: "_Peer") -> None:
-        """Connects whenever there is no link, later each time it fails."""
-        pause_s = LINK_RETRY_S_MIN
+        """Dial a peer whenever it has no link, with exponential backoff."""
+        backoff_s = LINK_RETRY_S_MIN
         while True:
             if peer.node_id not in self._links:
                 await self._dial_once(peer)
             is_linked = peer.node_id in self._links
             with suppress(TimeoutError):
-                async with asyncio.timeout(None if is_linked else self._pause(pause_s)):
+                async with asyncio.timeout(None if is_linked else self._jitter(backoff_s)):
                     await peer.is_down.wait()
             if not peer.is_down.is_set():
-                pause_s = min(2 * pause_s, LINK_RETRY_S_MAX)
+                backoff_s = min(2 * backoff_s, LINK_RETRY_S_MAX)
                 continue
-            # Whoever made the link that ended: what became of its node is to be known soon.
+            # Redial soon after losing a link, whichever side opened it, to learn if the peer died.
             peer.is_down.clear()
-            has_lasted = self._loop.time() - peer.up_s > pause_s
-            pause_s = LINK_RETRY_S_MIN if has_lasted else min(2 * pause_s, LINK_LOST_RETRY_S_MAX)
-            await asyncio.sleep(self._pause(pause_s))
+            has_lasted = self._loop.time() - peer.up_s > backoff_s
+            backoff_s = (
+                LINK_RETRY_S_MIN if has_lasted else min(2 * backoff_s, LINK_LOST_RETRY_S_MAX)
+            )
+            await asyncio.sleep(self._jitter(backoff_s))
 
-    def _pause(self, pause_s: float) -> float:
-        return pause_s * self._rng.uniform(0.5, 1)
+    def _jitter(self, backoff_s: float) -> float:
+        return backoff_s * self._rng.uniform(0.5, 1)
 
     async def _dial_once(self, peer: "_Peer") -> None:
-        was_vacant = peer.is_vacant
+        was_port_closed = peer.is_port_closed
         try:
             async with asyncio.timeout(LINK_HANDSHAKE_S):
                 connection = await self._open(peer.address, expected=peer.node_id)
                 await connection.up
         except TimeoutError:
-            late = ConnectionFailed("no answer to the attempt to connect")
-            self._tell(_text(peer.address), late)
-            peer.is_vacant, peer.refusal = False, ""
+            late = ConnectionFailed("the connection attempt timed out")
+            self._log_failure(format_address(*peer.address), late)
+            peer.is_port_closed, peer.rejection = False, ""
         except SprawlError as error:
-            self._tell(_text(peer.address), error)
-            peer.refusal = error.detail if isinstance(error, LinkRefused) else ""
-            peer.is_vacant = isinstance(error.__cause__, ConnectionRefusedError)
-            if peer.is_vacant and not was_vacant:
-                self._on_vacant(peer.node_id)
+            self._log_failure(format_address(*peer.address), error)
+            peer.rejection = error.detail if isinstance(error, LinkRefused) else ""
+            peer.is_port_closed = isinstance(error.__cause__, ConnectionRefusedError)
+            if peer.is_port_closed and not was_port_closed:
+                self._on_not_listening(peer.node_id)
             if error.members.get("reason") == "id_in_use":
                 now_s = self._loop.time()
-                peer.rival_s = now_s if peer.rival_s is None else peer.rival_s
-                self._on_rival(peer.node_id, now_s - peer.rival_s)
+                peer.conflict_s = now_s if peer.conflict_s is None else peer.conflict_s
+                self._on_id_conflict(peer.node_id, now_s - peer.conflict_s)
         finally:
             if peer.dial and peer.dial.stage is not Stage.UP:
-                peer.dial.close(Closed("the dial was given up"))
+                peer.dial.close(Closed("the dial was abandoned"))
             peer.dial = None
 
-    async def _keep_looking(self) -> None:
+    async def _run_heartbeats(self) -> None:
         while True:
             await asyncio.sleep(LINK_LOOK_S)
-            self.look()
+            self.heartbeat()
 
-    def _tell(self, host: str, error: SprawlError) -> None:
-        """Writes why there is no link, once in a while."""
+    def _log_failure(self, host: str, error: SprawlError) -> None:
+        """Log a connection failure, rate-limited per host and cause."""
         reason = error.members.get("reason", "")
         if self._is_stopped or reason in {"duplicate", "no_cluster_yet"}:
             return
-        # Not by the detail: what garbage is told varies with the garbage.
+        # Do not key on the detail, which varies with malformed input.
         if self._throttle.should_log(f"{error.code} {reason}", host, self._loop.time()):
             level = logging.WARNING if isinstance(error, LinkRefused | LinkBroken) else logging.INFO
             _log.log(level, "No link with %s: %s", host, error.detail)
 
 
 class _Peer:
-    """A node to which a link is wanted."""
+    """The dial state of a node that was passed to ``connect``."""
 
     def __init__(self, node_id: str, address: Address) -> None:
         self.node_id = node_id
         self.address = address
         self.is_down = asyncio.Event()
-        self.is_vacant = False
-        self.refusal = ""
+        self.is_port_closed = False
+        self.rejection = ""
         self.up_s = 0.0
-        # While there is no link: looks since its last answer, with those of the link that has ended.
-        self.unanswered_looks = 0
-        # Since when it has a link to another process with our id, and none to this one.
-        self.rival_s: float | None = None
-        # Since when it says hello, without a link since then.
+        # While disconnected: heartbeats since its last pong, including those on the closed link.
+        self.missed_heartbeats = 0
+        # When it began rejecting us because another process uses our id.
+        self.conflict_s: float | None = None
+        # When it first sent a hello that has not led to a link.
         self.hello_s: float | None = None
         self.dial: Connection | None = None
         self.task: asyncio.Task[None] | None = None
 
 
-def _text(address: Address) -> str:
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-async def _answer(connection: Connection, request_id: int, answer: Awaitable[bytes]) -> None:
+async def _respond(connection: Connection, request_id: int, response: Awaitable[bytes]) -> None:
     try:
-        connection.reply(request_id, await answer)
-    except Exception as error:  # noqa: BLE001 # told to the caller, and logged when it is a defect
-        connection.fail(request_id, _told_error(error))
+        connection.reply(request_id, await response)
+    except Exception as error:  # noqa: BLE001 # returned to the caller
+        connection.fail(request_id, _remote_error(error))
 
 
-def _answered(connection: Connection, request_id: int, answer: "asyncio.Future[bytes]") -> None:
-    error = Closed("the request was given up") if answer.cancelled() else answer.exception()
+def _respond_from_future(
+    connection: Connection, request_id: int, response: "asyncio.Future[bytes]"
+) -> None:
+    error = Closed("the request was cancelled") if response.cancelled() else response.exception()
     if error is None:
-        connection.reply(request_id, answer.result())
+        connection.reply(request_id, response.result())
     else:
-        connection.fail(request_id, _told_error(error))
+        connection.fail(request_id, _remote_error(error))
 
 
-def _told_error(error: BaseException) -> SprawlError:
-    """What the caller is told; a defect is logged here, where its trace is."""
+def _remote_error(error: BaseException) -> SprawlError:
+    """Return the error to send to the caller. An unexpected one is logged here and masked."""
     if isinstance(error, SprawlError):
         return error
-    _log.error("a request of another node met a defect", exc_info=error)
-    return InternalError("the other node met a defect; its log has the details")
+    _log.error("Unexpected error while handling a peer's request", exc_info=error)
+    return InternalError("internal error on the peer; see its log for details")

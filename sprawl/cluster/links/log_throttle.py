@@ -1,8 +1,4 @@
-"""What has been said in the log of late, so that a peer that tries for ever fills no disk.
-
-In: what is to be said, and a monotone time. Out: whether to say it. Invariant: bounded; what falls
-out is said again.
-"""
+"""Rate-limit repeated log lines, so that a peer that keeps retrying cannot fill the disk."""
 
 from collections import OrderedDict
 from typing import Final
@@ -11,13 +7,13 @@ from sprawl.limits import LINK_TOLD_MAX, LINK_TOLD_S
 
 
 class LogThrottle:
-    """Events with the time at which each was last written."""
+    """A bounded record of when each event was last logged. An evicted event is logged again."""
 
     def __init__(self) -> None:
         self._at_s: Final[OrderedDict[tuple[str, str], float]] = OrderedDict()
 
     def should_log(self, event: str, host: str, now_s: float) -> bool:
-        """Whether the event was not written for this host within ``LINK_TOLD_S``."""
+        """Return True at most once per ``LINK_TOLD_S`` for each event and host."""
         key = event, host
         if now_s - self._at_s.get(key, -LINK_TOLD_S) < LINK_TOLD_S:
             return False

@@ -1,8 +1,7 @@
-"""Sealed records: all that one side writes at once, encrypted and authenticated as one.
+"""Encrypt a link's byte stream as length-prefixed AES-GCM records (NIST SP 800-38D).
 
-In: bytes. Out: records, and the bytes of records. Invariants: a length is checked before the record
-is waited for; the number of a record is its nonce, so none can be left out, repeated or moved; a key
-is replaced by the next before it has sealed too much. Source: docs/design/links.md; NIST SP 800-38D.
+A length is validated before its record is buffered. The nonce is the record's sequence number, so
+records cannot be dropped, replayed or reordered. Keys rotate after a fixed number of records.
 """
 
 from typing import Final
@@ -29,7 +28,7 @@ class _Key:
         self._aead = AESGCM(key)
 
     def next(self) -> tuple[AESGCM, bytes]:
-        """Cipher and nonce of the next record."""
+        """Return the cipher and nonce for the next record, rotating the key when it is due."""
         if self._number == self._records_max:
             self._key = HKDFExpand(SHA256(), 32, b"sprawl link next").derive(self._key)
             self._aead = AESGCM(self._key)
@@ -40,42 +39,45 @@ class _Key:
 
 
 class Sealer:
-    """Makes the records of one direction."""
+    """Encrypts the outgoing records of one connection."""
 
     def __init__(self, key: bytes, records_max: int = LINK_KEY_RECORDS_MAX) -> None:
         self._key: Final = _Key(key, records_max)
 
     def seal(self, plain: bytes) -> bytes:
-        """The next record."""
-        assert 0 < len(plain) <= LINK_RECORD_BYTES_MAX, "the sender cuts at the bound"
+        """Encrypt ``plain`` as the next record."""
+        assert 0 < len(plain) <= LINK_RECORD_BYTES_MAX, "the caller must split large records"
         length = (len(plain) + OVERHEAD_BYTES).to_bytes(LENGTH_BYTES, "little")
         aead, nonce = self._key.next()
         return length + aead.encrypt(nonce, plain, length)
 
 
 class Opener:
-    """Reads the records of one direction from a stream."""
+    """Decrypts the incoming records of one connection."""
 
     def __init__(self, key: bytes, records_max: int = LINK_KEY_RECORDS_MAX) -> None:
         self._key: Final = _Key(key, records_max)
-        self._held = bytearray()
+        self._buffer = bytearray()
         self._wanted = LENGTH_BYTES
 
     def open(self, data: bytes) -> list[bytes]:
-        """What the records hold that are whole now; LinkBroken for one that is not the peer's."""
-        held = self._held
-        if held:
-            held += data
-            if len(held) < self._wanted:
+        """Buffer ``data`` and return the plaintext of each complete record.
+
+        Raises LinkBroken if a record has an invalid length or fails authentication.
+        """
+        buffer = self._buffer
+        if buffer:
+            buffer += data
+            if len(buffer) < self._wanted:
                 return []
-        with memoryview(held or data) as view:
-            plain, end = self._whole(view)
+        with memoryview(buffer or data) as view:
+            plain, end = self._decrypt_complete(view)
             rest = b"" if end == len(view) else bytes(view[end:])
-        self._held = bytearray(rest)
+        self._buffer = bytearray(rest)
         return plain
 
-    def _whole(self, view: memoryview) -> tuple[list[bytes], int]:
-        """The contents of whole records, and where the first byte of the rest is."""
+    def _decrypt_complete(self, view: memoryview) -> tuple[list[bytes], int]:
+        """Return the plaintext of the complete records and the number of bytes consumed."""
         found: list[bytes] = []
         at, end = 0, len(view)
         while end - at >= LENGTH_BYTES:
@@ -84,7 +86,7 @@ class Opener:
             size = int.from_bytes(length, "little")
             if not OVERHEAD_BYTES < size <= LINK_RECORD_BYTES_MAX + OVERHEAD_BYTES:
                 raise LinkBroken(
-                    f"a record of {size} bytes, link_record_bytes_max is {LINK_RECORD_BYTES_MAX}"
+                    f"invalid record of {size} bytes; link_record_bytes_max is {LINK_RECORD_BYTES_MAX}"
                 )
             if end - start < size:
                 self._wanted = LENGTH_BYTES + size
@@ -93,7 +95,7 @@ class Opener:
             try:
                 found.append(aead.decrypt(nonce, view[start : start + size], length))
             except InvalidTag as error:
-                raise LinkBroken("a record is not what the peer sealed") from error
+                raise LinkBroken("a record failed authentication") from error
             at = start + size
         self._wanted = LENGTH_BYTES
         return found, at

@@ -325,7 +325,7 @@ class Cluster:
         if reason := self._resync.reason or self._duplicate_id.reason:
             return reason
         missing = missing_voters(self._raft.state, self._links.node_ids)
-        rejections = self._links.refusals if missing else {}
+        rejections = self._links.rejections if missing else {}
         causes = [f"no link to node {short_id(name)}: {why}" for name, why in rejections.items()]
         return missing and "; ".join((f"missing: {missing}", *causes))
 
@@ -343,7 +343,7 @@ class Cluster:
             self._node.node_id,
             lambda node_id, body: self._links.send(node_id, Channel.FORWARD, body),
             listener.factory,
-            hurry=lambda node_id: self._links.hurry(node_id),  # noqa: PLW0108 # created later
+            hurry=lambda node_id: self._links.flush(node_id),  # noqa: PLW0108 # created later
             table_epoch=lambda: self._router.table_epoch,
         )
         listener.use_forwarder(forwarding.open)
@@ -363,10 +363,10 @@ class Cluster:
             on_up=self._on_link_up,
             on_down=self._on_link_down,
             on_credit=forwarding.credited,
-            on_vacant=lambda _: self._refresh(),
-            on_rival=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
-            on_called=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
-            on_unanswering=self._refresh,
+            on_not_listening=lambda _: self._refresh(),
+            on_id_conflict=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
+            on_foreign_dial=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
+            on_unresponsive=self._refresh,
         )
 
     def _new_gossip(self, cluster_id: str, members: Sequence[Member]) -> Gossip:
@@ -539,7 +539,7 @@ class Cluster:
             router.table_epoch = state.table_epoch
             down = {name for name, status in peers.liveness().items() if status in ("dead", "left")}
             # A closed port reveals a killed process long before gossip does.
-            down |= self._links.vacant
+            down |= self._links.not_listening
             self._replication.learn(state, down, peers.connectivity_reports(), self._monitor.stuck)
             router.update_relays()
         elif state.table is not None and state.table_epoch != router.table_epoch:

@@ -101,7 +101,7 @@ async def send_request(
     links: Links, address: Address, request: JoinRequest, timeout_s: float = QUERY_TIMEOUT_S
 ) -> JoinResponse:
     """Send a request on a one-shot connection and return the response. Raises SprawlError."""
-    return decode_response(await links.ask(address, encode(request), timeout_s))
+    return decode_response(await links.call_address(address, encode(request), timeout_s))
 
 
 async def query_cluster(links: Links, address: Address, me: Member) -> JoinResponse | None:

@@ -65,11 +65,11 @@ class QuorumGate:
             self._grace_timer.cancel()
 
     def _is_isolated(self) -> bool:
-        return is_isolated(self._raft.state, self._links.unanswering)
+        return is_isolated(self._raft.state, self._links.unresponsive)
 
     def _apply(self) -> None:
         self._grace_timer = None
-        state, linked, silent = self._raft.state, self._links.node_ids, self._links.unanswering
+        state, linked, silent = self._raft.state, self._links.node_ids, self._links.unresponsive
         effective = replace(state, leader_id=None) if self._is_isolated() else state
         self._engine.no_quorum = self.reason = missing_quorum(effective, set(linked) - silent)
         self._router.set_unresponsive(silent if self.reason else frozenset())

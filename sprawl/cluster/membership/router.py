@@ -86,7 +86,7 @@ class Router:
         found: Mapping[str, str] = {}
         # Two nodes in a minority each assume that the other still reaches the rest, so relayed
         # requests would only wait there for a link.
-        if candidates and not is_isolated(state, self._links.unanswering):
+        if candidates and not is_isolated(state, self._links.unresponsive):
             found = relays(self._partitioned, self._peers.connectivity_reports(), candidates)
         self._forwarding.relays = found
         # A change of relay matters too, because the old or new relay may be unresponsive.

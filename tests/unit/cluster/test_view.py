@@ -1,4 +1,4 @@
-"""What answers show of the cluster."""
+"""The cluster view that API responses use."""
 
 import pytest
 
@@ -11,11 +11,11 @@ from sprawl.limits import SLOTS_COUNT
     ("liveness", "in_sync"),
     [("alive", "ab"), ("suspect", "ab"), ("dead", "a"), ("left", "a")],
 )
-def test_who_is_gone_is_not_in_sync(liveness: Liveness, in_sync: str) -> None:
+def test_dead_replica_is_not_in_sync(liveness: Liveness, in_sync: str) -> None:
     def member(name: str, liveness: Liveness = "alive") -> MemberView:
         return MemberView(node_id=name, host="h", port=1, http_port=2, liveness=liveness)
 
-    # Of three replicas the last one is not in sync.
+    # The last of the three replicas is out of sync.
     table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b011)] * SLOTS_COUNT, 1)
     members = member("a"), member("b", liveness), member("c")
     (slot,) = ClusterView(members=members, leader_id="a", table=table).slots([7])

@@ -1,4 +1,4 @@
-"""A client of one node and the leader of its topic: every form of request, and every way to lose it."""
+"""Forwarding of each request type to a topic's leader, including link and leader failures."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ THEIRS = topic_of(B)
 MESSAGES = f"/v1/topics/{THEIRS}/messages"
 
 
-async def test_a_publish_is_answered_by_the_leader_and_stored_there_alone(pair: Pair) -> None:
+async def test_publish_is_acknowledged_and_stored_only_by_the_leader(pair: Pair) -> None:
     answer = await pair.http.post(MESSAGES, content=b"hello")
     assert answer.status_code == 201
     assert answer.json()["topic"] == THEIRS
@@ -50,7 +50,7 @@ async def test_every_plain_request_about_a_topic_reaches_its_leader(pair: Pair) 
     assert pair.a.engine.stats()["counters"]["cold_requests"] == 0
 
 
-async def test_a_long_poll_is_answered_by_what_comes(pair: Pair) -> None:
+async def test_long_poll_returns_a_later_publish(pair: Pair) -> None:
     await pair.http.put(f"/v1/topics/{THEIRS}", json={})
     waiting = asyncio.create_task(pair.http.get(MESSAGES, params={"from": "latest", "wait": "20"}))
     await until(lambda: pair.b.engine.stats()["counters"]["fetch_requests"])
@@ -60,7 +60,7 @@ async def test_a_long_poll_is_answered_by_what_comes(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("form", ["text/event-stream", "application/x-ndjson"])
-async def test_a_stream_goes_on_through_the_link(pair: Pair, form: str) -> None:
+async def test_event_stream_is_forwarded(pair: Pair, form: str) -> None:
     async with pair.http.stream("GET", MESSAGES, headers={"Accept": form}) as stream:
         assert stream.headers["content-type"] == form
         lines = stream.aiter_lines()
@@ -68,7 +68,7 @@ async def test_a_stream_goes_on_through_the_link(pair: Pair, form: str) -> None:
             await pair.http.post(MESSAGES, content=text.encode())
             while text not in await anext(lines):
                 pass
-    # A client that only ended its side may still read: that is known when something is written to it.
+    # A half-closed client may still read, so its disconnect shows only on the next write.
     while pair.b.forwarding.streams_count > 1:
         await pair.http.post(MESSAGES, content=b"more")
 
@@ -85,7 +85,7 @@ async def test_a_websocket_passes_both_ways(pair: Pair) -> None:
     await until(lambda: not pair.a.forwarding.streams_count)
 
 
-async def test_publishes_in_a_row_do_not_wait_for_each_other(pair: Pair) -> None:
+async def test_pipelined_publishes_do_not_wait_for_each_other(pair: Pair) -> None:
     reader, writer = await pair.connect()
     pair.link.is_held = True
     request = f"POST {MESSAGES} HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n".encode()
@@ -115,7 +115,7 @@ async def test_without_a_link_nothing_was_stored_and_the_connection_stays(pair: 
     assert (await pair.http.post(MESSAGES, content=b"x")).json()["offset"] == 1
 
 
-async def test_a_leader_that_stops_takes_nothing_more_and_the_connection_stays(pair: Pair) -> None:
+async def test_stopping_leader_rejects_publishes_and_the_connection_stays_open(pair: Pair) -> None:
     await pair.http.post(MESSAGES, content=b"x")
     pair.b.listener.drain()
     for _ in range(2):
@@ -131,7 +131,9 @@ async def test_a_leader_that_stops_takes_nothing_more_and_the_connection_stays(p
     assert (pair.a.records(), pair.b.records()) == (0, 1)
 
 
-async def test_a_leader_without_room_takes_nothing_and_the_connection_stays(pair: Pair) -> None:
+async def test_leader_at_capacity_rejects_publishes_and_the_connection_stays_open(
+    pair: Pair,
+) -> None:
     held = 0
     while pair.b.caps.admit("", is_forwarded=True):
         held += 1
@@ -144,7 +146,7 @@ async def test_a_leader_without_room_takes_nothing_and_the_connection_stays(pair
     assert (await pair.http.post(MESSAGES, content=b"x")).json()["offset"] == 0
 
 
-async def test_lines_for_a_leader_that_stops_are_refused_before_their_end(pair: Pair) -> None:
+async def test_ndjson_for_a_stopping_leader_is_rejected_before_the_body_ends(pair: Pair) -> None:
     pair.b.listener.drain()
     reader, writer = await pair.connect()
     kind = "Content-Type: application/x-ndjson\r\nContent-Length: 100"
@@ -154,7 +156,7 @@ async def test_lines_for_a_leader_that_stops_are_refused_before_their_end(pair: 
     writer.close()
 
 
-async def test_a_publish_that_left_with_the_link_may_be_stored(pair: Pair) -> None:
+async def test_publish_in_flight_on_a_lost_link_has_an_unknown_outcome(pair: Pair) -> None:
     pair.link.is_held = True
     publishing = asyncio.create_task(pair.http.post(MESSAGES, content=b"x"))
     await until(lambda: pair.a.sent)
@@ -165,7 +167,7 @@ async def test_a_publish_that_left_with_the_link_may_be_stored(pair: Pair) -> No
     assert problem["outcome"] == "unknown"
 
 
-async def test_a_publish_that_waited_for_room_was_not_sent(pair: Pair) -> None:
+async def test_publish_waiting_for_credit_is_reported_as_not_sent(pair: Pair) -> None:
     pair.link.has_room = False
     publishing = asyncio.create_task(pair.http.post(MESSAGES, content=b"x"))
     await until(lambda: pair.a.forwarding.streams_count)
@@ -173,7 +175,7 @@ async def test_a_publish_that_waited_for_room_was_not_sent(pair: Pair) -> None:
     assert (await publishing).json()["code"] == "no_leader"
 
 
-async def test_room_that_comes_back_lets_requests_go(pair: Pair) -> None:
+async def test_new_credit_releases_waiting_requests(pair: Pair) -> None:
     pair.link.has_room = False
     publishing = asyncio.create_task(pair.http.post(MESSAGES, content=b"x"))
     await until(lambda: pair.a.forwarding.streams_count)
@@ -181,7 +183,7 @@ async def test_room_that_comes_back_lets_requests_go(pair: Pair) -> None:
     assert (await publishing).status_code == 201
 
 
-async def test_a_read_is_asked_again_over_the_next_link(pair: Pair) -> None:
+async def test_read_is_retried_on_the_next_link(pair: Pair) -> None:
     await pair.http.post(MESSAGES, content=b"x")
     pair.link.is_held = True
     reading = asyncio.create_task(pair.http.get(MESSAGES, params={"from": "earliest"}))
@@ -193,9 +195,7 @@ async def test_a_read_is_asked_again_over_the_next_link(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("form", ["text/event-stream", "application/x-ndjson"])
-async def test_a_stream_goes_on_over_the_next_link_and_gives_each_message_once(
-    pair: Pair, form: str
-) -> None:
+async def test_stream_resumes_on_the_next_link_without_duplicates(pair: Pair, form: str) -> None:
     await pair.http.post(MESSAGES, content=b"<0>")
     async with (
         pair.http.stream("GET", MESSAGES, headers={"Accept": form}) as stream,
@@ -203,7 +203,7 @@ async def test_a_stream_goes_on_over_the_next_link_and_gives_each_message_once(
     ):
         pieces, seen = stream.aiter_text(), ""
         for number in range(1, 4):
-            # More than is on its way, so that it ends inside an event.
+            # Send more than one window, so that the link fails in the middle of an event.
             await there.post(MESSAGES, content=b"<%d>" % number + b"x" * 100_000)
             while f"<{number - 1}>" not in seen:
                 seen += await anext(pieces)
@@ -217,7 +217,7 @@ async def test_a_stream_goes_on_over_the_next_link_and_gives_each_message_once(
 
 
 async def subscribe(pair: Pair) -> None:
-    """Each node has a subscription of its own, and A takes B for the home."""
+    """Create the subscription on each node. A treats B as the coordinator."""
     for node in (pair.a, pair.b):
         node.engine.set_slots(SlotTable.single(node.node_id, 3))
         async with httpx.AsyncClient(base_url=node.url) as http:
@@ -226,7 +226,7 @@ async def subscribe(pair: Pair) -> None:
     pair.a.engine.set_slots(SlotTable.single(B, 4))
 
 
-async def test_a_pull_waits_on_at_the_next_home(pair: Pair) -> None:
+async def test_pull_keeps_waiting_at_the_next_coordinator(pair: Pair) -> None:
     await subscribe(pair)
     waiting = asyncio.create_task(
         pair.http.post("/v1/subscriptions/work:pull", json={"wait_s": 20}, timeout=30)
@@ -239,7 +239,7 @@ async def test_a_pull_waits_on_at_the_next_home(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("path", [MESSAGES, "/v1/subscriptions/work:pull"])
-async def test_this_node_goes_on_with_the_streams_of_a_leader_that_stops(
+async def test_forwarding_node_resumes_the_streams_of_a_stopping_leader(
     pair: Pair, path: str
 ) -> None:
     await subscribe(pair)
@@ -253,7 +253,7 @@ async def test_this_node_goes_on_with_the_streams_of_a_leader_that_stops(
             pass
 
 
-async def test_a_slow_reader_holds_a_window_on_each_side_and_no_more(pair: Pair) -> None:
+async def test_slow_reader_buffers_at_most_one_window_per_side(pair: Pair) -> None:
     reader, writer = await pair.connect()
     writer.write(
         f"GET {MESSAGES} HTTP/1.1\r\nHost: a\r\nAccept: application/x-ndjson\r\n\r\n".encode()
@@ -275,7 +275,7 @@ async def test_a_slow_reader_holds_a_window_on_each_side_and_no_more(pair: Pair)
 
 
 class Socket(asyncio.Transport):
-    """What a client was sent."""
+    """A fake transport that records the bytes sent to a client."""
 
     def __init__(self) -> None:
         super().__init__({"peername": ("127.0.0.1", 1)})
@@ -304,17 +304,17 @@ class Socket(asyncio.Transport):
         pass
 
 
-async def test_a_client_that_was_slow_while_another_node_was_asked_gets_all(pair: Pair) -> None:
+async def test_client_that_stalled_during_a_retry_receives_everything(pair: Pair) -> None:
     payload = b"x" * 100_000
     await pair.http.post(MESSAGES, content=payload)
-    # The third one has no link: it is asked in vain.
+    # The third node has no link, so the attempt there fails.
     entries = [(2 - slot % 2, 1, [0, 1, 2], 7) for slot in range(SLOTS_COUNT)]
     pair.a.engine.set_slots(SlotTable([A, B, "node-c"], entries, 3))
     client, protocol = Socket(), cast("asyncio.Protocol", pair.a.listener.factory())
     protocol.connection_made(client)
     paths = f"{MESSAGES}?from=earliest", f"/v1/topics/{topic_of(A)}/messages"
     requests = "".join(f"GET {path} HTTP/1.1\r\nHost: a\r\n\r\n" for path in paths).encode()
-    # More than a window in all.
+    # The total exceeds one window.
     for count in range(1, 5):
         protocol.data_received(requests)
         protocol.pause_writing()
@@ -325,7 +325,7 @@ async def test_a_client_that_was_slow_while_another_node_was_asked_gets_all(pair
 
 
 async def _stream(pair: Pair, path: str) -> tuple[Socket, asyncio.Protocol]:
-    """A client of the first node that has been sent a large message, and has taken none of it."""
+    """Connect a client to the first node, and send it a large message that it does not read."""
     await pair.http.post(MESSAGES, content=b"x" * 1_000_000)
     client, protocol = Socket(), cast("asyncio.Protocol", pair.a.listener.factory())
     protocol.connection_made(client)
@@ -345,7 +345,7 @@ async def test_a_client_that_its_leader_dismisses_is_dropped(pair: Pair) -> None
     protocol.connection_lost(None)
 
 
-async def test_the_node_of_a_consumer_judges_whether_it_takes_its_messages(
+async def test_forwarding_node_detects_a_stalled_consumer(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sprawl._hot.protocol.WRITE_STALL_TIMEOUT_S", 0)
@@ -359,7 +359,7 @@ async def test_the_node_of_a_consumer_judges_whether_it_takes_its_messages(
     protocol.connection_lost(None)
 
 
-async def test_a_large_body_goes_through_its_window_in_pieces(pair: Pair) -> None:
+async def test_body_larger_than_the_window_is_forwarded_in_chunks(pair: Pair) -> None:
     body = bytes(range(256)) * 20_000
     answer = await pair.http.post(MESSAGES, content=body)
     assert answer.status_code == 201
@@ -369,7 +369,7 @@ async def test_a_large_body_goes_through_its_window_in_pieces(pair: Pair) -> Non
     assert body in read.content
 
 
-async def test_a_client_that_leaves_ends_its_side_there(pair: Pair) -> None:
+async def test_client_disconnect_closes_the_stream_at_the_leader(pair: Pair) -> None:
     _, writer = await pair.connect()
     writer.write(f"GET {MESSAGES}?wait=60 HTTP/1.1\r\nHost: a\r\n\r\n".encode())
     await until(lambda: pair.b.forwarding.streams_count)
@@ -378,15 +378,15 @@ async def test_a_client_that_leaves_ends_its_side_there(pair: Pair) -> None:
     assert not pair.a.forwarding.streams_count
 
 
-async def test_a_leader_without_a_link_is_asked_through_another_node(pair: Pair) -> None:
-    """By the table of the first node nobody has a link to the leader; the second one has, or is it by now."""
+async def test_leader_without_a_link_is_reached_through_a_relay(pair: Pair) -> None:
+    """The first node cannot reach its leader. The second can, or has become the leader itself."""
     table = SlotTable([A, B, "far"], [(2, 1, [2], 0)] * SLOTS_COUNT, 2)
     pair.a.engine.set_slots(table)
     pair.a.forwarding.relays = {"far": B}
     for text in ("one", "two"):
         answer = await pair.http.post(MESSAGES, content=text.encode())
         assert answer.status_code == 201, answer.text
-        # The next request looks for its way anew.
+        # The next request is routed afresh.
         await until(lambda: not pair.b.forwarding.streams_count)
     assert pair.b.records() == 2
     pair.a.forwarding.relays = {}
@@ -394,8 +394,8 @@ async def test_a_leader_without_a_link_is_asked_through_another_node(pair: Pair)
     assert refused.status_code == 503
 
 
-async def test_nodes_that_take_each_other_for_relays_do_not_pass_a_request_back(pair: Pair) -> None:
-    """So it is when a leader has just died: the request waits at the relay, which asks who leads next."""
+async def test_mutual_relays_do_not_loop_a_request(pair: Pair) -> None:
+    """This happens just after a leader dies. The request waits at the relay for a new leader."""
     table = SlotTable([A, B, "far"], [(2, 1, [2], 0)] * SLOTS_COUNT, 2)
     for node, other in ((pair.a, B), (pair.b, A)):
         node.engine.set_slots(table)

@@ -1,4 +1,4 @@
-"""What a node expects of the others, by their own word and by how long that took."""
+"""Latency estimates from peers' load reports and round-trip times."""
 
 from typing import Final
 
@@ -30,7 +30,7 @@ def _learn(latencies: Latencies, **others: Load) -> None:
     latencies.learn({"me": LOAD, **others}, TABLE)
 
 
-def test_who_does_not_answer_or_lacks_something_is_not_asked() -> None:
+def test_unresponsive_or_lagging_peer_has_no_estimate() -> None:
     latencies = Latencies("me")
     _learn(latencies, b=LOAD, c=structs.replace(LOAD, is_in_sync=False))
     assert latencies.expected == {"b": 1_000_000}
@@ -38,7 +38,7 @@ def test_who_does_not_answer_or_lacks_something_is_not_asked() -> None:
     assert latencies.expected == {"c": 1_000_000}
 
 
-def test_one_late_answer_is_forgotten_soon_and_many_are_not() -> None:
+def test_one_slow_response_decays_quickly_but_many_do_not() -> None:
     latencies = Latencies("me")
     late = structs.replace(LOAD, round_trip_s=0.010)
     for _ in range(10):
@@ -50,7 +50,7 @@ def test_one_late_answer_is_forgotten_soon_and_many_are_not() -> None:
     assert latencies.expected["c"] > 5_000_000
 
 
-def test_a_node_that_is_busy_or_will_be_is_expected_to_answer_later() -> None:
+def test_current_or_forecast_load_raises_the_estimate() -> None:
     latencies = Latencies("me")
     half = structs.replace(LOAD, cpu_percent=50.0, appended_per_s=50_000.0)
     soon = structs.replace(half, slots=(SlotLoad(1, 10_000.0, 40_000.0),))
@@ -58,6 +58,6 @@ def test_a_node_that_is_busy_or_will_be_is_expected_to_answer_later() -> None:
     assert latencies.expected["b"] == 2_000_000
     _learn(latencies, b=soon)
     assert latencies.expected["b"] == pytest.approx(5_000_000)
-    # Whose slots those are has more to do, not who follows them.
+    # A slot's forecast counts for its leader, not its followers.
     _learn(latencies, c=soon)
     assert latencies.expected["c"] == 2_000_000

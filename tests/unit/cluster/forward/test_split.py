@@ -1,4 +1,4 @@
-"""A topic whose partitions two nodes lead: every form of publishing that has messages for both."""
+"""Publishes that span the partitions of two leaders."""
 
 import asyncio
 import json
@@ -22,7 +22,7 @@ MESSAGES = f"/v1/topics/{TOPIC}/messages"
 
 @pytest.fixture(autouse=True)
 def _spread(pair: Pair) -> None:
-    """Both nodes know the topic, as all replicas do."""
+    """Create the topic on both nodes, as replication would."""
     for node in (pair.a, pair.b):
         alone = SlotTable([node.node_id], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
         node.engine.set_slots(alone)
@@ -31,7 +31,7 @@ def _spread(pair: Pair) -> None:
 
 
 def keys(node_id: str) -> Iterator[str]:
-    """Keys whose partitions this node leads."""
+    """Yield keys that hash to partitions led by ``node_id``."""
     odd = int(node_id == B)
     names = (f"k{number}" for number in range(1000))
     return (
@@ -42,16 +42,16 @@ def keys(node_id: str) -> Iterator[str]:
 
 
 def mixed(count: int) -> list[dict[str, Any]]:
-    """Messages for both nodes in turn."""
+    """Return messages that alternate between the two leaders."""
     ours, theirs = keys(A), keys(B)
     return [{"payload": str(n), "key": next(theirs if n % 2 else ours)} for n in range(count)]
 
 
-def places(messages: list[dict[str, Any]]) -> list[int]:
+def partitions_of(messages: list[dict[str, Any]]) -> list[int]:
     return [partition_of_key(message["key"].encode(), PARTITIONS) for message in messages]
 
 
-async def test_a_batch_for_both_is_answered_as_one(pair: Pair) -> None:
+async def test_batch_for_two_leaders_gets_one_response(pair: Pair) -> None:
     messages = mixed(20)
     answer = await pair.http.post(
         MESSAGES,
@@ -59,12 +59,12 @@ async def test_a_batch_for_both_is_answered_as_one(pair: Pair) -> None:
         headers={"Content-Type": "application/vnd.sprawl.messages+json"},
     )
     results = answer.json()["results"]
-    assert [result["partition"] for result in results] == places(messages)
+    assert [result["partition"] for result in results] == partitions_of(messages)
     assert (pair.a.records(), pair.b.records()) == (10, 10)
     await until(lambda: not pair.a.forwarding.streams_count)
 
 
-async def test_publishes_in_a_row_go_to_both_at_once(pair: Pair) -> None:
+async def test_pipelined_publishes_reach_both_leaders_concurrently(pair: Pair) -> None:
     messages = mixed(20)
     requests = [
         f"POST {MESSAGES} HTTP/1.1\r\nHost: a\r\nSprawl-Key: {message['key']}\r\n"
@@ -74,7 +74,7 @@ async def test_publishes_in_a_row_go_to_both_at_once(pair: Pair) -> None:
     reader, writer = await pair.connect()
     for _ in range(2):
         writer.write("".join(requests).encode())
-        for partition in places(messages):
+        for partition in partitions_of(messages):
             head = await reader.readuntil(b"\r\n\r\n")
             length = int(head.partition(b"Content-Length: ")[2].partition(b"\r\n")[0])
             assert json.loads(await reader.readexactly(length))["partition"] == partition
@@ -82,13 +82,13 @@ async def test_publishes_in_a_row_go_to_both_at_once(pair: Pair) -> None:
     assert (pair.a.records(), pair.b.records()) == (20, 20)
 
 
-async def test_lines_go_on_while_others_are_answered(pair: Pair) -> None:
+async def test_ndjson_continues_while_earlier_lines_await_acks(pair: Pair) -> None:
     messages = mixed(6)
     reader, writer = await pair.connect()
     writer.write(f"POST {MESSAGES} HTTP/1.1\r\nHost: a\r\n".encode())
     writer.write(b"Content-Type: application/x-ndjson\r\nTransfer-Encoding: chunked\r\n\r\n")
     await reader.readuntil(b"\r\n\r\n")
-    for message, partition in zip(messages, places(messages), strict=True):
+    for message, partition in zip(messages, partitions_of(messages), strict=True):
         line = json.dumps(message).encode() + b"\n"
         writer.write(b"%x\r\n%b\r\n" % (len(line), line))
         size = int(await reader.readline(), 16)
@@ -117,7 +117,7 @@ async def test_binary_batches_go_to_their_producers_leaders(pair: Pair) -> None:
     assert pair.b.records()
 
 
-async def test_a_websocket_publishes_to_both_and_is_answered_in_order(pair: Pair) -> None:
+async def test_websocket_publishes_to_both_leaders_with_ordered_acks(pair: Pair) -> None:
     url = pair.a.url.replace("http", "ws") + MESSAGES
     messages = mixed(10)
     async with websockets.connect(url) as socket:
@@ -125,12 +125,12 @@ async def test_a_websocket_publishes_to_both_and_is_answered_in_order(pair: Pair
             await socket.send(json.dumps({"publish": message}))
             await socket.send(json.dumps({"unknown": 1}))
         answers = [json.loads(await socket.recv()) for _ in range(20)]
-    assert [answer["receipt"]["partition"] for answer in answers[::2]] == places(messages)
+    assert [answer["receipt"]["partition"] for answer in answers[::2]] == partitions_of(messages)
     assert all("problem" in answer for answer in answers[1::2])
     await until(lambda: not pair.a.forwarding.streams_count)
 
 
-async def test_a_lost_leader_leaves_its_messages_unknown(pair: Pair) -> None:
+async def test_messages_for_a_lost_leader_have_an_unknown_outcome(pair: Pair) -> None:
     pair.link.is_held = True
     publishing = asyncio.create_task(
         pair.http.post(
@@ -146,7 +146,7 @@ async def test_a_lost_leader_leaves_its_messages_unknown(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("topic", [TOPIC, topic_of(B)])
-async def test_what_a_node_publishes_itself_reaches_other_leaders(pair: Pair, topic: str) -> None:
+async def test_internal_publishes_reach_remote_leaders(pair: Pair, topic: str) -> None:
     connect = loopback_connector(pair.a.listener, A)
     for duplicate in (None, True):
         receipt = await publish_remote(

@@ -1,4 +1,4 @@
-"""The compiled streams between two nodes: what they promise, and that their slow twin does the same."""
+"""The compiled stream multiplexer: its guarantees, and agreement with the Python model."""
 
 from collections.abc import Callable
 from random import Random
@@ -13,7 +13,7 @@ from tests.models import streams as plain
 
 
 class Sink:
-    """Writes down what it is told."""
+    """Records every callback."""
 
     def __init__(self, name: str, told: list[object]) -> None:
         self._tell = lambda *what: told.append((name, *what))
@@ -41,19 +41,19 @@ class Sink:
 
 
 class Two:
-    """Two nodes; frames are brought over by ``bring``."""
+    """Two connected multiplexers. ``deliver`` moves frames between them."""
 
     def __init__(self, module: Any) -> None:
         self.told: list[object] = []
         self.there: list[Any] = []
-        self.one = self._streams(module, "one", self._refuse)
+        self.one = self._streams(module, "one", self._reject)
         self.two = self._streams(module, "two", self._accept)
 
     def _streams(self, module: Any, name: str, accept: Callable[..., None]) -> Any:
         tell = lambda what: lambda: self.told.append((name, what))  # noqa: E731 - told twice
         return module.Streams(accept, wake=tell("wake"), hurry=tell("hurry"), failed=pytest.fail)
 
-    def _refuse(self, *_: object) -> None:
+    def _reject(self, *_: object) -> None:
         pytest.fail("nobody opens a stream to the first node")
 
     def _accept(self, *said: Any) -> None:
@@ -66,7 +66,7 @@ class Two:
     def open(self, number: int) -> Any:
         return self.one.open("10.0.0.1", 4000 + number, 1, 7, Sink(f"here {number}", self.told))
 
-    def bring(self) -> None:
+    def deliver(self) -> None:
         for sender, receiver in ((self.one, self.two), (self.two, self.one)):
             while (frame := sender.take()) is not None:
                 self.told.append(("frame", frame))
@@ -74,7 +74,7 @@ class Two:
 
 
 def play(module: Any, seed: int) -> list[object]:
-    """The same history for both implementations."""
+    """Run a seeded random history against one implementation and return its trace."""
     rng = Random(seed)
     two = Two(module)
     here: list[Any] = []
@@ -94,7 +94,7 @@ def play(module: Any, seed: int) -> list[object]:
         elif act == 9 and rng.random() < 0.3:
             rng.choice(streams).reset(dismisses=rng.random() < 0.5)
         else:
-            two.bring()
+            two.deliver()
         two.told.append((two.one.count, two.two.count, [s.backlog_bytes for s in streams]))
         two.told.append([stream.is_dismissed for stream in streams])
     two.one.cut()
@@ -102,48 +102,48 @@ def play(module: Any, seed: int) -> list[object]:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_the_slow_twin_does_the_same(seed: int) -> None:
+def test_compiled_streams_match_the_reference_model(seed: int) -> None:
     assert play(compiled, seed) == play(plain, seed)
 
 
-def test_no_more_than_a_window_is_on_the_way_and_the_rest_follows_credit() -> None:
+def test_data_in_flight_is_limited_to_one_window() -> None:
     two = Two(compiled)
     stream = two.open(0)
-    two.bring()
+    two.deliver()
     two.there[0].pause()
     stream.write(bytes(3 * FORWARD_WINDOW_BYTES))
-    two.bring()
+    two.deliver()
     fed = lambda: sum(len(t[2]) for t in two.told if isinstance(t, tuple) and t[1] == "fed")  # noqa: E731
     assert fed() == FORWARD_WINDOW_BYTES
     assert stream.backlog_bytes == 2 * FORWARD_WINDOW_BYTES
     two.there[0].resume()
     for _ in range(10):
-        two.bring()
+        two.deliver()
     assert (fed(), stream.backlog_bytes) == (3 * FORWARD_WINDOW_BYTES, 0)
 
 
-def test_many_requests_hurry_and_their_answers_do_not() -> None:
+def test_many_requests_flush_early_but_responses_do_not() -> None:
     two = Two(compiled)
     here = [two.open(number) for number in range(FORWARD_FRAME_RECORDS)]
-    two.bring()
+    two.deliver()
     two.told.clear()
     for stream in here[1:]:
         stream.write(b"asked")
     assert two.told == [("one", "wake")]
     here[0].write(b"asked")
     assert two.told == [("one", "wake"), ("one", "hurry")]
-    two.bring()
+    two.deliver()
     two.told.clear()
     for stream in two.there:
         stream.write(b"answered")
     assert two.told == [("two", "wake")]
 
 
-def test_a_cut_tells_what_never_left() -> None:
+def test_lost_stream_reports_its_unsent_bytes() -> None:
     two = Two(compiled)
     stream = two.open(0)
     stream.write(b"gone")
-    two.bring()
+    two.deliver()
     stream.write(b"kept")
     frame = two.one.take()
     two.one.give_back(frame)
@@ -161,6 +161,6 @@ def test_a_cut_tells_what_never_left() -> None:
         b"\x01\0\0\0\x01\0\0\0\x0c\0\0\0\x63" + bytes(11),
     ],
 )
-def test_what_is_no_frame_ends_the_link(frame: bytes) -> None:
+def test_invalid_frame_closes_the_link(frame: bytes) -> None:
     with pytest.raises(LinkBroken):
         Two(compiled).two.receive(frame)

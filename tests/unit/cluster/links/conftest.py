@@ -1,4 +1,4 @@
-"""The hosts are tried on both loops: the node's and that of the standard library."""
+"""Run the link tests on both uvloop and the standard event loop."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -10,5 +10,5 @@ import uvloop
 def pytest_asyncio_loop_factories(
     config: pytest.Config, item: pytest.Item
 ) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
-    """Each test of a coroutine runs once on each."""
+    """Run each async test once per event loop."""
     return {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}

@@ -1,4 +1,4 @@
-"""Nodes with nothing but links, on loopback."""
+"""Minimal loopback nodes that have only links."""
 
 import asyncio
 import random
@@ -15,19 +15,22 @@ SECRET = KeyRing([b"secret"])
 
 
 async def until(holds: Callable[[], object]) -> None:
-    """Waits for a condition, at most ``T`` seconds."""
+    """Wait up to ``T`` seconds for a condition."""
     async with asyncio.timeout(T):
         while not holds():
             await asyncio.sleep(0.005)
 
 
 def spawn(name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-    """Starts a task as a node does."""
+    """Start a named task."""
     return asyncio.get_running_loop().create_task(work, name=name)
 
 
 class Node:
-    """One node; ``events`` are its links as they came and went, ``got`` its messages."""
+    """A test node.
+
+    ``events`` records links going up and down, and ``got`` the received messages.
+    """
 
     def __init__(
         self,
@@ -55,7 +58,7 @@ class Node:
             on_up=lambda peer: self.events.append(("up", peer.node_id)),
             on_down=lambda node_id: self.events.append(("down", node_id)),
             on_credit=self.credited.append,
-            on_vacant=lambda node_id: self.events.append(("vacant", node_id)),
+            on_not_listening=lambda node_id: self.events.append(("vacant", node_id)),
             **more,
         )
         for channel in Channel:
@@ -63,7 +66,7 @@ class Node:
             self.links.on_request(channel, self.answer)
 
     def answer(self, node_id: str, body: bytes) -> Any:
-        """Answers with the body; in the way or with the error that it names."""
+        """Echo a request. Special bodies select another way of responding."""
         if body == b"future":
             answer = asyncio.get_running_loop().create_future()
             asyncio.get_running_loop().call_soon(answer.set_result, b"later")
@@ -71,24 +74,24 @@ class Node:
         return self.slowly(body) if body.startswith(b"slow") else node_id.encode() + b":" + body
 
     async def slowly(self, body: bytes) -> bytes:
-        """Answers after some time, or never."""
+        """Respond after a delay, or never."""
         if body == b"slow for ever":
             await asyncio.Event().wait()
         await asyncio.sleep(0)
         return body
 
     async def start(self) -> "Node":
-        """Listens."""
+        """Start listening."""
         await self.links.start([self.socket])
         return self
 
     def connect(self, other: "Node") -> None:
-        """Wants a link to the other."""
+        """Keep a link to ``other``."""
         self.links.connect(other.node_id, other.address)
 
-    async def ask(self, other: "Node", body: bytes = b"hello") -> bytes | SprawlError:
-        """What the other answers on a connection of its own."""
+    async def call_address(self, other: "Node", body: bytes = b"hello") -> bytes | SprawlError:
+        """Send a one-shot request to ``other`` and return its response or error."""
         try:
-            return await self.links.ask(other.address, body, T)
+            return await self.links.call_address(other.address, body, T)
         except SprawlError as error:
             return error

@@ -1,4 +1,4 @@
-"""A link without its socket: what goes in comes out, once, whole, or the link is over."""
+"""The link state machine delivers each frame intact and once, or closes the link."""
 
 import os
 from contextlib import suppress
@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sprawl.cluster.links.channels import CREDIT, Channel
-from sprawl.cluster.links.frames import HEAD, Kind, frame_head, frames_of
+from sprawl.cluster.links.frames import HEAD, Kind, decode_frames, frame_header
 from sprawl.cluster.links.handshake import Keys
 from sprawl.cluster.links.link import Link
 from sprawl.cluster.links.seal import LENGTH_BYTES, Opener, Sealer
@@ -21,7 +21,7 @@ from sprawl.limits import (
     LINK_REQUESTS_MAX,
     LINK_SILENT_LOOKS_MAX,
 )
-from tests.unit.cluster.links.shaken import carry, links, written
+from tests.unit.cluster.links.in_memory import carry, links, written
 
 channels = st.sampled_from(Channel)
 bodies = st.lists(st.tuples(channels, st.binary(max_size=300)), min_size=1, max_size=20)
@@ -51,7 +51,7 @@ def test_any_split_of_the_stream_gives_the_same_frames(
 
 
 @given(bodies, st.data())
-def test_any_flipped_bit_ends_the_link_and_gives_nothing(
+def test_any_flipped_bit_closes_the_link_without_delivery(
     sent: list[tuple[Channel, bytes]], data: st.DataObject
 ) -> None:
     one, two = links()
@@ -59,12 +59,12 @@ def test_any_flipped_bit_ends_the_link_and_gives_nothing(
     record = bytearray(one.take())
     bit = data.draw(st.integers(0, len(record) * 8 - 1))
     record[bit // 8] ^= 1 << bit % 8
-    # A length that was made larger is found out when so many bytes have come.
+    # An increased length is detected only once that many bytes have arrived.
     with pytest.raises(LinkBroken):
         assert two.receive(bytes(record) + bytes(LINK_RECORD_BYTES_MAX)) == []
 
 
-def test_a_record_left_out_or_repeated_ends_the_link() -> None:
+def test_dropped_or_replayed_record_closes_the_link() -> None:
     for order in ([1], [0, 0]):
         one, two = links()
         records = []
@@ -79,9 +79,9 @@ def test_a_record_left_out_or_repeated_ends_the_link() -> None:
 
 
 @given(st.binary(max_size=500))
-def test_random_bytes_are_frames_or_a_named_error(data: bytes) -> None:
+def test_random_bytes_decode_as_frames_or_raise_link_broken(data: bytes) -> None:
     _, two = links()
-    for read in (two.receive, frames_of):
+    for read in (two.receive, decode_frames):
         with suppress(LinkBroken):
             read(data)
 
@@ -90,27 +90,27 @@ heads = st.tuples(st.integers(1, 8), channels, st.one_of(st.integers(0, 3), st.j
 
 
 @given(st.lists(st.tuples(heads, st.binary(max_size=40)), min_size=1, max_size=30))
-def test_whatever_a_peer_with_the_secret_sends_there_is_no_other_error(
+def test_arbitrary_authenticated_input_raises_only_link_broken(
     frames: list[tuple[tuple[int, Channel, int], bytes]],
 ) -> None:
     one, two = links()
-    parts = [frame_head(Kind(k), c, i, len(b)) + b for (k, c, i), b in frames]
+    parts = [frame_header(Kind(k), c, i, len(b)) + b for (k, c, i), b in frames]
     with suppress(LinkBroken):
         assert all(f.kind < Kind.PART for f in two.receive(one._sealer.seal(b"".join(parts))))
         written(two)
 
 
 @pytest.mark.parametrize("size", [0, 16, LINK_RECORD_BYTES_MAX + 17, 2**31 - 1, 2**31, 2**32 - 1])
-def test_a_length_out_of_bounds_is_refused_before_anything_is_held(size: int) -> None:
+def test_invalid_record_length_is_rejected_before_buffering(size: int) -> None:
     _, two = links()
     with pytest.raises(LinkBroken):
         two.receive(size.to_bytes(LENGTH_BYTES, "little"))
 
 
 @pytest.mark.parametrize("size", [17, 1_000, 2**31, 2**32 - 1])
-def test_a_frame_longer_than_its_record_is_refused(size: int) -> None:
+def test_frame_longer_than_its_record_is_rejected(size: int) -> None:
     with pytest.raises(LinkBroken):
-        frames_of(HEAD.pack(size, Channel.RAFT, Kind.MESSAGE, 0, 0) + bytes(16))
+        decode_frames(HEAD.pack(size, Channel.RAFT, Kind.MESSAGE, 0, 0) + bytes(16))
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_a_body_of_any_size_arrives_whole(size: int) -> None:
     assert one.unsent_bytes == 0
 
 
-def test_a_body_above_the_bound_is_refused_and_costs_no_credit() -> None:
+def test_oversized_body_is_rejected_and_costs_no_credit() -> None:
     one, _ = links()
     before = one.credit(Channel.FORWARD)
     with pytest.raises(TooLarge):
@@ -133,30 +133,30 @@ def test_a_body_above_the_bound_is_refused_and_costs_no_credit() -> None:
     assert one.unsent_bytes == 0
 
 
-def test_parts_that_never_end_are_not_kept() -> None:
+def test_fragment_reassembly_is_bounded() -> None:
     one, two = links()
-    part = frame_head(Kind.PART, Channel.JOIN, 1, LINK_PART_BYTES) + bytes(LINK_PART_BYTES)
+    part = frame_header(Kind.PART, Channel.JOIN, 1, LINK_PART_BYTES) + bytes(LINK_PART_BYTES)
     for _ in range(LINK_BODY_BYTES_MAX // LINK_PART_BYTES):
         assert two.receive(one._sealer.seal(part)) == []
     with pytest.raises(LinkBroken):
         two.receive(one._sealer.seal(part))
 
 
-def test_consensus_overtakes_what_is_merely_a_lot() -> None:
+def test_raft_frames_overtake_bulk_frames() -> None:
     one, two = links()
     send(one, (Channel.REPLICATION, bytes(4_000_000)), (Channel.RAFT, b"vote"))
     assert [f.body for f in two.receive(one.take())] == [b"vote"]
 
 
-def test_without_room_only_what_is_urgent_goes() -> None:
+def test_only_urgent_frames_are_sent_while_the_socket_is_full() -> None:
     one, two = links()
     send(one, (Channel.FORWARD, b"later"), (Channel.ACKS, b"now"))
-    assert [f.body for f in two.receive(one.take(is_room=False))] == [b"now"]
-    assert one.take(is_room=False) == b""
+    assert [f.body for f in two.receive(one.take(allow_bulk=False))] == [b"now"]
+    assert one.take(allow_bulk=False) == b""
     assert [f.body for f in two.receive(one.take())] == [b"later"]
 
 
-def test_at_no_credit_a_channel_takes_nothing_and_the_others_go_on() -> None:
+def test_channel_without_credit_does_not_block_others() -> None:
     one, two = links()
     count = 0
     while one.send(Channel.FORWARD, bytes(KIB64)):
@@ -170,14 +170,14 @@ def test_at_no_credit_a_channel_takes_nothing_and_the_others_go_on() -> None:
     assert one.send(Channel.FORWARD, b"dealt with")
 
 
-def test_an_older_version_hears_nothing_of_a_channel_that_it_does_not_know() -> None:
-    """It ends the link at the first frame of one."""
+def test_peer_gets_no_frames_for_a_channel_it_does_not_know() -> None:
+    """The peer would close the link at the first such frame."""
     one = Link(Keys(bytes(32), bytes(32)), channel_max=7)
     (record,) = Opener(bytes(32)).open(written(one))
-    assert {frame.channel for frame in frames_of(record)} == set(range(1, 8))
+    assert {frame.channel for frame in decode_frames(record)} == set(range(1, 8))
 
 
-def test_the_credit_of_a_request_comes_back_with_its_answer() -> None:
+def test_request_credit_is_returned_with_the_response() -> None:
     one, two = links()
     while one.request(Channel.FORWARD, bytes(KIB64)):
         pass
@@ -190,7 +190,7 @@ def test_the_credit_of_a_request_comes_back_with_its_answer() -> None:
     assert one.request(Channel.FORWARD, b"")
 
 
-def test_answers_need_no_credit() -> None:
+def test_responses_need_no_credit() -> None:
     one, two = links()
     request_id = one.request(Channel.FORWARD, b"question")
     carry(one, two)
@@ -200,7 +200,7 @@ def test_answers_need_no_credit() -> None:
     assert carry(two, one)[-1] == (Kind.REPLY, Channel.FORWARD, request_id, b"answer")
 
 
-def test_a_peer_that_sends_without_credit_is_cut_off() -> None:
+def test_sending_without_credit_closes_the_link() -> None:
     one, two = links()
     one._credit[Channel.TABLE] = 1 << 40
     request = bytes(LINK_PART_BYTES)
@@ -212,18 +212,18 @@ def test_a_peer_that_sends_without_credit_is_cut_off() -> None:
         carry(one, two)
 
 
-def test_a_peer_with_too_many_open_requests_is_cut_off() -> None:
+def test_too_many_pending_requests_close_the_link() -> None:
     one, two = links()
     for _ in range(LINK_REQUESTS_MAX):
         assert one.request(Channel.FORWARD, b"")
     assert one.request(Channel.FORWARD, b"") == 0
-    one._asked_count = 0
+    one._pending_count = 0
     one.request(Channel.FORWARD, b"")
     with pytest.raises(LinkBroken, match="link_requests_max"):
         carry(one, two)
 
 
-def test_an_answer_that_nobody_asked_for_ends_the_link() -> None:
+def test_unsolicited_response_closes_the_link() -> None:
     one, two = links()
     two._requests[1] = Channel.JOIN, 0
     two.reply(1, b"")
@@ -231,60 +231,60 @@ def test_an_answer_that_nobody_asked_for_ends_the_link() -> None:
         carry(two, one)
 
 
-def test_keys_are_replaced_before_they_have_sealed_too_much() -> None:
+def test_keys_rotate_at_the_record_limit() -> None:
     sealer, opener = Sealer(bytes(32), records_max=3), Opener(bytes(32), records_max=3)
     records = [sealer.seal(b"same") for _ in range(10)]
     assert len(set(records)) == 10
     assert opener.open(b"".join(records)) == [b"same"] * 10
 
 
-def test_an_idle_peer_gives_signs_of_life_when_it_is_asked() -> None:
+def test_idle_peer_responds_to_heartbeats() -> None:
     one, two = links()
     for _ in range(5 * LINK_SILENT_LOOKS_MAX):
-        assert one.look(in_doubt=False)
+        assert one.heartbeat(in_doubt=False)
         carry(one, two)
         carry(two, one)
 
 
-def test_a_peer_that_talks_and_does_not_hear_is_not_answering() -> None:
+def test_peer_that_sends_but_cannot_receive_misses_heartbeats() -> None:
     one, two = links()
     carry(one, two)
     for count in range(1, 5):
         send(two, (Channel.RAFT, b"I lead"))
         carry(two, one)
-        assert one.look(in_doubt=False)
-        assert one.unanswered_looks == count
+        assert one.heartbeat(in_doubt=False)
+        assert one.missed_heartbeats == count
     carry(one, two)
     carry(two, one)
-    assert one.unanswered_looks == 0
+    assert one.missed_heartbeats == 0
 
 
-def test_a_silent_peer_is_dead_after_so_many_looks() -> None:
+def test_silent_peer_times_out() -> None:
     one, _ = links()
-    looks = [one.look(in_doubt=False) for _ in range(LINK_SILENT_LOOKS_MAX + 1)]
-    assert looks == [True] * LINK_SILENT_LOOKS_MAX + [False]
+    results = [one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_LOOKS_MAX + 1)]
+    assert results == [True] * LINK_SILENT_LOOKS_MAX + [False]
 
 
-def test_a_silent_peer_is_dead_sooner_while_this_node_may_be_cut_off() -> None:
+def test_silent_peer_times_out_sooner_during_a_suspected_partition() -> None:
     one, _ = links()
-    looks = [one.look(in_doubt=True) for _ in range(LINK_DOUBTED_LOOKS_MAX + 1)]
-    assert looks == [True] * LINK_DOUBTED_LOOKS_MAX + [False]
+    results = [one.heartbeat(in_doubt=True) for _ in range(LINK_DOUBTED_LOOKS_MAX + 1)]
+    assert results == [True] * LINK_DOUBTED_LOOKS_MAX + [False]
 
 
-def test_a_doubted_peer_has_two_looks() -> None:
+def test_suspected_peer_times_out_after_two_heartbeats() -> None:
     one, two = links()
-    one.doubt()
-    assert [one.look(in_doubt=False), one.look(in_doubt=False)] == [True, False]
-    one.doubt()
+    one.suspect()
+    assert [one.heartbeat(in_doubt=False), one.heartbeat(in_doubt=False)] == [True, False]
+    one.suspect()
     carry(one, two)
     carry(two, one)
-    assert all(one.look(in_doubt=False) for _ in range(LINK_SILENT_LOOKS_MAX))
+    assert all(one.heartbeat(in_doubt=False) for _ in range(LINK_SILENT_LOOKS_MAX))
 
 
-def test_a_peer_that_is_doubted_again_and_again_lives_by_one_sign() -> None:
+def test_one_response_clears_repeated_suspicion() -> None:
     one, two = links()
     for _ in range(LINK_SILENT_LOOKS_MAX):
-        one.doubt()
-        assert one.look(in_doubt=False)
+        one.suspect()
+        assert one.heartbeat(in_doubt=False)
         carry(one, two)
         carry(two, one)

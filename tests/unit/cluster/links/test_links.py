@@ -1,4 +1,4 @@
-"""Nodes over real sockets: one link a pair, kept up, and nobody on it who does not belong there."""
+"""Links over real sockets: delivery, reconnection and admission."""
 
 import asyncio
 import contextlib
@@ -40,8 +40,8 @@ from sprawl.limits import (
     LINK_UNANSWERED_LOOKS_MAX,
 )
 from sprawl.security import Here, KeyRing
+from tests.unit.cluster.links.in_memory import KEYS, ONE, key_material
 from tests.unit.cluster.links.nodes import SECRET, Node, T, until
-from tests.unit.cluster.links.shaken import KEYS, ONE, draw
 
 Make = Callable[..., Awaitable[Node]]
 
@@ -80,14 +80,14 @@ async def test_messages_of_a_channel_arrive_in_order(pair: tuple[Node, Node]) ->
     assert two.got == [("one", body) for body in sent]
 
 
-async def test_both_ends_count_what_was_on_the_line(pair: tuple[Node, Node]) -> None:
+async def test_both_ends_count_traffic_bytes(pair: tuple[Node, Node]) -> None:
     before = [node.links.traffic_bytes for node in pair]
     await pair[0].links.call("two", Channel.FORWARD, bytes(10_000), T)
     after = [node.links.traffic_bytes for node in pair]
     assert all(20_000 < b - a < 21_000 for a, b in zip(before, after, strict=True))
 
 
-async def test_each_caller_gets_its_own_answer(pair: tuple[Node, Node]) -> None:
+async def test_each_caller_gets_its_own_response(pair: tuple[Node, Node]) -> None:
     one, _ = pair
     bodies = [b"%d" % n for n in range(500)] + [b"slow %d" % n for n in range(50)]
     calls = [one.links.call("two", Channel.FORWARD, body, T) for body in bodies]
@@ -96,7 +96,7 @@ async def test_each_caller_gets_its_own_answer(pair: tuple[Node, Node]) -> None:
     assert await one.links.call("two", Channel.FORWARD, b"future", T) == b"later"
 
 
-async def test_calls_of_one_tick_leave_in_one_write(
+async def test_calls_in_one_loop_iteration_share_one_write(
     pair: tuple[Node, Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, _ = pair
@@ -109,19 +109,19 @@ async def test_calls_of_one_tick_leave_in_one_write(
     assert len(writes) == 1
 
 
-async def test_what_hurries_leaves_before_the_turn_ends(pair: tuple[Node, Node]) -> None:
+async def test_flush_writes_before_the_loop_iteration_ends(pair: tuple[Node, Node]) -> None:
     one, two = pair
     link = one.links._links["two"]._link
     assert link is not None
     assert one.links.send("two", Channel.RAFT, b"x")
     assert link.unsent_bytes
-    one.links.hurry("two")
+    one.links.flush("two")
     assert not link.unsent_bytes
-    one.links.hurry("nobody")
+    one.links.flush("nobody")
     await until(lambda: two.got == [("one", b"x")])
 
 
-async def test_a_large_answer_arrives_whole(pair: tuple[Node, Node]) -> None:
+async def test_large_response_arrives_intact(pair: tuple[Node, Node]) -> None:
     one, _ = pair
     body = os.urandom(9_000_001)
     assert await one.links.call("two", Channel.FORWARD, body, T) == b"one:" + body
@@ -135,7 +135,7 @@ async def test_a_large_answer_arrives_whole(pair: tuple[Node, Node]) -> None:
     ],
 )
 @pytest.mark.parametrize("is_async", [False, True])
-async def test_an_error_there_is_raised_here(
+async def test_handler_error_is_raised_in_the_caller(
     pair: tuple[Node, Node], raised: Exception, got: type[SprawlError], is_async: bool
 ) -> None:
     one, two = pair
@@ -153,14 +153,14 @@ async def test_an_error_there_is_raised_here(
         assert caught.value.problem == raised.problem
 
 
-async def test_an_answer_above_the_bound_is_an_error_at_the_caller(pair: tuple[Node, Node]) -> None:
+async def test_oversized_response_fails_the_call(pair: tuple[Node, Node]) -> None:
     one, two = pair
     two.links.on_request(Channel.FORWARD, lambda _, __: bytes(LINK_BODY_BYTES_MAX + 1))
     with pytest.raises(SprawlError, match="link_body_bytes_max"):
         await one.links.call("two", Channel.FORWARD, b"", T)
 
 
-async def test_a_call_without_an_answer_ends_at_its_deadline(pair: tuple[Node, Node]) -> None:
+async def test_call_without_a_response_times_out(pair: tuple[Node, Node]) -> None:
     one, _ = pair
     long = one.links.call("two", Channel.FORWARD, b"slow for ever", T)
     began = time.monotonic()
@@ -181,7 +181,7 @@ async def test_without_a_link_nothing_is_sent(make: Make) -> None:
     assert caught.value.outcome == "none"
 
 
-async def test_requests_above_the_bound_are_refused_here(pair: tuple[Node, Node]) -> None:
+async def test_requests_above_the_limit_are_rejected_locally(pair: tuple[Node, Node]) -> None:
     one, _ = pair
     call = one.links.call
     open_ = [call("two", Channel.FORWARD, b"slow for ever", T) for _ in range(LINK_REQUESTS_MAX)]
@@ -191,7 +191,7 @@ async def test_requests_above_the_bound_are_refused_here(pair: tuple[Node, Node]
         answer.cancel()
 
 
-async def test_a_channel_out_of_credit_says_when_it_goes_on(pair: tuple[Node, Node]) -> None:
+async def test_blocked_sender_is_notified_of_new_credit(pair: tuple[Node, Node]) -> None:
     one, two = pair
     body, count = bytes(500_000), 0
     while one.links.send("two", Channel.REPLICATION, body):
@@ -219,7 +219,7 @@ async def test_when_both_dial_at_once_one_link_is_left(make: Make, attempt: int)
         for other in nodes:
             if node is not other:
                 assert await node.links.call(other.node_id, Channel.TABLE, b"x", T)
-    # Both ends are of one connection, and none was taken down again on the way.
+    # Both ends belong to the same connection, and no link went down.
     for node in nodes:
         for other_id, link in node.links._links.items():
             other = nodes[names.index(other_id)].links._links[node.node_id]
@@ -232,27 +232,27 @@ def _ends(connection: Any) -> tuple[object, object]:
     return transport.get_extra_info("sockname"), transport.get_extra_info("peername")
 
 
-async def test_a_recorded_hello_ends_no_dial_and_its_sender_does(make: Make) -> None:
+async def test_own_dial_is_abandoned_only_after_the_peer_authenticates(make: Make) -> None:
     node = await make("two")
     with socket.create_server(("127.0.0.1", 0)) as silent:
         node.links.connect("one", silent.getsockname())
         await until(lambda: node.links._peers["one"].dial)
         dial = node.links._peers["one"].dial
         reader, writer = await asyncio.open_connection(*node.address)
-        dialer = Dialer(ONE, KEYS, draw(1))
+        dialer = Dialer(ONE, KEYS, key_material(1))
         writer.write(dialer.dial())
         head = await reader.readexactly(HEAD.size)
         _, _, proof = dialer.accepted(await reader.readexactly(HEAD.unpack(head)[-1]))
         assert dial is not None
-        assert dial.stage is Stage.GREETING
+        assert dial.stage is Stage.HANDSHAKE
         writer.write(proof)
-        await until(lambda: dial.stage is Stage.OVER)
+        await until(lambda: dial.stage is Stage.CLOSED)
         assert reason(dial.error) == "duplicate"
         writer.close()
         await writer.wait_closed()
 
 
-async def test_requests_that_were_given_up_still_count_at_the_peer(pair: tuple[Node, Node]) -> None:
+async def test_timed_out_requests_still_count_against_the_limit(pair: tuple[Node, Node]) -> None:
     one, _ = pair
     call = one.links.call
     late = [call("two", Channel.FORWARD, b"slow for ever", 0.01) for _ in range(LINK_REQUESTS_MAX)]
@@ -263,7 +263,7 @@ async def test_requests_that_were_given_up_still_count_at_the_peer(pair: tuple[N
     assert one.links.send("two", Channel.FORWARD, b"still up")
 
 
-async def test_a_link_that_was_cut_comes_back(pair: tuple[Node, Node]) -> None:
+async def test_broken_link_reconnects(pair: tuple[Node, Node]) -> None:
     one, two = pair
     for count in range(1, 4):
         waiting = one.links.call("two", Channel.FORWARD, b"slow for ever", T)
@@ -277,7 +277,7 @@ async def test_a_link_that_was_cut_comes_back(pair: tuple[Node, Node]) -> None:
     assert await one.links.call("two", Channel.FORWARD, b"x", T) == b"one:x"
 
 
-async def test_a_node_that_cannot_be_reached_is_tried_less_and_less(make: Make) -> None:
+async def test_unreachable_node_is_retried_with_backoff(make: Make) -> None:
     node = await make("one")
     tries: list[float] = []
 
@@ -291,18 +291,18 @@ async def test_a_node_that_cannot_be_reached_is_tried_less_and_less(make: Make) 
         node.links.connect("two", server.sockets[0].getsockname())
         await until(lambda: len(tries) == 5)
         node.links.forget("two")
-    # Half of each pause is the least that jitter leaves of it.
+    # Jitter shortens each delay by at most half.
     assert tries[-1] - tries[0] >= LINK_RETRY_S_MIN * (1 + 2 + 4 + 8) / 2
 
 
-async def test_no_two_pauses_are_equal_so_that_nodes_do_not_come_back_at_once(make: Make) -> None:
+async def test_retry_delays_are_jittered(make: Make) -> None:
     links = (await make("one")).links
-    pauses = {links._pause(1) for _ in range(10)}
+    pauses = {links._jitter(1) for _ in range(10)}
     assert len(pauses) == 10
     assert all(0.5 <= pause_s <= 1 for pause_s in pauses)
 
 
-async def test_a_node_that_was_started_again_is_found_again(make: Make) -> None:
+async def test_restarted_node_is_reconnected(make: Make) -> None:
     one, two = await make("one"), await make("two")
     one.connect(two)
     await until(lambda: one.links.node_ids)
@@ -312,23 +312,23 @@ async def test_a_node_that_was_started_again_is_found_again(make: Make) -> None:
     await until(lambda: one.links.node_ids and again.links.node_ids)
 
 
-async def test_a_node_whose_process_ended_is_vacant_until_it_is_back(make: Make) -> None:
+async def test_stopped_node_is_reported_as_not_listening_until_it_returns(make: Make) -> None:
     one, two = await make("one"), await make("two")
     one.connect(two)
     await until(lambda: one.links.node_ids)
-    assert not one.links.vacant
+    assert not one.links.not_listening
     await two.links.stop()
-    await until(lambda: one.links.vacant == {"two"})
+    await until(lambda: one.links.not_listening == {"two"})
     again = await make("two", boot=2, port=two.address[1])
     await until(lambda: one.links.node_ids and again.links.node_ids)
-    assert not one.links.vacant
-    # Made by the other side this time.
+    assert not one.links.not_listening
+    # This time the other side dials.
     await again.links.stop()
-    await until(lambda: one.links.vacant == {"two"})
+    await until(lambda: one.links.not_listening == {"two"})
     assert one.events == [("up", "two"), ("down", "two"), ("vacant", "two")] * 2
 
 
-async def test_a_peer_that_fell_silent_is_given_up(make: Make) -> None:
+async def test_link_to_a_silent_peer_is_closed(make: Make) -> None:
     one = await make("one")
     two = await make("two")
     async with _relay(two.address) as (address, relay):
@@ -340,28 +340,28 @@ async def test_a_peer_that_fell_silent_is_given_up(make: Make) -> None:
         await until(lambda: one.links.node_ids and two.links.node_ids)
 
 
-async def test_who_did_not_answer_is_known_for_that_until_a_new_link(make: Make) -> None:
-    told: list[frozenset[str]] = []
-    one: Node = await make("one", on_unanswering=lambda: told.append(one.links.unanswering))
+async def test_peer_stays_unresponsive_until_it_has_a_new_link(make: Make) -> None:
+    reported: list[frozenset[str]] = []
+    one: Node = await make("one", on_unresponsive=lambda: reported.append(one.links.unresponsive))
     two = await make("two")
     async with _relay(two.address) as (address, relay):
         one.links.connect("two", address)
         await until(lambda: one.links.node_ids and two.links.node_ids)
         relay.clear()
         await until(lambda: ("down", "two") in one.events)
-        assert told[-1] == one.links.unanswering == {"two"}
+        assert reported[-1] == one.links.unresponsive == {"two"}
         relay.set()
-        await until(lambda: not told[-1])
+        await until(lambda: not reported[-1])
         assert one.links.node_ids == ("two",)
 
 
-async def test_looks_without_an_answer_are_counted_on_when_the_link_ends(
+async def test_missed_heartbeats_keep_counting_after_the_link_closes(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The looks are those of the test.
+    # The test triggers heartbeats itself.
     monkeypatch.setattr("sprawl.cluster.links.links.LINK_LOOK_S", 3_600)
-    told: list[frozenset[str]] = []
-    one: Node = await make("one", on_unanswering=lambda: told.append(one.links.unanswering))
+    reported: list[frozenset[str]] = []
+    one: Node = await make("one", on_unresponsive=lambda: reported.append(one.links.unresponsive))
     two = await make("two")
     async with _relay(two.address) as (address, relay):
         one.links.connect("two", address)
@@ -369,16 +369,16 @@ async def test_looks_without_an_answer_are_counted_on_when_the_link_ends(
         relay.clear()
         one.links.in_doubt = True
         for _ in range(LINK_UNANSWERED_LOOKS_MAX):
-            one.links.look()
-        assert ("down", "two") in one.events, "in doubt a link ends before its peer is unanswering"
-        assert not told
-        one.links.look()
-        assert told == [{"two"}]
+            one.links.heartbeat()
+        assert ("down", "two") in one.events, "in doubt a link ends before its peer is unresponsive"
+        assert not reported
+        one.links.heartbeat()
+        assert reported == [{"two"}]
 
 
 @contextlib.asynccontextmanager
 async def _relay(target: tuple[str, int]) -> AsyncIterator[tuple[tuple[str, int], asyncio.Event]]:
-    """A way to the target that swallows everything while the event is not set."""
+    """Run a TCP proxy to ``target`` that drops all data while the event is clear."""
     is_open = asyncio.Event()
     is_open.set()
     tasks: set[asyncio.Task[None]] = set()
@@ -407,7 +407,7 @@ async def _relay(target: tuple[str, int]) -> AsyncIterator[tuple[tuple[str, int]
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_a_node_that_is_not_wanted_is_not_dialed_again(pair: tuple[Node, Node]) -> None:
+async def test_forgotten_node_is_not_redialed(pair: tuple[Node, Node]) -> None:
     one, two = pair
     one.links.forget("two")
     assert one.links.node_ids == ()
@@ -415,131 +415,133 @@ async def test_a_node_that_is_not_wanted_is_not_dialed_again(pair: tuple[Node, N
     assert "two" not in one.links._peers
 
 
-async def test_a_seed_is_asked_by_its_address_alone(make: Make) -> None:
+async def test_one_shot_request_needs_only_an_address(make: Make) -> None:
     one, two = await make("one", cluster=""), await make("two")
-    assert await one.ask(two, b"let me in") == b"one:let me in"
+    assert await one.call_address(two, b"let me in") == b"one:let me in"
     assert one.events == two.events == []
     one.links.join("c1")
     one.connect(two)
     await until(lambda: one.links.node_ids)
 
 
-async def test_a_question_on_another_channel_than_join_is_refused(make: Make) -> None:
+async def test_one_shot_request_outside_the_join_channel_is_rejected(make: Make) -> None:
     one, two = await make("one"), await make("two")
-    connection = await one.links._open(two.address, is_ask=True)
+    connection = await one.links._open(two.address, is_one_shot=True)
     await connection.up
-    with pytest.raises(SprawlError, match="nobody here answers"):
+    with pytest.raises(SprawlError, match="no handler for requests"):
         await connection.call(Channel.RAFT, b"", T)
     connection.send(Channel.RAFT, b"vote")
-    await until(lambda: not two.links._strangers)
+    await until(lambda: not two.links._pending)
     assert two.got == []
 
 
-async def test_our_own_address_is_known_as_such(
+async def test_request_to_own_address_is_detected_without_a_warning(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     one = await make("one")
-    assert reason(await one.ask(one)) == "self"
-    await until(lambda: not one.links._strangers)
-    assert "the node itself" not in caplog.text
+    assert reason(await one.call_address(one)) == "self"
+    await until(lambda: not one.links._pending)
+    assert "its own address" not in caplog.text
 
 
-async def test_another_node_at_our_own_address_is_told(
+async def test_dialing_a_peer_at_own_address_is_logged(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     one = await make("one")
     one.links.connect("two", one.address)
-    await until(lambda: "the address is that of the node itself" in caplog.text)
+    await until(lambda: "the node connected to its own address" in caplog.text)
 
 
-async def test_an_address_that_nobody_has_is_a_named_error(make: Make) -> None:
+async def test_unreachable_address_fails_the_request(make: Make) -> None:
     one = await make("one")
     for address in (("127.0.0.1", 1), ("no-such-host.invalid", 7946)):
         with pytest.raises(ConnectionFailed):
-            await one.links.ask(address, b"", T)
+            await one.links.call_address(address, b"", T)
 
 
-async def test_a_wrong_secret_is_told_and_logged_on_both_sides(
+async def test_wrong_secret_is_logged_on_both_sides(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two = await make("one", ring=KeyRing([b"other"])), await make("two")
     one.connect(two)
     await until(lambda: caplog.text.count("SPRAWL_CLUSTER_SECRET must be the same") >= 2)
-    assert reason(await one.ask(two)) == "wrong_secret"
+    assert reason(await one.call_address(two)) == "wrong_secret"
     assert one.events == two.events == []
-    # Tries go on, lines do not.
+    # Retries continue but are not logged again.
     assert caplog.text.count("SPRAWL_CLUSTER_SECRET must be the same") == 2
     assert "other" not in caplog.text.replace("the other", "")
 
 
-async def test_another_cluster_is_refused(make: Make, caplog: pytest.LogCaptureFixture) -> None:
+async def test_link_from_another_cluster_is_rejected(
+    make: Make, caplog: pytest.LogCaptureFixture
+) -> None:
     one, two, three = (
         await make("one", cluster="c2"),
         await make("two"),
         await make("3", cluster=""),
     )
-    # Who looks for it, it may ask.
-    assert await one.ask(two) == b"one:hello"
+    # One-shot requests are allowed across clusters.
+    assert await one.call_address(two) == b"one:hello"
     one.connect(two)
     three.connect(two)
     await until(lambda: caplog.text.count("belong to different clusters") >= 2)
     assert one.events == two.events == three.events == []
 
 
-async def test_a_node_without_a_cluster_yet_is_let_in_once_it_has_one(
+async def test_node_gets_a_link_only_once_it_has_a_cluster(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two = await make("one"), await make("two", cluster="")
     one.connect(two)
-    assert await one.ask(two) == b"one:hello"
+    assert await one.call_address(two) == b"one:hello"
     assert one.events == []
     two.links.join("c1")
     await until(lambda: one.events == [("up", "two")])
     assert "No link" not in caplog.text
 
 
-async def test_a_removed_node_is_told_so_and_may_ask_to_come_anew(
+async def test_removed_node_is_rejected_but_may_ask_to_rejoin(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two = await make("one"), await make("two", is_removed=lambda node_id: node_id == "one")
     one.connect(two)
     await until(lambda: "the node was removed from the cluster" in caplog.text)
     assert one.events == two.events == []
-    assert await one.ask(two, b"let me in") == b"one:let me in"
+    assert await one.call_address(two, b"let me in") == b"one:let me in"
 
 
-async def test_another_node_at_the_address_is_not_taken_for_the_one_wanted(
+async def test_unexpected_node_at_the_dialed_address_is_rejected(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two = await make("one"), await make("two")
     one.links.connect("three", two.address)
-    await until(lambda: "another node than expected" in caplog.text)
+    await until(lambda: "a different node is listening" in caplog.text)
     assert one.events == two.events == []
 
 
-async def test_a_copy_of_a_node_is_refused_while_the_node_lives(
+async def test_copy_of_a_running_node_is_rejected(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two = await make("one"), await make("two")
     two.connect(one)
     await until(lambda: one.links.node_ids)
-    told: list[tuple[str, float]] = []
-    copy = await make("two", boot=2, on_rival=lambda *what: told.append(what))
+    reported: list[tuple[str, float]] = []
+    copy = await make("two", boot=2, on_id_conflict=lambda *what: reported.append(what))
     copy.connect(one)
     await until(lambda: "another node with the same node id" in caplog.text)
-    # It is told by whom, and for how long.
-    await until(lambda: len(told) > 1)
-    assert [node_id for node_id, _ in told] == ["one", "one"]
-    assert told[0][1] == 0 < told[1][1]
+    # The callback reports which peer rejects it, and for how long.
+    await until(lambda: len(reported) > 1)
+    assert [node_id for node_id, _ in reported] == ["one", "one"]
+    assert reported[0][1] == 0 < reported[1][1]
     assert one.links.boot("two") == 1
     assert await two.links.call("one", Channel.TABLE, b"x", T) == b"two:x"
     assert (copy.events, one.events) == ([], [("up", "two")])
-    # The copy keeps trying, and is let in once the other is gone.
+    # The copy keeps retrying, and is admitted once the original has stopped.
     await two.links.stop()
     await until(lambda: copy.events)
 
 
-async def test_a_newer_start_at_the_same_address_takes_the_link_over(make: Make) -> None:
+async def test_newer_boot_at_the_same_address_replaces_the_link(make: Make) -> None:
     one = await make("one")
     old = await make("two", advertised=("10.0.0.2", 7946))
     old.connect(one)
@@ -552,33 +554,33 @@ async def test_a_newer_start_at_the_same_address_takes_the_link_over(make: Make)
     assert one.events == [("up", "two"), ("down", "two"), ("up", "two")]
 
 
-async def test_without_a_secret_only_this_host_is_let_in(
+async def test_only_local_peers_are_admitted_without_a_secret(
     make: Make, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     none = KeyRing()
     one, two = await make("one", ring=none), await make("two", ring=none)
-    assert await one.ask(two) == b"one:hello"
+    assert await one.call_address(two) == b"one:hello"
     monkeypatch.setattr(Here, "has", lambda *_: False)
-    assert reason(await one.ask(two)) == "no_secret"
+    assert reason(await one.call_address(two)) == "no_secret"
     secret = await make("three", ring=SECRET)
-    assert reason(await secret.ask(two)) == "no_secret"
-    assert reason(await two.ask(secret)) == "no_secret"
+    assert reason(await secret.call_address(two)) == "no_secret"
+    assert reason(await two.call_address(secret)) == "no_secret"
     one.connect(two)
     await until(lambda: caplog.text.count("set SPRAWL_CLUSTER_SECRET to the same value") >= 2)
     insecure = [await make(name, ring=none, is_insecure=True) for name in ("four", "five")]
-    assert await insecure[0].ask(insecure[1]) == b"four:hello"
+    assert await insecure[0].call_address(insecure[1]) == b"four:hello"
 
 
 @pytest.fixture
 def traced() -> Iterator[None]:
-    """What Python allocates is counted: of resident memory the kernel takes some, and gives it back."""
+    """Trace Python allocations, because resident memory is too noisy to compare."""
     tracemalloc.start()
     yield
     tracemalloc.stop()
 
 
 @pytest.mark.usefixtures("traced")
-async def test_garbage_on_the_port_harms_nobody(
+async def test_garbage_on_the_port_does_not_affect_links(
     pair: tuple[Node, Node], caplog: pytest.LogCaptureFixture
 ) -> None:
     one, _ = pair
@@ -597,25 +599,25 @@ async def test_garbage_on_the_port_harms_nobody(
 
     for _ in range(10):
         await round_()
-    await until(lambda: not one.links._strangers)
+    await until(lambda: not one.links._pending)
     before, _ = tracemalloc.get_traced_memory()
     for _ in range(50):
         await round_()
-    await until(lambda: not one.links._strangers)
+    await until(lambda: not one.links._pending)
     gc.collect()
-    # Of the 100 MB that were sent.
+    # Compare with the 100 MB that were sent.
     assert tracemalloc.get_traced_memory()[0] - before < 8 * 2**20
     assert caplog.text.count("No link with") == 1
     assert await one.links.call("two", Channel.TABLE, b"x", T) == b"one:x"
 
 
-async def test_silent_strangers_do_not_keep_others_out(pair: tuple[Node, Node]) -> None:
+async def test_idle_unauthenticated_connections_do_not_block_peers(pair: tuple[Node, Node]) -> None:
     one, two = pair
     silent = [socket.create_connection(one.address) for _ in range(LINK_STRANGERS_MAX + 20)]
     try:
-        await until(lambda: len(one.links._strangers) == LINK_STRANGERS_MAX)
-        assert await two.ask(one) == b"two:hello"
-        assert len(one.links._strangers) <= LINK_STRANGERS_MAX
+        await until(lambda: len(one.links._pending) == LINK_STRANGERS_MAX)
+        assert await two.call_address(one) == b"two:hello"
+        assert len(one.links._pending) <= LINK_STRANGERS_MAX
     finally:
         for held in silent:
             held.close()
@@ -637,7 +639,7 @@ async def test_a_peer_that_does_not_read_costs_bounded_memory(make: Make) -> Non
     await until(lambda: ("down", "two") in one.events)
 
 
-async def test_what_is_open_at_a_stop_ends(pair: tuple[Node, Node]) -> None:
+async def test_stop_fails_pending_calls(pair: tuple[Node, Node]) -> None:
     one, two = pair
     waiting = one.links.call("two", Channel.FORWARD, b"slow for ever", T)
     await one.links.stop()
@@ -646,10 +648,10 @@ async def test_what_is_open_at_a_stop_ends(pair: tuple[Node, Node]) -> None:
     await until(lambda: two.events == [("up", "one"), ("down", "one")])
 
 
-async def test_a_question_whose_time_ends_while_it_connects_leaves_nothing(
+async def test_request_that_times_out_while_connecting_leaks_nothing(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As on a machine that gives the processor to others right then."""
+    """Simulate the process being descheduled just as the connection is established."""
     address: queue.SimpleQueue[tuple[str, int]] = queue.SimpleQueue()
     ends = threading.Event()
 
@@ -665,29 +667,29 @@ async def test_a_question_whose_time_ends_while_it_connects_leaves_nothing(
     one = await make("one")
     made = Connection.connection_made
 
-    def stands_still(connection: Connection, transport: asyncio.BaseTransport) -> None:
+    def stall(connection: Connection, transport: asyncio.BaseTransport) -> None:
         made(connection, transport)
-        if connection.is_ask and connection.is_dialer:
+        if connection.is_one_shot and connection.is_dialer:
             time.sleep(0.6)
 
-    monkeypatch.setattr(Connection, "connection_made", stands_still)
+    monkeypatch.setattr(Connection, "connection_made", stall)
     with pytest.raises(Timeout):
-        await one.links.ask(address.get(), b"hello", 0.3)
-    (looking,) = (task for task in asyncio.all_tasks() if task.get_name() == "links.look")
-    done, _ = await asyncio.wait([looking], timeout=5 * LINK_LOOK_S)
+        await one.links.call_address(address.get(), b"hello", 0.3)
+    (heartbeats,) = (task for task in asyncio.all_tasks() if task.get_name() == "links.heartbeat")
+    done, _ = await asyncio.wait([heartbeats], timeout=5 * LINK_LOOK_S)
     ends.set()
     thread.join()
     assert not done
 
 
-async def test_a_port_that_was_connected_to_itself_is_free_at_once(
+async def test_tcp_self_connection_frees_its_port_immediately(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one = await make("one")
     with socket.socket() as gone:
         gone.bind(("127.0.0.1", 0))
         address = gone.getsockname()
-    # As the kernel may do it for a port of its range.
+    # The kernel can do this for a port in its ephemeral range.
     loop = asyncio.get_running_loop()
     dial = partial(loop.create_connection, local_addr=address)
     monkeypatch.setattr(loop, "create_connection", dial)

@@ -1,4 +1,4 @@
-"""Reads with ``read=follower``: who answers, and what happens where the one who could is behind."""
+"""Replica selection for ``read=follower``, including replicas that are behind."""
 
 from typing import Final
 
@@ -17,7 +17,7 @@ TOPIC: Final = "t0"
 
 
 class Node:
-    """One of three members; the first two hold the slots, and lead them as ``leads`` says."""
+    """One of three members. The first two are replicas, and ``leads`` assigns the leaders."""
 
     def __init__(self, name: str, leads: dict[int, int]) -> None:
         self.engine = Engine(
@@ -56,8 +56,8 @@ class Node:
             self.engine.synced(taken[2], taken[3])
 
 
-def _pass_on(*nodes: Node) -> None:
-    """Everything that the two have to tell each other."""
+def _replicate(*nodes: Node) -> None:
+    """Deliver all pending replication messages between two nodes."""
     for _ in range(6):
         for one, other in (nodes, nodes[::-1]):
             told = one.log.have(other.here), one.log.took(other.here)
@@ -73,7 +73,7 @@ def _read(query: str, topic: str = TOPIC) -> bytes:
 
 
 def _goes_to(node: Node, query: str, hops: int = 0, topic: str = TOPIC) -> str:
-    """Another node, or nothing when it is answered here."""
+    """Return the node that a read is forwarded to, or "" if it is served locally."""
     step = node.connect(hops).receive(_read(query, topic), NOW)
     if isinstance(step, tuple):
         assert step[1] == FORWARD
@@ -90,26 +90,26 @@ def _payloads(answer: object) -> list[str]:
 
 @pytest.fixture
 def pair() -> tuple[Node, Node]:
-    """All is led by the first; the second has it."""
+    """Return the leader of all slots and its in-sync follower."""
     first, second = Node("a", {}), Node("b", {})
-    _pass_on(first, second)
+    _replicate(first, second)
     first.publish("one")
-    _pass_on(first, second)
+    _replicate(first, second)
     return first, second
 
 
-def test_who_holds_nothing_asks_a_replica_that_is_expected_to_answer() -> None:
+def test_proxy_forwards_to_an_available_replica() -> None:
     door = Node("c", {})
     assert _goes_to(door, "read=follower") == "a"
     door.engine.expect_answers([("b", 1)])
     assert _goes_to(door, "read=follower") == "b"
     assert _goes_to(door, "") == "a"
     assert _goes_to(door, "read=follower", topic="t.*") == "a"
-    # Whoever was drawn does not draw again.
+    # A read that was already forwarded does not choose a replica again.
     assert _goes_to(door, "read=follower", hops=1) == "a"
 
 
-def test_a_read_that_a_replica_did_not_take_is_the_leaders() -> None:
+def test_read_that_a_replica_did_not_accept_goes_to_the_leader() -> None:
     door = Node("c", {})
     door.engine.expect_answers([("b", 1)])
     connection, request = door.connect(), _read("read=follower")
@@ -121,7 +121,7 @@ def test_a_read_that_a_replica_did_not_take_is_the_leaders() -> None:
         assert step[2] == (name, request)
 
 
-def test_a_slow_replica_is_asked_only_where_many_reads_wait_for_the_other() -> None:
+def test_slow_replica_is_used_only_when_the_other_has_many_pending_reads() -> None:
     door = Node("c", {})
     door.engine.expect_answers([("a", 1_000), ("b", 10_000)])
     waiting = [door.connect() for _ in range(12)]
@@ -135,7 +135,7 @@ def test_a_slow_replica_is_asked_only_where_many_reads_wait_for_the_other() -> N
     waiting[0].answered(b"HTTP/1.1 200 OK\r\n", NOW)
 
 
-def test_reads_that_wait_do_not_count_as_work() -> None:
+def test_long_polls_do_not_count_as_load() -> None:
     door = Node("c", {})
     door.engine.expect_answers([("a", 1_000), ("b", 10_000)])
     waiting = [door.connect() for _ in range(30)]
@@ -145,7 +145,7 @@ def test_reads_that_wait_do_not_count_as_work() -> None:
         assert step[2][0] == "a"
 
 
-def test_alike_replicas_share_what_waits() -> None:
+def test_equally_fast_replicas_share_pending_reads() -> None:
     door = Node("c", {})
     door.engine.expect_answers([("a", 1_000), ("b", 1_900)])
     waiting = [door.connect() for _ in range(20)]
@@ -157,7 +157,7 @@ def test_alike_replicas_share_what_waits() -> None:
     assert asked.count("a") == asked.count("b") == 10
 
 
-def test_reads_in_a_row_go_to_one_node() -> None:
+def test_pipelined_reads_go_to_one_node() -> None:
     door = Node("c", {})
     door.engine.expect_answers([("a", 1), ("b", 1)])
     for _ in range(10):
@@ -167,7 +167,7 @@ def test_reads_in_a_row_go_to_one_node() -> None:
         assert step[2][1] == _read("read=follower") * 5
 
 
-def test_a_follower_that_has_everything_answers(pair: tuple[Node, Node]) -> None:
+def test_in_sync_follower_serves_the_read(pair: tuple[Node, Node]) -> None:
     _, second = pair
     assert second.engine.is_in_sync
     assert _payloads(second.connect().receive(_read("read=follower"), NOW)) == ["one"]
@@ -175,25 +175,23 @@ def test_a_follower_that_has_everything_answers(pair: tuple[Node, Node]) -> None
 
 
 @pytest.mark.parametrize("hops", [0, 1])
-def test_a_place_that_a_follower_has_not_heard_of_is_the_leaders(
-    pair: tuple[Node, Node], hops: int
-) -> None:
+def test_read_beyond_a_followers_log_goes_to_the_leader(pair: tuple[Node, Node], hops: int) -> None:
     first, second = pair
     first.publish("two")
-    # It is not committed, and the other one does not have it: whoever has three replicas may be told of it by now.
+    # The follower lacks this message. With three replicas a client might already know of it.
     for query in ("from=offset:2", "from=offset:1000", "partition=1"):
         assert _goes_to(second, f"read=follower&{query}", hops) == "a"
     assert _goes_to(second, "read=follower&from=offset:1", hops) == ""
-    _pass_on(first, second)
+    _replicate(first, second)
     assert _goes_to(second, "read=follower&from=offset:2", hops) == ""
 
 
-def test_a_cursor_of_the_leader_holds_at_a_follower_that_is_behind(pair: tuple[Node, Node]) -> None:
+def test_leader_cursor_is_valid_at_a_lagging_follower(pair: tuple[Node, Node]) -> None:
     first, second = pair
     late = Node("b", {})
-    _pass_on(first, late)
+    _replicate(first, late)
     first.publish("two")
-    _pass_on(first, second)
+    _replicate(first, second)
     answer = first.connect().receive(_read(""), NOW)
     assert _payloads(answer) == ["one", "two"]
     assert isinstance(answer, bytes)
@@ -202,32 +200,32 @@ def test_a_cursor_of_the_leader_holds_at_a_follower_that_is_behind(pair: tuple[N
     assert _goes_to(late, f"read=follower&from=cursor:{cursor}") == "a"
 
 
-def test_the_leader_of_a_topic_waits_for_word_of_a_partition_that_another_one_leads() -> None:
+def test_topic_leader_waits_for_a_remotely_led_partition_to_replicate() -> None:
     other = next(n for n in range(1, 100) if slot_of(TOPIC, n) != slot_of(TOPIC, 0))
     leads = {slot_of(TOPIC, other): 1}
     first, second = Node("a", leads), Node("b", leads)
-    _pass_on(first, second)
+    _replicate(first, second)
     first.engine.topic_put(TOPIC, {"partitions": other + 1})
-    _pass_on(first, second)
+    _replicate(first, second)
     second.publish("theirs", other)
     waiting, hopeless = first.connect(), first.connect()
     for connection, offset in ((waiting, 1), (hopeless, 2)):
         step = connection.receive(_read(f"partition={other}&from=offset:{offset}"), NOW)
         assert isinstance(step, tuple)
         assert step[1] == AWAITS
-    _pass_on(first, second)
+    _replicate(first, second)
     assert _payloads(waiting.release(NOW + 1)) == []
     refused = hopeless.release(NOW + SECOND)
     assert isinstance(refused, bytes)
     assert b"offset_out_of_range" in refused
-    # The next one on the same connection waits as long.
+    # The next read on the same connection waits just as long.
     again = hopeless.receive(_read(f"partition={other}&from=offset:2"), NOW + 2 * SECOND)
     assert isinstance(again, tuple)
     assert again[1] == AWAITS
 
 
-def test_a_replica_leaves_what_it_cannot_show_to_the_leader() -> None:
-    # Nobody has published yet: another replica knows no more.
+def test_replica_forwards_reads_it_cannot_serve_to_the_leader() -> None:
+    # Nothing has been published, so another replica would know no more.
     leader, follower = Node("a", {slot_of(TOPIC, 1): 1}), Node("b", {})
     entries = [(0, 1, [0, 1, 2], 7)] * SLOTS_COUNT
     follower.engine.set_slots(SlotTable(NAMES, entries, 3))
@@ -239,7 +237,7 @@ def test_a_replica_leaves_what_it_cannot_show_to_the_leader() -> None:
     assert _goes_to(follower, "read=follower") == "a"
 
 
-def test_a_stream_of_lines_that_nobody_looked_at_was_not_stored() -> None:
+def test_unprocessed_ndjson_stream_is_reported_as_not_stored() -> None:
     head = f"POST /v1/topics/{TOPIC}/messages HTTP/1.1\r\nHost: n\r\nContent-Length: 100\r\n"
     begun = head.encode() + b'Content-Type: application/x-ndjson\r\n\r\n{"payload":"x"}\n'
     for unseen, code in ((len(begun), b"no_leader"), (len(begun) - 1, b"leader_lost")):
@@ -250,5 +248,5 @@ def test_a_stream_of_lines_that_nobody_looked_at_was_not_stored() -> None:
         lost = connection.lost(unseen, NOW)
         assert isinstance(lost, tuple)
         assert code in lost[0]
-        # The rest of the body is no request.
+        # The rest of the body must not be parsed as a request.
         assert b"Connection: close" in lost[0]

@@ -1,6 +1,6 @@
-"""Both ends of a link whose handshake was done without a socket."""
+"""Build both ends of a link by running the handshake in memory."""
 
-from sprawl.cluster.links.handshake import PURPOSE, Acceptor, Dialer, Draw, take_greeting
+from sprawl.cluster.links.handshake import PURPOSE, Acceptor, Dialer, KeyMaterial, take_greeting
 from sprawl.cluster.links.hello import Identity
 from sprawl.cluster.links.link import Link
 from sprawl.security import KeyRing
@@ -10,30 +10,30 @@ TWO = Identity("two", 3, ("10.0.0.2", 7946), "c1")
 KEYS = KeyRing([b"secret"]).derive(PURPOSE)
 
 
-def draw(number: int) -> Draw:
-    """Anything that is not drawn twice."""
-    return Draw(bytes((number,)) * 32, bytes((number + 100,)) * 32)
+def key_material(number: int) -> KeyMaterial:
+    """Return deterministic key material that is unique to ``number``."""
+    return KeyMaterial(bytes((number,)) * 32, bytes((number + 100,)) * 32)
 
 
 def body(message: bytes) -> bytes:
-    """What stands behind the head of a message of a handshake."""
+    """Strip the header from a handshake message."""
     taken = take_greeting(bytearray(message))
     assert taken is not None
     return taken[1]
 
 
 def links() -> tuple[Link, Link]:
-    """Two ends that have their credit."""
-    dialer = Dialer(ONE, KEYS, draw(1))
+    """Return two connected ends that have exchanged their initial credit."""
+    dialer = Dialer(ONE, KEYS, key_material(1))
     acceptor = Acceptor(KEYS, body(dialer.dial()))
-    _, ours, proof = dialer.accepted(body(acceptor.accept(TWO, draw(2))))
+    _, ours, proof = dialer.accepted(body(acceptor.accept(TWO, key_material(2))))
     one, two = Link(ours), Link(acceptor.proved(body(proof)))
     assert carry(one, two) == carry(two, one) == []
     return one, two
 
 
 def written(link: Link) -> bytes:
-    """Everything that waits."""
+    """Take all queued records of a link."""
     records = []
     while record := link.take():
         records.append(record)
@@ -41,6 +41,6 @@ def written(link: Link) -> bytes:
 
 
 def carry(source: Link, target: Link) -> list[tuple[int, int, int, bytes]]:
-    """Brings everything that waits to the other side and gives its frames."""
+    """Deliver all queued records to ``target`` and return the frames that it decodes."""
     data = written(source)
     return [tuple(frame) for frame in target.receive(data)] if data else []
