@@ -2,9 +2,9 @@
 //!
 //! The committer's thread stays in [`follow`] while nothing else is to be done, so neither it nor the loop
 //! waits for the other to let go of the interpreter. What is told is always synced before, and in log order.
-use crate::engine::Engine;
 use crate::journal::JournalFile;
 use crate::slice::Slice;
+use crate::state::EngineState;
 use pyo3::prelude::*;
 use sprawl_core::disk::{JOURNAL_PAGE_LEN, JOURNAL_RECORD_HEADER_LEN as RECORD_HEADER_LEN};
 use sprawl_core::limits::JOURNAL_RECORD_BYTES_MAX;
@@ -145,7 +145,7 @@ impl CommitSignal {
 /// Makes commits of `engine` durable as they come, until something else is to be done.
 pub fn follow(
     py: Python<'_>,
-    engine: &Engine,
+    engine: &EngineState,
     journal: &JournalFile,
     signal: &CommitSignal,
     place: Place,
@@ -184,7 +184,7 @@ fn place_after(at: u64, len: u64, end: u64) -> Option<u64> {
 impl Followed {
     fn follow(
         &mut self,
-        engine: &Engine,
+        engine: &EngineState,
         journal: &JournalFile,
         signal: &CommitSignal,
         (_, end, salt): Place,

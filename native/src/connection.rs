@@ -1,11 +1,11 @@
 //! A connection's parser: bytes in, answer bytes or a step for the event loop out.
-use crate::engine::Engine;
 use crate::reader::Reader;
+use crate::state::EngineState;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyString, PyTuple};
 use sprawl_core::edge::admission::Address;
 use sprawl_core::edge::{self, Step};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Steps as numbers, the same in `sprawl/_hot/protocol.pyx`.
 pub const COLD: u8 = 1;
@@ -27,12 +27,12 @@ pub const SPLIT: u8 = 11;
 
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct Connection {
-    engine: Py<Engine>,
+    engine: Arc<EngineState>,
     inner: Mutex<edge::Connection>,
 }
 
 impl Connection {
-    pub fn new(engine: Py<Engine>, id: u64, address: &str, is_hot: bool, hops: u8) -> Self {
+    pub fn new(engine: Arc<EngineState>, id: u64, address: &str, is_hot: bool, hops: u8) -> Self {
         let connection = edge::Connection::new(id, is_hot).of(Address::parse(address)).forwarded(hops);
         Self { engine, inner: Mutex::new(connection) }
     }
@@ -46,7 +46,7 @@ impl Connection {
         py: Python<'py>,
         work: impl FnOnce(&mut edge::Edge, &mut edge::Connection, &mut Vec<u8>) -> Step,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         let mut connection = self.lock();
         let step = work(&mut inner.edge, &mut connection, &mut out);
@@ -67,7 +67,7 @@ impl Connection {
             (PyString::new(py, member), PyBytes::new(py, &bytes)).into_pyobject(py)
         });
         drop(inner);
-        let engine = || self.engine.clone_ref(py);
+        let engine = || Arc::clone(&self.engine);
         let (kind, payload, until_ns) = match step {
             // While requests are away nothing else is asked of the driver.
             _ if away.is_some() => (FORWARD, away.transpose()?.map(Bound::into_any), 0),
@@ -130,7 +130,7 @@ impl Connection {
     }
 
     fn time_out<'py>(&self, py: Python<'py>, now_ns: i64) -> Option<Bound<'py, PyBytes>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         inner.edge.time_out(&mut self.lock(), now_ns, &mut out);
         inner.out = out;
@@ -138,7 +138,7 @@ impl Connection {
     }
 
     fn give_up<'py>(&self, py: Python<'py>, now_ns: i64) -> Option<Bound<'py, PyBytes>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         inner.edge.give_up(&mut self.lock(), now_ns, &mut out);
         inner.out = out;
@@ -146,7 +146,7 @@ impl Connection {
     }
 
     fn part<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         inner.edge.part(&mut self.lock(), &mut out);
         inner.out = out;
@@ -154,11 +154,11 @@ impl Connection {
     }
 
     fn forget(&self) {
-        self.engine.get().lock().edge.forget(&mut self.lock());
+        self.engine.lock().edge.forget(&mut self.lock());
     }
 
     fn take_rest<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        let rest = self.engine.get().lock().edge.take_rest(&mut self.lock());
+        let rest = self.engine.lock().edge.take_rest(&mut self.lock());
         PyBytes::new(py, &rest)
     }
 

@@ -9,59 +9,25 @@ use crate::reader::{want_tuple, Page, Reader};
 use crate::routing::SlotTable as PySlotTable;
 use crate::segment::{from_range, PyRange};
 use crate::slice::{Slice, View};
+use crate::state::{EngineState, Inner};
 use pyo3::prelude::*;
-use pyo3::sync::MutexExt;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use sprawl_core::disk::{self, PartitionEntries, PartitionEntry, SlotEntries};
 use sprawl_core::edge::admission::{Address, Admission};
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::Fetch;
 use sprawl_core::edge::lookup::Lookup;
-use sprawl_core::edge::{self, Asked, Edge, Waiting};
+use sprawl_core::edge::{Asked, Edge, Waiting};
 use sprawl_core::http::response;
 use sprawl_core::ids;
 use sprawl_core::log::durable::{Level, Room};
-use sprawl_core::log::oldest::Tier;
-use sprawl_core::log::partition::Moved;
+use sprawl_core::log::partition::{Moved, Tier};
 use sprawl_core::log::topics::{Config, Creation};
 use sprawl_core::log::{ColdRange, Log, NewRecord, Overdue, Put, Setup, StoredBatch, TopicRecord, Work};
 use sprawl_core::problem::{Code, Problem};
 use sprawl_core::segment::{Manifest, PartitionRange};
 use sprawl_core::slots::SlotTable;
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
-
-/// One pull that other readers at the same place share within a tick.
-pub struct Shared {
-    /// `None` where the pull passed over everything it looked at.
-    pub bytes: Option<Py<PyBytes>>,
-    pub after: edge::reader::Reader,
-    pub pulled: edge::reader::Pulled,
-}
-
-pub struct Inner {
-    pub edge: Edge,
-    pub out: Vec<u8>,
-    pub shared: HashMap<u128, Shared>,
-}
-
-/// Buffers above this are given back after use: one large answer must not stay for ever.
-const KEPT_BYTES: usize = 1024 * 1024;
-
-impl Inner {
-    /// The answer bytes as an object, or `None`; the buffer is empty afterwards.
-    pub fn take_out<'py>(&mut self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
-        if self.out.is_empty() {
-            return None;
-        }
-        let bytes = PyBytes::new(py, &self.out);
-        self.out.clear();
-        if self.out.capacity() > KEPT_BYTES {
-            self.out = Vec::new();
-        }
-        Some(bytes)
-    }
-}
+use std::sync::{Arc, MutexGuard};
 
 /// (topic id, partition), low offset, end below memory, before, bytes, records, end in the cloud.
 type PyOverdue = ((u64, u16), u64, u64, i64, u64, u64, u64);
@@ -88,27 +54,14 @@ fn packed<'py>(py: Python<'py>, positions: &[u32]) -> Bound<'py, PyBytes> {
 
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct Engine {
-    inner: Mutex<Inner>,
+    state: Arc<EngineState>,
     node_id: Box<str>,
 }
 
 impl Engine {
-    /// The state, also after a panic inside a call: its invariants are checked where they are used.
-    ///
-    /// For threads with the interpreter. Who waits lets go of it: the state's owner may need it, for the text of an error.
+    /// Locks the engine; see [`EngineState::lock`].
     pub fn lock(&self) -> MutexGuard<'_, Inner> {
-        match self.inner.try_lock() {
-            Ok(inner) => inner,
-            Err(TryLockError::Poisoned(inner)) => inner.into_inner(),
-            Err(TryLockError::WouldBlock) => {
-                Python::attach(|py| self.inner.lock_py_attached(py).unwrap_or_else(PoisonError::into_inner))
-            }
-        }
-    }
-
-    /// The same for a thread without the interpreter, which must not want it before it has let go of the state.
-    pub fn lock_detached(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -195,13 +148,12 @@ impl Engine {
         let mut edge = Edge::new(Log::new(setup, Arc::new(slots)));
         edge.log.is_volatile = is_volatile;
         edge.admission = Admission::new(publish_rate_per_address, publish_rate_per_topic);
-        let inner = Inner { edge, out: Vec::new(), shared: HashMap::new() };
-        Ok(Self { inner: Mutex::new(inner), node_id: node_id.into() })
+        Ok(Self { state: Arc::new(EngineState::new(edge)), node_id: node_id.into() })
     }
 
     #[pyo3(signature = (number, is_hot, address="", hops=0))]
-    fn connection(slf: Py<Self>, number: u64, is_hot: bool, address: &str, hops: u8) -> Connection {
-        Connection::new(slf, number, address, is_hot, hops)
+    fn connection(&self, number: u64, is_hot: bool, address: &str, hops: u8) -> Connection {
+        Connection::new(Arc::clone(&self.state), number, address, is_hot, hops)
     }
 
     #[getter]
@@ -231,7 +183,7 @@ impl Engine {
 
     #[pyo3(signature = (topic, query, form, last_event_id, now_ns))]
     fn reader(
-        slf: Py<Self>,
+        &self,
         topic: &str,
         query: &[u8],
         form: &str,
@@ -243,7 +195,7 @@ impl Engine {
             .map_err(|_| to_py(Problem::new(Code::InvalidParameter, "the query is not UTF-8")))?;
         let made = Fetch::parse(query, last_event_id, now_ns).and_then(|fetch| {
             let (bytes_max, messages_max) = (fetch.bytes_max, fetch.messages_max());
-            let reader = fetch.reader(&mut slf.get().lock().edge.log, topic, form)?;
+            let reader = fetch.reader(&mut self.lock().edge.log, topic, form)?;
             let connection = response::Connection::Implied;
             let wait_until_ns = now_ns;
             Ok(Waiting {
@@ -256,7 +208,7 @@ impl Engine {
                 wait_until_ns,
             })
         });
-        Ok(Reader::new(slf, made.map_err(to_py)?))
+        Ok(Reader::new(Arc::clone(&self.state), made.map_err(to_py)?))
     }
 
     fn is_dirty(&self) -> bool {
@@ -320,7 +272,7 @@ impl Engine {
         bytes_max: u64,
         timeout_s: f64,
     ) -> PyFollowed {
-        commits::follow(py, self, journal, signal, place, bytes_max, timeout_s)
+        commits::follow(py, &self.state, journal, signal, place, bytes_max, timeout_s)
     }
 
     #[getter]

@@ -17,6 +17,7 @@ mod replicas;
 mod routing;
 mod segment;
 mod slice;
+mod state;
 mod subscription;
 
 #[pymodule(gil_used = false)]

@@ -1,6 +1,6 @@
 //! A reader: a cursor over the log that gives ready-made bytes.
-use crate::engine::{Engine, Shared};
 use crate::slice::{Slice, View};
+use crate::state::{EngineState, Shared};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -29,7 +29,7 @@ struct State {
 
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct Reader {
-    engine: Py<Engine>,
+    engine: Arc<EngineState>,
     inner: Mutex<State>,
 }
 
@@ -69,13 +69,13 @@ fn pull_into(
 }
 
 impl Reader {
-    pub fn new(engine: Py<Engine>, waiting: Waiting) -> Self {
+    pub fn new(engine: Arc<EngineState>, waiting: Waiting) -> Self {
         Self { engine, inner: Mutex::new(State { waiting, pulled: Pulled::default() }) }
     }
 
     /// A large batch as it lies in the ring, between the marks of its chunk.
     fn lease<'py>(&self, py: Python<'py>, now_ns: i64) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let State { waiting, pulled } = &mut *self.lock();
         if !waiting.is_chunked {
             return Ok(None);
@@ -106,7 +106,7 @@ impl Reader {
         messages_max: u64,
         now_ns: i64,
     ) -> Option<Bound<'py, PyBytes>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let inner = &mut *inner;
         let mut state = self.lock();
         let State { waiting, pulled } = &mut *state;
@@ -147,7 +147,7 @@ impl Reader {
     }
 
     fn answer<'py>(&self, py: Python<'py>, now_ns: i64, is_due: bool) -> Option<Bound<'py, PyBytes>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         let State { waiting, pulled } = &mut *self.lock();
         let progress = inner.edge.answer_fetch(waiting, now_ns, is_due, &mut out);
@@ -158,7 +158,7 @@ impl Reader {
     }
 
     fn refuse<'py>(&self, py: Python<'py>, now_ns: i64) -> Option<Bound<'py, PyBytes>> {
-        let mut inner = self.engine.get().lock();
+        let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         let problem = Problem::new(Code::Busy, "a colder tier cannot be read now");
         inner.edge.refuse_fetch(&self.lock().waiting, &problem, now_ns, &mut out);
@@ -172,7 +172,7 @@ impl Reader {
     }
 
     fn adopt(&self, topics: Vec<u32>) -> Vec<u32> {
-        let inner = self.engine.get().lock();
+        let inner = self.engine.lock();
         let mut state = self.lock();
         let mut grew = false;
         for topic in topics {
@@ -189,19 +189,19 @@ impl Reader {
 
     #[getter]
     fn awaited(&self) -> Vec<String> {
-        let inner = self.engine.get().lock();
+        let inner = self.engine.lock();
         self.lock().waiting.reader.followed(&inner.edge.log).map(String::from).into_iter().collect()
     }
 
     #[getter]
     fn want(&self) -> Option<WantTuple> {
-        let inner = self.engine.get().lock();
+        let inner = self.engine.lock();
         let want = self.lock().waiting.want(&inner.edge.log)?;
         Some(want_tuple(&want))
     }
 
     fn feed(&self, page: &Page) {
-        let inner = self.engine.get().lock();
+        let inner = self.engine.lock();
         self.lock().waiting.reader.feed(&inner.edge.log, Arc::clone(&page.inner));
     }
 

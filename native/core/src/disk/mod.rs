@@ -8,31 +8,35 @@
 //! so that they sort as numbers do, all other numbers little-endian.
 
 mod bloom;
-mod cuts;
+mod check;
+mod dedup_index;
 mod entries;
+mod header;
 mod index;
 mod journal;
-mod known;
 mod piece;
 mod scan;
 mod snapshot;
+mod sparse;
 mod stream;
-mod thin;
+mod truncations;
 mod window;
 
 pub use bloom::{place as bloom_place, Bloom, Place};
-pub(crate) use cuts::voided;
+pub use check::check_value;
+pub use dedup_index::{key_entries, producer_entries, KeyEntry, ProducerEntry, PRODUCER_BATCHES_COUNT};
 pub use entries::{
     lifetime_entries, LifetimeEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry,
 };
-pub use index::{check_value, Header, Key, Section};
+pub use header::Header;
+pub use index::{Key, Section};
 pub use journal::{begun as journal_begun, read as journal_read, record as journal_record};
 pub use journal::{PAGE_LEN as JOURNAL_PAGE_LEN, RECORD_HEADER_LEN as JOURNAL_RECORD_HEADER_LEN};
-pub use known::{key_entries, producer_entries, KeyEntry, ProducerEntry, PRODUCER_BATCHES_COUNT};
 pub use piece::{cut, Piece, PIECE_BYTES_MAX, PIECE_HEADER_LEN};
 pub use scan::{Claim, Event, Scan};
 pub use snapshot::{entries as snapshot_entries, pack as snapshot_pack, State};
-pub use thin::{has_slot, reshape, Reshaped, SlotBits, Thin};
+pub use sparse::{has_slot, reshape, Reshaped, SlotBits, Thin};
+pub(crate) use truncations::voided;
 pub(crate) use window::verify_all;
 pub use window::{build, find_key, seal, Window};
 

@@ -8,7 +8,7 @@
 //! Bounds: an envelope and a following one are held at most, and a length that two later values contradict is not waited
 //! for, so every byte is hashed a few times at worst.
 use super::piece::{self, Piece};
-use super::thin::Thin;
+use super::sparse::Thin;
 use super::window::verify_all;
 use super::{u32_at, Damage};
 use crate::envelope::{Envelope, ENVELOPE_BYTES_MAX, ENVELOPE_LEN};

@@ -1,14 +1,15 @@
 //! The block of a window: one walk over its log bytes, two sorts, one allocation for all values.
+use super::dedup_index::{
+    KeyEntry, ProducerEntry, KEY_ENTRIES_MAX, KEY_ENTRY_LEN, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN,
+};
 use super::entries::{LifetimeEntry, LIFETIME_ENTRIES_MAX, LIFETIME_ENTRY_LEN};
 use super::entries::{PartitionEntry, SlotEntry, PARTITION_ENTRIES_MAX, PARTITION_ENTRY_LEN};
 use super::entries::{SLOT_ENTRIES_MAX, SLOT_ENTRY_LEN};
-use super::index::{put, Header, Key, Section, HEAD_LEN};
-use super::known::{
-    KeyEntry, ProducerEntry, KEY_ENTRIES_MAX, KEY_ENTRY_LEN, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN,
-};
+use super::header::Header;
+use super::index::{put, Key, Section, HEAD_LEN};
 use super::snapshot::States;
 use super::stream::Stream;
-use super::{bloom, cuts, pairs, Damage, Pair};
+use super::{bloom, pairs, truncations, Damage, Pair};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::{
@@ -98,7 +99,7 @@ fn build_with(
             builder.expect((stream.left() as usize / length).min(EXPECTED_MAX));
         }
         if envelope.kind == KIND_CUT && !is_without_void {
-            let mut skip = [skip, &cuts::voided(first_lsn, parts, skip)?].concat();
+            let mut skip = [skip, &truncations::voided(first_lsn, parts, skip)?].concat();
             skip.sort_unstable();
             return build_with(first_lsn, parts, verify, &skip, keys, true);
         }

@@ -3,6 +3,7 @@
 use super::dedup::{Producer, Producers, Remembered, Verdict};
 use super::durable::{Level, Shows};
 use super::partition::{Entry, NOT_PENDING};
+use super::time::{millis, seconds};
 use super::{Log, Pending, PENDING_BYTES};
 use crate::batch::{self, Builder, Keyed, Record, Verified, HEADER_LEN};
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
@@ -74,10 +75,6 @@ pub struct BatchReceipt {
     pub first: Receipt,
     /// Records in it.
     pub count: u32,
-}
-
-pub(super) fn millis(ns: i64) -> i64 {
-    ns.div_euclid(1_000_000)
 }
 
 /// Bytes that a record adds to the ring at most: a batch of its own with the longest numbers.
@@ -659,8 +656,4 @@ impl Log {
             self.retire_shown(handle);
         }
     }
-}
-
-pub(crate) fn seconds(count: u64) -> i64 {
-    i64::try_from(count.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX / 4)
 }

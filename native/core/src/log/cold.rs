@@ -4,12 +4,11 @@
 //! Invariants: a record that counts here counts in no other tier; the sums over the tiers do not change by a move; nothing
 //! below a low offset counts.
 
-use super::keep::Excess;
-use super::lifetimes::whole_second;
-use super::oldest::Tier;
-use super::partition::Cold;
-use super::restore::StoredBatch;
-use super::stored::{Dated, Lifespans};
+use super::lifetimes::Dated;
+use super::partition::{Cold, Tier};
+use super::retention::Excess;
+use super::stored::{Lifespans, StoredBatch};
+use super::time::whole_second;
 use super::Log;
 use crate::problem::{Code, Problem};
 

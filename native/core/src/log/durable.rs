@@ -4,8 +4,8 @@
 //! leave when [`Log::synced`] has said that mark. One that promises `quorum` has [`SPREAD`] in its mark, and waits for the memory
 //! of other nodes instead. Design: `docs/design/disk.md`, `docs/design/replication.md`.
 
-use super::restore::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
-use super::retain::parsed;
+use super::internal_topics::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
+use super::parse::parsed;
 use super::Log;
 use crate::arena::Slice;
 use crate::envelope::ENVELOPE_LEN;

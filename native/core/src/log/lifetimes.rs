@@ -4,11 +4,10 @@
 //! a record's lifetime is its own, else the topic's at the time of its append; nothing is over before append time plus
 //! lifetime; a partition without lifetimes has no entry here. The low offset stays: what expired is no gap.
 
-use super::append::seconds;
-use super::oldest::Tier;
-use super::restore::TopicRecord;
-use super::retain::{base_offset, parsed};
-use super::stored::Dated;
+use super::parse::{base_offset, parsed};
+use super::partition::Tier;
+use super::time::{seconds, whole_second, SECOND_NS};
+use super::topic_record::TopicRecord;
 use super::Log;
 use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
@@ -24,7 +23,6 @@ const PASS_RECORDS_MIN: usize = 1024;
 const PASS_SHARE: usize = 256;
 /// A pass over what memory has let go of looks at so many dates; the next one goes on behind them.
 const PASS_DATES_MAX: usize = 4096;
-const SECOND_NS: i64 = 1_000_000_000;
 
 /// When a record's lifetime is over, ns since the Unix epoch; 0 is never. An own lifetime of 0 is none.
 #[must_use]
@@ -51,9 +49,11 @@ fn lifetimes_of(recorded: &[(i64, u64)], ttl_s: u64) -> Vec<(i64, u64)> {
     recorded.to_vec()
 }
 
-/// The end of the second in which a time lies.
-pub(crate) fn whole_second(ns: i64) -> i64 {
-    ns.saturating_add(SECOND_NS - 1).div_euclid(SECOND_NS).saturating_mul(SECOND_NS)
+/// Records and bytes of which nothing is left at some second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Dated {
+    pub records: u64,
+    pub bytes: u64,
 }
 
 /// What is known of the lifetimes in one log.

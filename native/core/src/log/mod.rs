@@ -13,30 +13,36 @@ pub mod partition;
 pub mod replica;
 pub mod topics;
 
+mod activity;
 mod append;
-mod busy;
+mod dedup_recovery;
+pub mod downtime;
+mod eviction;
 mod holds;
-mod keep;
-pub mod lapses;
+mod internal_topics;
 pub mod lifetimes;
 pub mod oldest;
+mod parse;
 mod read;
-mod repeats;
 mod restore;
-mod retain;
-pub mod shown;
+mod retention;
 mod stored;
+mod time;
+mod topic_record;
 mod undelete;
+pub mod visibility;
 
-pub(crate) use append::seconds;
+pub use activity::{Taken, Work};
 pub use append::{BatchReceipt, Expect, NewRecord, Options, Receipt};
-pub use busy::{Taken, Work};
 pub use cold::ColdRange;
-pub use keep::Overdue;
+pub use dedup_recovery::Unindexed;
+pub use internal_topics::INTERNAL_ID_MAX;
 pub use read::{Batch, Found, Start};
-pub use repeats::Unindexed;
-pub use restore::{StoredBatch, TopicRecord, INTERNAL_ID_MAX, LOST_TAIL_OFFSETS};
-pub use stored::Lifespans;
+pub use restore::LOST_TAIL_OFFSETS;
+pub use retention::Overdue;
+pub use stored::{Lifespans, StoredBatch};
+pub(crate) use time::{seconds, whole_second};
+pub use topic_record::TopicRecord;
 
 use crate::batch::Builder;
 use crate::ids;
@@ -49,10 +55,10 @@ use dedup::Keys;
 use durable::Disk;
 use hashbrown::HashMap;
 use partition::{Partition, NOT_PENDING};
-use shown::Shown;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use topics::{name_hash, Config, Parts, Topic, Topics};
+use visibility::Shown;
 
 /// Bounds and identity of a log; see `sprawl/limits.py` and the settings for the values.
 #[derive(Clone, Debug)]
@@ -152,7 +158,7 @@ pub struct Log {
     vacant_ns: i64,
     routes: RouteCache,
     ends: ends::Ends,
-    work: busy::SlotWork,
+    work: activity::SlotWork,
     /// Slots that other nodes hold, too; `None` while there are none.
     replicas: Option<Box<replica::Replicas>>,
     /// Whether the cluster takes `quorum`: all nodes know what it asks of them, and none that does not is taken in any more.
@@ -194,7 +200,7 @@ pub struct Log {
     lifetimes: lifetimes::Lifetimes,
     oldest: oldest::Oldest,
     /// Node time in which nothing ran: removal does not count it.
-    pub lapses: lapses::Lapses,
+    pub lapses: downtime::Lapses,
     last_ns: i64,
     /// Time of the newest append.
     appended_ns: i64,
@@ -226,7 +232,7 @@ impl Log {
             vacant_ns: 0,
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             ends: ends::Ends::default(),
-            work: busy::SlotWork::default(),
+            work: activity::SlotWork::default(),
             replicas: None,
             takes_quorum: false,
             is_volatile: false,
@@ -252,7 +258,7 @@ impl Log {
             retire_from: 0,
             lifetimes: lifetimes::Lifetimes::default(),
             oldest: oldest::Oldest::default(),
-            lapses: lapses::Lapses::default(),
+            lapses: downtime::Lapses::default(),
             last_ns: 0,
             appended_ns: 0,
             random: setup.seed,
@@ -444,7 +450,7 @@ impl Log {
         }
         let id = loop {
             let id = ids::topic_id(name, self.next_random());
-            if id > restore::INTERNAL_ID_MAX && self.topics.find_id(id).is_none() {
+            if id > INTERNAL_ID_MAX && self.topics.find_id(id).is_none() {
                 break id;
             }
         };

@@ -4,21 +4,12 @@
 //! look, the oldest times first. Invariants: the time that a partition shows is never later than that of its oldest record, and
 //! is that time unless the partition is in doubt; each is in doubt once a tier; no look goes over what an earlier one passed.
 
-use super::lifetimes::whole_second;
-use super::restore::StoredBatch;
-use super::stored::Lifespans;
+use super::partition::Tier;
+use super::stored::{Lifespans, StoredBatch};
+use super::time::whole_second;
 use super::{Batch, Log};
 use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeSet;
-
-/// A tier that has what memory let go of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tier {
-    /// On disk alone.
-    Disk,
-    /// In the cloud alone.
-    Cloud,
-}
 
 /// Partitions of one tier whose time may be too early.
 #[derive(Default)]

@@ -154,6 +154,15 @@ impl Index {
 /// No pending batch in this tick.
 pub const NOT_PENDING: u32 = u32::MAX;
 
+/// A tier that has what memory let go of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tier {
+    /// On disk alone.
+    Disk,
+    /// In the cloud alone.
+    Cloud,
+}
+
 /// What of a partition lies on disk alone, or in the cloud alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moved {

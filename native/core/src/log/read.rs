@@ -1,8 +1,8 @@
 //! Reading: where a read starts, and the stored batches from an offset on.
 
 use super::lifetimes::{expiry_ns, given_ttl_s};
+use super::parse::parsed;
 use super::partition::Entry;
-use super::retain::parsed;
 use super::{Counters, Log};
 use crate::arena::Slice;
 use crate::envelope::{Envelope, ENVELOPE_LEN};

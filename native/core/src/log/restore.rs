@@ -1,170 +1,20 @@
 //! Topics on disk: their configurations as records of `$sys.topics`, and the log as a start finds it again.
 
 use super::durable::Level;
-use super::stored::Lifespans;
+use super::internal_topics::internal_id;
+use super::stored::{Lifespans, StoredBatch};
+use super::topic_record::{TopicRecord, TOPIC_KEY_LEN};
 use super::topics::{Config, Parts, Topic};
 use super::{Log, Place};
 use crate::batch::{Builder, Record};
-use crate::disk::PartitionEntry;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS};
-use crate::limits::{
-    BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT, TOPIC_LIFETIMES_MAX, TOPIC_STATE_BYTES_MAX, TTL_S_MAX,
-};
+use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT, TOPIC_STATE_BYTES_MAX};
 use crate::problem::{Code, Problem};
-
-/// Topic id of `$sys.topics`, whose partition *i* lies in slot *i*.
-pub const CONFIGS_ID: u64 = 1;
-/// Topic id of `$sys.manifest`, whose partition *i* lies in slot *i*.
-pub const MANIFESTS_ID: u64 = 2;
-/// Topic id of `$sys.subscriptions`, whose partition *i* lies in slot *i*.
-pub const SUBSCRIPTIONS_ID: u64 = 3;
-/// The greatest id of a topic of the log itself: no topic of a client has one up to this.
-pub const INTERNAL_ID_MAX: u64 = SUBSCRIPTIONS_ID;
-/// The internal topic of a kind of envelopes, if it is one of states.
-pub(super) fn internal_id(kind: u8) -> Option<u64> {
-    match kind {
-        KIND_TOPICS => Some(CONFIGS_ID),
-        KIND_MANIFEST => Some(MANIFESTS_ID),
-        KIND_SUBSCRIPTIONS => Some(SUBSCRIPTIONS_ID),
-        _ => None,
-    }
-}
 
 /// Bytes of the longest batch of states.
 const STATES_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes that a state takes beside its key and value in a batch of several, at most; the batch's own among them.
 const STATE_HEAD_MAX: usize = 64;
-/// Bytes of the key of a topic's record; those of other states have other lengths.
-const TOPIC_KEY_LEN: usize = 8;
-/// Version of a topic's record. One of version 1 names no lifetimes: its topic had the present one at all times.
-const VERSION: u8 = 2;
-/// Bytes of it before the number of lifetimes, which version 1 does not have.
-const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
-const LIFETIME_LEN: usize = 8 + 8;
-/// Where earlier versions keep a number that nothing goes by: replicas belong to slots. They want one of 1 to 7 there.
-const REPLICAS: u32 = 3;
-
-/// A topic as its record in `$sys.topics` has it. The record's key is the topic's id, 8 bytes big-endian.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicRecord {
-    /// Its id.
-    pub id: u64,
-    /// Its name.
-    pub name: Box<[u8]>,
-    /// Its configuration.
-    pub config: Config,
-    /// When it was made, ns since the Unix epoch.
-    pub created_ns: i64,
-    /// When it was deleted, or 0.
-    pub deleted_ns: i64,
-    /// The lifetimes that it gave to what is kept of it: from which append time on, seconds (0: none). Ascending, at most
-    /// `TOPIC_LIFETIMES_MAX`; empty when it is the present one alone.
-    pub lifetimes: Vec<(i64, u64)>,
-}
-
-impl TopicRecord {
-    /// The record's value; drawn in `docs/design/disk.md`.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let config = &self.config;
-        let level = match config.level {
-            None => 0,
-            Some(Level::Memory) => 1,
-            Some(Level::Disk) => 2,
-            Some(Level::Quorum) => 3,
-        };
-        let discard = u8::from(config.discard_new) | u8::from(config.discard_old) << 1;
-        debug_assert!(self.lifetimes.len() <= TOPIC_LIFETIMES_MAX);
-        let mut out = vec![VERSION, level, discard, 0];
-        out.extend_from_slice(&config.partitions.to_le_bytes());
-        out.extend_from_slice(&REPLICAS.to_le_bytes());
-        for number in [
-            config.ttl_s,
-            config.retention_age_s,
-            config.retention_bytes,
-            config.retention_count,
-            config.dedup_window_s,
-            config.message_bytes_max,
-        ] {
-            out.extend_from_slice(&number.to_le_bytes());
-        }
-        out.extend_from_slice(&self.created_ns.to_le_bytes());
-        out.extend_from_slice(&self.deleted_ns.to_le_bytes());
-        debug_assert_eq!(out.len(), RECORD_LEN);
-        out.extend_from_slice(&(self.lifetimes.len() as u16).to_le_bytes());
-        for (since_ns, ttl_s) in &self.lifetimes {
-            out.extend_from_slice(&since_ns.to_le_bytes());
-            out.extend_from_slice(&ttl_s.to_le_bytes());
-        }
-        out.extend_from_slice(&self.name);
-        out
-    }
-
-    /// Whether a key in the snapshot of a window is that of a topic; else it is one of another internal topic.
-    #[must_use]
-    pub fn has_key(key: &[u8]) -> bool {
-        key.len() == TOPIC_KEY_LEN
-    }
-
-    /// Reads key and value; `None` when they are not of a version this node knows, or out of bounds.
-    #[must_use]
-    pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
-        let id = u64::from_be_bytes(key.try_into().ok()?);
-        let (bytes, rest) = value.split_first_chunk::<RECORD_LEN>()?;
-        if bytes[2] > 2 || bytes[3] != 0 {
-            return None;
-        }
-        let (lifetimes, name) = match bytes[0] {
-            1 => rest.split_at(0),
-            VERSION => {
-                let (count, rest) = rest.split_first_chunk()?;
-                rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * LIFETIME_LEN)?
-            }
-            _ => return None,
-        };
-        let lifetimes = decode_lifetimes(lifetimes)?;
-        crate::ids::valid_topic(name).ok()?;
-        let level = match bytes[1] {
-            0 => None,
-            1 => Some(Level::Memory),
-            2 => Some(Level::Disk),
-            3 => Some(Level::Quorum),
-            _ => return None,
-        };
-        let long = |at: usize| {
-            bytes[12 + 8 * at..20 + 8 * at].try_into().map(u64::from_le_bytes).unwrap_or_default()
-        };
-        let config = Config {
-            partitions: bytes[4..8].try_into().map(u32::from_le_bytes).unwrap_or_default(),
-            level,
-            ttl_s: long(0),
-            retention_age_s: long(1),
-            retention_bytes: long(2),
-            retention_count: long(3),
-            discard_new: bytes[2] == 1,
-            discard_old: bytes[2] == 2,
-            dedup_window_s: long(4),
-            message_bytes_max: long(5),
-        };
-        super::topics::check_config(&config).ok()?;
-        let signed = |at: usize| i64::from_le_bytes(long(at).to_le_bytes());
-        let (created_ns, deleted_ns) = (signed(6), signed(7));
-        Some(Self { id, name: name.into(), config, created_ns, deleted_ns, lifetimes })
-    }
-}
-
-/// Lifetimes of a topic; `None` when there are too many, they do not ascend, or one is too long.
-fn decode_lifetimes(bytes: &[u8]) -> Option<Vec<(i64, u64)>> {
-    let read = |entry: &[u8]| {
-        let (since_ns, ttl_s) = entry.split_first_chunk()?;
-        Some((i64::from_le_bytes(*since_ns), u64::from_le_bytes(ttl_s.try_into().ok()?)))
-    };
-    let lifetimes = bytes.chunks_exact(LIFETIME_LEN).map(read).collect::<Option<Vec<_>>>()?;
-    let is_valid = lifetimes.len() <= TOPIC_LIFETIMES_MAX
-        && lifetimes.is_sorted_by(|one, next| one.0 < next.0)
-        && lifetimes.iter().all(|(_, ttl_s)| *ttl_s <= TTL_S_MAX);
-    is_valid.then_some(lifetimes)
-}
 
 /// A record of an internal topic.
 fn state<'a>(key: &'a [u8], value: Option<&'a [u8]>, now_ns: i64) -> Record<'a> {
@@ -539,76 +389,5 @@ impl Log {
     }
 }
 
-/// A batch on disk, as the index of its window has it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredBatch {
-    /// Id of the topic.
-    pub topic_id: u64,
-    /// Partition number.
-    pub partition: u16,
-    /// Offset of the first record.
-    pub base: u64,
-    /// Records in it.
-    pub records: u32,
-    /// Bytes with its envelope.
-    pub length: u32,
-    /// Append time, ns since the Unix epoch.
-    pub append_ns: i64,
-    /// Log position after it.
-    pub end_lsn: u64,
-}
-
-impl StoredBatch {
-    /// A batch by its entry in the index of a window that begins at `first_lsn`.
-    #[must_use]
-    pub fn of_entry(first_lsn: u64, entry: &PartitionEntry) -> Self {
-        Self {
-            topic_id: entry.topic_id,
-            partition: entry.partition,
-            base: entry.base,
-            records: entry.records,
-            length: entry.length,
-            append_ns: entry.append_ns,
-            end_lsn: first_lsn + u64::from(entry.lsn_rel) + u64::from(entry.length),
-        }
-    }
-
-    /// Offset after its last record.
-    #[must_use]
-    pub fn end(&self) -> u64 {
-        self.base.saturating_add(u64::from(self.records))
-    }
-}
-
 /// How far above the end of the log a partition goes on whose shown records a crash may have taken.
 pub const LOST_TAIL_OFFSETS: u64 = 1 << 24;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_topic_record_comes_back() {
-        let config = Config {
-            partitions: 7,
-            level: Some(Level::Memory),
-            ttl_s: 9,
-            discard_new: true,
-            ..Config::default()
-        };
-        let name = (*b"orders.new").into();
-        let lifetimes = vec![(i64::MIN, 0), (5, 60), (6, 9)];
-        let record = TopicRecord { id: 77, name, config, created_ns: 5, deleted_ns: -1, lifetimes };
-        let (key, bytes) = (77_u64.to_be_bytes(), record.encode());
-        assert_eq!(TopicRecord::decode(&key, &bytes), Some(record));
-        for at in 0..=RECORD_LEN + 2 + 3 * LIFETIME_LEN {
-            assert_eq!(TopicRecord::decode(&key, &bytes[..at]), None);
-        }
-        // A newer version, more lifetimes than there are bytes, and times that do not ascend.
-        for (at, byte) in [(0, VERSION + 1), (RECORD_LEN + 1, 1), (RECORD_LEN + 2 + LIFETIME_LEN, 7)] {
-            let mut other = bytes.clone();
-            other[at] = byte;
-            assert_eq!(TopicRecord::decode(&key, &other), None, "byte {at} is {byte}");
-        }
-    }
-}

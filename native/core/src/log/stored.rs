@@ -5,18 +5,59 @@
 //! is over, moves or goes, so nothing here is estimated; a date is a whole second, and the records of all batches on
 //! disk that end in it are over together.
 
-use super::lifetimes::{expiry_ns, whole_second};
-use super::oldest::Tier;
-use super::restore::StoredBatch;
-use super::retain::base_offset;
+use super::lifetimes::{expiry_ns, Dated};
+use super::parse::base_offset;
+use super::partition::Tier;
+use super::time::whole_second;
 use super::Log;
-use crate::disk::{lifetime_entries, Damage, LifetimeEntry, PartitionEntries, Section};
+use crate::disk::{lifetime_entries, Damage, LifetimeEntry, PartitionEntries, PartitionEntry, Section};
 use crate::envelope::Envelope;
 use std::ops::Range;
 
 /// A step over stored batches ends after so many of them and of their lifetimes, or after one batch: nobody publishes
 /// meanwhile.
 const STEP_LOOKS_MAX: usize = 1024;
+
+/// A batch on disk, as the index of its window has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredBatch {
+    /// Id of the topic.
+    pub topic_id: u64,
+    /// Partition number.
+    pub partition: u16,
+    /// Offset of the first record.
+    pub base: u64,
+    /// Records in it.
+    pub records: u32,
+    /// Bytes with its envelope.
+    pub length: u32,
+    /// Append time, ns since the Unix epoch.
+    pub append_ns: i64,
+    /// Log position after it.
+    pub end_lsn: u64,
+}
+
+impl StoredBatch {
+    /// A batch by its entry in the index of a window that begins at `first_lsn`.
+    #[must_use]
+    pub fn of_entry(first_lsn: u64, entry: &PartitionEntry) -> Self {
+        Self {
+            topic_id: entry.topic_id,
+            partition: entry.partition,
+            base: entry.base,
+            records: entry.records,
+            length: entry.length,
+            append_ns: entry.append_ns,
+            end_lsn: first_lsn + u64::from(entry.lsn_rel) + u64::from(entry.length),
+        }
+    }
+
+    /// Offset after its last record.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        self.base.saturating_add(u64::from(self.records))
+    }
+}
 
 /// Lifetimes of stored records by partition and offset. Those that are not named live for ever.
 #[derive(Default)]
@@ -104,13 +145,6 @@ pub(super) struct Weight {
     pub dates: Vec<(i64, u64)>,
     /// When none of them is left; 0 is never.
     pub last_ns: i64,
-}
-
-/// Records and bytes of which nothing is left at some second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Dated {
-    pub records: u64,
-    pub bytes: u64,
 }
 
 impl Log {

@@ -6,7 +6,7 @@ use crate::envelope::ENVELOPE_LEN;
 use crate::limits::TOPIC_LIFETIMES_MAX;
 use crate::log::dedup::Producer;
 use crate::log::durable::{Level, Room};
-use crate::log::retain::parsed;
+use crate::log::parse::parsed;
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -751,7 +751,7 @@ fn a_topic_is_recorded_with_what_is_stored_in_it_and_one_that_goes_again_is_not(
         ids.push(envelope.topic_id);
         bytes.drain(..length);
     }
-    assert_eq!(ids, [restore::CONFIGS_ID, log.topics().get(topic).id]);
+    assert_eq!(ids, [internal_topics::CONFIGS_ID, log.topics().get(topic).id]);
 }
 
 #[test]

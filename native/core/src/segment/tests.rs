@@ -8,7 +8,7 @@ use crate::batch::{self, Builder, Codec, Producer, Record, HEADER_LEN};
 use crate::edge::page::{Page, Want};
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_CUT, KIND_MANIFEST, KIND_TOPICS};
 use crate::ids;
-use crate::log::lifetimes::whole_second;
+use crate::log::whole_second;
 
 /// Timestamp, key, value, headers, lifetime, content type and idempotency key of a record.
 type Plain = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Headers, Option<u32>, Option<String>, Option<String>);

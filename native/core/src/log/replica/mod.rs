@@ -5,25 +5,25 @@
 //! an epoch commits nothing before an envelope of its own is there; positions of a follower count for one epoch. No clock, no
 //! I/O. Source: `docs/design/replication.md`, Ongaro 2014.
 
-mod adopt;
-mod follow;
-mod lead;
+mod apply;
+mod follower;
+mod leader;
+mod subscription_records;
 mod ticks;
-mod told;
 mod wire;
 
-pub use follow::Heard;
-pub use lead::Want;
-pub use told::{key_in_slot, State, Written, LEASES, PART, PROGRESS};
+pub use follower::Heard;
+pub use leader::Want;
+pub use subscription_records::{key_in_slot, State, Written, LEASES, PART, PROGRESS};
 
 use super::durable::Shows;
 use super::ends::Ends;
-use super::retain::parsed;
+use super::parse::parsed;
 use super::Log;
 use crate::envelope::KIND_CUT;
 use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
 use crate::problem::{Code, Problem};
-use adopt::Undo;
+use apply::Undo;
 use std::collections::{BTreeMap, VecDeque};
 use ticks::Ticks;
 

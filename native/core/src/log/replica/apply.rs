@@ -10,12 +10,12 @@
 //! A low offset is written down at once, and may lie above all that windows have. What comes below it begins where the windows end: from
 //! this log it is retired again, from a leader it is there until retention looks.
 
-use super::super::append::{millis, seconds};
 use super::super::dedup::{Before, Producer, Remembered};
 use super::super::durable::{Level, Shows};
+use super::super::internal_topics::internal_id;
+use super::super::parse::{base_offset, parsed};
 use super::super::partition::Entry;
-use super::super::restore::internal_id;
-use super::super::retain::{base_offset, parsed};
+use super::super::time::{millis, seconds};
 use super::super::{Log, TopicRecord};
 use super::{made, Held, Open, Role, Stream, OPEN_BYTES_MAX};
 use crate::batch::{self, Builder, Header, Keyed, Record};

@@ -4,7 +4,7 @@
 //! In: word of what is committed. Out: keys and values in their order. Invariant: nothing of them can be cut any more. Source:
 //! `docs/design/subscription-slots.md`.
 
-use super::super::retain::parsed;
+use super::super::parse::parsed;
 use super::super::Log;
 use super::{Held, Role, Stream};
 use crate::batch;

@@ -5,10 +5,10 @@
 //! tier; the low offset never falls; a batch is not needed once all of it lies below the low offset, or its topic is
 //! forgotten.
 
-use super::append::seconds;
-use super::lifetimes::{expiry_ns, given_ttl_s, whole_second};
+use super::internal_topics::{CONFIGS_ID, MANIFESTS_ID};
+use super::lifetimes::{expiry_ns, given_ttl_s};
 use super::partition::NOT_PENDING;
-use super::restore::{CONFIGS_ID, MANIFESTS_ID};
+use super::time::{seconds, whole_second};
 use super::Log;
 use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN};

@@ -1,7 +1,7 @@
 //! The follower's side: where it asks to begin, and what it takes.
 
 use super::super::durable::Shows;
-use super::super::retain::base_offset;
+use super::super::parse::base_offset;
 use super::super::Log;
 use super::wire::{self, Entry, Kind, Run, FLAG_END, FLAG_GAPS, FLAG_HURRY};
 use super::{note_took, Following, Role, Stream};

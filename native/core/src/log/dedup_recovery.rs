@@ -5,9 +5,9 @@
 //! Invariants: a key is known for its topic's window of running time at least; a producer is never told of a gap where the
 //! log itself may have lost a batch. Source: `docs/design/disk.md`, `docs/design/time.md`.
 
-use super::append::{millis, seconds};
 use super::dedup::{Producer, Remembered};
 use super::durable::Level;
+use super::time::{millis, seconds};
 use super::Log;
 use crate::arena::Slice;
 use crate::disk::{KeyEntry, ProducerEntry};

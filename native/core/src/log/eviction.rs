@@ -1,8 +1,9 @@
 //! What goes, and when: the oldest chunk at the bound of the memory tier, and what a topic's retention no longer covers.
 
-use super::append::seconds;
 use super::durable::Disk;
+use super::parse::{base_offset, parsed};
 use super::partition::{Entry, NOT_PENDING};
+use super::time::seconds;
 use super::Log;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::limits::CLOCK_STEP_S_MAX;
@@ -18,15 +19,6 @@ const KEYS_EXPIRED_MAX: usize = 4096;
 /// Replicas know a deleted topic for so many seconds longer than it can be brought back: their clocks differ, and word that it is back
 /// takes its time.
 const FORGET_LATE_S: u64 = 2 * CLOCK_STEP_S_MAX;
-
-/// The envelope at the start of bytes of the ring, and its length with the batch.
-pub(super) fn parsed(bytes: &[u8]) -> (Envelope, usize) {
-    Envelope::parse(bytes).ok().flatten().expect("the ring holds whole envelopes")
-}
-
-pub(super) fn base_offset(batch: &[u8]) -> u64 {
-    u64::from_be_bytes(*batch.first_chunk().expect("a batch has a header"))
-}
 
 impl Log {
     /// Drops the oldest chunks until `size` bytes fit.

@@ -1,0 +1,37 @@
+//! Integrity check for index values of any section.
+use super::header::Header;
+use super::index::Key;
+use super::{bloom, dedup_index, entries, snapshot, Damage};
+
+/// Checks a value of the database `index` against its key: head, checksum, counts, and that the key names it.
+pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Damage> {
+    let belongs = match Key::parse(key)? {
+        Key::Header { window } => Header::parse(value)?.first_lsn == window,
+        Key::Partitions { topic_id, partition, base, .. } => {
+            let first = entries::PartitionEntries::open(value)?.get(0);
+            (first.topic_id, first.partition, first.base) == (topic_id, partition, base)
+        }
+        Key::Slots { slot, sequence, .. } => {
+            let first = entries::SlotEntries::open(value)?.get(0);
+            (first.slot, first.sequence) == (slot, sequence)
+        }
+        Key::Bloom { .. } => bloom::Bloom::open(value).map(|_| true)?,
+        Key::Snapshot { .. } => snapshot::entries(value).map(|_| true)?,
+        Key::Lifetimes { topic_id, partition, first, .. } => {
+            let entry = entries::lifetime_entries(value)?[0];
+            (entry.topic_id, entry.partition, entry.first) == (topic_id, partition, first)
+        }
+        Key::Keys { key, topic_id, partition, offset, .. } => {
+            let first = dedup_index::key_entries(value)?.next();
+            first.is_some_and(|first| {
+                (first.key, first.topic_id, first.partition, first.offset)
+                    == (key, topic_id, partition, offset)
+            })
+        }
+        Key::Producers { .. } => dedup_index::producer_entries(value).map(|_| true)?,
+    };
+    if !belongs {
+        return Err(Damage::new("index value lies under the key of another"));
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! The window header: section 0 of a window's index.
+use super::index::{open_sized, put, Section, HEADER_VERSION, HEAD_LEN};
+use super::{bloom, entries, i64_at, u32_at, u64_at, Damage};
+use crate::arena::Tail;
+use crate::limits::WINDOW_BYTES_MAX;
+use std::ops::Range;
+
+/// Bytes of a window header after the head.
+const HEADER_BODY_LEN: usize = HEADER_PIECES_AT + 4 * SECTIONS_COUNT;
+/// Where it counts the values of each section.
+const HEADER_PIECES_AT: usize = 52;
+/// Sections of a block besides the header.
+const SECTIONS_COUNT: usize = 7;
+/// The first version of a window header that knows of lifetimes.
+const HEADER_VERSION_LIFETIMES: u8 = 2;
+
+/// What a window covers, and how many values its block has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Header {
+    /// Position of its first byte.
+    pub first_lsn: u64,
+    /// Position after its last byte.
+    pub end_lsn: u64,
+    /// Whole batches inside.
+    pub batches: u64,
+    /// Records in them.
+    pub records: u64,
+    /// Oldest append time, ns since the Unix epoch; 0 without a batch.
+    pub oldest_ns: i64,
+    /// Newest append time, ns since the Unix epoch; 0 without a batch.
+    pub newest_ns: i64,
+    /// Bytes of the Bloom filter.
+    pub bloom_bytes: u32,
+    /// Values of the sections 1 to 7; a window of an older version has none of the last ones.
+    pub pieces: [u32; SECTIONS_COUNT],
+    /// Whether section 5 tells all lifetimes; a window of an older version has none.
+    pub has_lifetimes: bool,
+}
+
+impl Header {
+    pub(super) fn put(&self, tail: &mut Tail) -> Range<usize> {
+        put(tail, Section::Header, 1, HEADER_BODY_LEN, |out| {
+            out[0..8].copy_from_slice(&self.first_lsn.to_le_bytes());
+            out[8..16].copy_from_slice(&self.end_lsn.to_le_bytes());
+            out[16..24].copy_from_slice(&self.batches.to_le_bytes());
+            out[24..32].copy_from_slice(&self.records.to_le_bytes());
+            out[32..40].copy_from_slice(&self.oldest_ns.to_le_bytes());
+            out[40..48].copy_from_slice(&self.newest_ns.to_le_bytes());
+            out[48..52].copy_from_slice(&self.bloom_bytes.to_le_bytes());
+            for (at, count) in self.pieces.iter().enumerate() {
+                out[HEADER_PIECES_AT + 4 * at..][..4].copy_from_slice(&count.to_le_bytes());
+            }
+        })
+    }
+
+    /// Bytes of its value.
+    pub(super) const VALUE_LEN: usize = HEAD_LEN + HEADER_BODY_LEN;
+
+    /// The header in `value`; every number is checked against its bounds.
+    pub fn parse(value: &[u8]) -> Result<Self, Damage> {
+        let version = value.first().copied().unwrap_or_default();
+        let sections = match version {
+            HEADER_VERSION => SECTIONS_COUNT,
+            HEADER_VERSION_LIFETIMES => 5,
+            _ => 4,
+        };
+        let size = HEADER_PIECES_AT + 4 * sections;
+        let (_, body) = open_sized(value, Section::Header, size)?;
+        let mut pieces = [0; SECTIONS_COUNT];
+        for (at, count) in pieces[..sections].iter_mut().enumerate() {
+            *count = u32_at(body, HEADER_PIECES_AT + 4 * at);
+        }
+        let header = Self {
+            first_lsn: u64_at(body, 0),
+            end_lsn: u64_at(body, 8),
+            batches: u64_at(body, 16),
+            records: u64_at(body, 24),
+            oldest_ns: i64_at(body, 32),
+            newest_ns: i64_at(body, 40),
+            bloom_bytes: u32_at(body, 48),
+            pieces,
+            has_lifetimes: version >= HEADER_VERSION_LIFETIMES,
+        };
+        let covered = header.end_lsn.checked_sub(header.first_lsn);
+        let holds = body.len() == size
+            && covered.is_some_and(|covered| (1..=WINDOW_BYTES_MAX).contains(&covered))
+            && header.oldest_ns <= header.newest_ns
+            && header.bloom_bytes as usize % bloom::BLOCK_LEN == 0
+            && (header.batches == 0) == (header.bloom_bytes == 0)
+            && header.pieces == header.expected_pieces();
+        if !holds {
+            return Err(Damage::new(format!("window header does not agree with itself: {header:?}")));
+        }
+        Ok(header)
+    }
+
+    /// What the sections 1 to 3 must have; the others have what they have.
+    pub(super) fn expected_pieces(&self) -> [u32; SECTIONS_COUNT] {
+        let [_, _, _, rest @ ..] = self.pieces;
+        let [snapshot, lifetimes, keys, producers] = rest;
+        [
+            self.batches.div_ceil(entries::PARTITION_ENTRIES_MAX as u64) as u32,
+            self.batches.div_ceil(entries::SLOT_ENTRIES_MAX as u64) as u32,
+            (self.bloom_bytes as usize).div_ceil(bloom::PIECE_BYTES_MAX) as u32,
+            snapshot,
+            lifetimes,
+            keys,
+            producers,
+        ]
+    }
+}

@@ -1,0 +1,12 @@
+//! Parsers for log entries that are already verified. They panic on malformed input.
+
+use crate::envelope::Envelope;
+
+/// The envelope at the start of bytes of the ring, and its length with the batch.
+pub(super) fn parsed(bytes: &[u8]) -> (Envelope, usize) {
+    Envelope::parse(bytes).ok().flatten().expect("the ring holds whole envelopes")
+}
+
+pub(super) fn base_offset(batch: &[u8]) -> u64 {
+    u64::from_be_bytes(*batch.first_chunk().expect("a batch has a header"))
+}
