@@ -23,9 +23,15 @@ from sprawl.log.catalogue import Catalogue
 from sprawl.log.checkpoint import low_states
 from sprawl.log.cloud.layout import build_name, object_name, segment_name
 from sprawl.log.journal import JOURNAL_NAME
-from sprawl.log.pruning.state import Lack, Lacks, lack_name, lack_state, plan_step
+from sprawl.log.pruning.state import (
+    PrunedWindows,
+    PruneState,
+    plan_step,
+    prune_state_key,
+    prune_state_record,
+)
 from sprawl.log.recovery import Found, damaged_bytes, find_log, unapplied_manifest_states
-from sprawl.log.snapshot.receive import LogCopy, take_copy
+from sprawl.log.snapshot.receive import LogCopy, install_copy
 from sprawl.log.starts import Starts
 from sprawl.log.store import Database, LogStore, counter_of
 
@@ -125,7 +131,7 @@ class _Backup:
             clock_state = self._session.end()
             self._progress.start("Checking the log")
             copy.finish(started.subscriptions_lsn, end_lsn, clock_state)
-        take_copy(self._folder)
+        install_copy(self._folder)
 
     def _copy_database(self, copy: LogCopy, database: Database) -> None:
         for page in self._session.entries(database):
@@ -134,7 +140,7 @@ class _Backup:
 
     def _fill_pruned(self, store: LogStore, log: Found, catalogue: Catalogue) -> None:
         """Write the batches fetched from peers to their original log positions."""
-        lacks = Lacks(store)
+        lacks = PrunedWindows(store)
         for window in log.windows:
             if window.first_lsn not in self._pruned_files:
                 continue
@@ -144,13 +150,13 @@ class _Backup:
                 file.unlink()
                 self._account_for_absent(store, catalogue, pruned)
                 if pruned.found and (plan := plan_step(store, pruned.positions, 0, pruned.found)):
-                    store.keep_room()
+                    store.grow_map_if_needed()
                     store.rewrite(plan[0])
                     absent_bytes += plan[1]
             if absent_bytes:
-                store.state_put(lack_state(window, Lack(shed_bytes=absent_bytes)))
+                store.state_put(prune_state_record(window, PruneState(shed_bytes=absent_bytes)))
             else:
-                store.put_commit((), state_deletes=[lack_name(window.first_lsn)])
+                store.put_commit((), state_deletes=[prune_state_key(window.first_lsn)])
 
     def _account_for_absent(
         self, store: LogStore, catalogue: Catalogue, pruned: PrunedRange

@@ -21,7 +21,13 @@ from sprawl.backup.progress import Progress
 from sprawl.clock import Clock
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S
-from sprawl.log.catalogue import CLUSTER_STATE, HEIR_STATE, HISTORY_STATE, PLEDGE_STATE, new_history
+from sprawl.log.catalogue import (
+    BINDING_STATE,
+    CLUSTER_STATE,
+    HISTORY_STATE,
+    TAKEOVER_STATE,
+    new_history,
+)
 from sprawl.log.cloud.bucket import History
 from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
 from sprawl.log.cloud.objects import Deadline
@@ -38,7 +44,7 @@ from sprawl.node.restore import STAGING_NAME, remove_partial_restore
 _UPLOAD_TIMEOUT_S: Final = 600
 # States that tie a log to the cluster and the bucket prefix it was copied from.
 _SOURCE_STATES: Final = frozenset(
-    {CLUSTER_STATE, HEIR_STATE, HISTORY_STATE, PLEDGE_STATE, REPLICA_STATE}
+    {CLUSTER_STATE, TAKEOVER_STATE, HISTORY_STATE, BINDING_STATE, REPLICA_STATE}
 )
 
 

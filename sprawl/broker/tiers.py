@@ -7,7 +7,7 @@ from sprawl.broker.find_topic import find_topic
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
 from sprawl.log.backup_source import BackupSource
-from sprawl.log.stats import CloudFigures, DiskFigures
+from sprawl.log.stats import CloudStats, DiskStats
 
 TIERS: Final = ("memory", "disk", "cloud")
 
@@ -19,7 +19,7 @@ class Disk(Protocol):
     def backups(self) -> BackupSource:
         """Return the service that backs up this log."""
 
-    def figures(self) -> DiskFigures:
+    def figures(self) -> DiskStats:
         """Return the tier's current statistics without blocking."""
 
     async def let_go(self) -> None:
@@ -32,7 +32,7 @@ class Disk(Protocol):
 class Cloud(Protocol):
     """The cloud tier operations that the broker uses."""
 
-    def figures(self) -> CloudFigures:
+    def figures(self) -> CloudStats:
         """Return the tier's current statistics without blocking."""
 
     async def check_store(self) -> str:

@@ -14,9 +14,9 @@ from sprawl.errors import Conflict, InvalidRequest, NotAvailable, SprawlError, U
 from sprawl.limits import COPY_HOLD_S, COPY_PAGE_BYTES
 from sprawl.log.backup_protocol import BackupRequest, Origin, PrunedRange, Started
 from sprawl.log.pool import Run
-from sprawl.log.pruning.remote_fetch import Borrowing, Engine
-from sprawl.log.pruning.state import Batch, Lacks, batches_of, shed_among, steps_of
-from sprawl.log.snapshot.send import Lending
+from sprawl.log.pruning.remote_fetch import Engine, RemoteFetcher
+from sprawl.log.pruning.state import Batch, PrunedWindows, batches_of, filter_pruned, steps_of
+from sprawl.log.snapshot.send import SnapshotSender
 from sprawl.log.store import REPLICA_STATE, LogStore
 from sprawl.log.windows import Window
 
@@ -38,9 +38,9 @@ class BackupSource:
         store: LogStore,
         engine: Engine,
         *,
-        snapshots: Lending,
-        pruned: Lacks,
-        peers: Borrowing,
+        snapshots: SnapshotSender,
+        pruned: PrunedWindows,
+        peers: RemoteFetcher,
         run: Run,
         now_ns: Callable[[], int],
     ) -> None:
@@ -58,7 +58,7 @@ class BackupSource:
     @property
     def is_active(self) -> bool:
         """Return True while a backup needs the log to stay as it is."""
-        return self._session is not None and self._snapshots.is_lent
+        return self._session is not None and self._snapshots.is_pinned
 
     async def begin(self, session: str, origin: Origin) -> Started:
         """Start a session once this node has everything the cluster has committed."""
@@ -139,4 +139,4 @@ class BackupSource:
         step = next(step for step in steps_of(self._store, window) if step[1] > position)
         batches = batches_of(self._store, window, self._pruned.of(window).slots)
         inside = batches[bisect_left(batches, step[:1]) : bisect_left(batches, step[1:])]
-        return step, shed_among(self._store, inside)
+        return step, filter_pruned(self._store, inside)

@@ -12,7 +12,7 @@ from msgspec import Struct
 from sprawl._native import build_window, check_index_value, window_header
 from sprawl.errors import LogDamaged
 from sprawl.limits import WINDOW_BYTES_MAX
-from sprawl.log.store import Cleaned, Item, LogStore, Shed, Stretch
+from sprawl.log.store import Cleaned, Item, LogBytes, LogStore, Pruned
 
 if TYPE_CHECKING:
     # This type exists only in the stub file.
@@ -29,7 +29,7 @@ class Block(Struct, frozen=True):
     cleaned_bytes: int
 
 
-def look_over(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | None", str]:
+def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | None", str]:
     """Verify all index values of one window. Return its header and the first fault, or ""."""
     header, fault = None, ""
     counts = [0] * _SECTIONS_COUNT
@@ -66,10 +66,10 @@ def build_block(
     parts: list[bytes] = []
     cleaned: list[tuple[int, int]] = []
     for part in store.iter_log(first_lsn, end_lsn):
-        if isinstance(part, Stretch):
+        if isinstance(part, LogBytes):
             parts.append(part.data)
             continue
-        if isinstance(part, Shed):
+        if isinstance(part, Pruned):
             raise LogDamaged(f"the log has no index for what it has shed at {part.lsn}")
         # Pad absent ranges to preserve positions.
         parts.append(bytes(part.end_lsn - part.lsn))

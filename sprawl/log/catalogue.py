@@ -47,9 +47,9 @@ COLD_STATE: Final = b"cold:"
 COVER_STATE: Final = b"cover:"
 HISTORY_STATE: Final = b"history"
 CLUSTER_STATE: Final = b"cluster"
-PLEDGE_STATE: Final = b"pledge"
+BINDING_STATE: Final = b"pledge"
 
-HEIR_STATE: Final = b"heir"
+TAKEOVER_STATE: Final = b"heir"
 """State key for a pending bucket takeover: the previous owner's history id, then ``Held``."""
 
 BUILD_KEY: Final = b"build"
@@ -144,7 +144,7 @@ def states_of_records(records: Iterable[Record], end_lsn: int) -> dict[bytes, by
     return states
 
 
-class Learned(Struct, frozen=True):
+class CatalogueUpdate(Struct, frozen=True):
     """Catalogue changes found in a window: state records to write and manifests to remove."""
 
     states: Mapping[bytes, bytes]
@@ -196,26 +196,26 @@ class Catalogue:
         """
         for name, value in self._store.state_iter(COLD_STATE):
             end_lsn, piece = _stored(name, value)
-            self._note(SegmentManifest(piece))
+            self._count_segment(SegmentManifest(piece))
             yield end_lsn, piece
 
     def count(self, states: Mapping[bytes, bytes]) -> None:
         """Add the segments in ``states`` to the totals, for records that bypass ``add``."""
         for name, value in states.items():
             if name.startswith(COLD_STATE):
-                self._note(SegmentManifest(_stored(name, value)[1]))
+                self._count_segment(SegmentManifest(_stored(name, value)[1]))
 
     def add(self, slot: int, records: Iterable[Record]) -> None:
         """Register a slot's manifest records after their state is stored. This is idempotent."""
         with self._lock:
             for key, piece in records:
                 if len(key) == PIECE_KEY.size:
-                    self._note(SegmentManifest(piece))
+                    self._count_segment(SegmentManifest(piece))
             # Invalidate the cached slot.
-            self._forget(slot)
+            self._evict_slot(slot)
             self.changes += 1
 
-    def learn(self, learned: Learned) -> None:
+    def learn(self, learned: CatalogueUpdate) -> None:
         """Apply changes committed by another node, after their state is stored."""
         manifests = {
             name: SegmentManifest(_stored(name, value)[1])
@@ -224,9 +224,9 @@ class Catalogue:
         }
         with self._lock:
             for name in (*manifests, *learned.removed):
-                self._forget(_SLOT.unpack_from(name, len(COLD_STATE))[0])
+                self._evict_slot(_SLOT.unpack_from(name, len(COLD_STATE))[0])
             for manifest in manifests.values():
-                self._note(manifest)
+                self._count_segment(manifest)
             for manifest in learned.removed.values():
                 self._sizes.pop(manifest.key, None)
                 self._times.pop(manifest.key, None)
@@ -255,10 +255,10 @@ class Catalogue:
                 found = states.seek_ge(name + b"\0", prefix)
         return moved
 
-    def read_anew(self, slot: int) -> None:
+    def invalidate_slot(self, slot: int) -> None:
         """Drop a slot from the cache, so that the next lookup sees all stored manifests."""
         with self._lock:
-            self._forget(slot)
+            self._evict_slot(slot)
 
     def removed(self, names: Iterable[bytes]) -> dict[bytes, SegmentManifest]:
         """Return the manifests that are still stored under the given state keys."""
@@ -273,7 +273,7 @@ class Catalogue:
         """Forget the deleted state records ``names`` and the unreferenced segments ``keys``."""
         with self._lock:
             for name in names:
-                self._forget(_SLOT.unpack_from(name, len(COLD_STATE))[0])
+                self._evict_slot(_SLOT.unpack_from(name, len(COLD_STATE))[0])
             for key in keys:
                 self._sizes.pop(key, None)
                 self._times.pop(key, None)
@@ -359,15 +359,15 @@ class Catalogue:
 
         The result is the cluster id and history id as 64 hex digits, or "" if there is no binding.
         """
-        return (self._store.state_get(PLEDGE_STATE) or b"").hex()
+        return (self._store.state_get(BINDING_STATE) or b"").hex()
 
     def heir(self) -> tuple[str, Held]:
         """Return the previous history id and slot positions of a pending bucket takeover, if any."""
-        value = self._store.state_get(HEIR_STATE) or b""
+        value = self._store.state_get(TAKEOVER_STATE) or b""
         held = _HELD.iter_unpack(value[_ID_BYTES:])
         return value[:_ID_BYTES].hex(), {slot: (epoch, last) for slot, epoch, last in held}
 
-    def _note(self, manifest: SegmentManifest) -> None:
+    def _count_segment(self, manifest: SegmentManifest) -> None:
         """Record a segment's size, and widen its time range by that of one manifest piece."""
         key, oldest_ns, newest_ns = manifest.key, manifest.oldest_ns, manifest.newest_ns
         known = self._times.get(key, (oldest_ns, newest_ns))
@@ -387,17 +387,17 @@ class Catalogue:
             ]
             found = tuple((SegmentManifest(piece), piece) for piece in pieces)
             # Each piece is cached both encoded and parsed.
-            self._keep(slot, found, 2 * sum(map(len, pieces)))
+            self._cache_slot(slot, found, 2 * sum(map(len, pieces)))
             return found
 
-    def _keep(self, slot: int, found: _Slot, size: int) -> None:
-        self._forget(slot)
+    def _cache_slot(self, slot: int, found: _Slot, size: int) -> None:
+        self._evict_slot(slot)
         self._slots[slot] = (found, size)
         self._loaded_bytes += size
         while self._loaded_bytes > CATALOGUE_BYTES and len(self._slots) > 1:
-            self._forget(next(iter(self._slots)))
+            self._evict_slot(next(iter(self._slots)))
 
-    def _forget(self, slot: int) -> None:
+    def _evict_slot(self, slot: int) -> None:
         if (kept := self._slots.pop(slot, None)) is not None:
             self._loaded_bytes -= kept[1]
 
@@ -420,7 +420,7 @@ class Claim(Struct, frozen=True):
 
 def claim_of(directory: Path) -> Claim:
     """Read the bucket identity of a closed log without modifying it."""
-    names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, HEIR_STATE, REPLICA_STATE, OWNER_KEY]
+    names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, TAKEOVER_STATE, REPLICA_STATE, OWNER_KEY]
     history, segment, cluster, heir, replica, owner = first_states(directory, names)
     history_id = _id_of(HISTORY_STATE, history and history[1])
     fork_id = decode_owner(owner and owner[1]).for_history(history_id).fork_id
@@ -428,7 +428,7 @@ def claim_of(directory: Path) -> Claim:
         history_id,
         has_segments=segment is not None,
         cluster_id=fork_id or _id_of(CLUSTER_STATE, cluster and cluster[1]),
-        heir_of=_id_of(HEIR_STATE, heir and heir[1][:_ID_BYTES]),
+        heir_of=_id_of(TAKEOVER_STATE, heir and heir[1][:_ID_BYTES]),
         is_waiting=replica is not None and cluster is None,
     )
 
@@ -458,10 +458,10 @@ def cloud_is_off(path: Path) -> StartError:
     )
 
 
-def heir_state(history: str, held: Held) -> dict[bytes, bytes]:
+def takeover_state(history: str, held: Held) -> dict[bytes, bytes]:
     """Encode the state record for taking over the bucket of the log with id ``history``."""
     slots = b"".join(_HELD.pack(slot, epoch, last) for slot, (epoch, last) in held.items())
-    return {HEIR_STATE: bytes.fromhex(history) + slots}
+    return {TAKEOVER_STATE: bytes.fromhex(history) + slots}
 
 
 def new_history() -> bytes:
@@ -469,7 +469,7 @@ def new_history() -> bytes:
     return secrets.token_bytes(_ID_BYTES)
 
 
-def lost_states(
+def unapplied_states(
     records: Iterable[Record],
     catalogue: Catalogue,
     ends: Callable[[Collection[Place]], Mapping[Place, int]],

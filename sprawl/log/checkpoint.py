@@ -95,12 +95,12 @@ def subscriptions_state(end_lsn: int) -> dict[bytes, bytes]:
     return {_SUBSCRIPTIONS_END: counter(end_lsn)}
 
 
-def is_of_subscriptions(name: bytes) -> bool:
+def is_subscription_state(name: bytes) -> bool:
     """Return True if a state key belongs to the subscription checkpoint."""
     return name.startswith((_SUBSCRIPTION, _SUBSCRIPTIONS_END))
 
 
-def subscriptions_known(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
+def load_subscriptions(store: LogStore, prefixes: Iterable[bytes] = (b"",)) -> dict[bytes, bytes]:
     """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
     return {
         name[len(_SUBSCRIPTION) :]: value
@@ -199,7 +199,7 @@ def cleaned_windows(store: LogStore) -> dict[int, int]:
     }
 
 
-def known_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
+def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
     """Yield a window's idempotency keys and producer sequences as batches of state records.
 
     Write them before removing anything from the window. A cleaned window yields nothing, because
@@ -223,7 +223,7 @@ def known_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
             yield some
 
 
-def known_before(store: LogStore, since_ns: int) -> dict[int, list[tuple[int, bytes]]]:
+def load_dedup_states(store: LogStore, since_ns: int) -> dict[int, list[tuple[int, bytes]]]:
     """Return the deduplication checkpoints of windows with appends at or after ``since_ns``.
 
     The result maps each window's first position to its (section, index value) pairs.
@@ -236,7 +236,7 @@ def known_before(store: LogStore, since_ns: int) -> dict[int, list[tuple[int, by
     return found
 
 
-def forgotten_states(store: LogStore, since_ns: int) -> list[bytes]:
+def expired_dedup_keys(store: LogStore, since_ns: int) -> list[bytes]:
     """Return the keys of the deduplication checkpoints that are older than ``since_ns``."""
     return [
         name

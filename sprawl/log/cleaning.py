@@ -23,7 +23,7 @@ from sprawl.limits import (
     LOG_STRETCH_BYTES,
 )
 from sprawl.log.checkpoint import cleaned_state, end_states, slot_states
-from sprawl.log.pruning.state import lack_name
+from sprawl.log.pruning.state import prune_state_key
 from sprawl.log.store import (
     Absent,
     Cleaning,
@@ -80,15 +80,15 @@ class SparseWindows:
         self._windows = windows
         self._engine = engine
         self._next_lsn = 0
-        self._refused: set[int] = set()
+        self._excluded: set[int] = set()
 
     def begin(self) -> None:
         """Restart the scan at the oldest window."""
         self._next_lsn = 0
 
-    def refuse(self, window: Window) -> None:
+    def exclude(self, window: Window) -> None:
         """Exclude a window from cleaning until the node restarts."""
-        self._refused.add(window.first_lsn)
+        self._excluded.add(window.first_lsn)
 
     def find(self, values_max: int) -> Sparse | None:
         """Return the next window to clean.
@@ -96,35 +96,35 @@ class SparseWindows:
         Return None at the end of a pass, or after about ``values_max`` index values. After
         IndexDamaged, the corrupt window is skipped for the rest of the pass.
         """
-        looked = 0
+        scanned = 0
         for window in self._windows.all:
-            if window.first_lsn < self._next_lsn or window.first_lsn in self._refused:
+            if window.first_lsn < self._next_lsn or window.first_lsn in self._excluded:
                 continue
-            if looked >= values_max:
+            if scanned >= values_max:
                 return None
             self._next_lsn = window.end_lsn
             try:
-                kept, count = self._look(window)
-                if kept is None and self._pass_over(window):
-                    kept, _ = self._look(window)
+                kept, count = self._ranges_to_keep(window)
+                if kept is None and self._skip_expired(window):
+                    kept, _ = self._ranges_to_keep(window)
                 if kept is not None:
                     # Batches that are missing from a corrupt index would look obsolete.
-                    self._windows.require_whole(window)
+                    self._windows.verify_window_index(window)
             except LogDamaged as error:
                 raise IndexDamaged(window, error.detail) from error
-            looked += count
+            scanned += count
             if kept is not None:
                 return Sparse(window, kept)
         self._next_lsn = 0
         return None
 
-    def again(self, sparse: Sparse) -> Sparse:
+    def refresh(self, sparse: Sparse) -> Sparse:
         """Recompute the ranges to keep in a window. Raises LogDamaged."""
-        kept, _ = self._look(sparse.window)
-        self._windows.require_whole(sparse.window)
+        kept, _ = self._ranges_to_keep(sparse.window)
+        self._windows.verify_window_index(sparse.window)
         return sparse if kept is None else Sparse(sparse.window, kept)
 
-    def _pass_over(self, window: Window) -> bool:
+    def _skip_expired(self, window: Window) -> bool:
         """If most of a window has expired, advance log start offsets and return True.
 
         This is deferred until it frees space, because readers see skipped offsets as a gap.
@@ -147,14 +147,14 @@ class SparseWindows:
                 live += size
                 if live * CLEANED_SHARE > window.end_lsn - window.first_lsn:
                     return False
-        self._windows.require_whole(window)
+        self._windows.verify_window_index(window)
         for value in values:
             start = 0
             while start is not None:
                 start = self._engine.pass_over(value, lifespans, start)
         return True
 
-    def _look(self, window: Window) -> tuple[list[Run] | None, int]:
+    def _ranges_to_keep(self, window: Window) -> tuple[list[Run] | None, int]:
         """Return the ranges to keep (None if not worth cleaning) and the number of values read."""
         span = window.end_lsn - window.first_lsn
         found: list[Run] = []
@@ -169,7 +169,7 @@ class SparseWindows:
             count += 1
             if kept * CLEANED_SHARE > span:
                 return None, count
-        runs = _joined(found)
+        runs = _merge_adjacent(found)
         is_sparse = (kept + CLEANED_RUN_BYTES * len(runs)) * CLEANED_SHARE <= held
         return runs if is_sparse and held - kept >= CLEANED_BYTES_MIN else None, count
 
@@ -194,20 +194,20 @@ def plan_cleaning(store: LogStore, sparse: Sparse) -> tuple[Cleaning, Window]:
         at = end
     header, index = build_window(window.first_lsn, parts, True, skip)
     keys = {bytes(key) for key, _ in index}
-    there = store.index_iter(window.first_lsn.to_bytes(8, "big"))
+    existing = store.index_iter(window.first_lsn.to_bytes(8, "big"))
     cleaned_bytes = sum(end - start for start, end in skip)
     cleaning = Cleaning(
         states=slot_states(store, window) | end_states(store, window),
         rewrites=[_rewrite(store, window, group, kept) for group in groups],
         index=index,
-        stale=[key for key, _ in there if key not in keys],
+        stale=[key for key, _ in existing if key not in keys],
         done=cleaned_state(window.first_lsn, cleaned_bytes),
-        void=[lack_name(window.first_lsn)],
+        void=[prune_state_key(window.first_lsn)],
     )
     return cleaning, window_of(header, cleaned_bytes)
 
 
-def _joined(ranges: Iterable[Run]) -> list[Run]:
+def _merge_adjacent(ranges: Iterable[Run]) -> list[Run]:
     """Sort ranges and merge adjacent ones, up to ``LOG_STRETCH_BYTES`` each."""
     out: list[Run] = []
     for start, end in sorted(ranges):
@@ -272,14 +272,14 @@ def _read(store: LogStore, runs: Iterable[Run]) -> Iterator[bytes]:
     size = 0
     for start, end in runs:
         if size + end - start > LOG_READ_BYTES_MAX:
-            yield from _whole(store.read_ranges(ranges))
+            yield from _require_present(store.read_ranges(ranges))
             ranges, size = [], 0
         ranges.append((start, end - start))
         size += end - start
-    yield from _whole(store.read_ranges(ranges))
+    yield from _require_present(store.read_ranges(ranges))
 
 
-def _whole(found: Iterable[bytes | Absent]) -> Iterator[bytes]:
+def _require_present(found: Iterable[bytes | Absent]) -> Iterator[bytes]:
     for part in found:
         if not isinstance(part, bytes):
             raise LogDamaged(f"log positions {part.lsn} to {part.end_lsn} cannot be read")

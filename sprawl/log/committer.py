@@ -139,13 +139,13 @@ class Committer:
         self._stop = threading.Event()
         self._ended = asyncio.Event()
         self._is_drained = False
-        self._told_tick = 0
+        self._reported_tick = 0
         self._check_at_ns = 0
         self._thread = threading.Thread(target=self._run, name="sprawl-committer", daemon=True)
 
     def start(self) -> None:
         """Start the thread, which immediately commits whatever the source has."""
-        self._loop.add_reader(self._signal.fileno(), self._hear)
+        self._loop.add_reader(self._signal.fileno(), self._report_native_commits)
         self._thread.start()
 
     @property
@@ -205,7 +205,7 @@ class Committer:
         On a full disk the job is abandoned, so that it blocks neither commits nor jobs that free
         space. The window stays valid. Raises Unavailable if ``LOG_JOBS_MAX`` jobs are queued.
         """
-        self._try(lambda: self._store.clean_window(cleaning), then)
+        self._submit_best_effort(lambda: self._store.clean_window(cleaning), then)
 
     def rewrite(
         self, rewrite: Rewrite, state: Mapping[bytes, bytes], then: Callable[[bool], object]
@@ -216,9 +216,11 @@ class Committer:
             self._store.rewrite(rewrite, state)
             yield
 
-        self._try(steps, then)
+        self._submit_best_effort(steps, then)
 
-    def _try(self, begin: Callable[[], Iterator[None]], then: Callable[[bool], object]) -> None:
+    def _submit_best_effort(
+        self, begin: Callable[[], Iterator[None]], then: Callable[[bool], object]
+    ) -> None:
         """Queue a job that is abandoned instead of retried if the disk is full."""
         is_done = True
 
@@ -295,7 +297,7 @@ class Committer:
         if commit.end_lsn > commit.first_lsn:
             self._log.put(commit.first_lsn, commit.parts)
         took_ns = self._clock.monotonic_ns() - began_ns
-        self._call(self._tell, commit.end_lsn, commit.tick)
+        self._call(self._report_durable, commit.end_lsn, commit.tick)
         stats = self._stats
         stats.commits += 1
         stats.log_bytes += commit.end_lsn - commit.first_lsn
@@ -357,17 +359,17 @@ class Committer:
         self, callback: Callable[..., object], arguments: tuple[object, ...]
     ) -> None:
         try:
-            self._hear()
+            self._report_native_commits()
         finally:
             callback(*arguments)
 
-    def _hear(self) -> None:
+    def _report_native_commits(self) -> None:
         """Report the newest commit that the source made durable itself."""
         if (newest := self._signal.take_told()) is not None:
-            self._tell(*newest)
+            self._report_durable(*newest)
 
-    def _tell(self, end_lsn: int, tick: int) -> None:
+    def _report_durable(self, end_lsn: int, tick: int) -> None:
         """Call ``on_durable``, unless a later commit has already been reported."""
-        if tick > self._told_tick:
-            self._told_tick = tick
+        if tick > self._reported_tick:
+            self._reported_tick = tick
             self._on_durable(end_lsn, tick)

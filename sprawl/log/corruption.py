@@ -13,7 +13,7 @@ Claim = tuple[int, int, int, int]
 """Topic id, partition, base offset and record count from the header of a corrupt entry."""
 
 
-class Damages:
+class CorruptionRegistry:
     """A thread-safe registry of the corruption found since startup."""
 
     def __init__(self, windows: Windows, is_known: Callable[[int], bool]) -> None:
@@ -21,8 +21,8 @@ class Damages:
         self._is_known = is_known
         self._known: Final[set[tuple[int, ...]]] = set()
         self._listed: Final[list[DamagedRange]] = []
-        self._everywhere_count = 0
-        self._gate = threading.Lock()
+        self._unrecoverable_count = 0
+        self._lock = threading.Lock()
 
     @property
     def count(self) -> int:
@@ -32,17 +32,17 @@ class Damages:
     @property
     def own_count(self) -> int:
         """The number of corrupt ranges that may be intact on another node."""
-        return len(self._known) - self._everywhere_count
+        return len(self._known) - self._unrecoverable_count
 
     @property
     def listed(self) -> Sequence[DamagedRange]:
         """The first ``DAMAGED_LISTED_MAX`` corrupt ranges whose offsets are known."""
-        with self._gate:
+        with self._lock:
             return tuple(self._listed)
 
     def note(self, found: DamagedRange) -> bool:
         """Record a corrupt offset range. Return False if it was already known."""
-        with self._gate:
+        with self._lock:
             if any(_covers(known, found) for known in self._listed):
                 return False
             is_new = self._add((found.topic_id, found.partition, found.first, found.end))
@@ -50,13 +50,13 @@ class Damages:
                 self._listed.append(found)
             return is_new
 
-    def note_everywhere(self, found: DamagedRange) -> bool:
+    def record_unrecoverable(self, found: DamagedRange) -> bool:
         """Record offsets that no node has, which a snapshot cannot repair. Call on the loop."""
         is_new = self.note(found)
-        self._everywhere_count += is_new
+        self._unrecoverable_count += is_new
         return is_new
 
-    def note_lost(self, lsn: int, claim: Claim | None, why: str) -> None:
+    def record_unindexed(self, lsn: int, claim: Claim | None, why: str) -> None:
         """Record unindexed corruption at ``lsn``, with its offsets if they can be inferred.
 
         This reads the index and blocks.
@@ -64,7 +64,7 @@ class Damages:
         if found := self._claimed(claim, why):
             self.note(found)
             return
-        with self._gate:
+        with self._lock:
             self._add((lsn,))
 
     def _claimed(self, claim: Claim | None, why: str) -> DamagedRange | None:

@@ -42,7 +42,7 @@ _PAGE_BYTES_MIN, _PAGE_BYTES_MAX = 256, 65_536
 _LATER_MAGIC_AT: Final = 24
 
 
-class Unfit(Exception):
+class InvalidDataFile(Exception):
     """The data file is not safe to map. The message gives the reason."""
 
 
@@ -56,8 +56,8 @@ class Meta(Struct, frozen=True):
     free_depth: int
 
 
-def require_fit(path: Path) -> None:
-    """Raise Unfit if ``path`` is not safe to map, or OSError if it is unreadable.
+def validate_data_file(path: Path) -> None:
+    """Raise InvalidDataFile if ``path`` is not safe to map, or OSError if it is unreadable.
 
     The file may be shorter than its meta page claims only if the missing pages are on the free
     list. Such pages were allocated and freed in one transaction and never written.
@@ -72,7 +72,7 @@ def require_fit(path: Path) -> None:
             return
         free = sum(present <= page < claimed for page in _free_pages(handle, meta, present))
         if free != claimed - present:
-            raise Unfit(
+            raise InvalidDataFile(
                 f"{size} bytes, but its meta page claims {claimed * meta.page_bytes}: "
                 "the end of the file is missing"
             )
@@ -81,7 +81,7 @@ def require_fit(path: Path) -> None:
 
 
 def read_meta(handle: int) -> Meta:
-    """Return the newer of the file's two meta pages. Raise Unfit unless both are valid."""
+    """Return the newer of the file's two meta pages. Raise InvalidDataFile unless both are valid."""
     first = _meta_at(handle, 0)
     second = _meta_at(handle, first.page_bytes)
     return second if second.transaction > first.transaction else first
@@ -90,21 +90,21 @@ def read_meta(handle: int) -> Meta:
 def _meta_at(handle: int, at: int) -> Meta:
     data = os.pread(handle, 16 + _META.size, at)
     if len(data) < 16 + _META.size:
-        raise Unfit(f"it ends inside a meta page, after {at + len(data)} bytes")
+        raise InvalidDataFile(f"it ends inside a meta page, after {at + len(data)} bytes")
     magic, version, _, _, page_bytes, free_depth, free_root, last_page, transaction = (
         _META.unpack_from(data, 16)
     )
     if magic != MAGIC:
         later = struct.unpack_from("<II", data, _LATER_MAGIC_AT)
         if later[0] == MAGIC:
-            raise Unfit(f"LMDB data format {later[1]}; this version reads {DATA_FORMAT}")
-        raise Unfit("it is not an LMDB file, or its meta page is damaged")
+            raise InvalidDataFile(f"LMDB data format {later[1]}; this version reads {DATA_FORMAT}")
+        raise InvalidDataFile("it is not an LMDB file, or its meta page is damaged")
     if version != DATA_FORMAT:
-        raise Unfit(f"LMDB data format {version}; this version reads {DATA_FORMAT}")
+        raise InvalidDataFile(f"LMDB data format {version}; this version reads {DATA_FORMAT}")
     flags = _PAGE.unpack_from(data)[1]
     is_size = _PAGE_BYTES_MIN <= page_bytes <= _PAGE_BYTES_MAX and not page_bytes & page_bytes - 1
     if not flags & _IS_META or not is_size:
-        raise Unfit("its meta page is damaged")
+        raise InvalidDataFile("its meta page is damaged")
     root = None if free_root == _NO_PAGE else free_root
     return Meta(page_bytes, last_page, transaction, root, free_depth)
 
@@ -114,24 +114,24 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
 
     def read(number: int, pages: int = 1) -> bytes:
         if number + pages > present:
-            raise Unfit(f"its free list lies on page {number}, which is missing")
+            raise InvalidDataFile(f"its free list lies on page {number}, which is missing")
         return os.pread(handle, pages * meta.page_bytes, number * meta.page_bytes)
 
     def values(number: int, depth: int) -> Iterator[bytes]:
         if depth > _DEPTH_MAX:
-            raise Unfit("its free list is damaged")
+            raise InvalidDataFile("its free list is damaged")
         page = read(number)
         _, flags, lower, _ = _PAGE.unpack_from(page)
         for place in range(16, min(lower, len(page)), 2):
             at = int.from_bytes(page[place : place + 2], "little")
             if at + _NODE.size > len(page):
-                raise Unfit("its free list is damaged")
+                raise InvalidDataFile("its free list is damaged")
             low, high, node_flags, key_bytes = _NODE.unpack_from(page, at)
             if flags & _IS_BRANCH:
                 yield from values(low | high << 16 | node_flags << 32, depth + 1)
                 continue
             if not flags & _IS_LEAF:
-                raise Unfit("its free list is damaged")
+                raise InvalidDataFile("its free list is damaged")
             start, length = at + _NODE.size + key_bytes, low | high << 16
             if not node_flags & _VALUE_IS_LONG:
                 yield page[start : start + length]
@@ -139,7 +139,7 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
             (first,) = _U64.unpack_from(page, start)
             head = read(first)
             if not _PAGE.unpack_from(head)[1] & _IS_LONG:
-                raise Unfit("its free list is damaged")
+                raise InvalidDataFile("its free list is damaged")
             (pages,) = _LONG_PAGES.unpack_from(head, 12)
             yield read(first, pages)[16 : 16 + length]
 
@@ -148,5 +148,5 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
     for value in values(meta.free_root, 0):
         (count,) = _U64.unpack_from(value)
         if 8 * (count + 1) > len(value):
-            raise Unfit("its free list is damaged")
+            raise InvalidDataFile("its free list is damaged")
         yield from (n for (n,) in _U64.iter_unpack(value[8 : 8 * (count + 1)]))

@@ -74,7 +74,7 @@ def is_rocksdb(path: Path) -> bool:
     return "CURRENT" in names and (has_manifest or "IDENTITY" in names)
 
 
-def require_room(path: Path) -> None:
+def require_writable(path: Path) -> None:
     """Raise OSError if the folder is not writable or cannot be created.
 
     Nothing is written, so a full disk is not detected.

@@ -26,7 +26,7 @@ class IndexRepair:
         """Rebuild the index of ``window``. A failure or timeout is logged, not raised."""
         try:
             async with asyncio.timeout(MEND_TIMEOUT_S):
-                await self._scrubber.mend(window)
+                await self._scrubber.repair_index(window)
         except (SprawlError, TimeoutError) as error:
             _log.error("failed to rebuild the index of window %d: %r", window.first_lsn, error)
 

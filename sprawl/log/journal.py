@@ -106,7 +106,7 @@ class Journal:
             self._file = JournalFile(path, is_volatile=is_volatile)
             self.start, self._salt, self._bytes = _read_head(path)
         except OSError as error:
-            raise _refused(path, error.strerror or str(error)) from error
+            raise _open_error(path, error.strerror or str(error)) from error
         self._at = _PAGE_BYTES
 
     def records(self) -> Iterator[Record]:
@@ -135,7 +135,7 @@ class Journal:
         try:
             self._file.write(0, _head(start, salt, self._bytes))
         except OSError as error:
-            raise _translated(error, f"beginning {self.path}") from error
+            raise _translate_error(error, f"beginning {self.path}") from error
         self.start, self._salt = start, salt
         self.rewind()
 
@@ -155,7 +155,7 @@ class Journal:
         try:
             self._file.append(self._at, self._salt, lsn, parts)
         except OSError as error:
-            raise _translated(error, f"writing {self.path}") from error
+            raise _translate_error(error, f"writing {self.path}") from error
         self._at += _pages(size)
 
     def follow(
@@ -170,7 +170,7 @@ class Journal:
             self._file, signal, (self._at, self._bytes, self._salt), bytes_max, timeout_s
         )
         if error is not None:
-            failure = _translated(OSError(*error), f"writing {self.path}")
+            failure = _translate_error(OSError(*error), f"writing {self.path}")
             if not isinstance(failure, DiskFull):
                 raise failure
         return Followed(lsn, parts, left)
@@ -195,7 +195,7 @@ def make_journal(path: Path, start: int) -> None:
             os.close(handle)
         sync_folder(path.parent)
     except OSError as error:
-        raise _refused(path, error.strerror or str(error)) from error
+        raise _open_error(path, error.strerror or str(error)) from error
 
 
 def relevant(records: Iterator[Record], end_lsn: int, path: Path) -> list[Record]:
@@ -225,17 +225,17 @@ def _read_head(path: Path) -> tuple[int, int, int]:
         head = file.read(_FILE.size + _SUM.size)
     size = path.stat().st_size
     if len(head) != _FILE.size + _SUM.size:
-        raise _refused(path, f"it has {size} bytes")
+        raise _open_error(path, f"it has {size} bytes")
     magic, version, start, salt, own_bytes = _FILE.unpack_from(head)
     if magic != _MAGIC:
-        raise _refused(path, "it is not a journal, or its head is damaged")
+        raise _open_error(path, "it is not a journal, or its head is damaged")
     if version not in _VERSIONS_READ:
         known = " and ".join(map(str, _VERSIONS_READ))
-        raise _refused(path, f"journal version {version}; this version reads {known}")
+        raise _open_error(path, f"journal version {version}; this version reads {known}")
     if _SUM.unpack_from(head, _FILE.size)[0] != zlib.crc32(head[: _FILE.size]):
-        raise _refused(path, "its head is damaged")
+        raise _open_error(path, "its head is damaged")
     if size != own_bytes:
-        raise _refused(path, f"it has {size} bytes of {own_bytes}")
+        raise _open_error(path, f"it has {size} bytes of {own_bytes}")
     return start, salt, own_bytes
 
 
@@ -249,11 +249,11 @@ def _pages(size: int) -> int:
     return -(-(_RECORD_HEAD_BYTES + size) // _PAGE_BYTES) * _PAGE_BYTES
 
 
-def _translated(error: OSError, doing: str) -> SprawlError:
+def _translate_error(error: OSError, doing: str) -> SprawlError:
     if error.errno in _FULL:
         return DiskFull(f"{doing}: no room left")
     return DiskFailed(f"{doing}: {error.strerror or error}")
 
 
-def _refused(path: Path, why: str) -> StartError:
+def _open_error(path: Path, why: str) -> StartError:
     return StartError(f"cannot use {path}: {why}", code="directory_unreadable")

@@ -5,12 +5,12 @@ from functools import partial
 
 from sprawl.errors import LogDamaged
 from sprawl.limits import REPLICA_RUNS_BYTES
-from sprawl.log.checkpoint import cut_sequence, subscriptions_known
+from sprawl.log.checkpoint import cut_sequence, load_subscriptions
 from sprawl.log.index_repair import IndexRepair
 from sprawl.log.pool import Run
 from sprawl.log.pruning.remote_fetch import Envelopes
-from sprawl.log.publisher_ids import find_sent
-from sprawl.log.store import LogStore, Shed
+from sprawl.log.publisher_ids import find_publisher_id
+from sprawl.log.store import LogStore, Pruned
 from sprawl.log.streams import read_stream
 from sprawl.log.windows import Found, Windows
 from sprawl.model import Absence
@@ -45,7 +45,7 @@ class LogLookups:
         """
         read = partial(read_stream, self._store, self._windows, slot, first, end, bytes_max)
         found = await self._repair.run(read)
-        return await self._fetch_pruned(slot, first, end) if isinstance(found, Shed) else found
+        return await self._fetch_pruned(slot, first, end) if isinstance(found, Pruned) else found
 
     async def serve_stream(
         self, slot: int, first: int, end: int, *, is_behind: bool
@@ -79,8 +79,8 @@ class LogLookups:
         """
         found = await self._repair.run(partial(self._windows.find_key, key, below_lsn))
         # Continue with the windows that have moved to the cloud.
-        return found or await self._run(partial(find_sent, self._store, key, below_lsn))
+        return found or await self._run(partial(find_publisher_id, self._store, key, below_lsn))
 
     async def subscriptions_sealed(self, prefixes: Sequence[bytes] = (b"",)) -> dict[bytes, bytes]:
         """Return the sealed ``$sys.subscriptions`` records whose keys have one of ``prefixes``."""
-        return await self._run(partial(subscriptions_known, self._store, prefixes))
+        return await self._run(partial(load_subscriptions, self._store, prefixes))

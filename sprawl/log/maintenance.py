@@ -2,7 +2,7 @@
 
 A window is deleted only after its checkpoint is synced. Live messages are dropped for space only if
 their topics discard the oldest, and such drops are counted. Nothing here blocks the event loop.
-``step`` runs every second and whenever the log reaches ``look_lsn``. See docs/design/storage.md.
+``step`` runs every second and whenever the log reaches ``next_check_lsn``. See docs/design/storage.md.
 """
 
 import asyncio
@@ -31,29 +31,29 @@ from sprawl.limits import (
 )
 from sprawl.log.checkpoint import (
     cleaned_state,
-    forgotten_states,
-    known_states,
+    dedup_states,
+    expired_dedup_keys,
     low_states,
     states_of_topic,
     states_of_window,
 )
-from sprawl.log.cleaning import Engine as Cleaning_
+from sprawl.log.cleaning import Engine as CleaningEngine
 from sprawl.log.cleaning import Sparse, SparseWindows, plan_cleaning
 from sprawl.log.committer import Committer
 from sprawl.log.pool import Run
-from sprawl.log.publisher_ids import excess_sent, sent_states
+from sprawl.log.publisher_ids import excess_publisher_id_keys, publisher_id_states
 from sprawl.log.recovery import FLAWED_STATE, log_end
-from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, look
-from sprawl.log.retention import Engine as Knowing
+from sprawl.log.retention import Cleaner, ColdSpan, Overdue, Stored, retention_candidates
+from sprawl.log.retention import Engine as RetentionEngine
 from sprawl.log.store import LogStore
-from sprawl.log.times import Lapse, time_state
+from sprawl.log.times import Downtime, time_state
 from sprawl.log.windows import IndexDamaged, Window, Windows
 from sprawl.model import ALL_SLOTS, Slots
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
 # Polling interval while waiting for a snapshot transfer to finish.
-_LENT_S: Final = 0.5
+_PINNED_POLL_S: Final = 0.5
 
 Lost = Callable[[Window], Sequence[ColdSpan]]
 """Returns the unreadable spans that no tier will have once an uploaded window is deleted."""
@@ -66,7 +66,7 @@ start at. Returns the next start, or None when done.
 """
 
 
-class Engine(Knowing, Cleaning_, Protocol):
+class Engine(RetentionEngine, CleaningEngine, Protocol):
     """The engine operations that log maintenance uses."""
 
     def take_lows(self, count_max: int) -> Sequence[tuple[int, int, int]]:
@@ -75,7 +75,7 @@ class Engine(Knowing, Cleaning_, Protocol):
     def take_forgotten(self) -> Sequence[int]:
         """Take the ids of the topics purged since the last call."""
 
-    def lapses(self) -> Sequence[Lapse]:
+    def lapses(self) -> Sequence[Downtime]:
         """Return the downtime intervals that retention ignores, oldest first."""
 
     def remembered_since(self, now_ns: int) -> int:
@@ -124,7 +124,7 @@ class Engine(Knowing, Cleaning_, Protocol):
         """Evict memory chunks written entirely before ``before_ns``. Return True if more remain."""
 
 
-class Refilled(Protocol):
+class Backfill(Protocol):
     """The pruner operations that restore pruned batches before a window is cleaned."""
 
     def whole(self, window: Window, slots: Slots) -> contextlib.AbstractAsyncContextManager[None]:
@@ -137,7 +137,7 @@ class Refilled(Protocol):
         """Drop the pruning state of a window that has been cleaned."""
 
 
-class Keeping:
+class LogMaintenance:
     """Runs retention, cleaning and size enforcement for one log."""
 
     def __init__(
@@ -149,89 +149,91 @@ class Keeping:
         *,
         run: Run,
         seal: Callable[[], None],
-        mend: Callable[[Window], Awaitable[None]],
+        repair_index: Callable[[Window], Awaitable[None]],
         now_ns: Callable[[], int],
-        is_lent: Callable[[], bool],
+        is_pinned: Callable[[], bool],
         keeps_damaged: Callable[[], bool],
-        refilled: Callable[[], Refilled],
+        backfill: Callable[[], Backfill],
         bytes_max: int,
         cold_ranges: Callable[[int, int, int], Sequence[ColdSpan]] | None,
     ) -> None:
         self.dropped_windows = 0
         self.cleaned_windows = 0
-        self.is_out_of_room = False
+        self.is_out_of_space = False
         """Whether all publishes are rejected because the file system is nearly full.
 
         Reaching a configured limit does not count, since other nodes have the same limit.
         """
         self._store = store
         # The tier name shown in log messages.
-        self._tier = "memory" if store.is_volatile else "disk"
+        self._tier_name = "memory" if store.is_volatile else "disk"
         self._windows = windows
         self._engine = engine
         self._committer = committer
         self._run = run
         self._seal = seal
-        self._mend = mend
+        self._repair_index = repair_index
         self._now_ns = now_ns
         # Returns True during a snapshot transfer or backup, when windows should not change.
-        self._is_lent = is_lent
-        self._refilled = refilled
+        self._is_pinned = is_pinned
+        self._backfill = backfill
         self._bytes_max = bytes_max
         self._cold_ranges = cold_ranges
         self._cleaner = Cleaner(store, windows, engine, now_ns, keeps_damaged)
         self._sparse = SparseWindows(store, windows, engine)
-        self._is_stepping = asyncio.Lock()
+        self._round_lock = asyncio.Lock()
         self._forgotten: list[int] = []
         # The end of the sealed log at the last full cleaning scan.
-        self._looked_lsn: int | None = None
+        self._scanned_lsn: int | None = None
         # The last usage state that was logged.
-        self._said = "ok"
+        self._logged_state = "ok"
         # The file system capacity available to the log at the last measurement.
         self._room_bytes = 1
         # The used bytes and the end of the stored log at the last measurement.
         self.used_bytes, self._stored_lsn = self._measure()
-        self._room(*self._shares())
+        self._set_growth_limits(*self._growth_limits())
 
     @property
     def bytes_max(self) -> int:
         """The configured size limit or, without one, the available file system capacity."""
         return self._bytes_max or self._room_bytes
 
-    async def step(self, *, looks_at_all: bool = False) -> int:
+    async def step(self, *, full_scan: bool = False) -> int:
         """Run one maintenance round and return the number of windows deleted.
 
-        Cleaning scans only a few windows per round, unless ``looks_at_all`` is set.
+        Cleaning scans only a few windows per round, unless ``full_scan`` is set.
         """
-        async with self._is_stepping:
+        async with self._round_lock:
             dropped = self.dropped_windows
             await self.write_lows()
-            await self._forget()
-            await self._forget_known()
-            await self._retire()
-            async with self._mending():
-                while not self._stays() and (window := await self._unneeded()) is not None:
+            await self._delete_purged_topics()
+            await self._expire_dedup_states()
+            await self._apply_retention()
+            async with self._repairing_index():
+                while (
+                    not self._is_frozen() and (window := await self._obsolete_window()) is not None
+                ):
                     if self._cleaner.has_passed_damage:
                         await self.put_states({FLAWED_STATE: b"1"})
                     await self._drop(window, self._engine.discard_value)
-            async with self._mending():
-                await self._clean(looks_at_all=looks_at_all)
-            await self._hold_bound()
+            async with self._repairing_index():
+                await self._clean(full_scan=full_scan)
+            await self._enforce_size_limit()
             return self.dropped_windows - dropped
 
-    def _stays(self) -> bool:
+    def _is_frozen(self) -> bool:
         """Return True if windows must not change: they are being copied and space is sufficient."""
-        return self._is_lent() and self.state == "ok"
+        return self._is_pinned() and self.state == "ok"
 
     @contextlib.asynccontextmanager
-    async def _mending(self) -> AsyncIterator[None]:
+    async def _repairing_index(self) -> AsyncIterator[None]:
         """Catch IndexDamaged and rebuild the index. The next round retries the aborted work."""
         try:
             yield
         except IndexDamaged as error:
-            await self._mend(error.window)
+            await self._repair_index(error.window)
 
-    async def _unneeded(self) -> Window | None:
+    async def _obsolete_window(self) -> Window | None:
         """Return the oldest window if it is obsolete, checking under the rewrite lock."""
         async with self._windows.rewriting:
             return await self._run(self._cleaner.can_drop)
@@ -243,19 +245,19 @@ class Keeping:
         transfers unless space is low. If the index is corrupt, it is rebuilt, the window is kept
         and IndexDamaged is raised.
         """
-        while self._stays():
+        while self._is_frozen():
             _log.debug("a window waits: another node copies the log")
-            await asyncio.sleep(_LENT_S)
-        async with self._is_stepping:
+            await asyncio.sleep(_PINNED_POLL_S)
+        async with self._round_lock:
             # Compare by position, because an index rebuild replaces the Window object.
             for oldest in self._windows.all[:1]:
                 if oldest.first_lsn == window.first_lsn:
                     try:
-                        await self._run(partial(self._windows.require_whole, oldest))
+                        await self._run(partial(self._windows.verify_window_index, oldest))
                     except IndexDamaged:
-                        await self._mend(oldest)
+                        await self._repair_index(oldest)
                         raise
-                    await self._keep_sent(oldest)
+                    await self._save_publisher_ids(oldest)
                     await self._drop(oldest, self._engine.cold_value, lost)
 
     async def put_states(
@@ -281,47 +283,47 @@ class Keeping:
             if states := low_states(lows):
                 await self.put_states(states)
 
-    async def _forget(self) -> None:
+    async def _delete_purged_topics(self) -> None:
         forgotten, self._forgotten = self._forgotten, []
         for topic_id in forgotten:
             names = await self._run(lambda: states_of_topic(self._store, topic_id))  # noqa: B023
             await self.put_states({}, names)
 
-    async def _forget_known(self) -> None:
+    async def _expire_dedup_states(self) -> None:
         """Delete expired deduplication checkpoints."""
-        names = await self._run(partial(forgotten_states, self._store, self._remembered_since()))
+        names = await self._run(partial(expired_dedup_keys, self._store, self._remembered_since()))
         if names:
             await self.put_states({}, names)
 
-    async def _known(self, window: Window) -> Sequence[Mapping[bytes, bytes]]:
+    async def _dedup_checkpoint(self, window: Window) -> Sequence[Mapping[bytes, bytes]]:
         """Return a window's deduplication checkpoint, or nothing if the window is too old."""
         if window.newest_ns < self._remembered_since():
             return ()
-        return await self._run(lambda: list(known_states(self._store, window)))
+        return await self._run(lambda: list(dedup_states(self._store, window)))
 
-    async def _keep_sent(self, window: Window) -> None:
+    async def _save_publisher_ids(self, window: Window) -> None:
         """Save a window's index of publisher-assigned ids, evicting the oldest if over budget."""
-        for states in await self._run(lambda: list(sent_states(self._store, window))):
+        for states in await self._run(lambda: list(publisher_id_states(self._store, window))):
             await self.put_states(states)
         # These records need their own budget, because uploading never frees them.
         bytes_max = self.bytes_max // SENT_SHARE
-        if names := await self._run(lambda: excess_sent(self._store, bytes_max)):
+        if names := await self._run(lambda: excess_publisher_id_keys(self._store, bytes_max)):
             await self.put_states({}, names)
 
     def _remembered_since(self) -> int:
         return self._engine.remembered_since(self._now_ns())
 
-    async def _retire(self) -> None:
+    async def _apply_retention(self) -> None:
         # Finish expiry first. With many TTLs ending each second, some are usually still counted.
-        is_late = True
-        while is_late:
-            is_late = self._engine.expire()
+        has_more = True
+        while has_more:
+            has_more = self._engine.expire()
             await asyncio.sleep(0)
         for due in self._engine.overdue(RETIRE_PARTITIONS_MAX):
             if due[-1] and self._cold_ranges is not None:
                 await self._retire_cold(self._cold_ranges, due)
             else:
-                async with self._mending():
+                async with self._repairing_index():
                     await self._retire_stored(due)
         await self.write_lows()
 
@@ -341,7 +343,7 @@ class Keeping:
 
     async def _retire_stored(self, due: Overdue) -> None:
         low = due[1]
-        while found := await self._run(partial(look, self._windows, due, low)):
+        while found := await self._run(partial(retention_candidates, self._windows, due, low)):
             batches, lifespans = found
             if not self._engine.retire(due[0], batches, lifespans):
                 return
@@ -352,9 +354,9 @@ class Keeping:
         async with self._windows.rewriting:
             oldest = self._windows.all[0]
             assert oldest.first_lsn == window.first_lsn, f"{window} is not the oldest"
-            await self._cut_away(oldest, count, lost)
+            await self._checkpoint_and_delete(oldest, count, lost)
 
-    async def _cut_away(self, window: Window, count: Count, lost: Lost | None) -> None:
+    async def _checkpoint_and_delete(self, window: Window, count: Count, lost: Lost | None) -> None:
         """Update the totals, write the checkpoint, and then delete the oldest window.
 
         The caller must have verified its index. The window stays on disk until the last step.
@@ -380,7 +382,7 @@ class Keeping:
         parts = await self._run(
             lambda: list(states_of_window(self._store, window, self._engine.is_known))
         )
-        for states in (*await self._known(window), *parts):
+        for states in (*await self._dedup_checkpoint(window), *parts):
             await self.put_states(states)
         if window.cleaned_bytes:
             await self.put_states({}, list(cleaned_state(window.first_lsn, 0)))
@@ -391,20 +393,20 @@ class Keeping:
         self.dropped_windows += 1
         _log.debug("window dropped", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
 
-    async def _clean(self, *, looks_at_all: bool) -> None:
+    async def _clean(self, *, full_scan: bool) -> None:
         """Clean mostly obsolete windows. Skipped with a cloud tier, which will upload them soon."""
         if self._cold_ranges is not None:
             return
-        if looks_at_all:
+        if full_scan:
             self._sparse.begin()
-            self._looked_lsn = self._end_lsn()
-        find = partial(self._sparse.find, sys.maxsize if looks_at_all else CLEAN_VALUES_MAX)
+            self._scanned_lsn = self._end_lsn()
+        find = partial(self._sparse.find, sys.maxsize if full_scan else CLEAN_VALUES_MAX)
         while (sparse := await self._run(find)) is not None:
             try:
                 # Backfill first, because the new index is built from the kept batches.
-                async with self._refilled().whole(sparse.window, ALL_SLOTS):
+                async with self._backfill().whole(sparse.window, ALL_SLOTS):
                     # Batches that have since fallen below the log start offset were not backfilled.
-                    sparse = await self._run(partial(self._sparse.again, sparse))
+                    sparse = await self._run(partial(self._sparse.refresh, sparse))
                     # Those offsets must survive a crash.
                     await self.write_lows()
                     if not await self._clean_unless_changed(sparse):
@@ -417,7 +419,7 @@ class Keeping:
     async def _clean_unless_changed(self, sparse: Sparse) -> bool:
         """Clean a window unless it was replaced. Return False if cleaning must stop for now."""
         async with self._windows.rewriting:
-            if self._stays():
+            if self._is_frozen():
                 return False
             return sparse.window not in self._windows.all or await self._clean_window(sparse)
 
@@ -429,9 +431,9 @@ class Keeping:
         except LogDamaged as error:
             # Leave a corrupt window alone: parts may be readable, and reads report the rest.
             _log.warning("window %d stays: %s", window.first_lsn, error.detail)
-            self._sparse.refuse(window)
+            self._sparse.exclude(window)
             return True
-        cleaning = replace(cleaning, known=await self._known(window))
+        cleaning = replace(cleaning, known=await self._dedup_checkpoint(window))
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._committer.clean_window(cleaning, partial(_resolve, done))
         if not await done:
@@ -441,7 +443,7 @@ class Keeping:
             self._windows.replace(window, replace(window))
             return False
         self._windows.replace(window, cleaned)
-        self._refilled().forget(cleaned)
+        self._backfill().forget(cleaned)
         self.cleaned_windows += 1
         _log.debug("window cleaned", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         return True
@@ -463,44 +465,44 @@ class Keeping:
         ahead = min(int(ahead_bytes), self._bytes_max * DISK_AHEAD_PERCENT // 100)
         return self._engine.head_lsn() + ahead - self._lsn_at(DISK_WARN_PERCENT)
 
-    async def _hold_bound(self) -> None:
+    async def _enforce_size_limit(self) -> None:
         """Warn at 80% of the size limit. At 95%, drop discardable windows or reject publishes.
 
         Between checks, the engine itself rejects publishes that would pass 95%.
         """
-        percent = await self._percent()
+        percent = await self._measure_percent()
         if 100 * self.used_bytes >= MAP_GROW_PERCENT * self._store.map_bytes:
             done = asyncio.get_running_loop().create_future()
             self._committer.do(self._store.grow_map, lambda: _resolve(done, None))
             await done
         if percent >= DISK_CLEAN_PERCENT and self._has_grown():
             # Try cleaning before dropping or rejecting messages.
-            async with self._mending():
-                await self._clean(looks_at_all=True)
-            percent = await self._percent()
+            async with self._repairing_index():
+                await self._clean(full_scan=True)
+            percent = await self._measure_percent()
         can_discard = False
         while percent >= DISK_REFUSE_PERCENT and await self._discard():
             can_discard = True
-            percent = await self._percent()
-        refuse_lsn, drop_lsn = self._shares()
+            percent = await self._measure_percent()
+        refuse_lsn, drop_lsn = self._growth_limits()
         is_refusing = percent >= DISK_REFUSE_PERCENT
-        self.is_out_of_room = is_refusing and not can_discard and not self._bytes_max
+        self.is_out_of_space = is_refusing and not can_discard and not self._bytes_max
         if is_refusing:
-            self._room(0, drop_lsn if can_discard else 0)
-            self._say("refusing", percent)
+            self._set_growth_limits(0, drop_lsn if can_discard else 0)
+            self._log_usage("refusing", percent)
             return
-        self._room(refuse_lsn, drop_lsn)
-        self._say("warning" if percent >= DISK_WARN_PERCENT else "ok", percent)
+        self._set_growth_limits(refuse_lsn, drop_lsn)
+        self._log_usage("warning" if percent >= DISK_WARN_PERCENT else "ok", percent)
 
-    def _room(self, refuse_lsn: int, drop_lsn: int) -> None:
+    def _set_growth_limits(self, refuse_lsn: int, drop_lsn: int) -> None:
         """Pass the growth limits to the engine and set the position of the next check."""
         self._refuse_lsn = refuse_lsn
         self._engine.set_room(refuse_lsn, drop_lsn)
         head_lsn = self._engine.head_lsn()
         marks = (*map(self._lsn_at, (DISK_WARN_PERCENT, DISK_CLEAN_PERCENT)), refuse_lsn)
-        self.look_lsn = min((lsn for lsn in marks if lsn > head_lsn), default=sys.maxsize)
+        self.next_check_lsn = min((lsn for lsn in marks if lsn > head_lsn), default=sys.maxsize)
 
-    def _shares(self) -> tuple[int, int]:
+    def _growth_limits(self) -> tuple[int, int]:
         """Return the positions at which discard-new and discard-old topics reject publishes."""
         refuse_lsn = self._lsn_at(DISK_REFUSE_PERCENT)
         # With a cloud tier, data is never dropped to free space.
@@ -523,14 +525,14 @@ class Keeping:
     def _has_grown(self) -> bool:
         """Return True if the log has grown enough to justify another full cleaning scan."""
         room = self.bytes_max * (100 - DISK_REFUSE_PERCENT) // 100
-        return self._looked_lsn is None or self._end_lsn() - self._looked_lsn >= room
+        return self._scanned_lsn is None or self._end_lsn() - self._scanned_lsn >= room
 
     async def age_out(self, before_ns: int) -> None:
         """Evict the memory chunks that were written entirely before ``before_ns``."""
         end_lsn = self._engine.head_lsn()
-        is_left = True
-        while is_left:
-            is_left = self._engine.age_out(before_ns, end_lsn)
+        has_more = True
+        while has_more:
+            has_more = self._engine.age_out(before_ns, end_lsn)
             # Let publishes run between steps.
             await asyncio.sleep(0)
 
@@ -547,14 +549,14 @@ class Keeping:
         if not self._windows.all:
             return False
         window = self._windows.all[0]
-        async with self._mending():
+        async with self._repairing_index():
             if not await self._run(lambda: self._cleaner.may_discard(window)):
                 return False
             # Being full is normal for a memory-only log.
             _log.log(
                 logging.DEBUG if self._store.is_volatile else logging.WARNING,
                 "the %s tier is full: the oldest %d messages are dropped",
-                self._tier,
+                self._tier_name,
                 window.records,
                 extra={"lsn": window.first_lsn, "bytes": window.end_lsn - window.first_lsn},
             )
@@ -562,26 +564,26 @@ class Keeping:
             return True
         return False
 
-    async def _percent(self) -> float:
+    async def _measure_percent(self) -> float:
         """Measure usage as a percentage of the size limit, including data not yet written."""
         self.used_bytes, self._stored_lsn = await self._run(self._measure)
         coming_bytes = max(0, self._engine.head_lsn() - self._stored_lsn)
         return 100 * (self.used_bytes + coming_bytes) / self.bytes_max
 
-    def _say(self, state: str, percent: float) -> None:
-        if state == self._said:
+    def _log_usage(self, state: str, percent: float) -> None:
+        if state == self._logged_state:
             return
-        was, self._said = self._said, state
+        was, self._logged_state = self._logged_state, state
         if state == "refusing":
             _log.error(
                 "the %s tier is at %.0f %% of %d bytes: publishes are refused with 507, "
                 "reads go on",
-                self._tier,
+                self._tier_name,
                 percent,
                 self.bytes_max,
             )
         elif was == "refusing":
-            _log.warning("the %s tier has room again: publishes go on", self._tier)
+            _log.warning("the %s tier has room again: publishes go on", self._tier_name)
         elif state == "warning" and not self._store.is_volatile:
             _log.warning("the disk tier is at %.0f %% of %d bytes", percent, self.bytes_max)
 

@@ -13,15 +13,15 @@ from typing import Final
 from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.catalogue import (
     Catalogue,
-    Learned,
+    CatalogueUpdate,
     Place,
-    lost_states,
     manifest_records,
     removed_pieces,
+    unapplied_states,
     window_ends,
 )
 from sprawl.log.checkpoint import cut_sequence
-from sprawl.log.maintenance import Keeping
+from sprawl.log.maintenance import LogMaintenance
 from sprawl.log.pool import Run
 from sprawl.log.replica_status import ReplicaStatus
 from sprawl.log.retention import ColdSpan
@@ -40,7 +40,7 @@ def learn(
     windows: Sequence[Window],
     sealed: Window,
     items: Sequence[Item],
-) -> Learned | None:
+) -> CatalogueUpdate | None:
     """Return the catalogue changes in the index ``items`` of window ``sealed``, or None.
 
     ``windows`` are the earlier windows. Raises IndexDamaged if one of their indexes is corrupt.
@@ -58,8 +58,8 @@ def learn(
     def ends(places: Collection[Place]) -> dict[Place, int]:
         return window_ends(places, partial(cut_sequence, store), newest())
 
-    states = lost_states(records, catalogue, ends)
-    return Learned(states, removed) if states or removed else None
+    states = unapplied_states(records, catalogue, ends)
+    return CatalogueUpdate(states, removed) if states or removed else None
 
 
 class ManifestApplier:
@@ -70,7 +70,7 @@ class ManifestApplier:
         store: LogStore,
         windows: Windows,
         catalogue: Catalogue,
-        maintenance: Keeping,
+        maintenance: LogMaintenance,
         replica: ReplicaStatus,
         *,
         run: Run,
@@ -84,13 +84,13 @@ class ManifestApplier:
         self._run = run
         self._skip_spans = skip_spans
 
-    def plan(self, window: Window, items: Sequence[Item]) -> Learned | None:
+    def plan(self, window: Window, items: Sequence[Item]) -> CatalogueUpdate | None:
         """Return the catalogue changes in a new window's index, if any. Runs on a pool thread."""
         if not self._replica.is_replica:
             return None
         return learn(self._store, self._catalogue, self._windows.all, window, items)
 
-    async def apply(self, update: Learned) -> None:
+    async def apply(self, update: CatalogueUpdate) -> None:
         """Persist the catalogue changes, then apply them to the in-memory catalogue."""
         for manifest in update.removed.values():
             for topic_id, partition, *_ in manifest.partitions:

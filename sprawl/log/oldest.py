@@ -23,14 +23,14 @@ from sprawl.log.reads import Want
 from sprawl.log.retention import Stored
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
-InDoubt = tuple[int, int, int, int]
+StalePartition = tuple[int, int, int, int]
 """Topic id, partition, and the offsets ``[from, end)`` that contain its oldest message."""
 
 
 class Engine(Protocol):
     """The engine operations that track each partition's oldest append time."""
 
-    def take_doubts(self, is_cloud: bool, count_max: int) -> Sequence[InDoubt]:
+    def take_doubts(self, is_cloud: bool, count_max: int) -> Sequence[StalePartition]:
         """Take partitions whose oldest time in the disk or cloud tier may be too early."""
 
     def doubt_again(self, topic_id: int, partition: int, is_cloud: bool) -> None:
@@ -55,14 +55,14 @@ class OldestTimes:
         *,
         clock: Clock,
         run: Run,
-        mend: Callable[[Window], Awaitable[None]],
+        repair_index: Callable[[Window], Awaitable[None]],
         read: Callable[[Want], Awaitable[Page | None]],
     ) -> None:
         self._windows = windows
         self._engine = engine
         self._clock = clock
         self._run = run
-        self._mend = mend
+        self._repair_index = repair_index
         self._read = read
         self._cloud_from_ns = 0
 
@@ -70,10 +70,10 @@ class OldestTimes:
         """Refresh a bounded number of partitions. Call every second."""
         for topic_id, partition, offset, end in self._engine.take_doubts(False, OLDEST_ON_DISK_MAX):
             try:
-                await self._look_on_disk((topic_id, partition), offset, end)
+                await self._refresh_from_disk((topic_id, partition), offset, end)
             except IndexDamaged as error:
                 self._engine.doubt_again(topic_id, partition, False)
-                await self._mend(error.window)
+                await self._repair_index(error.window)
         if self._clock.monotonic_ns() < self._cloud_from_ns:
             return
         for topic_id, partition, offset, end in self._engine.take_doubts(True, OLDEST_IN_CLOUD_MAX):
@@ -84,14 +84,14 @@ class OldestTimes:
             if page is None or not self._engine.find_in_cloud(page):
                 self._engine.doubt_again(topic_id, partition, True)
 
-    async def _look_on_disk(self, place: tuple[int, int], offset: int, end: int) -> None:
-        while found := await self._run(partial(self._next, place, offset, end)):
+    async def _refresh_from_disk(self, place: tuple[int, int], offset: int, end: int) -> None:
+        while found := await self._run(partial(self._next_batches, place, offset, end)):
             batches, lifespans = found
             if self._engine.find_on_disk(place, batches, lifespans):
                 return
             offset = batches[-1][0] + batches[-1][1]
 
-    def _next(
+    def _next_batches(
         self, place: tuple[int, int], offset: int, end: int
     ) -> tuple[list[Stored], Lifespans] | None:
         """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""

@@ -27,7 +27,7 @@ _KEYS: Final = 6
 _PREFIX_BYTES: Final = len(_SENT) + _WINDOW.size
 
 
-def sent_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
+def publisher_id_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
     """Yield a window's idempotency key index as batches of state records."""
     prefix = _SENT + _WINDOW.pack(window.first_lsn, window.newest_ns)
     values = store.index_iter(_SECTION.pack(window.first_lsn, _KEYS))
@@ -35,7 +35,7 @@ def sent_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]
         yield {prefix + key[_SECTION.size :]: value for key, value in some}
 
 
-def find_sent(store: LogStore, key: str, below_lsn: int) -> Found | None:
+def find_publisher_id(store: LogStore, key: str, below_lsn: int) -> Found | None:
     """Search like ``Windows.find_key``, in windows that moved to the cloud. Raises LogDamaged."""
     hashed = key_hash(key)
     with store.state_view() as states:
@@ -50,7 +50,7 @@ def find_sent(store: LogStore, key: str, below_lsn: int) -> Found | None:
     return (), below_lsn
 
 
-def needless_sent(store: LogStore, oldest_ns: int) -> list[bytes]:
+def expired_publisher_id_keys(store: LogStore, oldest_ns: int) -> list[bytes]:
     """Return the state keys of the windows whose last append precedes ``oldest_ns``."""
     return [
         name
@@ -59,7 +59,7 @@ def needless_sent(store: LogStore, oldest_ns: int) -> list[bytes]:
     ]
 
 
-def excess_sent(store: LogStore, bytes_max: int) -> list[bytes]:
+def excess_publisher_id_keys(store: LogStore, bytes_max: int) -> list[bytes]:
     """Return the oldest state keys to delete so that the rest fit in ``bytes_max``."""
     found = store.state_sizes(_SENT)
     over = sum(len(name) + size for name, size in found) - bytes_max

@@ -17,7 +17,7 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
 from sprawl.log.catalogue import ColdRange
 from sprawl.log.stats import DamagedRange
-from sprawl.log.store import Absent, Damage, LogStore, Shed
+from sprawl.log.store import Absent, Damage, LogStore, Pruned
 from sprawl.log.windows import IndexDamaged, Located, Windows
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -75,7 +75,7 @@ def read_page(
     DiskFailed if the disk cannot be read.
     """
     found = read_parts(store, windows, want, find_cold, DISK_PAGE_BYTES, note=note, is_last=is_last)
-    if isinstance(found, ColdWant) or any(isinstance(part, Shed) for part in found.data):
+    if isinstance(found, ColdWant) or any(isinstance(part, Pruned) for part in found.data):
         return found
     return page_of(windows, want, found, note)
 

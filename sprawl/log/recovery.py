@@ -18,32 +18,32 @@ from msgspec import Struct
 from sprawl._native import Lifespans, LogScan, SegmentManifest
 from sprawl.errors import LogDamaged
 from sprawl.limits import JOURNAL_BYTES
-from sprawl.log.block import build_block, look_over
+from sprawl.log.block import build_block, verify_index
 from sprawl.log.catalogue import (
     HISTORY_STATE,
     Catalogue,
     Place,
     Record,
-    lost_states,
     manifest_records,
     new_history,
+    unapplied_states,
     window_ends,
 )
-from sprawl.log.checkpoint import Engine as Lasting
+from sprawl.log.checkpoint import Engine as CheckpointEngine
 from sprawl.log.checkpoint import (
     cleaned_state,
     cleaned_windows,
     cut_sequence,
-    known_before,
+    load_dedup_states,
+    load_subscriptions,
     restore_ends,
     restore_topics,
     subscription_changes,
     subscription_records,
     subscriptions_end,
-    subscriptions_known,
 )
 from sprawl.log.corruption import Claim
-from sprawl.log.starts import Starts, ended_in_order, start_state
+from sprawl.log.starts import Starts, start_state, was_clean_shutdown
 from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, REPLICA_STATE, Item, LogStore, counter_of
 from sprawl.log.windows import Window, newest_in, window_of
 from sprawl.model import IN_PARTS_KEY, IN_SLOTS_KEY
@@ -80,7 +80,7 @@ _COUNTED: Final = struct.Struct("<QQ")
 _LSN_BYTES: Final = 8
 
 
-class Engine(Lasting, Protocol):
+class Engine(CheckpointEngine, Protocol):
     """The engine operations that recovery uses."""
 
     def restore_topics(self, value: bytes) -> None:
@@ -174,7 +174,7 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     index = _read_index(store)
     sealed_lsn = index.end_lsn
     end_lsn = max(store.ends()[1], sealed_lsn)
-    was_clean = ended_in_order(store, starts, end_lsn)
+    was_clean = was_clean_shutdown(store, starts, end_lsn)
     open_lsn, is_replica = end_lsn, store.state_get(REPLICA_STATE) is not None
     if is_replica:
         # Leave the possibly uncommitted tail unsealed, so that it can be truncated.
@@ -234,7 +234,7 @@ def restore(
     its config record is corrupt.
     """
     restore_topics(engine, store)
-    subscriptions, settled_lsn = subscriptions_known(store), subscriptions_end(store)
+    subscriptions, settled_lsn = load_subscriptions(store), subscriptions_end(store)
     later: dict[bytes, bytes | None] = {}
     for window in found.windows:
         values = list(_values(store, found, window, _SNAPSHOT))
@@ -284,14 +284,14 @@ def restore(
     return {key: record for key, record in (subscriptions | later).items() if record is not None}
 
 
-def restore_known(engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int) -> None:
+def restore_dedup(engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int) -> None:
     """Restore the idempotency keys and producer sequences used for deduplication.
 
     Call this after adding all downtime intervals, which do not count towards the deduplication
     period, and before the first publish.
     """
     since_ns = engine.remembered_since(now_ns)
-    known = known_before(store, since_ns)
+    known = load_dedup_states(store, since_ns)
     young = {window.first_lsn for window in windows if window.newest_ns >= since_ns}
     # A cleaned window has both a checkpoint and an index. Each batch counts once, in log order.
     for first_lsn in sorted(known.keys() | young):
@@ -355,7 +355,7 @@ def unapplied_manifest_states(
         )
         return window_ends(places, partial(cut_sequence, store), windows)
 
-    return lost_states(records, catalogue, ends)
+    return unapplied_states(records, catalogue, ends)
 
 
 @dataclass(slots=True)
@@ -382,7 +382,7 @@ def _read_index(store: LogStore) -> _Index:
     index = _Index(cut)
     for prefix, values in groupby(store.index_iter(), key=lambda item: item[0][:_LSN_BYTES]):
         first_lsn = int.from_bytes(prefix.ljust(_LSN_BYTES, b"\0"), "big")
-        header, fault = look_over(values)
+        header, fault = verify_index(values)
         end_lsn = first_lsn if header is None else header["end_lsn"]
         if max(first_lsn + 1, end_lsn) <= cut:
             # Left over from a window deletion that a crash interrupted.

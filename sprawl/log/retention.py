@@ -18,7 +18,7 @@ from sprawl.limits import (
     RETIRE_BATCHES_MAX,
     RETIRE_RECORDS_MAX,
 )
-from sprawl.log.store import Damage, LogStore, Shed
+from sprawl.log.store import Damage, LogStore, Pruned
 from sprawl.log.windows import IndexDamaged, Located, Window, Windows
 
 _SECTION: Final = struct.Struct(">QB")
@@ -69,7 +69,9 @@ class Engine(Expiring, Protocol):
         """Return True if a partition's oldest data exists only in the cloud."""
 
 
-def look(windows: Windows, due: Overdue, low: int) -> tuple[list[Stored], Lifespans] | None:
+def retention_candidates(
+    windows: Windows, due: Overdue, low: int
+) -> tuple[list[Stored], Lifespans] | None:
     """Return the next candidates for removal from offset ``low`` with their TTLs, or None.
 
     The partition must have no cloud-only data. The engine decides how many to remove, since it
@@ -110,7 +112,7 @@ def indexed_expiry(
     return engine.stored_expiry(place, stored, windows.lifespans_of(*place, [batch]))
 
 
-class _Place(Struct):
+class _ScanPosition(Struct):
     """A scan position in a window, with the batch that blocks deletion and its expiry time.
 
     ``until_ns`` is None for never. ``index`` is valid only for this ``Window`` object, which
@@ -146,23 +148,25 @@ class Cleaner:
         self._engine = engine
         self._now_ns = now_ns
         self._keeps_damaged = keeps_damaged
-        self._place: _Place | None = None
+        self._position: _ScanPosition | None = None
 
     def can_drop(self) -> Window | None:
         """Return the oldest window if it has no live batches, else None. Raises IndexDamaged."""
         if not self._windows.all:
             return None
         window = self._windows.all[0]
-        if self._place is None or self._place.window != window:
-            self._place = _Place(window, _SECTION.pack(window.first_lsn, _PARTITION_ORDER))
+        if self._position is None or self._position.window != window:
+            self._position = _ScanPosition(
+                window, _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
+            )
         try:
-            if not self._is_dead(window, self._place):
+            if not self._is_dead(window, self._position):
                 return None
             # Batches that are missing from a corrupt index would look obsolete.
-            self._windows.require_whole(window)
+            self._windows.verify_window_index(window)
         except LogDamaged as error:
             # Rescan from the beginning once the index is rebuilt.
-            self._place = None
+            self._position = None
             raise IndexDamaged(window, error.detail) from error
         return window
 
@@ -170,7 +174,7 @@ class Cleaner:
         """Return True if all topics in a window allow dropping old data. Raises IndexDamaged."""
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
         try:
-            self._windows.require_whole(window)
+            self._windows.verify_window_index(window)
             return all(self._engine.may_discard(v) for _, v in self._store.index_iter(section))
         except LogDamaged as error:
             raise IndexDamaged(window, error.detail) from error
@@ -180,28 +184,28 @@ class Cleaner:
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
         return [value for _, value in self._store.index_iter(section)]
 
-    def _is_dead(self, window: Window, place: _Place) -> bool:
+    def _is_dead(self, window: Window, place: _ScanPosition) -> bool:
         now_ns = self._now_ns()
         is_blocked = place.blocked is not None and self._engine.is_needed(*place.blocked)
-        if is_blocked and self._is_held(place, now_ns):
+        if is_blocked and self._blocks_deletion(place, now_ns):
             return False
         section = _SECTION.pack(window.first_lsn, _PARTITION_ORDER)
-        looks = 0
+        checked = 0
         while (found := self._store.index_seek_ge(place.key, section)) is not None:
             place.key, value = found
             while (needed := self._engine.first_needed(value, place.index)) is not None:
                 place.index, place.blocked, lsn, length = needed
-                place.until_ns = self._over_ns(
+                place.until_ns = self._expiry_ns(
                     window, place.blocked, window.first_lsn + lsn, length
                 )
-                looks += 1
-                if self._is_held(place, now_ns) or looks > CLEAN_LOOKS_MAX:
+                checked += 1
+                if self._blocks_deletion(place, now_ns) or checked > CLEAN_LOOKS_MAX:
                     return False
                 place.index += 1
             place.key, place.index = place.key + b"\0", 0
         return True
 
-    def _is_held(self, place: _Place, now_ns: int) -> bool:
+    def _blocks_deletion(self, place: _ScanPosition, now_ns: int) -> bool:
         """Return True if the batch at ``place`` is unexpired or must be uploaded, not deleted.
 
         The log start offset cannot pass data in the cloud, so deleting a later batch would leave a
@@ -211,12 +215,12 @@ class Cleaner:
             return True
         return place.blocked is not None and self._engine.is_cold(*place.blocked[:2])
 
-    def _over_ns(
+    def _expiry_ns(
         self, window: Window, ending: tuple[int, int, int], lsn: int, length: int
     ) -> int | None:
         """Return the expiry time of the batch at ``lsn``, or None if it never expires."""
         (data,) = self._store.read_ranges([(lsn, length)])
-        if isinstance(data, Shed):
+        if isinstance(data, Pruned):
             topic_id, partition, end = ending
             batch = next(self._windows.batches_in(window, topic_id, partition, end - 1), None)
             if batch is None:

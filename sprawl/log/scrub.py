@@ -18,7 +18,7 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
 from sprawl.log.block import build_block
 from sprawl.log.committer import Committer
-from sprawl.log.corruption import Claim, Damages
+from sprawl.log.corruption import Claim, CorruptionRegistry
 from sprawl.log.pool import Run
 from sprawl.log.recovery import damaged_state, known_damage
 from sprawl.log.stats import DamagedRange
@@ -31,7 +31,7 @@ _PART_PIECES: Final = 64
 Event = tuple[str, int, int, str, Claim | None]
 """A scan result: kind, start, end, reason, and the header fields of a corrupt entry."""
 
-Bad = tuple[int, int, str, Claim | None]
+CorruptRange = tuple[int, int, str, Claim | None]
 """A corrupt range: start, end, reason, and the header fields of its first entry."""
 
 
@@ -45,15 +45,15 @@ class Scrubber:
         committer: Committer,
         *,
         run: Run,
-        damages: Damages,
-        has_shed: Callable[[Window], bool] = lambda _: False,
+        corruption: CorruptionRegistry,
+        is_pruned: Callable[[Window], bool] = lambda _: False,
     ) -> None:
         self.bytes = 0
         self.rebuilt_count = 0
-        self._damages = damages
-        self._has_shed = has_shed
+        self._corruption = corruption
+        self._is_pruned = is_pruned
         # First positions of the windows whose index cannot be rebuilt.
-        self._hopeless: set[int] = set()
+        self._unrepairable: set[int] = set()
         self._store = store
         self._windows = windows
         self._committer = committer
@@ -61,7 +61,7 @@ class Scrubber:
         self._known: set[tuple[int, int]] = set()
         # Serializes repairs when many reads hit one corrupt window. A concurrent scrub may rebuild
         # it a second time, which is harmless.
-        self._is_mending = asyncio.Lock()
+        self._repair_lock = asyncio.Lock()
 
     async def run(self) -> None:
         """Scrub all windows periodically until cancelled."""
@@ -79,15 +79,15 @@ class Scrubber:
                 # Continue with the other windows. The next round retries this one.
                 _log.error("window %d cannot be mended: %s", window.first_lsn, error.detail)
 
-    def is_hopeless(self, window: Window) -> bool:
+    def is_unrepairable(self, window: Window) -> bool:
         """Return True if a window's corrupt index cannot be rebuilt because it has been pruned."""
-        return window.first_lsn in self._hopeless
+        return window.first_lsn in self._unrepairable
 
-    async def mend(self, window: Window) -> None:
+    async def repair_index(self, window: Window) -> None:
         """Rebuild a window's index immediately if it is still corrupt."""
-        if self.is_hopeless(window):
+        if self.is_unrepairable(window):
             return
-        async with self._is_mending:
+        async with self._repair_lock:
             async with self._windows.rewriting:
                 is_bad = window in self._windows.all and await self._run(
                     lambda: self._has_bad_index(window)
@@ -101,7 +101,7 @@ class Scrubber:
             if window not in self._windows.all:
                 # The window was deleted or cleaned during the scan. The next round rechecks it.
                 return
-            if ranges and self._windows.is_thinned:
+            if ranges and self._windows.has_pruning_run:
                 # Rescan, because pruning or backfill may have changed it during the scan.
                 ranges = await self._bad_ranges(window, math.inf)
             if fresh := [r for r in ranges if (window.first_lsn, r[0]) not in self._known]:
@@ -109,15 +109,15 @@ class Scrubber:
                 await self._report(window, fresh)
             if not await self._run(lambda: self._has_bad_index(window)):
                 return
-            if self._has_shed(window):
+            if self._is_pruned(window):
                 why = "only its index knew what it has shed"
-                self._hopeless.add(window.first_lsn)
-                self._damages.note_lost(window.first_lsn, None, why)
+                self._unrepairable.add(window.first_lsn)
+                self._corruption.record_unindexed(window.first_lsn, None, why)
                 raise LogDamaged(why)
-            await self._fence(ranges)
+            await self._persist_corrupt_ranges(ranges)
             await self._rebuild(window, ranges)
 
-    async def _bad_ranges(self, window: Window, bytes_per_s: float) -> list[Bad]:
+    async def _bad_ranges(self, window: Window, bytes_per_s: float) -> list[CorruptRange]:
         """Scan a window's log bytes and return the corrupt ranges."""
         scan = LogScan(window.first_lsn)
         pieces = takewhile(
@@ -125,13 +125,13 @@ class Scrubber:
             self._store.iter_pieces(window.first_lsn),
         )
         events: list[Event] = []
-        while part := await self._run(lambda: _verified(scan, pieces)):
+        while part := await self._run(lambda: _scan_next(scan, pieces)):
             found, size = part
             events += found
             self.bytes += size
             await asyncio.sleep(size / bytes_per_s)
         events += scan.finish()
-        ranges: list[Bad] = [
+        ranges: list[CorruptRange] = [
             (start, min(end, window.end_lsn), why, claim)
             for kind, start, end, why, claim in events
             if kind in ("damaged", "torn") and start < window.end_lsn
@@ -144,13 +144,13 @@ class Scrubber:
 
     def _has_bad_index(self, window: Window) -> bool:
         try:
-            self._windows.require_whole(window)
+            self._windows.verify_window_index(window)
         except IndexDamaged as error:
             _log.error("damaged index of window %d: %s", window.first_lsn, error.detail)
             return True
         return False
 
-    async def _fence(self, ranges: list[Bad]) -> None:
+    async def _persist_corrupt_ranges(self, ranges: list[CorruptRange]) -> None:
         """Persist corrupt ranges for recovery, because the rebuilt index will omit their batches."""
         if ranges:
             ends = [end for _, end, *_ in ranges]
@@ -159,7 +159,7 @@ class Scrubber:
             self._committer.submit((), done.set, state=damaged_state(known))
             await done.wait()
 
-    async def _rebuild(self, window: Window, ranges: list[Bad]) -> None:
+    async def _rebuild(self, window: Window, ranges: list[CorruptRange]) -> None:
         """Rebuild and store a window's index, skipping the corrupt ``ranges``."""
         skip = [(start, end) for start, end, *_ in ranges]
         built, items, stale = await self._run(lambda: self._built(window, skip))
@@ -180,18 +180,18 @@ class Scrubber:
     ) -> tuple[Window, list[Item], list[bytes]]:
         block = build_block(self._store, window.first_lsn, window.end_lsn, damaged)
         keys = {bytes(key) for key, _ in block.items}
-        there = self._store.index_iter(window.first_lsn.to_bytes(8, "big"))
+        existing = self._store.index_iter(window.first_lsn.to_bytes(8, "big"))
         return (
             window_of(block.header, block.cleaned_bytes),
             list(block.items),
-            [key for key, _ in there if key not in keys],
+            [key for key, _ in existing if key not in keys],
         )
 
-    async def _report(self, window: Window, ranges: list[Bad]) -> None:
+    async def _report(self, window: Window, ranges: list[CorruptRange]) -> None:
         for start, end, why, claim in ranges:
             hit = await self._run(lambda: list(self._windows.batches_at(window, start, end)))  # noqa: B023
             for topic_id, partition, base, records, *_ in hit:
-                self._damages.note(DamagedRange(topic_id, partition, base, base + records, why))
+                self._corruption.note(DamagedRange(topic_id, partition, base, base + records, why))
                 _log.error(
                     "damaged log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
                     topic_id,
@@ -202,11 +202,11 @@ class Scrubber:
                 )
             if not hit:
                 # The index was rebuilt without this range, so it cannot name the batches.
-                await self._run(partial(self._damages.note_lost, start, claim, why))
+                await self._run(partial(self._corruption.record_unindexed, start, claim, why))
                 _log.error("damaged log: positions %d to %d hold no batch: %s", start, end, why)
 
 
-def _verified(
+def _scan_next(
     scan: LogScan, pieces: Iterator[tuple[bytes, bytes]]
 ) -> tuple[list[Event], int] | None:
     """Scan the next few fragments. Return the events and the bytes read, or None at the end."""

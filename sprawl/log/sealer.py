@@ -15,7 +15,7 @@ from sprawl._native import Slice, seal_window
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import DiskFailed, SprawlError, Unavailable
 from sprawl.limits import COPY_ANSWER_S
-from sprawl.log.catalogue import Learned
+from sprawl.log.catalogue import CatalogueUpdate
 from sprawl.log.checkpoint import Changes, subscription_changes, subscription_records
 from sprawl.log.committer import Committer
 from sprawl.log.manifest_apply import ManifestApplier
@@ -36,7 +36,7 @@ _BUILD_RETRY_S: Final = 1.0
 Buffers = Sequence[bytes | memoryview | Slice]
 """Consecutive views of log bytes."""
 
-_Built = tuple[Window, Sequence[Item], Sequence[Changes], Learned | None]
+_Built = tuple[Window, Sequence[Item], Sequence[Changes], CatalogueUpdate | None]
 """A window with its index entries, subscription changes and cloud catalogue changes."""
 
 
@@ -208,7 +208,7 @@ class WindowSealer:
         window: Window,
         items: Sequence[Item],
         changes: Sequence[Changes],
-        update: Learned | None,
+        update: CatalogueUpdate | None,
     ) -> None:
         """Commit each group of subscription changes in turn, and the index with the last group.
 
@@ -225,14 +225,14 @@ class WindowSealer:
             state_deletes=deletes,
         )
 
-    def _on_stored(self, window: Window, update: Learned | None) -> None:
+    def _on_stored(self, window: Window, update: CatalogueUpdate | None) -> None:
         if update is None:
             self._finish(window)
         else:
             apply = self._apply_manifests(window, update)
             self._task = self._loop.create_task(apply, name="log.apply_manifests")
 
-    async def _apply_manifests(self, window: Window, update: Learned) -> None:
+    async def _apply_manifests(self, window: Window, update: CatalogueUpdate) -> None:
         """Apply the window's catalogue changes, then finish the seal.
 
         The index is stored first, because recovery expects the entries that the catalogue covers

@@ -39,34 +39,34 @@ def start_state(number: int, clean_lsn: int | None = None) -> dict[bytes, bytes]
     return {START_STATE: _START.pack(_VERSION, is_clean, number, clean_lsn or 0)}
 
 
-def ended_in_order(store: LogStore, starts: Starts, end_lsn: int) -> bool:
+def was_clean_shutdown(store: LogStore, starts: Starts, end_lsn: int) -> bool:
     """Return True if the previous shutdown was clean.
 
-    Raises the errors of ``orderly_end``, and LogDamaged if the log's actual end, ``end_lsn``,
+    Raises the errors of ``clean_shutdown_lsn``, and LogDamaged if the log's actual end, ``end_lsn``,
     differs from the recorded one.
     """
-    clean_lsn = orderly_end(store, starts)
+    clean_lsn = clean_shutdown_lsn(store, starts)
     if clean_lsn is not None and clean_lsn != end_lsn:
         raise LogDamaged(f"the log ends at {end_lsn}; in order it ended at {clean_lsn}")
     return clean_lsn is not None
 
 
-def orderly_end(store: LogStore, starts: Starts) -> int | None:
+def clean_shutdown_lsn(store: LogStore, starts: Starts) -> int | None:
     """Return the log's end at the previous shutdown, or None if that was unclean.
 
     Raises StartError if the log or ``node.json`` is stale, and LogDamaged if the boot record is
     corrupt.
     """
-    note = _note(store)
-    if note is None:
+    record = _boot_record(store)
+    if record is None:
         if starts.with_log:
-            raise _put_back(
+            raise _stale_log_error(
                 store, f"it knows no start, node.json names start {start_of(starts.with_log)}"
             )
         return None
-    is_clean, number, clean_lsn = note
+    is_clean, number, clean_lsn = record
     if number < starts.with_log:
-        raise _put_back(
+        raise _stale_log_error(
             store,
             f"it is of start {start_of(number)}, node.json of start {start_of(starts.with_log)}",
         )
@@ -74,17 +74,17 @@ def orderly_end(store: LogStore, starts: Starts) -> int | None:
         detail = f"node.json is older than the log under {store.path}, which is of start {start_of(number)}"
         raise StartError(f"{detail}; put the newer one back", code="directory_unreadable")
     if starts.was_clean and number == starts.with_log and not is_clean:
-        raise _put_back(store, f"it is of before start {start_of(number)} ended in order")
+        raise _stale_log_error(store, f"it is of before start {start_of(number)} ended in order")
     return clean_lsn if is_clean else None
 
 
-def number_of_start(store: LogStore) -> int:
+def last_boot_number(store: LogStore) -> int:
     """Return the number of the last boot that opened the log, or 0."""
-    note = _note(store)
-    return 0 if note is None else note[1]
+    record = _boot_record(store)
+    return 0 if record is None else record[1]
 
 
-def _note(store: LogStore) -> tuple[bool, int, int] | None:
+def _boot_record(store: LogStore) -> tuple[bool, int, int] | None:
     """Return the stored (clean shutdown flag, boot number, end position), or None."""
     value = store.state_get(START_STATE)
     if value is None:
@@ -95,6 +95,6 @@ def _note(store: LogStore) -> tuple[bool, int, int] | None:
     return bool(is_clean), number, clean_lsn
 
 
-def _put_back(store: LogStore, why: str) -> StartError:
+def _stale_log_error(store: LogStore, why: str) -> StartError:
     detail = f"the log under {store.path} is older than its directory: {why}"
     return StartError(f"{detail}; put the newer one back", code="directory_unreadable")

@@ -8,10 +8,10 @@ from typing import Final, Protocol, TypeVar
 from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError, StartError
 from sprawl.log.catalogue import (
+    BINDING_STATE,
     CLUSTER_STATE,
     COLD_STATE,
     HISTORY_STATE,
-    PLEDGE_STATE,
     Catalogue,
     cloud_is_off,
 )
@@ -19,7 +19,7 @@ from sprawl.log.checkpoint import (
     stale_progress,
 )
 from sprawl.log.journal import Journal
-from sprawl.log.pruning.state import Lacks
+from sprawl.log.pruning.state import PrunedWindows
 from sprawl.log.recovery import (
     DOUBTED_STATE,
     FORGOTTEN_STATE,
@@ -27,21 +27,21 @@ from sprawl.log.recovery import (
     SHARED_REPLICA,
     find_log,
     restore,
-    restore_known,
+    restore_dedup,
 )
 from sprawl.log.recovery import Engine as RecoveryEngine
 from sprawl.log.recovery import Found as FoundLog
 from sprawl.log.snapshot.receive import (
-    forget_damaged,
-    has_damaged,
-    keep_damaged,
-    set_aside,
-    take_copy,
+    delete_quarantined_log,
+    has_quarantined_log,
+    install_copy,
+    keep_quarantined_log,
+    quarantine_log,
 )
 from sprawl.log.starts import Starts
-from sprawl.log.store import REPLICA_STATE, LogStore, Stretch
+from sprawl.log.store import REPLICA_STATE, LogBytes, LogStore
 from sprawl.log.tier import DiskTier, Engine
-from sprawl.log.times import known_time, time_state
+from sprawl.log.times import load_time, time_state
 from sprawl.log.windows import Windows
 from sprawl.log.write_ahead import WriteAhead, open_journal
 from sprawl.model import start_of
@@ -86,18 +86,18 @@ def open_tier(
     Raises StartError if the log cannot be opened or is stale, and LogDamaged if it is unrecoverably
     corrupt. Nothing has been changed in either case.
     """
-    take_copy(directory)
+    install_copy(directory)
     store, journal, found = _open_log(
         directory, starts, disk_bytes_max, clock, is_volatile=is_volatile
     )
     try:
         if is_lost:
             store.state_put({REPLICA_STATE: b"1", FORGOTTEN_STATE: b"1"})
-        newest_ns, lapses = known_time(store, found.windows)
+        newest_ns, lapses = load_time(store, found.windows)
         catalogue = None if cloud_age_s is None else Catalogue(store)
         if catalogue is None and next(store.state_iter(COLD_STATE), None) is not None:
             raise cloud_is_off(store.path)
-        _require_agreement(store, has_cloud=catalogue is not None)
+        _require_cluster_cloud_tier(store, has_cloud=catalogue is not None)
         engine = new_engine(found.end_lsn)
         # The journal records this boot before the store does, so a journal that lags is stale.
         journal.begin(starts.number)
@@ -107,7 +107,7 @@ def open_tier(
             lapses.append((newest_ns, began_ns))
         for lapse in lapses:
             engine.add_lapse(*lapse)
-        restore_known(engine, store, found.windows, began_ns)
+        restore_dedup(engine, store, found.windows, began_ns)
         # Save before any append, or a crash would make this downtime count towards retention.
         store.state_put(time_state(began_ns, engine.lapses()))
         if store.state_get(REPLICA_STATE) is not None:
@@ -175,7 +175,7 @@ def _open_log(
         with store:
             if store.state_get(REPLICA_STATE) not in {LOST_REPLICA, SHARED_REPLICA}:
                 raise
-            names = (CLUSTER_STATE, HISTORY_STATE, PLEDGE_STATE)
+            names = (CLUSTER_STATE, HISTORY_STATE, BINDING_STATE)
             found_states = {name: store.state_get(name) for name in names}
         _log.error("%s: this node gets all of it anew from the one that leads", error.detail)
     except BaseException:
@@ -183,35 +183,35 @@ def _open_log(
         raise
     else:
         if store.state_get(REPLICA_STATE) != LOST_REPLICA:
-            _part_with_damaged(directory, store, starts)
+            _dispose_of_quarantined_log(directory, store, starts)
         return store, journal, found
     # The replacement keeps the bucket identity.
     kept = {name: value for name, value in found_states.items() if value is not None}
-    set_aside(directory, starts.with_log, clock, kept)
+    quarantine_log(directory, starts.with_log, clock, kept)
     return _open_log(directory, starts, disk_bytes_max, clock, is_volatile=is_volatile)
 
 
-def _part_with_damaged(directory: Path, store: LogStore, starts: Starts) -> None:
+def _dispose_of_quarantined_log(directory: Path, store: LogStore, starts: Starts) -> None:
     """Delete the quarantined corrupt log once a snapshot has replaced it.
 
     If the snapshot is pruned, keep the old log: it may hold the last copy of some messages.
     """
-    if not has_damaged(directory):
+    if not has_quarantined_log(directory):
         return
-    if not Lacks(store):
-        forget_damaged(directory)
+    if not PrunedWindows(store):
+        delete_quarantined_log(directory)
         return
     _log.warning(
         "The damaged log is in %s: remove it once /v1/tiers shows lacking_slots 0 and no damage",
-        keep_damaged(directory, start_of(starts.number)),
+        keep_quarantined_log(directory, start_of(starts.number)),
     )
 
 
-def _require_agreement(store: LogStore, *, has_cloud: bool) -> None:
+def _require_cluster_cloud_tier(store: LogStore, *, has_cloud: bool) -> None:
     """Raise StartError if the cluster uses a cloud tier and this replica has it turned off."""
     if has_cloud or store.state_get(REPLICA_STATE) in {None, LOST_REPLICA}:
         return
-    if not any(map(store.state_get, (CLUSTER_STATE, PLEDGE_STATE))):
+    if not any(map(store.state_get, (CLUSTER_STATE, BINDING_STATE))):
         return
     raise StartError(
         f"other nodes hold the log in {store.path}, too, and have a cloud tier, which is off here: "
@@ -224,7 +224,7 @@ def _log_bytes(store: LogStore, lsn: int, end_lsn: int) -> bytes:
     """Read a log range that is known to fit in memory. Raises LogDamaged."""
     parts = []
     for part in store.iter_log(lsn, end_lsn):
-        if not isinstance(part, Stretch):
+        if not isinstance(part, LogBytes):
             raise LogDamaged(f"log positions {part.lsn} to {part.end_lsn} cannot be read")
         parts.append(part.data)
     return b"".join(parts)

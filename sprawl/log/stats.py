@@ -20,7 +20,7 @@ class DamagedRange:
     why: str
 
 
-class DiskFigures(Struct, frozen=True, kw_only=True):
+class DiskStats(Struct, frozen=True, kw_only=True):
     """Statistics of the disk tier.
 
     ``bytes_max`` is the size limit, or the available space if none is set. ``state`` is the last
@@ -61,7 +61,7 @@ class DiskFigures(Struct, frozen=True, kw_only=True):
     """Bytes fetched from peers since startup, for reads or backfill."""
 
 
-class CloudFigures(Struct, frozen=True, kw_only=True):
+class CloudStats(Struct, frozen=True, kw_only=True):
     """Statistics of the cloud tier.
 
     ``lag_s`` is the age of the oldest sealed window that is not uploaded. ``error`` describes the

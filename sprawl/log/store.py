@@ -107,7 +107,7 @@ _DAMAGED: Final = (
 _PROBE_NAME: Final = "probe"
 
 
-class Stretch(Struct, frozen=True):
+class LogBytes(Struct, frozen=True):
     """The contiguous log bytes ``[lsn, lsn + len(data))``."""
 
     lsn: int
@@ -129,14 +129,14 @@ class Cleaned(Struct, frozen=True):
     end_lsn: int
 
 
-class Shed(Struct, frozen=True):
+class Pruned(Struct, frozen=True):
     """A log range ``[lsn, end_lsn)`` whose batches were pruned because other nodes retain them."""
 
     lsn: int
     end_lsn: int
 
 
-Absent = Damage | Cleaned | Shed
+Absent = Damage | Cleaned | Pruned
 """A log range whose bytes are not available locally."""
 
 
@@ -260,7 +260,7 @@ class LogStore:
         self._is_closed = False
         # None until the first commit.
         self._end_lsn: int | None = None
-        _require_ours(self.path, is_new=is_new)
+        _check_directory(self.path, is_new=is_new)
         try:
             is_made = not self.path.exists()
             self.path.mkdir(exist_ok=True)
@@ -269,10 +269,10 @@ class LogStore:
             self._readers = ReaderTable(self.path)
             with _open_files_lock:
                 if self._file in _open_files:
-                    raise _refused(self.path, "this process has it open already")
+                    raise _open_error(self.path, "this process has it open already")
                 _open_files.add(self._file)
         except OSError as error:
-            raise _refused(self.path, error.strerror or str(error)) from error
+            raise _open_error(self.path, error.strerror or str(error)) from error
         try:
             # The log may have outgrown the initial map size, and crash recovery needs to write.
             while self._is_map_short():
@@ -288,9 +288,9 @@ class LogStore:
         except BaseException as error:
             self.close()
             if isinstance(error, lmdb.Error):
-                raise _refused(self.path, str(error)) from error
+                raise _open_error(self.path, str(error)) from error
             if isinstance(error, OSError):
-                raise _refused(self.path, error.strerror or str(error)) from error
+                raise _open_error(self.path, error.strerror or str(error)) from error
             raise
 
     # --- Lifecycle ---
@@ -316,7 +316,7 @@ class LogStore:
         try:
             self._open()
         except (lmdb.Error, OSError, StartError) as error:
-            raise self._translated(error, "reopening the log") from error
+            raise self._translate_error(error, "reopening the log") from error
         self._end_lsn = None
 
     def grow_map(self) -> None:
@@ -324,7 +324,7 @@ class LogStore:
         self._map_bytes *= 2
         self.reopen()
 
-    def keep_room(self) -> None:
+    def grow_map_if_needed(self) -> None:
         """Double the memory map if it is nearly full. Call on the writer thread."""
         if self._is_map_short():
             self.grow_map()
@@ -359,7 +359,7 @@ class LogStore:
         with the same value is skipped, because a failed commit may still have reached the disk.
         """
         self._require_open()
-        end_lsn = self._tiled_end(log)
+        end_lsn = self._contiguous_end(log)
         written = sum(len(value) for _, value in log)
         try:
             with self._full_sync(), self._environment.begin(write=True) as txn:
@@ -375,7 +375,7 @@ class LogStore:
                 for key in state_deletes:
                     txn.delete(key, db=self._state)
         except (lmdb.Error, OSError) as error:
-            raise self._unwritten(error, "writing the log", written) from error
+            raise self._write_error(error, "writing the log", written) from error
         if log:
             self._end_lsn = end_lsn
 
@@ -404,7 +404,7 @@ class LogStore:
                 for key, value in entries:
                     txn.put(key, value, db=self._database(database))
         except (lmdb.Error, OSError) as error:
-            raise self._unwritten(error, "copying a log", written) from error
+            raise self._write_error(error, "copying a log", written) from error
         self._end_lsn = None
 
     def drop_window(self, window: int, end_lsn: int) -> Iterator[None]:
@@ -465,7 +465,7 @@ class LogStore:
                 for key, value in (state or {}).items():
                     txn.put(key, value + _state_sum(key, value), db=self._state)
         except (lmdb.Error, OSError) as error:
-            raise self._unwritten(error, "rewriting the log", written) from error
+            raise self._write_error(error, "rewriting the log", written) from error
 
     # --- Reads ---
 
@@ -510,17 +510,17 @@ class LogStore:
 
     def read_log(self, lsn: int, length: int) -> bytes:
         """Read ``length`` bytes at ``lsn``. Raise LogDamaged if any of them are absent."""
-        found = self.read_or_shed(lsn, length)
-        if isinstance(found, Shed):
-            raise _unread(found, "they were shed")
+        found = self.read_or_pruned(lsn, length)
+        if isinstance(found, Pruned):
+            raise _read_error(found, "they were shed")
         return found
 
-    def read_or_shed(self, lsn: int, length: int) -> bytes | Shed:
+    def read_or_pruned(self, lsn: int, length: int) -> bytes | Pruned:
         """Read like ``read_log``, but return the first pruned range instead of raising for it."""
         (found,) = self.read_ranges([(lsn, length)])
-        if isinstance(found, bytes | Shed):
+        if isinstance(found, bytes | Pruned):
             return found
-        raise _unread(found, found.why if isinstance(found, Damage) else "they were cleaned")
+        raise _read_error(found, found.why if isinstance(found, Damage) else "they were cleaned")
 
     def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> list[bytes | Absent]:
         """Read each ``(lsn, length)`` in one transaction.
@@ -533,7 +533,7 @@ class LogStore:
         with self._reading() as txn, txn.cursor(self._log) as cursor:
             return [_range(cursor, lsn, lsn + length) for lsn, length in ranges]
 
-    def iter_log(self, lsn: int, end_lsn: int | None = None) -> Iterator[Stretch | Absent]:
+    def iter_log(self, lsn: int, end_lsn: int | None = None) -> Iterator[LogBytes | Absent]:
         """Yield the data and absent ranges that make up ``[lsn, end_lsn)``, in order.
 
         ``end_lsn`` defaults to the current end of the log. No transaction is open while the caller
@@ -544,7 +544,7 @@ class LogStore:
             with self._reading() as txn, txn.cursor(self._log) as cursor:
                 found = list(_stretches(cursor, lsn, min(stop, lsn + LOG_STRETCH_BYTES)))
             for part in found:
-                lsn = part.lsn + len(part.data) if isinstance(part, Stretch) else part.end_lsn
+                lsn = part.lsn + len(part.data) if isinstance(part, LogBytes) else part.end_lsn
                 yield part
 
     def iter_pieces(self, lsn: int) -> Iterator[tuple[bytes, bytes]]:
@@ -726,9 +726,9 @@ class LogStore:
         data = self.path / DATA_NAME
         if data.exists() and data.stat().st_size:
             try:
-                datafile.require_fit(data)
-            except datafile.Unfit as error:
-                raise _refused(data, str(error)) from error
+                datafile.validate_data_file(data)
+            except datafile.InvalidDataFile as error:
+                raise _open_error(data, str(error)) from error
         environment = self._environments(
             str(self.path),
             map_size=self._map_bytes,
@@ -775,7 +775,7 @@ class LogStore:
         value = self.state_get(FORMAT_STATE)
         if value is None:
             if self.ends() != (0, 0):
-                raise _refused(self.path, "it holds a log without a format number")
+                raise _open_error(self.path, "it holds a log without a format number")
             self.state_put({FORMAT_STATE: counter(_FORMAT_WITHOUT_JOURNAL)})
             return
         require_format(self.path, value)
@@ -788,7 +788,7 @@ class LogStore:
             with self._begin_read(token) as txn:
                 yield txn
         except (lmdb.Error, OSError) as error:
-            raise self._translated(error, "reading the log") from error
+            raise self._translate_error(error, "reading the log") from error
         finally:
             with self._gate:
                 self._reading_since_ns.pop(token, None)
@@ -845,7 +845,7 @@ class LogStore:
                 return
             start = found[-1][0] + b"\0"
 
-    def _tiled_end(self, log: Sequence[Item]) -> int:
+    def _contiguous_end(self, log: Sequence[Item]) -> int:
         """Assert that the fragments continue the log without a hole, and return their end."""
         expected = self._end_lsn
         for key, value in log:
@@ -872,7 +872,7 @@ class LogStore:
         self,
         db: lmdb._Database,
         start: bytes,
-        is_meant: Callable[[memoryview, memoryview], bool],
+        should_delete: Callable[[memoryview, memoryview], bool],
     ) -> bool:
         count = 0
         self._require_open()
@@ -883,12 +883,14 @@ class LogStore:
                 txn.cursor(db) as cursor,
             ):
                 has = cursor.set_range(start) if start else cursor.first()
-                while has and count < LOG_DELETES_MAX and is_meant(cursor.key(), cursor.value()):
+                while (
+                    has and count < LOG_DELETES_MAX and should_delete(cursor.key(), cursor.value())
+                ):
                     cursor.delete()
                     count += 1
                     has = bool(cursor.key())
         except (lmdb.Error, OSError) as error:
-            raise self._unwritten(error, "deleting from the log", 0) from error
+            raise self._write_error(error, "deleting from the log", 0) from error
         return count > 0
 
     def _require_open(self) -> None:
@@ -896,12 +898,12 @@ class LogStore:
         if self._is_shut and not self._is_closed:
             self.reopen()
 
-    def _unwritten(self, error: Exception, doing: str, written: int) -> SprawlError:
+    def _write_error(self, error: Exception, doing: str, written: int) -> SprawlError:
         """Translate a write error, and reopen the environment if the disk is full.
 
         Until it is reopened, LMDB fails all writes, and all reads too if a meta page write failed.
         """
-        failure = self._translated(error, doing, written)
+        failure = self._translate_error(error, doing, written)
         if isinstance(failure, DiskFull):
             try:
                 self.reopen()
@@ -910,7 +912,7 @@ class LogStore:
                 self._end_lsn = None
         return failure
 
-    def _translated(self, error: Exception, doing: str, written: int = 0) -> SprawlError:
+    def _translate_error(self, error: Exception, doing: str, written: int = 0) -> SprawlError:
         """Map an LMDB or OS error to DiskFull, LogDamaged or DiskFailed."""
         number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
         if isinstance(error, lmdb.MapFullError):
@@ -982,7 +984,7 @@ def require_format(path: Path, value: bytes) -> None:
     """Raise StartError if the stored ``format`` value is not supported by this version."""
     found = counter_of(FORMAT_STATE, value)
     if not _FORMAT_WITHOUT_JOURNAL <= found <= FORMAT:
-        raise _refused(
+        raise _open_error(
             path, f"log format {found}; this version reads {_FORMAT_WITHOUT_JOURNAL} to {FORMAT}"
         )
 
@@ -995,7 +997,7 @@ def first_states(directory: Path, prefixes: Sequence[bytes]) -> list[tuple[bytes
     """
     path = directory / FOLDER_NAME
     try:
-        datafile.require_fit(path / DATA_NAME)
+        datafile.validate_data_file(path / DATA_NAME)
         with lmdb.open(
             str(path), readonly=True, lock=False, create=False, max_dbs=3, max_spare_txns=0
         ) as environment:
@@ -1004,23 +1006,23 @@ def first_states(directory: Path, prefixes: Sequence[bytes]) -> list[tuple[bytes
                 view = StateView(cursor)
                 found = [view.seek_ge(prefix, prefix) for prefix in prefixes]
                 return [entry and (entry[0], bytes(entry[1])) for entry in found]
-    except (OSError, datafile.Unfit, lmdb.Error):
+    except (OSError, datafile.InvalidDataFile, lmdb.Error):
         return [None] * len(prefixes)
 
 
-def _require_ours(path: Path, *, is_new: bool) -> None:
+def _check_directory(path: Path, *, is_new: bool) -> None:
     """Raise StartError if ``path`` holds a RocksDB database or an expected log is missing."""
     if is_rocksdb(path):
-        raise _refused(path, "it is a RocksDB database, which this version does not read")
+        raise _open_error(path, "it is a RocksDB database, which this version does not read")
     data = path / DATA_NAME
     try:
         size = data.stat().st_size
     except FileNotFoundError:
         size = 0
     except OSError as error:
-        raise _refused(data, error.strerror or str(error)) from error
+        raise _open_error(data, error.strerror or str(error)) from error
     if size == 0 and not is_new:
-        raise _refused(data, "it is missing or empty, but there was a log")
+        raise _open_error(data, "it is missing or empty, but there was a log")
 
 
 def _lsn_of(key: bytes | memoryview) -> int:
@@ -1071,14 +1073,14 @@ def _append(txn: "lmdb.Transaction[bytes]", db: lmdb._Database, log: Sequence[It
 
 def _stretches(
     cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int
-) -> Iterator[Stretch | Absent]:
+) -> Iterator[LogBytes | Absent]:
     """Yield the results of ``_walk``, copying adjacent views into single byte strings."""
     parts: list[memoryview] = []
     start = lsn
     for at, data in _walk(cursor, lsn, end_lsn):
         if not isinstance(data, memoryview):
             if parts:
-                yield Stretch(start, join_views(parts))
+                yield LogBytes(start, join_views(parts))
                 parts = []
             yield data
             continue
@@ -1086,7 +1088,7 @@ def _stretches(
             start = at
         parts.append(data)
     if parts:
-        yield Stretch(start, join_views(parts))
+        yield LogBytes(start, join_views(parts))
 
 
 def _range(cursor: "lmdb.Cursor[memoryview]", lsn: int, end_lsn: int) -> bytes | Absent:
@@ -1128,7 +1130,7 @@ def _walk(
         if _seems_thin(value) and (span := thin_span(cursor.key(), value, at)):
             piece_end, stop, byte = span
             if at < (stop := min(stop, end_lsn)):
-                yield at, Shed(at, stop) if byte is None else value[byte : byte + stop - at]
+                yield at, Pruned(at, stop) if byte is None else value[byte : byte + stop - at]
                 at = stop
             if at >= piece_end:
                 has = cursor.next()
@@ -1210,12 +1212,12 @@ def _piece_end(key: memoryview, value: memoryview) -> int:
     return lsn + held
 
 
-def _unread(found: Absent, why: str) -> LogDamaged:
+def _read_error(found: Absent, why: str) -> LogDamaged:
     return LogDamaged(
         f"log positions {found.lsn} to {found.end_lsn}: {why}",
         members={"lsn": found.lsn, "end_lsn": found.end_lsn},
     )
 
 
-def _refused(path: Path, why: str) -> StartError:
+def _open_error(path: Path, why: str) -> StartError:
     return StartError(f"cannot use {path}: {why}", code="directory_unreadable")

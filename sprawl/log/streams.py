@@ -9,7 +9,7 @@ from typing import Final
 from sprawl._native import find_sequences
 from sprawl.errors import LogDamaged
 from sprawl.limits import REPLICA_PLACES_MAX
-from sprawl.log.store import LogStore, Shed
+from sprawl.log.store import LogStore, Pruned
 from sprawl.log.windows import IndexDamaged, Window, Windows
 
 _SLOTS: Final = 2
@@ -20,7 +20,7 @@ _LENGTH: Final = struct.Struct("<I")
 
 def read_stream(
     store: LogStore, windows: Windows, slot: int, first: int, end: int, bytes_max: int
-) -> tuple[bytes, int] | Shed | None:
+) -> tuple[bytes, int] | Pruned | None:
     """Return about ``bytes_max`` of a slot's entries in ``[first, end)``, and the next sequence.
 
     At least one entry is returned. If entry ``first`` is pruned, return its range instead, and if
@@ -39,7 +39,7 @@ def read_stream(
                 if sequence >= end or size >= bytes_max:
                     break
                 envelope = _envelope(store, lsn)
-                if isinstance(envelope, Shed):
+                if isinstance(envelope, Pruned):
                     return (b"".join(parts), sequence) if parts else envelope
                 parts.append(envelope)
                 size += len(envelope)
@@ -47,10 +47,10 @@ def read_stream(
     return (b"".join(parts), sequence) if parts else None
 
 
-def _envelope(store: LogStore, lsn: int) -> bytes | Shed:
+def _envelope(store: LogStore, lsn: int) -> bytes | Pruned:
     """Read the entry at ``lsn``, which may be pruned between the two reads. Raises LogDamaged."""
-    head = store.read_or_shed(lsn, _LENGTH.size)
-    return head if isinstance(head, Shed) else store.read_or_shed(lsn, *_LENGTH.unpack(head))
+    head = store.read_or_pruned(lsn, _LENGTH.size)
+    return head if isinstance(head, Pruned) else store.read_or_pruned(lsn, *_LENGTH.unpack(head))
 
 
 def _places(store: LogStore, window: Window, slot: int, sequence: int) -> list[tuple[int, int]]:

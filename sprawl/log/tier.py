@@ -28,23 +28,23 @@ from sprawl.log.checkpoint import (
     low_states,
 )
 from sprawl.log.committer import Commit, Committer
-from sprawl.log.corruption import Damages
+from sprawl.log.corruption import CorruptionRegistry
 from sprawl.log.index_repair import IndexRepair
 from sprawl.log.journal import Engine as JournalEngine
 from sprawl.log.locator import Engine as LocatorEngine
 from sprawl.log.locator import PartitionLocator
 from sprawl.log.lookups import LogLookups
 from sprawl.log.maintenance import Engine as MaintenanceEngine
-from sprawl.log.maintenance import Keeping
+from sprawl.log.maintenance import LogMaintenance
 from sprawl.log.manifest_apply import ManifestApplier
 from sprawl.log.oldest import Engine as OldestEngine
 from sprawl.log.oldest import OldestTimes
 from sprawl.log.page_reader import PageCallback, PageReader, ReadCloud
 from sprawl.log.pool import DiskPool
-from sprawl.log.pruning.pruner import Shedding
-from sprawl.log.pruning.remote_fetch import Borrowing
+from sprawl.log.pruning.pruner import Pruner
 from sprawl.log.pruning.remote_fetch import Engine as FetchEngine
-from sprawl.log.pruning.state import Lacks
+from sprawl.log.pruning.remote_fetch import RemoteFetcher
+from sprawl.log.pruning.state import PrunedWindows
 from sprawl.log.reads import Want
 from sprawl.log.recovery import (
     DAMAGED_STATE,
@@ -59,9 +59,9 @@ from sprawl.log.sealer import Engine as SealerEngine
 from sprawl.log.snapshot.receive import (
     LogCopy,
 )
-from sprawl.log.snapshot.send import Lending
+from sprawl.log.snapshot.send import SnapshotSender
 from sprawl.log.starts import start_state
-from sprawl.log.stats import DiskFigures
+from sprawl.log.stats import DiskStats
 from sprawl.log.store import FORMAT, FORMAT_IN_SLOTS, LogStore
 from sprawl.log.sync_progress import SyncProgress
 from sprawl.log.times import time_state
@@ -207,32 +207,32 @@ class DiskTier:
         # Everything that the engine holds after recovery came from disk.
         self.synced: Final = SyncProgress(engine.head_lsn())
 
-        self.corruption: Final = Damages(windows, engine.is_known)
+        self.corruption: Final = CorruptionRegistry(windows, engine.is_known)
         for found in lost:
-            self.corruption.note_lost(found.lsn, found.claim, found.why)
-        self.pruned: Final = Lacks(store)
+            self.corruption.record_unindexed(found.lsn, found.claim, found.why)
+        self.pruned: Final = PrunedWindows(store)
         self.scrubber: Final = Scrubber(
             store,
             windows,
             self.committer,
             run=run,
-            damages=self.corruption,
-            has_shed=self.pruned.has_shed,
+            corruption=self.corruption,
+            is_pruned=self.pruned.is_pruned,
         )
         self.index_repair: Final = IndexRepair(self.scrubber, run)
 
-        self.maintenance: Final[Keeping] = Keeping(
+        self.maintenance: Final[LogMaintenance] = LogMaintenance(
             store,
             windows,
             engine,
             self.committer,
             run=run,
             seal=lambda: self.sealer.seal_now(),  # noqa: PLW0108 - created below
-            mend=self.index_repair.rebuild,
+            repair_index=self.index_repair.rebuild,
             now_ns=now_ns,
-            is_lent=self._is_being_copied,
+            is_pinned=self._is_being_copied,
             keeps_damaged=lambda: self.replica.is_replica,
-            refilled=lambda: self.pruner,
+            backfill=lambda: self.pruner,
             bytes_max=disk_bytes_max,
             cold_ranges=None if catalogue is None else locator.cloud_spans,
         )
@@ -256,26 +256,26 @@ class DiskTier:
         )
         seal = self.sealer.seal_until_now
 
-        self.remote_fetcher: Final = Borrowing(
+        self.remote_fetcher: Final = RemoteFetcher(
             store,
             windows,
             engine,
             self.corruption,
-            look=self.index_repair.run,
+            lookup=self.index_repair.run,
             seal=seal,
             slot_of=locator.slot,
             find_cold=find_cold,
         )
-        self.pruner: Final[Shedding] = Shedding(
+        self.pruner: Final[Pruner] = Pruner(
             store,
             windows,
             self.pruned,
             self.committer,
             self.remote_fetcher,
             self.maintenance,
-            look=self.index_repair.run,
+            lookup=self.index_repair.run,
             tail_lsn=engine.tail_lsn,
-            is_lent=self._is_being_copied,
+            is_pinned=self._is_being_copied,
             now_ns=now_ns,
             age_s=memory_age_s,
         )
@@ -288,7 +288,7 @@ class DiskTier:
             fetch_pruned=self.remote_fetcher.page,
             report_corruption=self.corruption.note,
             rebuild_index=self.index_repair.rebuild,
-            is_unrepairable=self.scrubber.is_hopeless,
+            is_unrepairable=self.scrubber.is_unrepairable,
         )
         self.lookups: Final = LogLookups(
             store,
@@ -303,12 +303,18 @@ class DiskTier:
             engine,
             clock=clock,
             run=run,
-            mend=self.index_repair.rebuild,
+            repair_index=self.index_repair.rebuild,
             read=self.reader.page,
         )
 
         new_sender = partial(
-            Lending, store, windows, run=run, seal=seal, time_state=self._time_state, clock=clock
+            SnapshotSender,
+            store,
+            windows,
+            run=run,
+            seal=seal,
+            time_state=self._time_state,
+            clock=clock,
         )
         self.snapshots: Final = new_sender()
         self.backups: Final = BackupSource(
@@ -460,7 +466,7 @@ class DiskTier:
 
     async def _compact(self) -> int:
         await self.sealer.seal_synced()
-        return await self.maintenance.step(looks_at_all=True)
+        return await self.maintenance.step(full_scan=True)
 
     async def add_lapse(self, start_ns: int, end_ns: int) -> None:
         """Durably exclude from retention an interval that node time is about to skip."""
@@ -505,14 +511,14 @@ class DiskTier:
     def is_stuck(self) -> bool:
         """Whether the disk is full, nearly full or has stopped syncing. Poll this every second."""
         is_stalled = self.synced.check_stalled(self._engine.head_lsn())
-        return self.is_full or self.maintenance.is_out_of_room or is_stalled
+        return self.is_full or self.maintenance.is_out_of_space or is_stalled
 
-    def figures(self) -> DiskFigures:
+    def figures(self) -> DiskStats:
         """Return the current statistics of the disk tier."""
         stats, windows = self.committer.stats, self.windows.all
         tail_lsn = self._engine.tail_lsn()
         evicted = [w for w in windows if w.first_lsn < tail_lsn and w.batches]
-        return DiskFigures(
+        return DiskStats(
             path=str(self.store.path),
             state=self._state(),
             used_bytes=self.maintenance.used_bytes,
@@ -556,7 +562,7 @@ class DiskTier:
             self._on_progress()
         self.synced.wake_waiters()
         self.sealer.seal_if_full()
-        if end_lsn >= self.maintenance.look_lsn:
+        if end_lsn >= self.maintenance.next_check_lsn:
             self._maintain_early()
 
     def _on_sealed(self) -> None:
@@ -576,7 +582,7 @@ class DiskTier:
         self._is_saving_time = False
 
     def _is_being_copied(self) -> bool:
-        return self.snapshots.is_lent or self.backups.is_active
+        return self.snapshots.is_pinned or self.backups.is_active
 
     def _time_state(self) -> dict[bytes, bytes]:
         return time_state(self._now_ns(), self._engine.lapses())

@@ -36,7 +36,7 @@ class TieringSource:
     async def has_whole_index(self, window: Window) -> bool:
         """Return True if the window's index is intact. Otherwise rebuild it and return False."""
         try:
-            await self._tier.pool.run(partial(self._tier.windows.require_whole, window))
+            await self._tier.pool.run(partial(self._tier.windows.verify_window_index, window))
         except IndexDamaged:
             await self._tier.index_repair.rebuild(window)
             return False

@@ -15,7 +15,7 @@ from sprawl.log.windows import Window
 TIME_STATE: Final = b"time"
 """State key: the latest saved node time, followed by the downtime intervals."""
 
-Lapse = tuple[int, int]
+Downtime = tuple[int, int]
 """A downtime interval ``[start, end)`` that retention ignores, in Unix nanoseconds."""
 
 _VERSION: Final = 1
@@ -23,13 +23,13 @@ _NEWEST: Final = struct.Struct("<B7xq")
 _LAPSE: Final = struct.Struct("<qq")
 
 
-def time_state(newest_ns: int, lapses: Iterable[Lapse] = ()) -> dict[bytes, bytes]:
+def time_state(newest_ns: int, lapses: Iterable[Downtime] = ()) -> dict[bytes, bytes]:
     """Encode node time and all downtime intervals, oldest first, as a state record."""
     value = _NEWEST.pack(_VERSION, newest_ns)
     return {TIME_STATE: value + b"".join(_LAPSE.pack(*lapse) for lapse in lapses)}
 
 
-def known_time(store: LogStore, windows: Sequence[Window]) -> tuple[int, list[Lapse]]:
+def load_time(store: LogStore, windows: Sequence[Window]) -> tuple[int, list[Downtime]]:
     """Return the latest node time in the log (0 if none) and the stored downtime intervals.
 
     Raises LogDamaged if the state record is malformed.
@@ -42,6 +42,6 @@ def known_time(store: LogStore, windows: Sequence[Window]) -> tuple[int, list[La
     if rest < 0 or rest % _LAPSE.size or value[0] != _VERSION:
         raise LogDamaged("state time of the log is not of version 1")
     noted_ns: int = _NEWEST.unpack_from(value)[1]
-    lapses: list[Lapse] = list(_LAPSE.iter_unpack(value[_NEWEST.size :]))
+    lapses: list[Downtime] = list(_LAPSE.iter_unpack(value[_NEWEST.size :]))
     # If the node crashed after recording a clock jump but before applying it, apply it now.
     return max(newest_ns, noted_ns, *(end_ns for _, end_ns in lapses)), lapses

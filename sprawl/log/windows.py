@@ -28,7 +28,7 @@ from sprawl._native import (
 )
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BYTES, KEY_WINDOWS_COUNT
-from sprawl.log.block import look_over
+from sprawl.log.block import verify_index
 from sprawl.log.store import IndexView, LogStore
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ class Windows:
     def __init__(self, store: LogStore) -> None:
         self.rewriting: Final = asyncio.Lock()
         """Held while rewriting a window, from reading its bytes until its index is replaced."""
-        self.is_thinned = False
+        self.has_pruning_run = False
         """Whether pruning or backfill has run since startup. Neither replaces the ``Window``."""
         self._store = store
         self._windows: tuple[Window, ...] = ()
@@ -182,9 +182,9 @@ class Windows:
     def batches(self, topic_id: int, partition: int, offset: int) -> Iterator[Located]:
         """Yield the batches of a partition that end after ``offset``, in order."""
         windows = self._windows
-        start = self._holding(windows, topic_id, partition, offset)
+        start = self._find_window(windows, topic_id, partition, offset)
         for window in windows[start:]:
-            for found in self._inside(window, topic_id, partition, offset):
+            for found in self._iter_batches(window, topic_id, partition, offset):
                 if found.end > offset:
                     yield found
 
@@ -192,7 +192,7 @@ class Windows:
         self, window: Window, topic_id: int, partition: int, offset: int
     ) -> Iterator[Located]:
         """Yield the batches of a partition in one window that end after ``offset``."""
-        found = self._inside(window, topic_id, partition, offset)
+        found = self._iter_batches(window, topic_id, partition, offset)
         return (batch for batch in found if batch.end > offset)
 
     def batches_at(self, window: Window, start: int, end: int) -> Iterator[Entry]:
@@ -214,7 +214,7 @@ class Windows:
         for window in self._windows:
             if window.newest_ns < since_ns:
                 continue
-            for found in self._inside(window, topic_id, partition, 0):
+            for found in self._iter_batches(window, topic_id, partition, 0):
                 if found.append_ns >= since_ns:
                     yield found
 
@@ -244,9 +244,9 @@ class Windows:
             except LogDamaged as error:
                 raise IndexDamaged(window, error.detail) from error
 
-    def require_whole(self, window: Window) -> None:
+    def verify_window_index(self, window: Window) -> None:
         """Raise IndexDamaged if any value of the window's index is missing or corrupt."""
-        _, fault = look_over(self._store.index_iter(_KEY.pack(window.first_lsn)))
+        _, fault = verify_index(self._store.index_iter(_KEY.pack(window.first_lsn)))
         if fault:
             raise IndexDamaged(window, fault)
 
@@ -275,7 +275,7 @@ class Windows:
                     found = self._store.index_seek_ge(found[0] + b"\0", section)
         return Lifespans(values)
 
-    def _holding(
+    def _find_window(
         self, windows: tuple[Window, ...], topic_id: int, partition: int, offset: int
     ) -> int:
         """Return the index of the last window where the partition starts at or below ``offset``."""
@@ -296,9 +296,9 @@ class Windows:
 
     def first_in(self, window: Window, topic_id: int, partition: int) -> int | None:
         """Return a partition's first offset in a window, or None. Raises IndexDamaged."""
-        return next((f.base for f in self._inside(window, topic_id, partition, 0, 1)), None)
+        return next((f.base for f in self._iter_batches(window, topic_id, partition, 0, 1)), None)
 
-    def _inside(
+    def _iter_batches(
         self,
         window: Window,
         topic_id: int,

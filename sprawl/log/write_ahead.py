@@ -26,7 +26,7 @@ from sprawl.log.journal import (
     make_journal,
     relevant,
 )
-from sprawl.log.starts import Starts, number_of_start, orderly_end
+from sprawl.log.starts import Starts, clean_shutdown_lsn, last_boot_number
 from sprawl.log.store import Item, LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -92,7 +92,7 @@ def open_journal(store: LogStore, starts: Starts) -> Journal:
     """
     path = store.path / JOURNAL_NAME
     if not store.has_journal():
-        make_journal(path, number_of_start(store))
+        make_journal(path, last_boot_number(store))
         store.note_journal()
     journal = Journal(path, is_volatile=store.is_volatile)
     _recover(store, journal, starts)
@@ -101,14 +101,14 @@ def open_journal(store: LogStore, starts: Starts) -> Journal:
 
 def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
     """Replay the records that a crash left in the journal into the store."""
-    if journal.start < number_of_start(store):
+    if journal.start < last_boot_number(store):
         raise StartError(
             f"cannot use {journal.path}: it is of start {journal.start}, "
-            f"the log beside it of start {number_of_start(store)}; put the newer one back",
+            f"the log beside it of start {last_boot_number(store)}; put the newer one back",
             code="directory_unreadable",
         )
     end_lsn = max(store.ends()[1], store.cut_lsn())
-    clean_lsn = orderly_end(store, starts)
+    clean_lsn = clean_shutdown_lsn(store, starts)
     if clean_lsn is not None and clean_lsn > end_lsn:
         # The store lost its last fragments. The journal may hold some, but cannot account for all.
         _log.error("damaged log: positions %d to %d are missing", end_lsn, clean_lsn)

@@ -1,6 +1,6 @@
 """Figures of the cloud tier as counters and gauges.
 
-In: ``CloudFigures``. Out: values under the names of ``registry``. Invariant: each is a number that
+In: ``CloudStats``. Out: values under the names of ``registry``. Invariant: each is a number that
 the tier has counted itself.
 """
 

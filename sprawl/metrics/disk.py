@@ -1,6 +1,6 @@
 """Figures of the disk tier as counters and gauges.
 
-In: ``DiskFigures``. Out: values under the names of ``registry``. Invariant: each is a number that
+In: ``DiskStats``. Out: values under the names of ``registry``. Invariant: each is a number that
 the tier has counted itself.
 """
 

@@ -33,7 +33,7 @@ from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
 from sprawl.limits import GOSSIP_SEEDS_MAX, NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
-from sprawl.log.filesystem import is_rocksdb, require_room, sync_folder
+from sprawl.log.filesystem import is_rocksdb, require_writable, sync_folder
 from sprawl.log.journal import JOURNAL_NAME
 from sprawl.log.store import DATA_NAME, FOLDER_NAME
 from sprawl.model import first_start, first_start_after
@@ -246,7 +246,7 @@ def looked_at(path: str, bind_port: int) -> Iterator[tuple[Path, str]]:
                         handle = os.open(chosen / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC)
                         held.callback(os.close, handle)
                         _take(handle, chosen, fcntl.LOCK_SH)
-            require_room(chosen)
+            require_writable(chosen)
         except OSError as error:
             raise _unusable(path, error) from error
         is_new = found is None or (found.resync is not None and found.resync.aside > 0)

@@ -12,7 +12,7 @@ from websockets.sync.client import connect
 from sprawl._native import slot_of
 from sprawl.clock import SystemClock
 from sprawl.delivery.records import by_slot, progress_of
-from sprawl.log.checkpoint import subscriptions_known
+from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.store import LogStore
 from tests.cluster.conftest import Nodes, ask, publish, store, until
 from tests.cluster.test_delivery import NAMES, judge, pull, spread, subscribe, texts, topic_of
@@ -92,7 +92,7 @@ def test_what_is_in_flight_and_settled_fails_over_with_its_partition(nodes: Node
     assert moved.is_success, moved.text
     assert head.stop() == 0
     with LogStore(head.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
-        own, _ = by_slot(subscriptions_known(store))
+        own, _ = by_slot(load_subscriptions(store))
     lying = {
         (slot, found[1][1])
         for slot, records in own.items()

@@ -56,7 +56,7 @@ _PROGRAMS: Final = {
             "import asyncio; from sprawl.cluster.replication import driver; from sprawl import limits; from sprawl.log.pruning import pruner; "
             "driver.FEATURE_SHEDDING = driver.FEATURE_HOLDERS; limits.REPLICA_STEP_TICKS = 1; "
             "from sprawl.log.cloud import host as cloud; cloud.COVERED_KEPT_S = 0; "
-            "pruner.Shedding._refill_share = lambda *_: asyncio.sleep(0); "
+            "pruner.Pruner._backfill_retained = lambda *_: asyncio.sleep(0); "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

@@ -234,7 +234,7 @@ class _Disk:
         return self._host.disk.is_replica
 
     async def has_whole_index(self, window: Window) -> bool:
-        self._shelf.windows.require_whole(window)
+        self._shelf.windows.verify_window_index(window)
         return True
 
     def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:

@@ -7,7 +7,7 @@ from sprawl.broker.store_report import TierReport, store_report
 from sprawl.edge.call import Call
 from sprawl.edge.formats import json_response, rfc3339_or_none
 from sprawl.errors import NotAvailable
-from sprawl.log.stats import CloudFigures, DiskFigures
+from sprawl.log.stats import CloudStats, DiskStats
 from sprawl.metrics.registry import gauge
 
 
@@ -78,7 +78,7 @@ def _tier(tier: TierReport) -> dict[str, object]:
     }
 
 
-def _corruption(tier_stats: DiskFigures | CloudFigures) -> dict[str, object]:
+def _corruption(tier_stats: DiskStats | CloudStats) -> dict[str, object]:
     return {
         "damaged_count": tier_stats.damaged_count,
         "damaged": [

@@ -19,7 +19,7 @@ from sprawl.log.catalogue import Catalogue, ColdRange
 from sprawl.log.checkpoint import cut_sequence
 from sprawl.log.cloud.indexes import OWN_IDS_MAX
 from sprawl.log.retention import ColdSpan, Expiring, indexed_expiry
-from sprawl.log.store import LogStore, Shed
+from sprawl.log.store import LogStore, Pruned
 from sprawl.log.windows import Window, Windows, newest_sequences
 
 _PARTITION_ORDER: Final = 1
@@ -104,7 +104,7 @@ class CoveredWindows:
                     missing[place] = first
             if missing:
                 # What was read before the covers were put may lack pieces that came with them.
-                self._catalogue.read_anew(slot)
+                self._catalogue.invalidate_slot(slot)
                 spans += self._unread(slot, missing)
         return spans
 
@@ -125,7 +125,7 @@ class CoveredWindows:
             if batch.base >= end:
                 break
             (data,) = self._store.read_ranges([(batch.lsn, batch.length)])
-            if isinstance(data, Shed):
+            if isinstance(data, Pruned):
                 continue
             if not isinstance(data, bytes):
                 return False
@@ -163,7 +163,7 @@ class CoveredWindows:
         try:
             if self._has_all(window):
                 # What is missing of an index names nothing that is needed.
-                self._windows.require_whole(window)
+                self._windows.verify_window_index(window)
                 return True
         except LogDamaged:
             # It is built again before anything of it is moved or goes.
@@ -215,7 +215,7 @@ class CoveredWindows:
         """Whether all that a window has of a partition from an offset on has lived for its lifetime."""
         for batch in self._windows.batches_in(window, *place, offset):
             (data,) = self._store.read_ranges([(batch.lsn, batch.length)])
-            if isinstance(data, Shed):
+            if isinstance(data, Pruned):
                 until_ns = indexed_expiry(self._windows, self._engine, place, batch)
             else:
                 until_ns = self._engine.last_expiry(data) if isinstance(data, bytes) else None

@@ -34,7 +34,7 @@ from sprawl.log.cloud.objects import (
     require_size,
 )
 from sprawl.log.cloud.place import StorePlace
-from sprawl.log.filesystem import require_room, sync_folder
+from sprawl.log.filesystem import require_writable, sync_folder
 
 _UPLOADS: Final = ".uploads"
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -69,7 +69,7 @@ class FolderStore:
         """Looks at the rights alone: the directory may belong below one that has to be empty yet."""
         self._require_time(deadline)
         with self._translated("make its directory"):
-            require_room(self._uploads)
+            require_writable(self._uploads)
 
     def put(
         self, key: str, data: Bytes, deadline: Deadline, *, create_only: bool = False

@@ -41,17 +41,17 @@ from sprawl.limits import (
 )
 from sprawl.log.catalogue import (
     CLUSTER_STATE,
-    HEIR_STATE,
     HISTORY_STATE,
+    TAKEOVER_STATE,
     Catalogue,
     Held,
     Place,
     Record,
-    heir_state,
     new_history,
     slot_records,
+    takeover_state,
 )
-from sprawl.log.checkpoint import subscriptions_known
+from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
 from sprawl.log.cloud.cold import ColdReads, Run
@@ -79,8 +79,8 @@ from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.cloud.sights import Sight
 from sprawl.log.reads import ColdWant, Parts, Want
 from sprawl.log.recovery import damaged_ranges
-from sprawl.log.stats import CloudFigures
-from sprawl.log.store import Damage, LogStore, Stretch
+from sprawl.log.stats import CloudStats
+from sprawl.log.store import Damage, LogBytes, LogStore
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
 from sprawl.model import short_id
 from sprawl.worker.frames import Body
@@ -393,7 +393,7 @@ class CloudTier:
             await self._put_history(history, create_only=False)
         await require_history(self._remote, self._prefix, history)
         if heir_of:
-            await self._disk.put_states({}, [HEIR_STATE])
+            await self._disk.put_states({}, [TAKEOVER_STATE])
             self._heir_of = ""
 
     async def _require_no_more(self, held: Held) -> None:
@@ -498,7 +498,7 @@ class CloudTier:
             except SprawlError as error:
                 self._fail(error.detail)
         found, history = self._history, new_history()
-        await self._disk.put_states({HISTORY_STATE: history, **heir_state(found, held)})
+        await self._disk.put_states({HISTORY_STATE: history, **takeover_state(found, held)})
         self._history, self._heir_of, self._held = history.hex(), found, held
 
     async def offer(self) -> str:
@@ -865,7 +865,7 @@ class CloudTier:
         await self.reads.stop()
         await self._worker.stop()
 
-    def figures(self) -> CloudFigures:
+    def figures(self) -> CloudStats:
         """What the tier says of itself."""
         covered_lsn = self._mover.covered_lsn
         waiting = [w for w in self._windows.all if w.records and w.end_lsn > covered_lsn]
@@ -873,7 +873,7 @@ class CloudTier:
         stats = self.reads.stats
         oldest_ns, newest_ns = self.catalogue.times
         fence_reason = self._ownership.fence_reason
-        return CloudFigures(
+        return CloudStats(
             endpoint=self.place.shown,
             bucket=self.place.bucket,
             prefix=self._prefix,
@@ -1158,7 +1158,7 @@ class CloudTier:
             known += self._engine.topic_states(some)
         topics = msgspec.json.encode(named)
         # Under a grant the home puts these.
-        subscriptions = subscriptions_known(self._store) if granted is None else {}
+        subscriptions = load_subscriptions(self._store) if granted is None else {}
         states = {
             "topics_bytes": topics,
             "states_bytes": packed_states(known),
@@ -1181,7 +1181,7 @@ class CloudTier:
                         f"log positions {part.lsn} to {part.end_lsn}: {part.why}",
                         members={"lsn": part.lsn, "end_lsn": part.end_lsn},
                     )
-                if isinstance(part, Stretch):
+                if isinstance(part, LogBytes):
                     yield part.data
             yield sound
             at = end

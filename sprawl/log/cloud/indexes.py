@@ -86,7 +86,7 @@ class Indexes:
             if not cuts:
                 break
             # A missing piece of the index would hide messages.
-            self._windows.require_whole(window)
+            self._windows.verify_window_index(window)
             newest, unmoved = newest_sequences(self._store, window), self.lasts(window, cuts)
             for slot in cuts.keys() & newest.keys():
                 is_beyond = lasts[slot] <= cuts[slot] < newest[slot]

@@ -12,7 +12,7 @@ import msgspec
 from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue import Catalogue
-from sprawl.log.checkpoint import subscriptions_known
+from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud.metadata import MetadataSnapshot, encode_snapshot
 from sprawl.log.cloud.parts import Engine
 from sprawl.log.store import LogStore
@@ -136,7 +136,7 @@ class MetadataWriter:
                     if start or end >= _END_OFFSET_STEP
                 ]
             after = page[-1][0]
-        subscriptions = subscriptions_known(self._store)
+        subscriptions = load_subscriptions(self._store)
         return MetadataSnapshot(covers, topics, offsets, subscriptions, self._now_ns())
 
     def _report(self, reason: str) -> None:

@@ -11,10 +11,10 @@ from typing import Final
 
 from sprawl.errors import ObjectNotFound, SprawlError, Unavailable
 from sprawl.log.catalogue import (
+    BINDING_STATE,
     CLUSTER_STATE,
-    HEIR_STATE,
     HISTORY_STATE,
-    PLEDGE_STATE,
+    TAKEOVER_STATE,
     Catalogue,
     new_history,
 )
@@ -72,7 +72,7 @@ class Pledge:
         """Pledges a log that waits to a claim which its bucket has; durable on return. An earlier pledge stays."""
         async with self._giving:
             if self.is_waiting and not self.claim:
-                await self._disk.put_states({PLEDGE_STATE: bytes.fromhex(claim)})
+                await self._disk.put_states({BINDING_STATE: bytes.fromhex(claim)})
                 self.claim = claim
 
     async def begin(self) -> None:
@@ -80,7 +80,7 @@ class Pledge:
         cluster_id, history = map(bytes.fromhex, claim_parts(self.claim))
         states = {CLUSTER_STATE: cluster_id, HISTORY_STATE: history}
         # A restored log that had no cloud tier at its first start has no other bucket to take over.
-        await self._disk.put_states(states, [HEIR_STATE])
+        await self._disk.put_states(states, [TAKEOVER_STATE])
         self.is_waiting = False
 
     async def sight(self, cluster_id: str, claim: str = "") -> Sight:

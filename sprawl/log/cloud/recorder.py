@@ -34,7 +34,7 @@ from sprawl.log.catalogue import (
     slot_records,
     states_of_records,
 )
-from sprawl.log.checkpoint import subscriptions_known
+from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud import grace
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
@@ -57,7 +57,7 @@ from sprawl.log.cloud.parts import Disk, Engine, Others, Records, Stands
 from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.owner_record import OWNER_KEY
-from sprawl.log.publisher_ids import needless_sent
+from sprawl.log.publisher_ids import expired_publisher_id_keys
 from sprawl.log.store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -474,7 +474,7 @@ class Recorder:
 
     async def _put_subscriptions(self) -> None:
         """Puts what subscriptions have settled, unless it is there: it has one name, so one node writes it."""
-        known = await asyncio.to_thread(subscriptions_known, self._store)
+        known = await asyncio.to_thread(load_subscriptions, self._store)
         data = await asyncio.to_thread(packed_states, list(known.items()))
         digest, key = hashlib.sha256(data).digest(), self.prefix.path + SUBSCRIPTIONS_KEY
         if digest == self._subscriptions:
@@ -549,7 +549,9 @@ class Recorder:
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if due and self.ownership.is_owner:
             await self._delete_released({key: found.segments[key] for key in due}, epoch)
-        if names := await asyncio.to_thread(needless_sent, self._store, found.oldest_ns):
+        if names := await asyncio.to_thread(
+            expired_publisher_id_keys, self._store, found.oldest_ns
+        ):
             await self._disk.put_states({}, names)
 
     async def _delete_released(

@@ -22,10 +22,10 @@ from sprawl.log.catalogue import (
     COVER_STATE,
     HISTORY_STATE,
     PIECE_KEY,
-    heir_state,
     new_history,
     slot_records,
     states_of_records,
+    takeover_state,
 )
 from sprawl.log.checkpoint import low_states, sequence_states, subscription_states, topic_states
 from sprawl.log.cloud.bucket import Bucket, build_of
@@ -109,7 +109,7 @@ def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) ->
     ]
     states.put(sequence_states((slot, last + LOST_SEQUENCES, 0) for slot, last in enumerate(lasts)))
     # Nodes that had the bucket before may come back, and would remove what they do not know.
-    states.put({HISTORY_STATE: new_history(), **heir_state(history.history, {})})
+    states.put({HISTORY_STATE: new_history(), **takeover_state(history.history, {})})
     states.put(start_state(start, 0))
     states.flush()
     return found

@@ -18,15 +18,15 @@ from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.limits import SHED_AGAIN_S, SHED_LOOK_S
 from sprawl.log.committer import Committer
-from sprawl.log.pruning.remote_fetch import Borrowing, Look
+from sprawl.log.pruning.remote_fetch import RemoteFetcher, RunLookup
 from sprawl.log.pruning.state import (
-    Lack,
-    Lacks,
+    PrunedWindows,
+    PruneState,
     batches_of,
-    lack_name,
-    lack_state,
+    filter_pruned,
     plan_step,
-    shed_among,
+    prune_state_key,
+    prune_state_record,
     steps_of,
 )
 from sprawl.log.store import FORMAT, LogStore
@@ -36,7 +36,7 @@ from sprawl.model import Share, Slots, slots_of
 _log: Final = logging.getLogger("sprawl.log")
 
 
-class Holders(Protocol):
+class Placement(Protocol):
     """The placement of old data; see ``sprawl.cluster.history_placement.HistoryPlacement``."""
 
     @property
@@ -47,7 +47,7 @@ class Holders(Protocol):
         """Return, per slot outside ``share``, the sequence below which three nodes have it all."""
 
 
-class Tier(Protocol):
+class Maintenance(Protocol):
     """The log maintenance operations that the pruner uses."""
 
     @property
@@ -63,7 +63,7 @@ class Tier(Protocol):
         """Persist the log start offsets."""
 
 
-class Shedding:
+class Pruner:
     """Prunes and backfills windows. The cluster sets ``holders`` and starts ``run``.
 
     A window is pruned once it is evicted from memory (ends at or below ``tail_lsn()``) and either
@@ -74,41 +74,41 @@ class Shedding:
         self,
         store: LogStore,
         windows: Windows,
-        lacks: Lacks,
+        pruned: PrunedWindows,
         committer: Committer,
-        borrowing: Borrowing,
-        tier: Tier,
+        fetcher: RemoteFetcher,
+        maintenance: Maintenance,
         *,
-        look: Look,
+        lookup: RunLookup,
         tail_lsn: Callable[[], int],
-        is_lent: Callable[[], bool],
+        is_pinned: Callable[[], bool],
         now_ns: Callable[[], int],
         age_s: float,
     ) -> None:
-        self.holders: Holders | None = None
+        self.holders: Placement | None = None
         self._store = store
         self._windows = windows
-        self._lacks = lacks
+        self._pruned = pruned
         self._committer = committer
-        self._borrowing = borrowing
-        self._tier = tier
-        self._look = look
+        self._fetcher = fetcher
+        self._maintenance = maintenance
+        self._lookup = lookup
         self._tail_lsn = tail_lsn
-        self._is_lent = is_lent
+        self._is_pinned = is_pinned
         self._now_ns = now_ns
         self._age_ns = int(age_s * SECOND_NS)
-        self._is_busy = asyncio.Lock()
+        self._lock = asyncio.Lock()
         # By window start: the retained slots that a window is fully pruned to, and the retry time
         # after a failure.
-        self._thin: dict[int, Slots] = {}
-        self._resting: dict[int, int] = {}
-        self._told = ""
+        self._pruned_to: dict[int, Slots] = {}
+        self._retry_at_ns: dict[int, int] = {}
+        self._last_cause = ""
 
     @property
     def lacking(self) -> Slots:
         """The slots that this node must retain but has not fully backfilled."""
-        share = self.holders.share if self.holders is not None and self._lacks else None
-        return 0 if share is None else self._lacks.slots & share.slots
+        share = self.holders.share if self.holders is not None and self._pruned else None
+        return 0 if share is None else self._pruned.slots & share.slots
 
     async def run(self) -> None:
         """Prune and backfill periodically until cancelled."""
@@ -121,25 +121,25 @@ class Shedding:
         await self._forget_gone()
         holders = self.holders
         share = None if holders is None else holders.share
-        if holders is None or share is None or not (share.may_shed or self._lacks):
+        if holders is None or share is None or not (share.may_shed or self._pruned):
             return
         # One confirmation serves the whole round, because all its windows were sealed earlier.
-        words: list[Mapping[int, int]] = []
+        confirmations: list[Mapping[int, int]] = []
 
         async def vouched() -> Mapping[int, int]:
-            words[:] = words or [await holders.vouched(share)]
-            return words[0]
+            confirmations[:] = confirmations or [await holders.vouched(share)]
+            return confirmations[0]
 
         for window in self._windows.all:
             if holders.share is not share:
                 return
-            if self._now_ns() < self._resting.get(window.first_lsn, 0) or self._is_lent():
+            if self._now_ns() < self._retry_at_ns.get(window.first_lsn, 0) or self._is_pinned():
                 continue
             try:
-                await self._tend(window, share, vouched)
+                await self._prune_and_backfill(window, share, vouched)
             except SprawlError as error:
-                self._resting[window.first_lsn] = self._now_ns() + SHED_AGAIN_S * SECOND_NS
-                self._tell(window, error)
+                self._retry_at_ns[window.first_lsn] = self._now_ns() + SHED_AGAIN_S * SECOND_NS
+                self._log_failure(window, error)
 
     @asynccontextmanager
     async def whole(self, window: Window, slots: Slots) -> AsyncIterator[None]:
@@ -147,117 +147,126 @@ class Shedding:
 
         Raises Unavailable or LogDamaged.
         """
-        async with self._is_busy:
-            await self._refill(window, slots)
+        async with self._lock:
+            await self._backfill(window, slots)
             yield
 
     def forget(self, window: Window) -> None:
         """Drop the in-memory pruning state of a window that was backfilled and then cleaned."""
-        self._thin.pop(window.first_lsn, None)
-        self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn)
+        self._pruned_to.pop(window.first_lsn, None)
+        self._pruned.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
     async def _forget_gone(self) -> None:
         """Drop the pruning state of deleted windows."""
         windows = self._windows.all
         first_lsn = windows[0].first_lsn if windows else self._tail_lsn()
-        for known in (self._thin, self._resting):
+        for known in (self._pruned_to, self._retry_at_ns):
             for gone in [lsn for lsn in known if lsn < first_lsn]:
                 del known[gone]
         # A snapshot in progress may still include the window.
-        if not self._is_lent() and (names := self._lacks.forget(lambda lsn: lsn < first_lsn)):
-            await self._tier.put_states({}, names)
+        if not self._is_pinned() and (names := self._pruned.forget(lambda lsn: lsn < first_lsn)):
+            await self._maintenance.put_states({}, names)
 
-    async def _tend(
+    async def _prune_and_backfill(
         self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
     ) -> None:
         """Prune a window, which frees space, and then backfill it."""
         try:
             if share.may_shed and self._is_due(window, share):
-                await self._shed(window, share, vouched)
+                await self._prune(window, share, vouched)
         except SprawlError:
-            await self._refill_share(window, share)
+            await self._backfill_retained(window, share)
             raise
-        await self._refill_share(window, share)
+        await self._backfill_retained(window, share)
 
-    async def _refill_share(self, window: Window, share: Share) -> None:
-        if self._lacks.of(window).slots & share.slots and self._tier.state != "refusing":
-            async with self._is_busy:
-                await self._refill(window, share.slots)
+    async def _backfill_retained(self, window: Window, share: Share) -> None:
+        if self._pruned.of(window).slots & share.slots and self._maintenance.state != "refusing":
+            async with self._lock:
+                await self._backfill(window, share.slots)
 
     def _is_due(self, window: Window, share: Share) -> bool:
-        if self._thin.get(window.first_lsn) == share.slots or window.end_lsn > self._tail_lsn():
+        if (
+            self._pruned_to.get(window.first_lsn) == share.slots
+            or window.end_lsn > self._tail_lsn()
+        ):
             return False
         if not window.has_lifetimes:
             # The index has no TTLs, so retention needs the batches themselves.
             return False
-        return self._tier.state != "ok" or self._now_ns() - window.newest_ns >= self._age_ns
+        return self._maintenance.state != "ok" or self._now_ns() - window.newest_ns >= self._age_ns
 
-    async def _shed(
+    async def _prune(
         self, window: Window, share: Share, vouched: Callable[[], Awaitable[Mapping[int, int]]]
     ) -> None:
         """Prune the slots that three other nodes confirm. Raise Unavailable if some must wait."""
-        newest = await self._look(partial(newest_sequences, self._store, window))
-        lack = self._lacks.of(window)
-        surplus = slots_of(newest) & ~share.slots & ~(lack.slots if lack.is_settled else 0)
+        newest = await self._lookup(partial(newest_sequences, self._store, window))
+        record = self._pruned.of(window)
+        surplus = slots_of(newest) & ~share.slots & ~(record.slots if record.is_settled else 0)
         ends = await vouched() if surplus else {}
-        going = surplus & slots_of(slot for slot, at in newest.items() if at < ends.get(slot, 0))
-        async with self._is_busy:
-            if going:
-                await self._drop(window, share, going)
-            if going != surplus:
-                count = (surplus & ~going).bit_count()
-                raise _Passing(f"not three others have all of {count} slots", retry_after_s=1)
+        prunable = surplus & slots_of(slot for slot, at in newest.items() if at < ends.get(slot, 0))
+        async with self._lock:
+            if prunable:
+                await self._drop(window, share, prunable)
+            if prunable != surplus:
+                count = (surplus & ~prunable).bit_count()
+                raise _Transient(f"not three others have all of {count} slots", retry_after_s=1)
             # An upload may have backfilled slots while the peers were being queried.
-            if not lack.slots & ~self._lacks.of(window).slots:
-                self._thin[window.first_lsn] = share.slots
+            if not record.slots & ~self._pruned.of(window).slots:
+                self._pruned_to[window.first_lsn] = share.slots
 
-    async def _drop(self, window: Window, share: Share, going: Slots) -> None:
-        """Rewrite a window without the batches of the slots in ``going``."""
+    async def _drop(self, window: Window, share: Share, prunable: Slots) -> None:
+        """Rewrite a window without the batches of the slots in ``prunable``."""
         # Pruned batches can be restored only through an intact index.
-        await self._look(partial(self._windows.require_whole, window))
-        steps = await self._look(partial(steps_of, self._store, window))
+        await self._lookup(partial(self._windows.verify_window_index, window))
+        steps = await self._lookup(partial(steps_of, self._store, window))
         async with self._rewriting(window):
             assert self.holders is not None, "who has a share has holders"
             if self.holders.share is not share:
-                raise _Passing("the slot table is another one by now", retry_after_s=1)
-            before = self._lacks.of(window)
+                raise _Transient("the slot table is another one by now", retry_after_s=1)
+            before = self._pruned.of(window)
             # Mark before awaiting, so that this node never confirms these slots under a newer
             # table.
-            self._lacks.put(window, Lack(before.slots | going, before.shed_bytes, is_settled=False))
-            raised = await self._look(partial(self._store.raised_format, FORMAT))
-            await self._tier.put_states(lack_state(window, self._lacks.of(window)) | raised)
+            self._pruned.put(
+                window, PruneState(before.slots | prunable, before.shed_bytes, is_settled=False)
+            )
+            raised = await self._lookup(partial(self._store.raised_format, FORMAT))
+            await self._maintenance.put_states(
+                prune_state_record(window, self._pruned.of(window)) | raised
+            )
         for step in steps:
-            await self._rewrite(window, step, going, ())
-        is_settled = before.is_settled or not before.slots & ~going
-        await self._note(window, self._lacks.of(window)._replace(is_settled=is_settled))
+            await self._rewrite(window, step, prunable, ())
+        is_settled = before.is_settled or not before.slots & ~prunable
+        await self._save_state(window, self._pruned.of(window)._replace(is_settled=is_settled))
 
-    async def _refill(self, window: Window, slots: Slots) -> None:
+    async def _backfill(self, window: Window, slots: Slots) -> None:
         """Backfill ``slots`` in a window.
 
         Raise Unavailable if some batches cannot be fetched yet.
         """
-        before = self._lacks.of(window)
+        before = self._pruned.of(window)
         if not (wanted := before.slots & slots):
             return
-        await self._look(partial(self._windows.require_whole, window))
-        batches = await self._look(partial(batches_of, self._store, window, wanted))
-        self._thin.pop(window.first_lsn, None)
-        await self._note(window, before._replace(is_settled=False))
+        await self._lookup(partial(self._windows.verify_window_index, window))
+        batches = await self._lookup(partial(batches_of, self._store, window, wanted))
+        self._pruned_to.pop(window.first_lsn, None)
+        await self._save_state(window, before._replace(is_settled=False))
         pending, why = 0, ""
-        for step in await self._look(partial(steps_of, self._store, window)):
+        for step in await self._lookup(partial(steps_of, self._store, window)):
             inside = batches[bisect_left(batches, step[:1]) : bisect_left(batches, step[1:])]
-            got = await self._borrowing.fetch(
-                await self._look(partial(shed_among, self._store, inside))
+            got = await self._fetcher.fetch(
+                await self._lookup(partial(filter_pruned, self._store, inside))
             )
             if got.found:
                 await self._rewrite(window, step, 0, sorted(got.found.items()))
             if got.pending:
                 pending, why = pending | slots_of(batch.slot for batch in got.pending), got.why
         # Batches below the log start offset were skipped, so that offset must survive a crash.
-        await self._tier.write_lows()
+        await self._maintenance.write_lows()
         left = before.slots & ~wanted | pending
         is_settled = not left or (before.is_settled and not pending)
-        await self._note(window, Lack(left, self._lacks.of(window).shed_bytes, is_settled))
+        await self._save_state(
+            window, PruneState(left, self._pruned.of(window).shed_bytes, is_settled)
+        )
         if pending:
             raise Unavailable(f"{pending.bit_count()} slots lack batches: {why}", retry_after_s=1)
 
@@ -268,49 +277,49 @@ class Shedding:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         async with self._rewriting(window):
-            planned = await self._look(partial(plan_step, self._store, step, shed, fills))
+            planned = await self._lookup(partial(plan_step, self._store, step, shed, fills))
             if planned is None:
                 return
             rewrite, more_bytes = planned
-            lack = self._lacks.of(window)
-            lack = lack._replace(shed_bytes=lack.shed_bytes + more_bytes)
-            self._windows.is_thinned = True
+            record = self._pruned.of(window)
+            record = record._replace(shed_bytes=record.shed_bytes + more_bytes)
+            self._windows.has_pruning_run = True
             done: asyncio.Future[bool] = loop.create_future()
-            self._committer.rewrite(rewrite, lack_state(window, lack), done.set_result)
+            self._committer.rewrite(rewrite, prune_state_record(window, record), done.set_result)
             if not await asyncio.shield(done):
                 raise Unavailable("the disk has no room to rewrite it", retry_after_s=1)
-            self._lacks.put(window, lack)
-        if self._tier.state == "ok":
+            self._pruned.put(window, record)
+        if self._maintenance.state == "ok":
             await asyncio.sleep(loop.time() - began_s)
 
-    async def _note(self, window: Window, lack: Lack) -> None:
+    async def _save_state(self, window: Window, record: PruneState) -> None:
         """Persist a window's pruning state, then apply it. A complete window has no record."""
         async with self._rewriting(window):
-            if lack.slots or lack.shed_bytes:
-                await self._tier.put_states(lack_state(window, lack))
-                self._lacks.put(window, lack)
+            if record.slots or record.shed_bytes:
+                await self._maintenance.put_states(prune_state_record(window, record))
+                self._pruned.put(window, record)
             else:
-                await self._tier.put_states({}, [lack_name(window.first_lsn)])
-                self._lacks.forget(lambda first_lsn: first_lsn == window.first_lsn)
+                await self._maintenance.put_states({}, [prune_state_key(window.first_lsn)])
+                self._pruned.forget(lambda first_lsn: first_lsn == window.first_lsn)
 
     @asynccontextmanager
     async def _rewriting(self, window: Window) -> AsyncIterator[None]:
         """Hold the rewrite lock. Raise Unavailable if the window is gone or being copied."""
         async with self._windows.rewriting:
             if window not in self._windows.all:
-                raise _Passing("it was dropped or cleaned meanwhile", retry_after_s=1)
-            if self._is_lent():
-                raise _Passing("another node copies the log", retry_after_s=1)
+                raise _Transient("it was dropped or cleaned meanwhile", retry_after_s=1)
+            if self._is_pinned():
+                raise _Transient("another node copies the log", retry_after_s=1)
             yield
 
-    def _tell(self, window: Window, error: SprawlError) -> None:
+    def _log_failure(self, window: Window, error: SprawlError) -> None:
         """Log a failure, as a warning only if it may need an operator and its cause is new."""
-        is_passing = isinstance(error, _Passing) or window not in self._windows.all
+        is_transient = isinstance(error, _Transient) or window not in self._windows.all
         why = error.detail if isinstance(error, LogDamaged) else error.detail.partition(": ")[2]
-        level = logging.DEBUG if is_passing or why == self._told else logging.WARNING
+        level = logging.DEBUG if is_transient or why == self._last_cause else logging.WARNING
         _log.log(level, "window %d stays as it is for now: %s", window.first_lsn, error.detail)
-        self._told = self._told if is_passing else why
+        self._last_cause = self._last_cause if is_transient else why
 
 
-class _Passing(Unavailable):
+class _Transient(Unavailable):
     """A temporary obstacle that clears by itself and does not reduce redundancy."""

@@ -17,19 +17,19 @@ from typing import Final, Protocol, TypeVar
 from sprawl._native import Lifespans, Page
 from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import BORROW_AGAIN_S, BORROW_BYTES_MAX, RETIRE_BATCHES_MAX
-from sprawl.log.corruption import Damages
+from sprawl.log.corruption import CorruptionRegistry
 from sprawl.log.pruning.state import Batch
 from sprawl.log.reads import ColdWant, FindCold, Parts, Want, page_of
 from sprawl.log.retention import Stored
 from sprawl.log.stats import DamagedRange
-from sprawl.log.store import Absent, Cleaned, LogStore, Shed
+from sprawl.log.store import Absent, Cleaned, LogStore, Pruned
 from sprawl.log.windows import Located, Windows
 from sprawl.model import Absence, Slots, short_id
 
 _log: Final = logging.getLogger("sprawl.log")
 # The location of the batch's base offset in a log entry.
 _BASE: Final = slice(64, 72)
-_NOBODY: Final = "no node has it any more"
+_NO_REPLICA: Final = "no node has it any more"
 
 T = TypeVar("T")
 
@@ -40,7 +40,7 @@ Envelopes = tuple[bytes, int]
 """Consecutive encoded entries of a slot, and the next sequence."""
 
 
-class Lenders(Protocol):
+class Peers(Protocol):
     """The RPC interface to the other members. A failed request raises SprawlError."""
 
     def lenders(self) -> Mapping[str, Slots]:
@@ -68,7 +68,7 @@ class Engine(Protocol):
         """Advance a partition's log start offset past ``batches``."""
 
 
-class Look(Protocol):
+class RunLookup(Protocol):
     """Runs a lookup on a pool thread, rebuilding a corrupt index and retrying once."""
 
     def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
@@ -76,7 +76,7 @@ class Look(Protocol):
 
 
 @dataclass(slots=True)
-class Borrowed:
+class FetchResult:
     """The outcome of fetching batches from peers.
 
     ``found`` maps local positions to bytes. ``pending`` batches are temporarily unavailable, for
@@ -89,7 +89,7 @@ class Borrowed:
     lost: list[Batch] = field(default_factory=list)
 
 
-class Borrowing:
+class RemoteFetcher:
     """Exchanges pruned batches with peers. The cluster sets ``lenders`` once it is connected.
 
     ``seal`` seals everything appended so far. ``slot_of`` returns a partition's slot, or None if
@@ -101,20 +101,20 @@ class Borrowing:
         store: LogStore,
         windows: Windows,
         engine: Engine,
-        damages: Damages,
+        corruption: CorruptionRegistry,
         *,
-        look: Look,
+        lookup: RunLookup,
         seal: Callable[[], Awaitable[object]],
         slot_of: Callable[[int, int], int | None],
         find_cold: FindCold | None,
     ) -> None:
-        self.lenders: Lenders | None = None
+        self.lenders: Peers | None = None
         self.borrowed_bytes = 0
         self._store = store
         self._windows = windows
         self._engine = engine
-        self._damages = damages
-        self._look = look
+        self._corruption = corruption
+        self._lookup = lookup
         self._seal = seal
         self._slot_of = slot_of
         self._find_cold = find_cold
@@ -129,114 +129,124 @@ class Borrowing:
         """
         topic_id, partition, *_ = want
         slot = self._slot_of(topic_id, partition) or 0
-        shed = [
+        pruned = [
             Batch(one.lsn, one.length, slot, topic_id, partition, one.base, one.records)
             for one, part in zip(parts.located, parts.data, strict=True)
-            if isinstance(part, Shed)
+            if isinstance(part, Pruned)
         ]
-        got = await self.fetch(shed)
-        lost = {batch.lsn: (batch.base, batch.base + batch.records) for batch in got.lost}
+        result = await self.fetch(pruned)
+        lost = {batch.lsn: (batch.base, batch.base + batch.records) for batch in result.lost}
         missing = [
             one
-            for one in shed
-            if one.lsn not in got.found and one.lsn not in lost and self._needs(one)
+            for one in pruned
+            if one.lsn not in result.found and one.lsn not in lost and self._needs(one)
         ]
         if missing and missing[0].lsn == parts.located[0].lsn:
-            return await self._in_cloud(want, missing[0], got.why)
+            return await self._in_cloud(want, missing[0], result.why)
         end = missing[0].base if missing else parts.end
         located = [one for one in parts.located if one.base < end]
         data: list[bytes | Absent] = [
-            got.found.get(part.lsn, Cleaned(part.lsn, part.end_lsn))
-            if isinstance(part, Shed)
+            result.found.get(part.lsn, Cleaned(part.lsn, part.end_lsn))
+            if isinstance(part, Pruned)
             else part
             for part in parts.data[: len(located)]
         ]
         gaps = [gap for gap in lost.values() if gap[0] < end]
         whole = Parts(end, located, data, gaps)
-        return await self._look(partial(page_of, self._windows, want, whole, self._damages.note))
+        return await self._lookup(
+            partial(page_of, self._windows, want, whole, self._corruption.note)
+        )
 
     async def _in_cloud(self, want: Want, batch: Batch, why: str) -> ColdWant:
         """Locate in the cloud a batch that no peer returned. Raise Unavailable if it is absent."""
         find = self._find_cold
         if find is not None:
-            cold = await self._look(partial(find, batch.topic_id, batch.partition, batch.base, 0))
+            cold = await self._lookup(partial(find, batch.topic_id, batch.partition, batch.base, 0))
             if cold is not None and cold.first <= batch.base:
                 return ColdWant(want, cold, min(cold.last + 1, want[4]))
         raise Unavailable(f"offset {batch.base} lies on other nodes: {why}", retry_after_s=1)
 
-    async def fetch(self, wanted: Sequence[Batch]) -> Borrowed:
+    async def fetch(self, wanted: Sequence[Batch]) -> FetchResult:
         """Fetch up to ``BORROW_BYTES_MAX`` of batches, first from peers that retain their slots.
 
         Raises Unavailable while membership is unknown.
         """
-        got = Borrowed()
+        result = FetchResult()
         left = {batch.lsn: batch for batch in wanted if self._needs(batch)}
         if not left:
-            return got
-        others, shares = self._others()
-        given_up: set[int] = set()
+            return result
+        peers, shares = self._rotated_peers()
+        removed: set[int] = set()
         moved: set[int] = set()
-        silent: set[str] = set()
+        unreachable: set[str] = set()
         for is_share in (True, False):
             for node_id, share in shares:
-                some = [one for one in left.values() if bool(share >> one.slot & 1) == is_share]
-                if not some or node_id in silent:
+                requested = [
+                    one for one in left.values() if bool(share >> one.slot & 1) == is_share
+                ]
+                if not requested or node_id in unreachable:
                     continue
                 try:
-                    answers = await self._ask(others, node_id, some)
+                    responses = await self._request(peers, node_id, requested)
                 except SprawlError as error:
-                    silent.add(node_id)
-                    got.why = f"node {short_id(node_id)} may have it: {error.detail}"
+                    unreachable.add(node_id)
+                    result.why = f"node {short_id(node_id)} may have it: {error.detail}"
                     continue
-                for batch, answer in answers:
-                    if isinstance(answer, bytes):
-                        got.found[left.pop(batch.lsn).lsn] = answer
-                    elif answer == Absence.MOVED:
+                for batch, response in responses:
+                    if isinstance(response, bytes):
+                        result.found[left.pop(batch.lsn).lsn] = response
+                    elif response == Absence.MOVED:
                         moved.add(batch.lsn)
-                    elif answer == Absence.GONE and is_share:
-                        given_up.add(batch.lsn)
-        self.borrowed_bytes += sum(map(len, got.found.values()))
+                    elif response == Absence.GONE and is_share:
+                        removed.add(batch.lsn)
+        self.borrowed_bytes += sum(map(len, result.found.values()))
         # One peer may have dropped a corrupt batch that an unreachable peer still has.
-        unheard = reduce(or_, (share for node_id, share in shares if node_id in silent), 0)
-        gone = (left[lsn] for lsn in left.keys() & (given_up - moved))
-        await self._discard([one for one in gone if not unheard >> one.slot & 1])
-        await self._sort_out(got, [one for one in left.values() if self._needs(one)], moved)
-        return got
+        unreachable_slots = reduce(
+            or_, (share for node_id, share in shares if node_id in unreachable), 0
+        )
+        gone = (left[lsn] for lsn in left.keys() & (removed - moved))
+        await self._discard([one for one in gone if not unreachable_slots >> one.slot & 1])
+        await self._classify_missing(
+            result, [one for one in left.values() if self._needs(one)], moved
+        )
+        return result
 
-    async def _sort_out(self, got: Borrowed, left: Sequence[Batch], moved: set[int]) -> None:
+    async def _classify_missing(
+        self, result: FetchResult, left: Sequence[Batch], moved: set[int]
+    ) -> None:
         """Classify the batches that no peer returned as in the cloud, pending or lost."""
         if moved.intersection(batch.lsn for batch in left):
             # A replica applies upload records only when it seals them.
             await self._seal()
-        is_silent = bool(got.why)
-        for batch in await self._look(
+        has_unreachable = bool(result.why)
+        for batch in await self._lookup(
             lambda: [one for one in left if not self._is_cold(*one[3:6])]
         ):
-            if is_silent or batch.lsn in moved:
-                got.why = got.why or "it has just moved to the cloud"
-                got.pending.append(batch)
+            if has_unreachable or batch.lsn in moved:
+                result.why = result.why or "it has just moved to the cloud"
+                result.pending.append(batch)
                 continue
-            got.lost.append(batch)
+            result.lost.append(batch)
             end = batch.base + batch.records
-            if self._damages.note_everywhere(DamagedRange(*batch[3:6], end, _NOBODY)):
+            if self._corruption.record_unrecoverable(DamagedRange(*batch[3:6], end, _NO_REPLICA)):
                 _log.error(
                     "damaged log: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
                     *batch[3:6],
                     end,
-                    _NOBODY,
+                    _NO_REPLICA,
                 )
 
-    async def _ask(
-        self, others: Lenders, node_id: str, some: Sequence[Batch]
+    async def _request(
+        self, peers: Peers, node_id: str, requested: Sequence[Batch]
     ) -> list[tuple[Batch, bytes | Absence]]:
         """Request and verify batches from a peer. An invalid batch counts as lacking."""
-        ordered = sorted(some, key=lambda batch: batch[3:6])
+        ordered = sorted(requested, key=lambda batch: batch[3:6])
         asked = [
             (*place, [batch.base for batch in same])
             for place, same in groupby(ordered, lambda batch: (batch.topic_id, batch.partition))
         ]
-        answers = await others.batches(node_id, asked)
-        return await self._look(lambda: list(map(_verified, ordered, answers)))
+        responses = await peers.batches(node_id, asked)
+        return await self._lookup(lambda: list(map(_verified, ordered, responses)))
 
     async def _discard(self, gone: Sequence[Batch]) -> None:
         """Advance log start offsets past batches that a retaining peer has already removed."""
@@ -246,7 +256,7 @@ class Borrowing:
             ends[place] = max(ends.get(place, 0), batch.base + batch.records)
         for place, end in ends.items():
             offset = 0
-            while found := await self._look(partial(self._oldest, place, offset, end)):
+            while found := await self._lookup(partial(self._oldest, place, offset, end)):
                 self._engine.discard(place, *found)
                 offset = found[0][-1][0] + found[0][-1][1]
 
@@ -264,11 +274,11 @@ class Borrowing:
 
         Raises Unavailable, after a short delay, if an unreachable peer may have them.
         """
-        others, shares = self._others()
+        peers, shares = self._rotated_peers()
         why, is_gone = "", False
         for node_id, share in sorted(shares, key=lambda one: not one[1] >> slot & 1):
             try:
-                found = await others.stream(node_id, slot, first, end)
+                found = await peers.stream(node_id, slot, first, end)
             except SprawlError as error:
                 why = f"node {short_id(node_id)} may have it: {error.detail}"
                 continue
@@ -281,7 +291,7 @@ class Borrowing:
         await asyncio.sleep(BORROW_AGAIN_S)
         raise Unavailable(f"sequence {first} lies on other nodes: {why}", retry_after_s=1)
 
-    def _others(self) -> tuple[Lenders, list[tuple[str, Slots]]]:
+    def _rotated_peers(self) -> tuple[Peers, list[tuple[str, Slots]]]:
         """Return the peers and their retained slots, rotating the order on each call."""
         if self.lenders is None:
             raise Unavailable("this node is in no cluster yet", retry_after_s=1)
@@ -303,10 +313,10 @@ class Borrowing:
 
         Raise InvalidRequest if they exceed ``BORROW_BYTES_MAX``.
         """
-        found, may_come = await self._look(partial(self._read, asked))
-        if may_come:
+        found, may_be_unsealed = await self._lookup(partial(self._read, asked))
+        if may_be_unsealed:
             await self._seal()
-            found, _ = await self._look(partial(self._read, asked))
+            found, _ = await self._lookup(partial(self._read, asked))
         return found
 
     def _read(self, asked: Asked) -> tuple[list[bytes | Absence], bool]:
@@ -321,13 +331,15 @@ class Borrowing:
             raise InvalidRequest(f"{size} bytes exceed borrow_bytes_max {BORROW_BYTES_MAX}")
         parts = iter(self._store.read_ranges(ranges))
         found: list[bytes | Absence] = []
-        may_come = False
+        may_be_unsealed = False
         for topic_id, partition, base, batch in named:
             part = next(parts) if batch and batch.base == base else None
-            found.append(part if isinstance(part, bytes) else self._why(topic_id, partition, base))
+            found.append(
+                part if isinstance(part, bytes) else self._absence_reason(topic_id, partition, base)
+            )
             is_open = batch is None and found[-1] == Absence.LACKING
-            may_come = may_come or (is_open and self._engine.is_known(topic_id))
-        return found, may_come
+            may_be_unsealed = may_be_unsealed or (is_open and self._engine.is_known(topic_id))
+        return found, may_be_unsealed
 
     def _located(
         self, topic_id: int, partition: int, bases: Sequence[int]
@@ -342,7 +354,7 @@ class Borrowing:
             end = batch.end if batch and batch.base == base else -1
             yield batch
 
-    def _why(self, topic_id: int, partition: int, base: int) -> Absence:
+    def _absence_reason(self, topic_id: int, partition: int, base: int) -> Absence:
         if not self._engine.is_known(topic_id):
             return Absence.LACKING
         if not self._engine.is_needed(topic_id, partition, base + 1):
@@ -350,17 +362,17 @@ class Borrowing:
         return Absence.MOVED if self._is_cold(topic_id, partition, base) else Absence.LACKING
 
 
-def _verified(batch: Batch, answer: bytes | Absence) -> tuple[Batch, bytes | Absence]:
-    if isinstance(answer, Absence):
-        return batch, answer
+def _verified(batch: Batch, response: bytes | Absence) -> tuple[Batch, bytes | Absence]:
+    if isinstance(response, Absence):
+        return batch, response
     end = batch.base + batch.records
     try:
-        if len(answer) != batch.length or int.from_bytes(answer[_BASE], "big") != batch.base:
+        if len(response) != batch.length or int.from_bytes(response[_BASE], "big") != batch.base:
             raise ValueError("it is another batch")  # Page also raises ValueError
-        Page((batch.topic_id, batch.partition, batch.base, 0, end, 0), end, [answer], [])
+        Page((batch.topic_id, batch.partition, batch.base, 0, end, 0), end, [response], [])
     except (ValueError, LogDamaged) as error:
         _log.warning(
             "another node cannot give topic id %x, partition %d, offset %d: %s", *batch[3:6], error
         )
         return batch, Absence.LACKING
-    return batch, answer
+    return batch, response

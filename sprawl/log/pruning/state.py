@@ -16,7 +16,7 @@ from sprawl._native import entries_of_slots, reshape_log
 from sprawl.errors import LogDamaged
 from sprawl.limits import SHED_STEP_BYTES, SLOTS_COUNT
 from sprawl.log.checkpoint import INTERNAL_ID_MAX
-from sprawl.log.store import LogStore, Rewrite, Shed
+from sprawl.log.store import LogStore, Pruned, Rewrite
 from sprawl.log.windows import Window
 from sprawl.model import Slots, slot_bits
 
@@ -40,7 +40,7 @@ class Batch(NamedTuple):
     records: int
 
 
-class Lack(NamedTuple):
+class PruneState(NamedTuple):
     """The pruning state of a window: the ``slots`` that may be incomplete, and the bytes removed.
 
     ``is_settled`` is True if no batches of those slots remain.
@@ -51,64 +51,64 @@ class Lack(NamedTuple):
     is_settled: bool = True
 
 
-class Lacks:
+class PrunedWindows:
     """The pruning state of all windows. Loading raises LogDamaged for a malformed record."""
 
     def __init__(self, store: LogStore) -> None:
-        self._lacks: Final = {
-            int.from_bytes(name[len(_STATE) :], "big"): _lack_of(value)
+        self._states: Final = {
+            int.from_bytes(name[len(_STATE) :], "big"): _decode_state(value)
             for name, value in store.state_iter(_STATE)
         }
 
     def __bool__(self) -> bool:
-        return bool(self._lacks)
+        return bool(self._states)
 
-    def has_shed(self, window: Window) -> bool:
+    def is_pruned(self, window: Window) -> bool:
         """Return True if bytes were actually removed from a window, not just marked for removal."""
         return self.of(window).shed_bytes > 0
 
-    def of(self, window: Window) -> Lack:
+    def of(self, window: Window) -> PruneState:
         """Return the pruning state of a window."""
-        return self._lacks.get(window.first_lsn, Lack())
+        return self._states.get(window.first_lsn, PruneState())
 
     @property
     def slots(self) -> Slots:
         """The slots that may be incomplete in any window."""
-        return reduce(or_, (lack.slots for lack in self._lacks.values()), 0)
+        return reduce(or_, (state.slots for state in self._states.values()), 0)
 
     @property
     def shed_bytes(self) -> int:
         """The total number of pruned bytes."""
-        return sum(lack.shed_bytes for lack in self._lacks.values())
+        return sum(state.shed_bytes for state in self._states.values())
 
-    def put(self, window: Window, lack: Lack) -> None:
-        """Update a window's state in memory. Persist it with ``lack_state``."""
-        self._lacks[window.first_lsn] = lack
+    def put(self, window: Window, state: PruneState) -> None:
+        """Update a window's state in memory. Persist it with ``prune_state_record``."""
+        self._states[window.first_lsn] = state
 
     def forget(self, is_gone: Callable[[int], bool]) -> list[bytes]:
         """Drop the windows whose first position satisfies ``is_gone``. Return their state keys."""
-        gone = list(filter(is_gone, self._lacks))
+        gone = list(filter(is_gone, self._states))
         for first_lsn in gone:
-            del self._lacks[first_lsn]
-        return list(map(lack_name, gone))
+            del self._states[first_lsn]
+        return list(map(prune_state_key, gone))
 
 
-def lack_state(window: Window, lack: Lack) -> dict[bytes, bytes]:
+def prune_state_record(window: Window, state: PruneState) -> dict[bytes, bytes]:
     """Encode a window's pruning state as a state record."""
-    value = _VALUE.pack(_VERSION, lack.is_settled, lack.shed_bytes, slot_bits(lack.slots))
-    return {lack_name(window.first_lsn): value}
+    value = _VALUE.pack(_VERSION, state.is_settled, state.shed_bytes, slot_bits(state.slots))
+    return {prune_state_key(window.first_lsn): value}
 
 
-def lack_name(first_lsn: int) -> bytes:
+def prune_state_key(first_lsn: int) -> bytes:
     """Return the pruning state key of the window that starts at ``first_lsn``."""
     return _STATE + first_lsn.to_bytes(8, "big")
 
 
-def _lack_of(value: bytes) -> Lack:
+def _decode_state(value: bytes) -> PruneState:
     if len(value) != _VALUE.size or value[0] != _VERSION:
         raise LogDamaged(f"a state {_STATE.decode()} of the log is not of version {_VERSION}")
     _, is_settled, shed_bytes, bits = _VALUE.unpack(value)
-    return Lack(int.from_bytes(bits, "little"), shed_bytes, is_settled)
+    return PruneState(int.from_bytes(bits, "little"), shed_bytes, is_settled)
 
 
 def batches_of(store: LogStore, window: Window, slots: Slots) -> list[Batch]:
@@ -122,10 +122,10 @@ def batches_of(store: LogStore, window: Window, slots: Slots) -> list[Batch]:
     )
 
 
-def shed_among(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:
+def filter_pruned(store: LogStore, batches: Sequence[Batch]) -> list[Batch]:
     """Return the batches whose bytes have been pruned from this log."""
     parts = store.read_ranges([(batch.lsn, 1) for batch in batches])
-    return [one for one, part in zip(batches, parts, strict=True) if isinstance(part, Shed)]
+    return [one for one, part in zip(batches, parts, strict=True) if isinstance(part, Pruned)]
 
 
 def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:
@@ -139,9 +139,9 @@ def steps_of(store: LogStore, window: Window) -> list[tuple[int, int]]:
 
 
 def plan_step(
-    store: LogStore, step: tuple[int, int], shed: Slots, fills: Sequence[tuple[int, bytes]]
+    store: LogStore, step: tuple[int, int], prune: Slots, fills: Sequence[tuple[int, bytes]]
 ) -> tuple[Rewrite, int] | None:
-    """Plan a rewrite of range ``step`` that removes the ``shed`` slots and restores ``fills``.
+    """Plan a rewrite of range ``step`` that removes the ``prune`` slots and restores ``fills``.
 
     Return it with the change in pruned bytes, or None if nothing would change. Raises LogDamaged.
     """
@@ -149,5 +149,5 @@ def plan_step(
     values: Iterator[tuple[bytes, bytes]] = takewhile(
         lambda item: int.from_bytes(item[0], "big") < step[1], store.iter_pieces(step[0])
     )
-    made = reshape_log(list(values), step, slot_bits(shed), fills)
+    made = reshape_log(list(values), step, slot_bits(prune), fills)
     return made and (Rewrite(pieces[0].lsn, pieces[-1].end_lsn, made[0]), made[1])

@@ -75,7 +75,7 @@ class LogCopy:
         """Write and sync a page of the sender's key-value pairs. Raises DiskFull."""
         kept = [one for one in entries if database != "state" or one[0] not in _OWN_STATES]
         with self._lock:
-            self._store.keep_room()
+            self._store.grow_map_if_needed()
             self._store.put_entries(database, kept)
 
     def finish(
@@ -138,7 +138,9 @@ class LogCopy:
             shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def set_aside(directory: Path, start: int, clock: Clock, states: Mapping[bytes, bytes]) -> None:
+def quarantine_log(
+    directory: Path, start: int, clock: Clock, states: Mapping[bytes, bytes]
+) -> None:
     """Quarantine a closed, corrupt replica log and replace it with an empty one.
 
     ``start`` is the last boot that opened it, and ``states`` are the records to carry over.
@@ -148,25 +150,25 @@ def set_aside(directory: Path, start: int, clock: Clock, states: Mapping[bytes, 
         copy.finish(0, 0, states, replica=LOST_REPLICA)
     finally:
         copy.close()
-    take_copy(directory)
+    install_copy(directory)
 
 
-def has_damaged(directory: Path) -> bool:
+def has_quarantined_log(directory: Path) -> bool:
     """Return True if the directory holds a quarantined corrupt log."""
     return (directory / _DAMAGED_NAME).exists()
 
 
-def keep_damaged(directory: Path, start: int) -> Path:
+def keep_quarantined_log(directory: Path, start: int) -> Path:
     """Rename the quarantined log so that it is never deleted automatically. Return its path."""
     return (directory / _DAMAGED_NAME).rename(directory / f"{_DAMAGED_NAME}.{start}")
 
 
-def forget_damaged(directory: Path) -> None:
+def delete_quarantined_log(directory: Path) -> None:
     """Delete the quarantined corrupt log."""
     shutil.rmtree(directory / _DAMAGED_NAME, ignore_errors=True)
 
 
-def take_copy(directory: Path) -> None:
+def install_copy(directory: Path) -> None:
     """Install a complete copy, if any, and delete leftovers. Call before opening the log."""
     copied, old, log = (directory / name for name in (_COPIED_NAME, _OLD_NAME, FOLDER_NAME))
     damaged = directory / _DAMAGED_NAME

@@ -16,7 +16,7 @@ from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import COPY_HOLD_S, COPY_PAGE_BYTES, COPY_REST_S
 from sprawl.log.catalogue import COVER_STATE
-from sprawl.log.checkpoint import TOPIC_STATE, is_of_subscriptions, subscriptions_end
+from sprawl.log.checkpoint import TOPIC_STATE, is_subscription_state, subscriptions_end
 from sprawl.log.pool import Run
 from sprawl.log.store import CUT_STATE, Database, LogStore, cut_piece
 from sprawl.log.windows import Window, Windows
@@ -26,7 +26,7 @@ Entry = tuple[bytes, bytes]
 
 
 @dataclass(slots=True)
-class _Loan:
+class _Transfer:
     """One transfer, which covers ``windows`` and, once sealed, ends at ``end_lsn``.
 
     ``cut_lsn``, ``settled_lsn`` and ``topics`` hold the log start, the subscription checkpoint
@@ -44,7 +44,7 @@ class _Loan:
     topics: frozenset[bytes] = frozenset()
 
 
-class Lending:
+class SnapshotSender:
     """Tracks outgoing snapshot transfers by receiver.
 
     ``seal`` seals everything appended so far and returns the end position. Its argument may
@@ -67,104 +67,113 @@ class Lending:
         self._seal = seal
         self._time_state = time_state
         self._clock = clock
-        self._loans: dict[str, _Loan] = {}
+        self._transfers: dict[str, _Transfer] = {}
         self._until_ns = 0
 
     @property
-    def is_lent(self) -> bool:
+    def is_pinned(self) -> bool:
         """Whether a transfer currently suspends the deletion and cleaning of windows."""
         return self._clock.monotonic_ns() < self._until_ns
 
-    async def begin(self, who: str) -> int:
-        """Start or restart a transfer to ``who``. Return the subscription checkpoint position.
+    async def begin(self, receiver: str) -> int:
+        """Start or restart a transfer to ``receiver``. Return the subscription checkpoint position.
 
         Raises Unavailable during a transfer to another node, because each receiver goes offline to
         install its copy.
         """
-        if not self.is_lent:
-            self._loans.clear()
-        if self._loans.keys() - {who}:
+        if not self.is_pinned:
+            self._transfers.clear()
+        if self._transfers.keys() - {receiver}:
             raise Unavailable("another node copies the log now", retry_after_s=1)
-        self._hold()
+        self._extend_pin()
         # Wait for any cleaning or deletion in progress.
         async with self._windows.rewriting:
-            loan = self._loans[who] = _Loan(self._windows.all)
-            loan.cut_lsn = await self._run(self._store.cut_lsn)
-        loan.fixed = await self._run(partial(self._named, COVER_STATE))
-        loan.topics = frozenset(await self._run(partial(self._store.state_names, TOPIC_STATE)))
-        loan.settled_lsn = await self._run(partial(subscriptions_end, self._store))
-        return loan.settled_lsn
+            transfer = self._transfers[receiver] = _Transfer(self._windows.all)
+            transfer.cut_lsn = await self._run(self._store.cut_lsn)
+        transfer.fixed = await self._run(partial(self._states_with_prefix, COVER_STATE))
+        transfer.topics = frozenset(await self._run(partial(self._store.state_names, TOPIC_STATE)))
+        transfer.settled_lsn = await self._run(partial(subscriptions_end, self._store))
+        return transfer.settled_lsn
 
-    async def seal(self, who: str, carry: Callable[[], bool]) -> int:
-        """Fix and return the end position of the copy. ``carry`` re-appends uncommitted entries."""
-        with self._loan(who) as loan:
-            end_lsn = await self._seal(carry)
-            self._require_rest(loan)
-            loan.end_lsn, loan.windows = end_lsn, self._windows.all
+    async def seal(self, receiver: str, reappend: Callable[[], bool]) -> int:
+        """Fix and return the end position of the copy. ``reappend`` re-appends uncommitted entries."""
+        with self._transfer(receiver) as transfer:
+            end_lsn = await self._seal(reappend)
+            self._require_unchanged(transfer)
+            transfer.end_lsn, transfer.windows = end_lsn, self._windows.all
             return end_lsn
 
-    def windows_of(self, who: str) -> Sequence[Window]:
+    def windows_of(self, receiver: str) -> Sequence[Window]:
         """Return the windows of a copy that are still in the log, and extend its hold."""
-        with self._loan(who) as loan:
-            self._require_rest(loan)
-            return [window for window in self._windows.all if window.end_lsn <= loan.end_lsn]
+        with self._transfer(receiver) as transfer:
+            self._require_unchanged(transfer)
+            return [window for window in self._windows.all if window.end_lsn <= transfer.end_lsn]
 
-    async def entries(self, who: str, database: Database, after: bytes) -> Sequence[Entry]:
+    async def entries(self, receiver: str, database: Database, after: bytes) -> Sequence[Entry]:
         """Return the next page of ``database`` after key ``after``, or [] at the end.
 
         The receiver requests the state records again after the other databases, to get the
         checkpoints of windows deleted meanwhile. Raises Unavailable if the copied data has changed.
         """
-        with self._loan(who) as loan:
-            is_last = database == "state" and loan.end_lsn > 0
-            if is_last and not after and not await self._tell_cut(loan):
+        with self._transfer(receiver) as transfer:
+            is_last = database == "state" and transfer.end_lsn > 0
+            if is_last and not after and not await self._freeze_log_start(transfer):
                 return []
             if database == "state":
-                found = await self._run(partial(self._states, after, loan.fixed, is_last=is_last))
+                found = await self._run(
+                    partial(self._states, after, transfer.fixed, is_last=is_last)
+                )
             else:
                 found = await self._run(
                     partial(self._store.entries, database, after, COPY_PAGE_BYTES)
                 )
-            self._require_rest(loan)
+            self._require_unchanged(transfer)
             if database == "state":
                 return found
             if database == "index":
                 # An index key starts with the first position of its window.
-                return [one for one in found if int.from_bytes(one[0][:8], "big") < loan.end_lsn]
-            pieces = (cut_piece(key, value, loan.end_lsn) for key, value in found)
+                return [
+                    one for one in found if int.from_bytes(one[0][:8], "big") < transfer.end_lsn
+                ]
+            pieces = (cut_piece(key, value, transfer.end_lsn) for key, value in found)
             return [piece for piece in pieces if piece is not None]
 
-    async def end(self, who: str) -> Mapping[bytes, bytes]:
+    async def end(self, receiver: str) -> Mapping[bytes, bytes]:
         """Finish a transfer and return the current node time as a state record."""
-        with self._loan(who) as loan:
+        with self._transfer(receiver) as transfer:
             async with self._windows.rewriting:
-                self._require_rest(loan)
-                if not loan.knows_cut and await self._run(self._store.cut_lsn) != loan.cut_lsn:
+                self._require_unchanged(transfer)
+                if (
+                    not transfer.knows_cut
+                    and await self._run(self._store.cut_lsn) != transfer.cut_lsn
+                ):
                     raise _changed()
-        self._loans.pop(who, None)
-        self._hold(COPY_REST_S)
+        self._transfers.pop(receiver, None)
+        self._extend_pin(COPY_REST_S)
         return self._time_state()
 
-    async def _tell_cut(self, loan: _Loan) -> bool:
+    async def _freeze_log_start(self, transfer: _Transfer) -> bool:
         """Fix the start position of the copy.
 
         Return True if windows were deleted since ``begin``.
         """
         async with self._windows.rewriting:
-            self._require_rest(loan)
+            self._require_unchanged(transfer)
             cut_lsn = await self._run(self._store.cut_lsn)
-            cut = await self._run(partial(self._named, CUT_STATE))
-        loan.fixed = await self._run(partial(self._named, COVER_STATE)) | cut
-        loan.knows_cut = True
-        if cut_lsn == loan.cut_lsn:
+            cut = await self._run(partial(self._states_with_prefix, CUT_STATE))
+        transfer.fixed = await self._run(partial(self._states_with_prefix, COVER_STATE)) | cut
+        transfer.knows_cut = True
+        if cut_lsn == transfer.cut_lsn:
             return False
-        if loan.topics.difference(await self._run(partial(self._store.state_names, TOPIC_STATE))):
+        if transfer.topics.difference(
+            await self._run(partial(self._store.state_names, TOPIC_STATE))
+        ):
             # A topic was purged and its deletion record may be gone, so the copy would resurrect
             # it.
             raise _changed()
         return True
 
-    def _named(self, prefix: bytes) -> dict[bytes, bytes]:
+    def _states_with_prefix(self, prefix: bytes) -> dict[bytes, bytes]:
         """Return the raw state records whose keys start with ``prefix``."""
         states: dict[bytes, bytes] = {}
         after = prefix[:-1]
@@ -189,32 +198,32 @@ class Lending:
                 (key, fixed.get(key, value))
                 for key, value in found
                 if (key in fixed or not key.startswith(COVER_STATE))
-                and not (is_last and is_of_subscriptions(key))
+                and not (is_last and is_subscription_state(key))
             ]
             if kept:
                 return kept
         return []
 
-    def _hold(self, seconds: int = COPY_HOLD_S) -> None:
+    def _extend_pin(self, seconds: int = COPY_HOLD_S) -> None:
         self._until_ns = self._clock.monotonic_ns() + seconds * SECOND_NS
 
     @contextmanager
-    def _loan(self, who: str) -> Iterator[_Loan]:
-        """Yield the transfer to ``who``. An error aborts it, so that another node can start one."""
-        is_lent = self.is_lent
-        self._hold()
-        if who not in self._loans or not is_lent:
-            raise Unavailable(f"no copy of the log for {who} is under way", retry_after_s=1)
-        loan = self._loans[who]
+    def _transfer(self, receiver: str) -> Iterator[_Transfer]:
+        """Yield the transfer to ``receiver``. An error aborts it, so that another node can start one."""
+        is_pinned = self.is_pinned
+        self._extend_pin()
+        if receiver not in self._transfers or not is_pinned:
+            raise Unavailable(f"no copy of the log for {receiver} is under way", retry_after_s=1)
+        transfer = self._transfers[receiver]
         try:
-            yield loan
+            yield transfer
         except SprawlError:
             # The receiver may have restarted the transfer meanwhile.
-            if self._loans.get(who) is loan:
-                del self._loans[who]
+            if self._transfers.get(receiver) is transfer:
+                del self._transfers[receiver]
             raise
 
-    def _require_rest(self, loan: _Loan) -> None:
+    def _require_unchanged(self, transfer: _Transfer) -> None:
         """Raise Unavailable if windows have changed in a way that invalidates the transfer.
 
         When space is low, windows are deleted and cleaned even during a transfer. Only deletion of
@@ -222,13 +231,13 @@ class Lending:
         yet checkpointed is still in the copy.
         """
         windows = self._windows.all
-        first_lsn = windows[0].first_lsn if windows else loan.cut_lsn
-        gone = bisect_left(loan.windows, first_lsn, key=lambda window: window.first_lsn)
-        rest = loan.windows[gone:]
-        if loan.cut_lsn < first_lsn >= loan.settled_lsn or windows[: len(rest)] != rest:
+        first_lsn = windows[0].first_lsn if windows else transfer.cut_lsn
+        gone = bisect_left(transfer.windows, first_lsn, key=lambda window: window.first_lsn)
+        rest = transfer.windows[gone:]
+        if transfer.cut_lsn < first_lsn >= transfer.settled_lsn or windows[: len(rest)] != rest:
             raise _changed()
         # Cleaning a later window checkpoints state from beyond the end of the copy.
-        if loan.end_lsn and any(window.cleaned_bytes for window in windows[len(rest) :]):
+        if transfer.end_lsn and any(window.cleaned_bytes for window in windows[len(rest) :]):
             raise _changed()
 
 

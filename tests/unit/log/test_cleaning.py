@@ -28,7 +28,7 @@ from sprawl._native import (
 from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, NotFound, SprawlError
 from sprawl.log import cleaning as cleaning_module
-from sprawl.log import maintenance as keeping_module
+from sprawl.log import maintenance as maintenance_module
 from sprawl.log.checkpoint import slot_states, states_of_window
 from sprawl.log.cleaning import Sparse, plan_cleaning
 from sprawl.log.reads import ColdWant, Want, read_parts
@@ -477,7 +477,7 @@ async def test_nothing_is_dropped_or_refused_for_room_that_cleaning_gives(
     directory: Path, monkeypatch: pytest.MonkeyPatch, discard: str
 ) -> None:
     # A look a second finds it too late.
-    monkeypatch.setattr(keeping_module, "CLEAN_VALUES_MAX", 1)
+    monkeypatch.setattr(maintenance_module, "CLEAN_VALUES_MAX", 1)
     house = House(directory, 1, disk_bytes_max=2 << 20)
     house.open()
     house.engine.topic_put("live", {"discard": discard})

@@ -11,10 +11,10 @@ from sprawl._native import Replicas
 from sprawl.clock import SystemClock
 from sprawl.cluster.replication import snapshot_rpc
 from sprawl.errors import LinkBroken, LogDamaged, Unavailable
-from sprawl.log.checkpoint import TOPIC_STATE, subscriptions_known
-from sprawl.log.snapshot import receive as copied_module
-from sprawl.log.snapshot import send as lending_module
-from sprawl.log.snapshot.receive import LogCopy, set_aside, take_copy
+from sprawl.log.checkpoint import TOPIC_STATE, load_subscriptions
+from sprawl.log.snapshot import receive as receive_module
+from sprawl.log.snapshot import send as send_module
+from sprawl.log.snapshot.receive import LogCopy, install_copy, quarantine_log
 from sprawl.log.store import REPLICA_STATE
 from tests.unit.log.test_cleaning import SECOND, House
 from tests.unit.log.test_recovery import LOST_OFFSETS
@@ -113,7 +113,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
 ) -> None:
     """Where it ``is_full``, the oldest windows go all the while."""
     rng = Random(seed)
-    monkeypatch.setattr(lending_module, "COPY_PAGE_BYTES", rng.choice((1, 3_000, 100_000)))
+    monkeypatch.setattr(send_module, "COPY_PAGE_BYTES", rng.choice((1, 3_000, 100_000)))
     first, second = tmp_path / "first", tmp_path / "second"
     first.mkdir()
     second.mkdir()
@@ -139,7 +139,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
         assert not await house.tier.is_replayable()
         await copied(house, second, between)
         assert (dropped > 0) == is_full
-        take_copy(second)
+        install_copy(second)
         twin = House(second, 2, house.now_ns)
         twin.open()
         assert twin.tier.store.state_get(REPLICA_STATE) is not None
@@ -160,7 +160,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
         assert known(twin) == known(house)
         topics = [topic for topic in TOPICS if house.engine.topic_get(topic)]
         assert await twin.messages(*topics) == await house.messages(*topics)
-        records = [subscriptions_known(one.tier.store) for one in (twin, house)]
+        records = [load_subscriptions(one.tier.store) for one in (twin, house)]
         assert records[0] == records[1]
         await twin.require_sound()
         await house.tier.stop()
@@ -229,7 +229,7 @@ def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
             asked += 1
             if asked == 4:
                 # As from 80 % of the bound on.
-                house.tier.maintenance._is_lent = lambda: False
+                house.tier.maintenance._is_pinned = lambda: False
                 await house.tier.compact(60)
 
         await house.publish("t", 50)
@@ -238,7 +238,7 @@ def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
         await house.tier.let_go()
         with pytest.raises(Unavailable, match="changed or gone"):
             await copied(house, second, between)
-        take_copy(second)
+        install_copy(second)
         assert list(second.iterdir()) == []
         # Another one need not wait for who was refused.
         await copied(house, second, nothing, who="c")
@@ -277,7 +277,7 @@ def test_a_copy_begins_where_the_log_did_when_its_last_states_were_asked_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else it might lack pieces in the cloud that were named when their place had been passed."""
-    monkeypatch.setattr(lending_module, "COPY_PAGE_BYTES", 1)
+    monkeypatch.setattr(send_module, "COPY_PAGE_BYTES", 1)
 
     async def live() -> None:
         house = await with_windows(tmp_path, 4)
@@ -331,7 +331,7 @@ def test_a_start_that_was_killed_goes_on_with_the_copy(tmp_path: Path, left: str
     elif left == "copied":
         (tmp_path / "log").rename(tmp_path / "log.old")
         (tmp_path / "copied/log").rename(tmp_path / "log")
-    take_copy(tmp_path)
+    install_copy(tmp_path)
     assert [str(path.relative_to(tmp_path)) for path in sorted(tmp_path.rglob("*"))] == [
         "log",
         "log/new",
@@ -345,9 +345,9 @@ def test_a_damaged_log_is_kept_whenever_its_start_is_killed(
     (tmp_path / "log").mkdir()
     (tmp_path / "log/old").touch()
     if is_killed:
-        monkeypatch.setattr(copied_module, "take_copy", lambda _: None)
-    set_aside(tmp_path, 1, SystemClock(), {})
-    take_copy(tmp_path)
+        monkeypatch.setattr(receive_module, "install_copy", lambda _: None)
+    quarantine_log(tmp_path, 1, SystemClock(), {})
+    install_copy(tmp_path)
     assert (tmp_path / "log.damaged/old").exists()
     assert (tmp_path / "log/data.mdb").exists()
     assert sorted(path.name for path in tmp_path.iterdir()) == ["log", "log.damaged"]
@@ -446,7 +446,7 @@ def test_a_replica_is_not_mended_by_what_is_damaged_as_well(tmp_path: Path) -> N
         house.open()
         with pytest.raises(LogDamaged, match="damaged, too"):
             await copied(house, second, nothing, is_strict=True)
-        take_copy(second)
+        install_copy(second)
         assert list(second.iterdir()) == []
         # Who has nothing takes what there is.
         await copied(house, second, nothing)

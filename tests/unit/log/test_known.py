@@ -12,10 +12,10 @@ import pytest
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.find_message import find_message
 from sprawl.errors import DiskFull, NotFound
-from sprawl.log import maintenance as keeping_module
-from sprawl.log import publisher_ids as sent_module
+from sprawl.log import maintenance as maintenance_module
+from sprawl.log import publisher_ids as publisher_ids_module
 from sprawl.log import windows as windows_module
-from sprawl.log.checkpoint import known_states
+from sprawl.log.checkpoint import dedup_states
 from sprawl.log.store import LogStore
 from tests.unit.log.test_cleaning import SECOND, House
 
@@ -151,7 +151,7 @@ async def test_a_window_that_a_crash_kept_from_going_tells_of_a_publish_once(
     first = await put(house, "a", "k")
     await house.tier.let_go()
     (window,) = house.tier.windows.all
-    for states in known_states(house.tier.store, window):
+    for states in dedup_states(house.tier.store, window):
         await house.tier.maintenance.put_states(states)
     house = await crashed(house)
     assert (await put(house, "a", "k"))["offset"] == first["offset"]
@@ -303,7 +303,7 @@ async def test_a_message_is_found_by_its_publishers_id_wherever_it_lies(
 async def test_what_went_to_the_cloud_is_found_by_its_publishers_id(
     directory: Path, monkeypatch: pytest.MonkeyPatch, windows_count: int
 ) -> None:
-    for module in (windows_module, sent_module):
+    for module in (windows_module, publisher_ids_module):
         monkeypatch.setattr(module, "KEY_WINDOWS_COUNT", windows_count)
     house = opened(directory, 1)
     newest_ns = []
@@ -334,7 +334,7 @@ async def test_what_went_to_the_cloud_is_found_by_its_publishers_id(
     assert [await offsets(key) for key in ("k0", "k")] == [[0], [5, 3, 1]]
     # Once the cloud has nothing from then any more.
     await house.tier.maintenance.put_states(
-        {}, sent_module.needless_sent(house.tier.store, newest_ns[1])
+        {}, publisher_ids_module.expired_publisher_id_keys(house.tier.store, newest_ns[1])
     )
     assert [await offsets(key) for key in ("k0", "k1", "k")] == [[], [2], [5, 3]]
     assert await house.tier.stop()
@@ -344,7 +344,7 @@ async def test_what_tells_of_ids_in_the_cloud_takes_a_part_of_the_disk_alone(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bound = 2 << 20
-    monkeypatch.setattr(keeping_module, "SENT_SHARE", bound // 400)
+    monkeypatch.setattr(maintenance_module, "SENT_SHARE", bound // 400)
     house = House(directory, 1, disk_bytes_max=bound)
     house.open()
     for number in range(6):

@@ -14,7 +14,7 @@ from sprawl.delivery.earlier import take_up_all
 from sprawl.delivery.records import ACK_KEYS_KEY, Records, by_slot
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
-from sprawl.log import checkpoint as lasting_module
+from sprawl.log import checkpoint as checkpoint_module
 from sprawl.log.store import FORMAT_IN_SLOTS, FORMAT_STATE, LogStore, counter
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_recovery import overwrite
@@ -85,7 +85,7 @@ async def test_a_start_after_any_transaction_knows_the_last_record_of_each_key(
     told = Told(house)
     with pytest.MonkeyPatch.context() as patched:
         # A window's states take several transactions.
-        patched.setattr(lasting_module, "STATES_PUT_MAX", 3)
+        patched.setattr(checkpoint_module, "STATES_PUT_MAX", 3)
         crashes = _copy_after_each(patched, tmp_path)
         await _seal_clean_and_drop(house, told)
         assert await house.tier.stop()

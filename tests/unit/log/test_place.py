@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.log.filesystem import file_system_of, file_system_warning, is_rocksdb, require_room
+from sprawl.log.filesystem import file_system_of, file_system_warning, is_rocksdb, require_writable
 
 MOUNTS = """\
 22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
@@ -89,8 +89,8 @@ def test_rocksdb_is_known_by_its_files(tmp_path: Path, names: tuple[str, ...], i
 
 def test_room_is_where_files_can_be_put(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    require_room(tmp_path)
-    require_room(tmp_path / "a/b")
+    require_writable(tmp_path)
+    require_writable(tmp_path / "a/b")
     with pytest.raises(NotADirectoryError):
-        require_room(tmp_path / "file/a")
+        require_writable(tmp_path / "file/a")
     assert [path.name for path in tmp_path.iterdir()] == ["file"]

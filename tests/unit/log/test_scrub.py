@@ -12,7 +12,7 @@ from sprawl._native import CommitSignal, all_entries, build_window
 from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
 from sprawl.log.committer import Commit, Committer
-from sprawl.log.corruption import Damages
+from sprawl.log.corruption import CorruptionRegistry
 from sprawl.log.journal import Buffer
 from sprawl.log.scrub import Scrubber
 from sprawl.log.store import LogStore
@@ -71,7 +71,7 @@ def _overwrite(directory: Path, db: bytes, key: bytes, value: bytes | None) -> N
 async def _scrubbed(
     directory: Path,
     window: Window,
-    look: Callable[[Scrubber, LogStore, Damages], Awaitable[None]],
+    look: Callable[[Scrubber, LogStore, CorruptionRegistry], Awaitable[None]],
 ) -> None:
     loop = asyncio.get_running_loop()
 
@@ -92,11 +92,11 @@ async def _scrubbed(
             on_failed=_fail,
         )
         committer.start()
-        damages = Damages(windows, lambda _: True)
-        scrubber = Scrubber(store, windows, committer, run=run, damages=damages)
+        corruption = CorruptionRegistry(windows, lambda _: True)
+        scrubber = Scrubber(store, windows, committer, run=run, corruption=corruption)
         try:
             async with asyncio.timeout(60):
-                await look(scrubber, store, damages)
+                await look(scrubber, store, corruption)
         finally:
             assert await committer.stop()
 
@@ -105,10 +105,10 @@ async def test_a_sound_log_is_read_whole_and_nothing_is_said(tmp_path: Path) -> 
     whole = envelopes(20)
     window = _made(tmp_path, whole)
 
-    async def look(scrubber: Scrubber, _: LogStore, damages: Damages) -> None:
+    async def look(scrubber: Scrubber, _: LogStore, corruption: CorruptionRegistry) -> None:
         await scrubber.round(FAST)
         assert scrubber.bytes >= sum(map(len, whole))
-        assert (damages.listed, damages.count, scrubber.rebuilt_count) == ((), 0, 0)
+        assert (corruption.listed, corruption.count, scrubber.rebuilt_count) == ((), 0, 0)
 
     await _scrubbed(tmp_path, window, look)
 
@@ -123,13 +123,13 @@ async def test_a_flipped_bit_is_reported_once_with_its_offsets(
     key, value = piece(sum(map(len, whole[:7])), bytes(bad))
     _overwrite(tmp_path, b"log", key, value)
 
-    async def look(scrubber: Scrubber, _: LogStore, damages: Damages) -> None:
+    async def look(scrubber: Scrubber, _: LogStore, corruption: CorruptionRegistry) -> None:
         for _round in range(2):
             await scrubber.round(FAST)
-            (found,) = damages.listed
+            (found,) = corruption.listed
             assert (found.topic_id, found.partition) == (TOPIC, 0)
             assert (found.first, found.end) == (14, 16)
-            assert (damages.count, scrubber.rebuilt_count) == (1, 0)
+            assert (corruption.count, scrubber.rebuilt_count) == (1, 0)
         assert caplog.text.count("offsets 14 to 16 cannot be read") == 1
 
     await _scrubbed(tmp_path, window, look)
@@ -144,9 +144,9 @@ async def test_a_damaged_index_is_built_again_from_the_log(tmp_path: Path, secti
         key, value = next(store.index_iter(prefix))
     _overwrite(tmp_path, b"index", key, value[:-1] + bytes([value[-1] ^ 1]))
 
-    async def look(scrubber: Scrubber, store: LogStore, damages: Damages) -> None:
+    async def look(scrubber: Scrubber, store: LogStore, corruption: CorruptionRegistry) -> None:
         await scrubber.round(FAST)
-        assert (scrubber.rebuilt_count, damages.count) == (1, 0)
+        assert (scrubber.rebuilt_count, corruption.count) == (1, 0)
         assert dict(store.index_iter()) == before
         (entries,) = [all_entries(v) for k, v in before.items() if k[8] == 1]
         assert len(entries) == 20
@@ -164,12 +164,12 @@ async def test_an_index_is_built_again_without_the_end_of_its_window(tmp_path: P
     _overwrite(tmp_path, b"index", key, value[:-1] + bytes([value[-1] ^ 1]))
     _overwrite(tmp_path, b"log", piece(sum(map(len, whole[:19])), whole[19])[0], None)
 
-    async def look(scrubber: Scrubber, store: LogStore, damages: Damages) -> None:
+    async def look(scrubber: Scrubber, store: LogStore, corruption: CorruptionRegistry) -> None:
         for _round in range(2):
             await scrubber.round(FAST)
-            (found,) = damages.listed
+            (found,) = corruption.listed
             assert (found.first, found.end) == (38, 40)
-            assert (damages.count, scrubber.rebuilt_count) == (1, 1)
+            assert (corruption.count, scrubber.rebuilt_count) == (1, 1)
         (entries,) = [all_entries(v) for k, v in store.index_iter() if k[8] == 1]
         assert len(entries) == 19
 

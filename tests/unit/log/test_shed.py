@@ -12,9 +12,15 @@ from sprawl._native import cut_log, reshape_log
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_VALUE_BYTES_MAX
-from sprawl.log.pruning.state import Lack, Lacks, lack_state, plan_step, steps_of
+from sprawl.log.pruning.state import (
+    PrunedWindows,
+    PruneState,
+    plan_step,
+    prune_state_record,
+    steps_of,
+)
 from sprawl.log.recovery import damaged_ranges
-from sprawl.log.store import LogStore, Shed, Stretch
+from sprawl.log.store import LogBytes, LogStore, Pruned
 from sprawl.log.windows import Window
 from sprawl.model import slot_bits, slots_of
 from tests.models import batch, envelope
@@ -74,12 +80,12 @@ def test_what_is_not_shed_has_its_bytes_under_its_positions(
             assert counted == sum(len(parts[at]) for at in shed)
             found = store.read_ranges([*zip(lsns, map(len, parts), strict=False)])
             places = enumerate(pairwise(lsns))
-            assert found == [Shed(*place) if at in shed else parts[at] for at, place in places]
+            assert found == [Pruned(*place) if at in shed else parts[at] for at, place in places]
             at = data.draw(st.integers(0, len(log) - 1))
             for part in store.iter_log(at):
                 assert part.lsn == at
-                at = part.lsn + len(part.data) if isinstance(part, Stretch) else part.end_lsn
-                assert isinstance(part, Shed) or part == Stretch(part.lsn, log[part.lsn : at])
+                at = part.lsn + len(part.data) if isinstance(part, LogBytes) else part.end_lsn
+                assert isinstance(part, Pruned) or part == LogBytes(part.lsn, log[part.lsn : at])
             assert (at, store.ends()) == (len(log), (0, len(log)))
             assert all(len(value) <= DISK_VALUE_BYTES_MAX for _, value in store.iter_pieces(0))
             assert not any(damaged_ranges(store, one.first_lsn, one.end_lsn) for one in windows)
@@ -112,10 +118,10 @@ def test_nothing_is_shed_beside_what_is_damaged() -> None:
 def test_a_state_is_read_as_it_was_put_and_one_of_another_version_is_refused(
     tmp_path: Path,
 ) -> None:
-    window, lack = Window(7, 9, 0, 0, 0, 0), Lack(slots_of([0, 4_095]), 2, is_settled=False)
+    window, lack = Window(7, 9, 0, 0, 0, 0), PruneState(slots_of([0, 4_095]), 2, is_settled=False)
     with _store(tmp_path) as store:
-        store.state_put(state := lack_state(window, lack))
-        assert Lacks(store).of(window) == lack
+        store.state_put(state := prune_state_record(window, lack))
+        assert PrunedWindows(store).of(window) == lack
         store.state_put({name: b"\2" + value[1:] for name, value in state.items()})
         with pytest.raises(LogDamaged, match="not of version 1"):
-            Lacks(store)
+            PrunedWindows(store)

@@ -13,11 +13,11 @@ import pytest
 from sprawl._native import slot_of
 from sprawl.cluster.control.commands import FEATURE_HOLDERS
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
-from sprawl.log.maintenance import Keeping
-from sprawl.log.pruning.state import Lacks
+from sprawl.log.maintenance import LogMaintenance
+from sprawl.log.pruning.state import PrunedWindows
 from sprawl.log.retention import indexed_expiry
-from sprawl.log.snapshot.receive import take_copy
-from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, Shed, counter
+from sprawl.log.snapshot.receive import install_copy
+from sprawl.log.store import FORMAT, FORMAT_STATE, LogStore, Pruned, counter
 from sprawl.model import slots_of
 from tests.unit.log.holders import (
     COUNT,
@@ -36,9 +36,9 @@ from tests.unit.log.test_copies import copied, nothing
 SHED_SLOTS = slots_of(slot_of(topic, 0) for topic in SHED)
 
 
-def shed_of(holder: Holder) -> list[Shed]:
+def shed_of(holder: Holder) -> list[Pruned]:
     """The positions that it lacks, by its log."""
-    return [part for part in holder.tier.store.iter_log(0) if isinstance(part, Shed)]
+    return [part for part in holder.tier.store.iter_log(0) if isinstance(part, Pruned)]
 
 
 def require_counted(holder: Holder) -> None:
@@ -46,7 +46,7 @@ def require_counted(holder: Holder) -> None:
     stored = holder.stored()
     missing = slots_of(b.slot for b in holder.batches() if (b.topic_id, b.base) not in stored)
     size = sum(part.end_lsn - part.lsn for part in shed_of(holder))
-    for lacks in (holder.tier.pruned, Lacks(holder.tier.store)):
+    for lacks in (holder.tier.pruned, PrunedWindows(holder.tier.store)):
         assert (missing & ~lacks.slots, lacks.shed_bytes) == (0, size)
 
 
@@ -113,7 +113,7 @@ async def test_what_is_shed_stays_so_after_a_start_and_the_log_goes_on(holders: 
     asked_count = holders.asked_count
     await a.round()
     assert holders.asked_count == asked_count
-    assert not a.tier.windows.is_thinned
+    assert not a.tier.windows.has_pruning_run
     assert a.stored() == stored
     require_counted(a)
     await a.publish(SHED[0], 1)
@@ -178,7 +178,7 @@ async def test_nothing_is_shed_unless_three_vouch_by_the_same_table(
     elif why == "other table":
         holders.agree(NAMES, told=doubted)
     elif why == "has shed":
-        monkeypatch.setattr(other.tier, "pruned", type("Lacks", (), {"slots": SHED_SLOTS}))
+        monkeypatch.setattr(other.tier, "pruned", type("PrunedWindows", (), {"slots": SHED_SLOTS}))
     else:
         # It has the topic's own record, and not all messages of the first window.
         monkeypatch.setattr(other, "kept_ends", lambda: dict.fromkeys(range(4_096), COUNT // 3))
@@ -220,7 +220,7 @@ async def test_what_is_young_is_shed_only_for_want_of_room(
     a.now_ns = NOW + 600 * SECOND
     await a.round()
     assert not a.tier.pruned
-    monkeypatch.setattr(Keeping, "state", "warning")
+    monkeypatch.setattr(LogMaintenance, "state", "warning")
     await a.round()
     assert a.shed_slots == SHED_SLOTS
 
@@ -231,7 +231,7 @@ async def test_a_window_whose_index_has_no_lifetimes_is_not_shed(holders: Holder
     old, *later = a.tier.windows.all
     a.tier.windows.replace(old, replace(old, has_lifetimes=False))
     await a.round()
-    assert [a.tier.pruned.has_shed(window) for window in (old, *later)] == [False, True, True]
+    assert [a.tier.pruned.is_pruned(window) for window in (old, *later)] == [False, True, True]
 
 
 async def test_a_disk_that_refuses_refills_nothing(
@@ -240,7 +240,7 @@ async def test_a_disk_that_refuses_refills_nothing(
     a = holders["a"]
     await a.round()
     holders.agree("abc")
-    monkeypatch.setattr(Keeping, "state", "refusing")
+    monkeypatch.setattr(LogMaintenance, "state", "refusing")
     await a.round()
     assert (a.tier.figures().lacking_slots, len(a.stored())) == (len(SHED), COUNT * len(KEPT))
 
@@ -259,7 +259,7 @@ async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(
         await asyncio.Event().wait()
 
     holders.silent = set(NAMES)
-    monkeypatch.setattr(a.tier.pruner, "_shed", hang)
+    monkeypatch.setattr(a.tier.pruner, "_prune", hang)
     assert a.tier.pruner.lacking
     task = asyncio.create_task(a.round())
     await is_waiting.wait()
@@ -576,7 +576,7 @@ async def test_a_damaged_log_stays_where_the_copy_in_its_place_lacks_something(
     (folder / "log.damaged").mkdir(parents=True)
     (folder / "log.damaged/data.mdb").write_bytes(b"the last copy")
     await copied(holders["a"], folder, nothing, start=2)
-    take_copy(folder)
+    install_copy(folder)
     await holders.restart(keepers(SHED[0])[0], folder)
     assert [file.read_bytes() for file in folder.glob("log.damaged.*/*")] == [b"the last copy"]
 
@@ -590,7 +590,7 @@ async def test_a_copy_lacks_the_same_and_gets_its_own_share_and_nothing_changes_
     folder.mkdir()
     own = holders[name].stored()
     await copied(a, folder, nothing, start=2, is_strict=True)
-    take_copy(folder)
+    install_copy(folder)
     twin = await holders.restart(name, folder)
     assert twin.stored() == stored
     require_counted(twin)
@@ -601,7 +601,7 @@ async def test_a_copy_lacks_the_same_and_gets_its_own_share_and_nothing_changes_
     holders.agree("abc")
 
     async def between() -> None:
-        if a.tier.snapshots.is_lent:
+        if a.tier.snapshots.is_pinned:
             await a.round()
 
     (tmp_path / "next").mkdir()

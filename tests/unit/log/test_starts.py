@@ -8,7 +8,7 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.recovery import UNCLEAN_STATE, find_log
-from sprawl.log.starts import START_STATE, Starts, ended_in_order, start_state
+from sprawl.log.starts import START_STATE, Starts, start_state, was_clean_shutdown
 from sprawl.log.store import LogStore
 from tests.models.disk import piece
 
@@ -40,7 +40,7 @@ def test_how_the_log_was_left(
     with opened(tmp_path) as store:
         if note is not None:
             store.state_put(start_state(*note))
-        assert ended_in_order(store, starts, 50) is is_in_order
+        assert was_clean_shutdown(store, starts, 50) is is_in_order
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_what_was_put_back_is_refused(
         if note is not None:
             store.state_put(start_state(*note))
         with pytest.raises(StartError, match=why) as caught:
-            ended_in_order(store, starts, 50)
+            was_clean_shutdown(store, starts, 50)
     assert caught.value.code == "directory_unreadable"
     assert "\n" not in caught.value.detail
 
@@ -71,14 +71,14 @@ def test_a_log_that_does_not_end_where_it_ended_in_order_is_damaged(
     with opened(tmp_path) as store:
         store.state_put(start_state(2, 50))
         with pytest.raises(LogDamaged, match=f"ends at {end_lsn}; in order it ended at 50"):
-            ended_in_order(store, Starts(3, 2, was_clean=True), end_lsn)
+            was_clean_shutdown(store, Starts(3, 2, was_clean=True), end_lsn)
 
 
 def test_a_note_of_another_version_is_damaged(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.state_put({START_STATE: b"\2" + start_state(1)[START_STATE][1:]})
         with pytest.raises(LogDamaged, match="state start"):
-            ended_in_order(store, Starts(2, 1, was_clean=False), 0)
+            was_clean_shutdown(store, Starts(2, 1, was_clean=False), 0)
 
 
 def test_a_key_far_above_what_the_file_holds_is_refused(tmp_path: Path) -> None:

@@ -25,8 +25,8 @@ from sprawl.log.store import (
     Cleaned,
     Damage,
     Item,
+    LogBytes,
     LogStore,
-    Stretch,
     cleaned_item,
     counter,
 )
@@ -141,7 +141,7 @@ def test_the_whole_log_is_read_in_stretches(store: LogStore) -> None:
     stretches = list(store.iter_log(at))
     assert len(stretches) == 3
     for stretch in stretches:
-        assert isinstance(stretch, Stretch)
+        assert isinstance(stretch, LogBytes)
         assert stretch.lsn == at
         assert stretch.data == log_bytes(at, at + len(stretch.data))
         at += len(stretch.data)
@@ -315,9 +315,9 @@ def test_a_damaged_piece_is_named_and_the_rest_is_read(
     raw(tmp_path, {key(200): value})
     with opened(tmp_path) as store:
         assert list(store.iter_log(0)) == [
-            Stretch(0, log_bytes(0, 200)),
+            LogBytes(0, log_bytes(0, 200)),
             Damage(200, 300, why),
-            Stretch(300, log_bytes(300, 500)),
+            LogBytes(300, log_bytes(300, 500)),
         ]
         assert store.read_log(150, 50) == log_bytes(150, 200)
         assert store.read_log(300, 200) == log_bytes(300, 500)
@@ -356,9 +356,9 @@ def test_what_was_cleaned_hides_nothing_that_follows_it(tmp_path: Path) -> None:
     raw(tmp_path, dict([cleaned_item(100, 200 + 128)]))  # type: ignore[arg-type]
     with opened(tmp_path) as store:
         assert list(store.iter_log(0)) == [
-            Stretch(0, log_bytes(0, 100)),
+            LogBytes(0, log_bytes(0, 100)),
             Cleaned(100, 200),
-            Stretch(200, log_bytes(200, 300)),
+            LogBytes(200, log_bytes(200, 300)),
         ]
 
 
@@ -822,7 +822,7 @@ def test_a_commit_that_was_told_survives_kill_9_and_one_that_was_not_is_whole_or
             assert end - told in (0, commit_bytes)
             assert store.state_get(b"end") == counter(end)
             assert len(list(store.index_iter())) == end // commit_bytes
-            assert all(isinstance(part, Stretch) for part in store.iter_log(0))
+            assert all(isinstance(part, LogBytes) for part in store.iter_log(0))
 
 
 def test_a_map_that_grows_under_readers_changes_no_byte(
@@ -875,5 +875,5 @@ def test_a_map_that_grows_under_readers_changes_no_byte(
         # As after a crash, when the journal has something.
         store.put_commit(pieces(lsn, *[FULL_PIECE] * 5))
         lsn += 5 * FULL_PIECE
-        found = b"".join(part.data for part in store.iter_log(0) if isinstance(part, Stretch))
+        found = b"".join(part.data for part in store.iter_log(0) if isinstance(part, LogBytes))
         assert found == log_bytes(0, lsn)

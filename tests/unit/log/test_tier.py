@@ -16,7 +16,7 @@ from sprawl.log import sealer
 from sprawl.log.catalogue import ColdRange
 from sprawl.log.reads import ColdWant, Parts, read_parts
 from sprawl.log.store import LogStore
-from sprawl.log.times import known_time
+from sprawl.log.times import load_time
 from sprawl.log.windows import Located, Window, Windows
 from tests.unit.log.test_cleaning import NOW, SECOND, House
 
@@ -95,7 +95,7 @@ async def test_a_window_brings_the_lapses_before_it(house: House) -> None:
     house.engine.add_lapse(*lapse)
     await house.publish("a", 1)
     await house.tier.let_go()
-    assert lapse in known_time(house.tier.store, house.tier.windows.all)[1]
+    assert lapse in load_time(house.tier.store, house.tier.windows.all)[1]
     await house.tier.stop()
 
 

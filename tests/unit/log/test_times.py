@@ -7,7 +7,7 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.log.store import LogStore
-from sprawl.log.times import TIME_STATE, known_time, time_state
+from sprawl.log.times import TIME_STATE, load_time, time_state
 from sprawl.log.windows import Window
 
 
@@ -17,14 +17,14 @@ def window(newest_ns: int) -> Window:
 
 def test_the_newest_time_is_that_of_the_note_or_of_a_window(tmp_path: Path) -> None:
     with LogStore(tmp_path, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
-        assert known_time(store, ()) == (0, [])
-        assert known_time(store, [window(7), window(5)]) == (7, [])
+        assert load_time(store, ()) == (0, [])
+        assert load_time(store, [window(7), window(5)]) == (7, [])
         store.state_put(time_state(9, [(1, 3), (5, 6)]))
-        assert known_time(store, [window(7)]) == (9, [(1, 3), (5, 6)])
-        assert known_time(store, [window(11)]) == (11, [(1, 3), (5, 6)])
+        assert load_time(store, [window(7)]) == (9, [(1, 3), (5, 6)])
+        assert load_time(store, [window(11)]) == (11, [(1, 3), (5, 6)])
         # Noted while node time was about to jump to 20.
         store.state_put(time_state(12, [(11, 20)]))
-        assert known_time(store, [window(11)]) == (20, [(11, 20)])
+        assert load_time(store, [window(11)]) == (20, [(11, 20)])
 
 
 @pytest.mark.parametrize("change", [lambda v: v[:-1], lambda v: b"\2" + v[1:], lambda v: v[:15]])
@@ -33,4 +33,4 @@ def test_a_note_of_another_version_is_refused(tmp_path: Path, change: object) ->
     with LogStore(tmp_path, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
         store.state_put({TIME_STATE: change(time_state(9, [(1, 3)])[TIME_STATE])})
         with pytest.raises(LogDamaged, match="version 1"):
-            known_time(store, ())
+            load_time(store, ())

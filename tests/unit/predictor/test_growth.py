@@ -6,7 +6,7 @@ import pytest
 
 from sprawl._native import Replicas
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.snapshot.receive import take_copy
+from sprawl.log.snapshot.receive import install_copy
 from sprawl.predictor.growth import Growth, appended_bytes
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_copies import copied, feed, nothing
@@ -52,7 +52,7 @@ async def test_a_message_weighs_what_it_takes_in_the_log_of_its_leader_alone(
     house = House(first, 1)
     house.open()
     await copied(house, second, nothing)
-    take_copy(second)
+    install_copy(second)
     twin = House(second, 2, house.now_ns)
     twin.open()
 

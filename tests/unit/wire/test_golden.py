@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from sprawl import _native
-from sprawl.log.pruning.state import Lack, lack_state
+from sprawl.log.pruning.state import PruneState, prune_state_record
 from sprawl.log.store import cleaned_item
 from sprawl.log.windows import Window
 from sprawl.model import slot_bits, slots_of
@@ -83,7 +83,9 @@ def test_a_thin_piece_and_the_state_of_its_window_have_fixed_forms() -> None:
     made = _native.reshape_log(_native.cut_log(first, [log]), (first, end), slot_bits(slots), [])
     assert made is not None
     assert made[0] == [thin]
-    assert lack_state(Window(first, end, 0, 0, 0, 0), Lack(slots, made[1])) == dict([state])
+    assert prune_state_record(Window(first, end, 0, 0, 0, 0), PruneState(slots, made[1])) == dict(
+        [state]
+    )
     scan = _native.LogScan(first)
     assert scan.feed(*thin) + scan.finish() == [("thin", first, end, "", None)]
 

@@ -18,8 +18,8 @@ from sprawl.log.cloud.place import StorePlace
 from sprawl.log.reads import ColdWant
 from sprawl.log.recovery import damaged_state
 from sprawl.log.snapshot import send as lending_module
-from sprawl.log.snapshot.receive import take_copy
-from sprawl.log.snapshot.send import Entry, Lending
+from sprawl.log.snapshot.receive import install_copy
+from sprawl.log.snapshot.send import Entry, SnapshotSender
 from sprawl.log.store import Cleaned, Damage, Database, counter
 from sprawl.log.windows import Window
 from sprawl.worker.host import Worker
@@ -105,7 +105,7 @@ async def test_a_copy_has_the_pieces_of_every_cover(
     # The copy has passed all others once it is at the pieces of this slot.
     *others, last = sorted(TOPICS, key=lambda topic: slot_of(topic, 0))
     monkeypatch.setattr(lending_module, "COPY_PAGE_BYTES", 1)
-    entries = Lending.entries
+    entries = SnapshotSender.entries
     async with running(house, worker, place) as cloud:
         assert await cloud.offer() == ""
         await house.publish(last, EACH)
@@ -114,16 +114,16 @@ async def test_a_copy_has_the_pieces_of_every_cover(
             await house.publish(topic, EACH)
 
         async def watched(
-            lending: Lending, who: str, database: Database, after: bytes
+            lending: SnapshotSender, who: str, database: Database, after: bytes
         ) -> list[Entry]:
             if after.startswith(b"cold:"):
                 await moved(house, cloud, lambda: all(is_moved(house, topic) for topic in others))
             return list(await entries(lending, who, database, after))
 
-        monkeypatch.setattr(Lending, "entries", watched)
+        monkeypatch.setattr(SnapshotSender, "entries", watched)
         await copied(house, directory, nothing)
     await house.tier.stop()
-    take_copy(directory)
+    install_copy(directory)
     twin = House(directory, 2, house.now_ns, cloud_age_s=3_600)
     twin.open()
     assert [topic for topic in TOPICS if not is_moved(twin, topic)] == []
@@ -137,10 +137,10 @@ async def test_a_window_that_stays_for_others_is_looked_over_once(
     house.open()
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        house.tier.maintenance._is_lent = lambda: True
+        house.tier.maintenance._is_pinned = lambda: True
         await moved(house, cloud, lambda: is_moved(house, "a"))
     looked: list[Window] = []
-    monkeypatch.setattr(house.tier.windows, "require_whole", looked.append)
+    monkeypatch.setattr(house.tier.windows, "verify_window_index", looked.append)
     covered = covered_windows(house)
     window = house.tier.windows.all[0]
     assert [covered.end(window.end_lsn) for _ in range(3)] == [window.end_lsn] * 3
@@ -156,11 +156,11 @@ async def test_what_is_over_takes_nothing_with_it_that_the_cloud_has_and_that_li
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
         # The window with them is still here, as while others may need it.
-        house.tier.maintenance._is_lent = lambda: True
+        house.tier.maintenance._is_pinned = lambda: True
         await moved(house, cloud, lambda: is_moved(house, "a"))
         await until(lambda: cloud.figures().waiting_windows == 0)
         assert len(house.tier.windows.all) == 1
-    house.tier.maintenance._is_lent = lambda: False
+    house.tier.maintenance._is_pinned = lambda: False
     house.engine.topic_put("a", {"ttl_s": 60})
     await house.publish("a", 3)
     await house.tier.let_go()
@@ -202,14 +202,14 @@ async def test_retention_passes_what_left_the_cloud_before_the_disk(
         await house.publish("a", 2)
         await moved(house, cloud, lambda: cloud.moved_windows > 0)
         older = dict(cloud.catalogue.pieces())
-        house.tier.maintenance._is_lent = lambda: True
+        house.tier.maintenance._is_pinned = lambda: True
         await house.publish("a", EACH - 2)
         await moved(house, cloud, lambda: is_moved(house, "a"))
     # As when another node leads, and has removed it.
     pieces = {name: one for name, one in cloud.catalogue.pieces() if name not in older}
     await house.tier.maintenance.put_states({}, list(pieces))
     cloud.catalogue.remove(pieces, [manifest.key for manifest in pieces.values()])
-    house.tier.maintenance._is_lent = lambda: False
+    house.tier.maintenance._is_pinned = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
     # What is older lives.
@@ -227,7 +227,7 @@ async def test_readers_miss_nothing_that_left_the_cloud_before_the_rest_of_its_p
 ) -> None:
     house.open()
     async with running(house, worker, place) as cloud:
-        house.tier.maintenance._is_lent = lambda: True
+        house.tier.maintenance._is_pinned = lambda: True
         await house.publish("a", 2)
         # Each day has a segment of its own.
         house.now_ns += 86_400 * SECOND
@@ -237,7 +237,7 @@ async def test_readers_miss_nothing_that_left_the_cloud_before_the_rest_of_its_p
     (name, manifest), _ = cloud.catalogue.pieces()
     await house.tier.maintenance.put_states({}, [name])
     cloud.catalogue.remove([name], [manifest.key])
-    house.tier.maintenance._is_lent = lambda: False
+    house.tier.maintenance._is_pinned = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
     assert house.held("a")["low_offset"] == 2
@@ -252,10 +252,10 @@ async def test_what_nobody_could_read_stays_damage_though_the_rest_of_its_partit
     await house.publish("a", EACH)
     await house.tier.let_go()
     await damage(house, b"1....")
-    house.tier.maintenance._is_lent = lambda: True
+    house.tier.maintenance._is_pinned = lambda: True
     async with running(house, worker, place) as cloud:
         await moved(house, cloud, lambda: is_moved(house, "a"))
-    house.tier.maintenance._is_lent = lambda: False
+    house.tier.maintenance._is_pinned = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
     assert house.held("a")["low_offset"] == 0

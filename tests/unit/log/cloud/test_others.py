@@ -20,7 +20,7 @@ from sprawl.log.cloud import recorder
 from sprawl.log.cloud.host import CloudTier, local_window
 from sprawl.log.cloud.mover import List, Listed
 from sprawl.log.cloud.place import StorePlace
-from sprawl.log.snapshot.receive import take_copy
+from sprawl.log.snapshot.receive import install_copy
 from sprawl.worker.host import Worker
 from tests.unit.cluster.links.nodes import Node
 from tests.unit.log.cloud.test_host import _cloud_tier
@@ -99,7 +99,7 @@ async def two(
             assert await first.cloud.offer() == ""
             await copied(first.house, directory, nothing)
             await ended(writing)
-            take_copy(directory)
+            install_copy(directory)
             house = House(directory, 2, first.house.now_ns, cloud_age_s=3_600, node_id=name)
             house.open()
             await first.house.tier.replica.become_replica()
@@ -114,7 +114,7 @@ async def two(
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)
         known[name] = TieringRpc(name, side.node.links, partial(getattr, side, "state"), side.cloud)
-        side.house.tier.maintenance._is_lent = lambda: False
+        side.house.tier.maintenance._is_pinned = lambda: False
         take_duties(side, table)
     try:
         yield one, other

@@ -16,13 +16,13 @@ from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of, topic_
 from sprawl.clock import SystemClock
 from sprawl.errors import InvalidRequest, StartError
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.catalogue import CLUSTER_STATE, PLEDGE_STATE
+from sprawl.log.catalogue import BINDING_STATE, CLUSTER_STATE
 from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.recorder import Recorder
-from sprawl.log.snapshot.receive import take_copy
+from sprawl.log.snapshot.receive import install_copy
 from sprawl.node.held_log import HeldLog
 from sprawl.worker.host import Worker
 from tests.unit.log.cloud.conftest import new_store
@@ -154,7 +154,7 @@ def _held(house: House, cloud: CloudTier | None) -> HeldLog:
     return HeldLog(house.engine, house.tier, nobody, cloud=cloud, start_again=lambda _: None)
 
 
-@pytest.mark.parametrize("state", [{}, {PLEDGE_STATE: bytes(32)}, {CLUSTER_STATE: bytes(16)}])
+@pytest.mark.parametrize("state", [{}, {BINDING_STATE: bytes(32)}, {CLUSTER_STATE: bytes(16)}])
 async def test_a_replica_turns_its_cloud_tier_off_until_others_may_have_moved(
     tmp_path: Path, state: dict[bytes, bytes]
 ) -> None:
@@ -309,7 +309,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     assert await cloud.offer() == ""
     await copied(first, directories[1], nothing)
     await ended(writing)
-    take_copy(directories[1])
+    install_copy(directories[1])
     second = House(directories[1], 2, first.now_ns, cloud_age_s=3_600)
     second.open()
     assert second.tier.replica.is_replica
@@ -323,7 +323,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     for topic in TOPICS:
         await first.publish(topic, EACH)
     await until(lambda: Replicas(first.engine).awaited_bytes == 0)
-    first.tier.maintenance._is_lent = lambda: False
+    first.tier.maintenance._is_pinned = lambda: False
     await first.tier.let_go()
     is_dead = asyncio.Event()
     name = "record_slots" if dies == "half" else dies
@@ -352,7 +352,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
 
     lead(second, 2, [])
     writing = asyncio.ensure_future(write(second))
-    second.tier.maintenance._is_lent = lambda: False
+    second.tier.maintenance._is_pinned = lambda: False
     # What was recorded is in no window here yet, and nobody else leads who could say so.
     other.lead(2 * SLOTS_COUNT)
     moving = asyncio.ensure_future(other.run())

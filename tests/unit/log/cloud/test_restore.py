@@ -19,7 +19,7 @@ from sprawl.log.cloud.bucket import Bucket
 from sprawl.log.cloud.folder import FolderStore
 from sprawl.log.cloud.place import parse_place
 from sprawl.log.cloud.restore import Restored
-from sprawl.log.starts import START_STATE, Starts, ended_in_order, number_of_start
+from sprawl.log.starts import START_STATE, Starts, last_boot_number, was_clean_shutdown
 from sprawl.log.store import LogStore, counter_of
 from sprawl.model import start_of
 from sprawl.node.directory import open_directory
@@ -49,8 +49,8 @@ def restored(made: FolderBucket, path: Path, *, skips: bool = False) -> tuple[Re
 def states(path: Path) -> dict[bytes, bytes]:
     with LogStore(path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         assert store.ends() == (0, 0)
-        number = number_of_start(store)
-        assert ended_in_order(store, Starts(number + 1, number, was_clean=True), 0)
+        number = last_boot_number(store)
+        assert was_clean_shutdown(store, Starts(number + 1, number, was_clean=True), 0)
         return dict(store.state_iter())
 
 
