@@ -1,4 +1,4 @@
-"""Fixtures that several files here share."""
+"""Fixtures shared by the log tests."""
 
 from tests.unit.log.holders import holders, logs
 

@@ -1,4 +1,4 @@
-"""Writing ahead: everything put is in the log after any crash, once, or named as damaged."""
+"""After any crash, each written byte is either recovered exactly once or reported as corrupt."""
 
 import shutil
 from collections.abc import Iterator, Sequence
@@ -23,7 +23,7 @@ PAGE = 4_096
 
 
 class House:
-    """A log of start 1, opened as by a node."""
+    """A store and journal opened for boot 1."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -36,7 +36,7 @@ class House:
         self.count = 0
 
     def put(self, count: int = 1, value: bytes = b"v" * 100) -> None:
-        """One commit of ``count`` envelopes."""
+        """Commit ``count`` entries."""
         parts = envelopes(count, self.count, value)
         self.ahead.put(len(self.log), parts)
         self.log += b"".join(parts)
@@ -47,7 +47,7 @@ class House:
         return self.store.path / JOURNAL_NAME
 
     def crash(self, name: str = "crashed") -> Path:
-        """What a crash now leaves: a copy of the directory."""
+        """Simulate a crash by copying the directory."""
         left = self.directory.with_name(name)
         shutil.copytree(self.directory, left)
         return left
@@ -66,7 +66,7 @@ def house(tmp_path: Path) -> Iterator[House]:
 
 
 def recovered(directory: Path, starts: Starts = CRASHED) -> bytes:
-    """The log that a start finds, all of it whole."""
+    """Recover a log, assert that it is intact and return its bytes."""
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         open_journal(store, starts)
         found = find_log(store, starts)
@@ -89,7 +89,7 @@ def flip(path: Path, at: int) -> None:
     change(path, at, bytes([path.read_bytes()[at] ^ 4]))
 
 
-def test_small_commits_are_in_the_journal_until_it_is_settled(house: House) -> None:
+def test_small_commits_stay_in_the_journal_until_settled(house: House) -> None:
     for _ in range(10):
         house.put()
     assert house.store.ends() == (0, 0)
@@ -100,14 +100,14 @@ def test_small_commits_are_in_the_journal_until_it_is_settled(house: House) -> N
     assert house.path.read_bytes() == before
 
 
-def test_a_large_commit_goes_into_the_store_with_what_came_before(house: House) -> None:
+def test_large_commit_goes_to_the_store_with_earlier_journaled_data(house: House) -> None:
     house.put()
     house.put(value=bytes(JOURNAL_RECORD_BYTES_MAX))
     assert house.store.read_log(0, len(house.log)) == house.log
     assert recovered(house.crash()) == house.log
 
 
-def test_a_full_journal_is_settled(house: House) -> None:
+def test_full_journal_is_flushed_to_the_store(house: House) -> None:
     while house.store.ends() == (0, 0):
         house.put(value=bytes(30_000))
     assert house.store.ends() == (0, len(house.log))
@@ -117,7 +117,7 @@ def test_a_full_journal_is_settled(house: House) -> None:
     assert recovered(house.crash()) == house.log
 
 
-def test_what_a_crash_left_is_taken_up_in_every_state(house: House) -> None:
+def test_recovery_after_a_crash_at_any_commit(house: House) -> None:
     states: list[tuple[Path, bytes]] = []
     for turn in range(12):
         if turn % 5 == 3:
@@ -126,21 +126,21 @@ def test_what_a_crash_left_is_taken_up_in_every_state(house: House) -> None:
         states.append((house.crash(f"crash-{turn}"), house.log))
     for directory, log in states:
         assert recovered(directory) == log
-        # A crash of the start itself: again, and nothing is there twice.
+        # Recovery is idempotent, in case it crashes too.
         assert recovered(directory) == log
 
 
-def test_a_start_that_took_it_up_leaves_nothing_to_take_up(house: House) -> None:
+def test_recovery_moves_the_journal_into_the_store(house: House) -> None:
     house.put(3)
     left = house.crash()
     assert recovered(left) == house.log
     assert store_end(left) == len(house.log)
 
 
-def test_a_start_takes_it_up_in_one_transaction(
+def test_recovery_replays_the_journal_in_one_transaction(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each of them flushes the disk, and the journal holds a thousand records."""
+    """Each transaction syncs, and the journal can hold a thousand records."""
     for _ in range(50):
         house.put()
     left = house.crash()
@@ -156,20 +156,18 @@ def test_a_start_takes_it_up_in_one_transaction(
     assert len(puts) == 1
 
 
-def test_a_commit_that_was_cut_off_is_no_damage(
-    house: House, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_torn_commit_is_not_corruption(house: House, caplog: pytest.LogCaptureFixture) -> None:
     house.put(3)
     whole = house.log
     house.put(value=bytes(9_000))
     left = house.crash()
-    # From its second page on nothing reached the disk, and so there was no mark.
+    # Only the record's first page reached the disk, so there is no end mark.
     change(left / "log" / JOURNAL_NAME, 3 * PAGE, b"\xff" * 3 * PAGE)
     assert recovered(left) == whole
     assert "is not whole: it is cut" in caplog.text
 
 
-def test_a_damaged_record_is_fenced_and_reported(
+def test_corrupt_record_is_isolated_and_reported(
     house: House, caplog: pytest.LogCaptureFixture
 ) -> None:
     house.put()
@@ -193,7 +191,7 @@ def test_a_damaged_record_is_fenced_and_reported(
 
 
 @pytest.mark.parametrize("at", [0, 8, 16, 24, 28, 60])
-def test_a_damaged_last_record_is_fenced_and_the_log_goes_on_above_it(
+def test_log_continues_after_a_corrupt_last_record(
     house: House, at: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     house.put()
@@ -214,14 +212,14 @@ def test_a_damaged_last_record_is_fenced_and_the_log_goes_on_above_it(
         more = envelopes(3, house.count)
         ahead.put(end, more)
         ahead.settle()
-        # A start that was killed before it sealed the tail finds the same damage again.
+        # If the node crashes before sealing the tail, recovery finds the same corruption.
         assert find_log(store, CRASHED).damaged_lsns == (end,)
         assert store.read_log(end, sum(map(len, more))) == b"".join(more)
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_first_record_that_is_damaged_is_fenced(house: House, count: int) -> None:
-    """A log that has neither a window nor anything else before it, and a file smaller than the hole."""
+def test_corrupt_first_record_is_isolated(house: House, count: int) -> None:
+    """Nothing precedes the hole, and the data file is smaller than the hole."""
     house.put(value=bytes(60_000))
     first = len(house.log)
     for _ in range(count - 1):
@@ -235,7 +233,7 @@ def test_a_first_record_that_is_damaged_is_fenced(house: House, count: int) -> N
         assert found.windows[0].first_lsn == 0
 
 
-def test_a_store_without_room_loses_nothing(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_store_loses_no_data(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     house.put()
 
     def full(*_: object, **__: object) -> None:
@@ -245,7 +243,7 @@ def test_a_store_without_room_loses_nothing(house: House, monkeypatch: pytest.Mo
         patched.setattr(house.store, "put_commit", full)
         with pytest.raises(DiskFull):
             house.ahead.settle()
-        # Small ones go on as long as the journal has room.
+        # Small commits succeed while the journal has space.
         house.put()
         large = envelopes(1, house.count, bytes(JOURNAL_RECORD_BYTES_MAX))
         with pytest.raises(DiskFull):
@@ -255,7 +253,7 @@ def test_a_store_without_room_loses_nothing(house: House, monkeypatch: pytest.Mo
     assert house.store.read_log(0, len(house.log) + len(large[0])) == house.log + large[0]
 
 
-def test_a_log_from_before_the_journal_gets_one(house: House) -> None:
+def test_log_without_a_journal_is_upgraded(house: House) -> None:
     house.put()
     house.ahead.settle()
     house.store.state_put({b"format": counter(1)})
@@ -268,8 +266,8 @@ def test_a_log_from_before_the_journal_gets_one(house: House) -> None:
         assert store.state_get(b"format") == counter(2)
 
 
-def test_a_window_may_end_inside_of_a_value(house: House) -> None:
-    """Later commits share its last value, since the journal is put as one."""
+def test_window_may_end_inside_a_fragment(house: House) -> None:
+    """The journal is flushed as a whole, so later commits share the window's last fragment."""
     house.put(3)
     first, window = len(house.log), house.log
     house.put(3)
@@ -282,11 +280,11 @@ def test_a_window_may_end_inside_of_a_value(house: House) -> None:
     assert damaged_ranges(house.store, first, len(house.log)) == []
 
 
-# --- What is refused. ---
+# --- Startup errors ---
 
 
 def refusal(directory: Path, starts: Starts = CRASHED) -> str:
-    """Why a start refuses; it has changed nothing of the log."""
+    """Return the startup error, and assert that the log's end did not change."""
     before = store_end(directory)
     with pytest.raises((StartError, LogDamaged)) as caught:
         recovered(directory, starts)
@@ -295,14 +293,14 @@ def refusal(directory: Path, starts: Starts = CRASHED) -> str:
     return caught.value.detail
 
 
-def test_a_missing_journal_is_refused(house: House) -> None:
+def test_missing_journal_is_rejected(house: House) -> None:
     house.put()
     left = house.crash()
     (left / "log" / JOURNAL_NAME).unlink()
     assert "No such file" in refusal(left)
 
 
-def test_a_journal_of_an_earlier_start_is_refused(house: House) -> None:
+def test_stale_journal_is_rejected(house: House) -> None:
     house.put()
     older = house.crash("older") / "log" / JOURNAL_NAME
     house.ahead.settle()
@@ -316,7 +314,7 @@ def test_a_journal_of_an_earlier_start_is_refused(house: House) -> None:
     )
 
 
-def test_a_log_of_an_earlier_start_is_refused_with_its_journal_untouched(house: House) -> None:
+def test_stale_store_is_rejected_without_replaying_the_journal(house: House) -> None:
     house.put()
     house.ahead.settle()
     older = house.crash("older") / "log" / "data.mdb"
@@ -328,7 +326,7 @@ def test_a_log_of_an_earlier_start_is_refused_with_its_journal_untouched(house: 
     assert "node.json of start 2" in refusal(left, Starts(3, 2, was_clean=False))
 
 
-def test_a_journal_that_goes_on_after_an_orderly_end_is_refused(house: House) -> None:
+def test_journal_records_after_a_clean_shutdown_are_rejected(house: House) -> None:
     house.put()
     house.ahead.settle()
     house.store.state_put(start_state(1, len(house.log)))

@@ -1,4 +1,4 @@
-"""A window whose index is damaged while the node runs: it is built again, and nothing is lost."""
+"""An index that becomes corrupt at run time is rebuilt without data loss."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from sprawl.log.store import counter
 from tests.unit.log.test_cleaning import SECOND, House
 
 Harm = Callable[[bytes], bytes | None]
-"""What becomes of an index value; None when it is gone."""
+"""Corrupts an index value, or returns None to delete it."""
 
 HARMS: dict[str, Harm] = {
     "flipped": lambda value: value[:-1] + bytes([value[-1] ^ 1]),
@@ -35,18 +35,18 @@ def directory(tmp_path: Path) -> Path:
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine that has much else to do mends late, and is not given up."""
+    """Keep index rebuilds from timing out on a busy machine."""
     monkeypatch.setattr(index_repair, "MEND_TIMEOUT_S", 3_600)
 
 
 def first_value(house: House, section: int) -> tuple[bytes, bytes]:
-    """The first value of a section in the oldest window."""
+    """Return the first value of an index section in the oldest window."""
     window = house.tier.windows.all[0]
     return next(house.tier.store.index_iter(window.first_lsn.to_bytes(8, "big") + bytes([section])))
 
 
 async def harm_running(house: House, section: int, harm: Harm) -> None:
-    """Harms the oldest window while the tier runs."""
+    """Corrupt the oldest window's index while the tier is running."""
     key, value = first_value(house, section)
     left = harm(value)
     done = asyncio.Event()
@@ -58,7 +58,7 @@ async def harm_running(house: House, section: int, harm: Harm) -> None:
 
 @harmed
 @in_section
-async def test_a_window_that_nobody_needs_goes_once_its_index_was_mended(
+async def test_obsolete_window_is_deleted_after_its_index_is_rebuilt(
     directory: Path, section: int, harm: Harm
 ) -> None:
     house = House(directory, 1)
@@ -81,7 +81,7 @@ async def test_a_window_that_nobody_needs_goes_once_its_index_was_mended(
 
 @harmed
 @in_section
-async def test_what_a_damaged_index_hides_is_neither_dropped_nor_cleaned(
+async def test_batches_hidden_by_a_corrupt_index_are_not_removed(
     directory: Path, section: int, harm: Harm
 ) -> None:
     house = House(directory, 1)
@@ -102,14 +102,12 @@ async def test_what_a_damaged_index_hides_is_neither_dropped_nor_cleaned(
 
 
 @pytest.mark.parametrize("harm", ["flipped", "cut"])
-async def test_another_node_gets_a_slot_once_its_index_was_mended(
-    directory: Path, harm: str
-) -> None:
+async def test_replication_read_rebuilds_a_corrupt_index(directory: Path, harm: str) -> None:
     house = House(directory, 1)
     house.open()
     await house.publish("t", 5)
     await house.tier.let_go()
-    # The topic's own record, and five messages.
+    # The topic's config record and five messages.
     want = (slot_of("t", 0), 0, 6, 1 << 20)
     before = await house.tier.lookups.read_stream(*want)
     assert before is not None
@@ -119,7 +117,7 @@ async def test_another_node_gets_a_slot_once_its_index_was_mended(
     assert await house.tier.stop()
 
 
-async def test_what_an_older_window_has_in_the_cloud_is_learned_once_its_index_was_mended(
+async def test_manifests_are_applied_after_an_older_index_is_rebuilt(
     directory: Path,
 ) -> None:
     house = House(directory, 1, cloud_age_s=3_600)
@@ -129,7 +127,7 @@ async def test_what_an_older_window_has_in_the_cloud_is_learned_once_its_index_w
     await house.tier.let_go()
     await harm_running(house, 2, HARMS["flipped"])
     slot = slot_of("t", 0)
-    # As the node that leads says it: the topic's own record and four messages lie there.
+    # The leader reports that the config record and four messages are uploaded.
     cover = [(slot.to_bytes(2, "big"), counter(4))]
     house.engine.record_manifests(slot, cover, house.now_ns)
     await house.publish("t", 1)

@@ -1,4 +1,4 @@
-"""What a node has shed it gets from others; where it cannot, nobody takes that for a gap unless it is one."""
+"""Pruned data is fetched from peers, and is reported as a gap only if it is really lost."""
 
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -18,13 +18,13 @@ from tests.unit.log.test_copies import feed
 TOPIC = SHED[0]
 SLOT = slot_of(TOPIC, 0)
 THREE = keepers(TOPIC)
-# The topic's own record comes first.
+# The topic's config record comes first.
 END = COUNT + 1
 
 
 @pytest.fixture
 async def a(holders: Holders) -> Holder:
-    """One of five that have shed all that they may."""
+    """One node of a fully pruned five-node cluster."""
     await holders.settle()
     return holders["a"]
 
@@ -43,12 +43,10 @@ def without_three(holders: Holders, *, are_members: bool) -> None:
     holders.agree(left, members=NAMES if are_members else left)
 
 
-# --- Reads. ---
+# --- Reads ---
 
 
-async def test_a_page_costs_one_question_and_nothing_is_written(
-    holders: Holders, a: Holder
-) -> None:
+async def test_page_needs_one_request_and_no_local_write(holders: Holders, a: Holder) -> None:
     asked_count, stored = holders.asked_count, a.stored()
     assert await a.reads_all(KEPT)
     assert holders.asked_count == asked_count
@@ -58,20 +56,18 @@ async def test_a_page_costs_one_question_and_nothing_is_written(
 
 
 @pytest.mark.parametrize("last", THREE)
-async def test_any_of_the_three_is_enough(holders: Holders, a: Holder, last: str) -> None:
+async def test_any_retaining_node_can_serve_a_read(holders: Holders, a: Holder, last: str) -> None:
     holders.silent = set(NAMES) - {last}
     assert await a.reads_all([TOPIC])
 
 
-async def test_a_member_that_is_no_holder_any_more_gives_what_it_has(
-    holders: Holders, a: Holder
-) -> None:
+async def test_former_storage_node_still_serves_its_data(holders: Holders, a: Holder) -> None:
     without_three(holders, are_members=True)
     assert await a.reads_all([TOPIC])
 
 
 @pytest.mark.parametrize("are_holders", [True, False])
-async def test_what_a_silent_member_may_have_is_no_gap(
+async def test_unreachable_peer_causes_an_error_not_a_gap(
     holders: Holders, a: Holder, caplog: pytest.LogCaptureFixture, are_holders: bool
 ) -> None:
     if not are_holders:
@@ -85,14 +81,14 @@ async def test_what_a_silent_member_may_have_is_no_gap(
     assert await a.reads_all([TOPIC])
 
 
-async def test_a_node_that_does_not_know_the_members_yet_tells_no_gap(a: Holder) -> None:
+async def test_unknown_membership_causes_an_error_not_a_gap(a: Holder) -> None:
     a.tier.remote_fetcher.lenders = None
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     assert await a.reads_all(KEPT)
 
 
-async def test_what_no_member_has_is_a_gap_and_is_listed(holders: Holders, a: Holder) -> None:
+async def test_data_that_no_member_has_is_reported_as_corrupt(holders: Holders, a: Holder) -> None:
     without_three(holders, are_members=False)
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
     assert [(one.first, one.end) for one in a.tier.corruption.listed] == [
@@ -100,7 +96,7 @@ async def test_what_no_member_has_is_a_gap_and_is_listed(holders: Holders, a: Ho
     ]
 
 
-async def test_a_page_ends_before_what_cannot_be_had_now(holders: Holders, a: Holder) -> None:
+async def test_page_ends_before_the_first_unavailable_batch(holders: Holders, a: Holder) -> None:
     async with a.tiering.whole(0, [SLOT]):
         holders.silent = set(NAMES)
         page = await a.tier.reader.page((a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0))
@@ -109,7 +105,7 @@ async def test_a_page_ends_before_what_cannot_be_had_now(holders: Holders, a: Ho
 
 
 @pytest.mark.parametrize("fault", ["flipped", "another", "short"])
-async def test_bytes_that_are_not_the_batch_are_asked_for_elsewhere(
+async def test_invalid_batch_is_fetched_from_another_peer(
     holders: Holders, a: Holder, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     def muddle(name: str) -> None:
@@ -125,14 +121,14 @@ async def test_bytes_that_are_not_the_batch_are_asked_for_elsewhere(
 
     for name in THREE[:2]:
         muddle(name)
-    # Each is asked first once.
+    # Rotate through all peers.
     for _ in NAMES:
         assert await a.reads_all([TOPIC])
     muddle(THREE[2])
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
 
 
-async def test_what_a_lender_has_not_sealed_yet_is_lent(holders: Holders) -> None:
+async def test_peer_serves_unsealed_batches(holders: Holders) -> None:
     c = holders["c"]
     await c.publish(TOPIC, 2)
     topic_id = c.batches(1 << SLOT)[0].topic_id
@@ -144,7 +140,7 @@ async def test_what_a_lender_has_not_sealed_yet_is_lent(holders: Holders) -> Non
     ]
 
 
-async def test_nobody_is_lent_more_than_the_bound(
+async def test_oversized_request_is_rejected(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     c = holders["c"]
@@ -155,10 +151,10 @@ async def test_nobody_is_lent_more_than_the_bound(
         await c.tier.remote_fetcher.lend([(first.topic_id, 0, [0, 0])])
 
 
-# --- Low offsets. ---
+# --- Log start offsets ---
 
 
-async def test_the_low_offset_follows_the_three_and_readers_are_told(
+async def test_start_offset_follows_retaining_nodes_and_readers_see_the_gap(
     holders: Holders, a: Holder
 ) -> None:
     for name, end in zip(THREE, (5, 7, 9), strict=True):
@@ -169,7 +165,7 @@ async def test_the_low_offset_follows_the_three_and_readers_are_told(
     assert a.held(TOPIC)["low_offset"] == 5
 
 
-async def test_the_low_offset_does_not_follow_one_of_the_three_while_another_is_silent(
+async def test_start_offset_waits_for_an_unreachable_retaining_node(
     holders: Holders, a: Holder
 ) -> None:
     await holders[THREE[0]].give_up(TOPIC, 5)
@@ -180,7 +176,7 @@ async def test_the_low_offset_does_not_follow_one_of_the_three_while_another_is_
     assert await a.reads_all([TOPIC])
 
 
-async def test_it_follows_them_although_another_member_is_silent(
+async def test_start_offset_does_not_wait_for_other_unreachable_members(
     holders: Holders, a: Holder
 ) -> None:
     for name in THREE:
@@ -189,18 +185,20 @@ async def test_it_follows_them_although_another_member_is_silent(
     assert await a.read(TOPIC) == ([*range(5, COUNT)], [(0, 5, "retention")])
 
 
-async def test_it_follows_no_node_of_another_share(holders: Holders, a: Holder) -> None:
+async def test_start_offset_ignores_nodes_that_do_not_retain_the_slot(
+    holders: Holders, a: Holder
+) -> None:
     (other,) = set(NAMES) - {"a", *THREE}
     await holders[other].tier.remote_fetcher._discard(holders[other].batches(1 << SLOT))
     holders.agree(NAMES, members="a" + other)
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
 
 
-# --- The cloud. ---
+# --- Cloud tier ---
 
 
 def in_cloud(holder: Holder) -> ColdRange:
-    """By what it knows, all of ``TOPIC`` is there."""
+    """Make a node believe that all of ``TOPIC`` is in the cloud."""
     cold, topic_id = (
         ColdRange("key", b"", 0, COUNT - 1, COUNT, 1, 0, 0),
         holder.batches(1 << SLOT)[0].topic_id,
@@ -209,7 +207,7 @@ def in_cloud(holder: Holder) -> ColdRange:
     return cold
 
 
-async def test_what_is_in_the_cloud_alone_is_read_there_and_not_refilled(
+async def test_cloud_only_data_is_read_from_the_cloud_and_not_backfilled(
     holders: Holders, a: Holder
 ) -> None:
     for name in THREE:
@@ -219,7 +217,7 @@ async def test_what_is_in_the_cloud_alone_is_read_there_and_not_refilled(
         assert planned is not None
         there.tier.store.rewrite(planned[0])
         in_cloud(there)
-    # It has not heard of the move yet.
+    # Node `a` does not know about the upload yet.
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     with pytest.raises(Unavailable, match="just moved"):
@@ -240,12 +238,10 @@ async def test_what_is_in_the_cloud_alone_is_read_there_and_not_refilled(
         assert (a.stored(), a.tier.corruption.count) == (stored, 0)
 
 
-# --- Followers. ---
+# --- Followers ---
 
 
-async def test_a_follower_gets_everything_of_a_leader_that_has_shed(
-    holders: Holders, follower: Holder
-) -> None:
+async def test_follower_catches_up_from_a_pruned_leader(holders: Holders, follower: Holder) -> None:
     a = holders["a"]
     before = a.stored()
     await holders.settle()
@@ -258,11 +254,11 @@ async def test_a_follower_gets_everything_of_a_leader_that_has_shed(
     assert follower.stored() == before
 
 
-async def test_a_follower_waits_for_a_silent_member_and_gets_a_copy_for_what_is_gone(
+async def test_replication_read_distinguishes_unreachable_from_gone(
     holders: Holders, a: Holder
 ) -> None:
     holders.silent = set(THREE)
-    # Up to what was shed.
+    # The read stops at the first pruned entry.
     assert (await a.tier.lookups.read_stream(SLOT, 0, END, 1 << 20) or (b"", 0))[1] == 1
     with pytest.raises(Unavailable, match="may have it"):
         await a.tier.lookups.read_stream(SLOT, 1, END, 1 << 20)
@@ -270,10 +266,10 @@ async def test_a_follower_waits_for_a_silent_member_and_gets_a_copy_for_what_is_
     assert await a.tier.lookups.read_stream(SLOT, 1, END, 1 << 20) is None
 
 
-async def test_a_lender_tells_what_it_gave_up_from_what_it_has_not_got_or_not_sealed(
+async def test_peer_distinguishes_deleted_unreceived_and_unsealed_entries(
     holders: Holders,
 ) -> None:
-    """Else a follower that is one of the three itself would be told to get a copy."""
+    """Otherwise a lagging follower that retains the slot would be sent a needless snapshot."""
     c = holders["c"]
     await c.publish(KEPT[0], 1)
     assert await c.lend_stream(SLOT, END, END + 1) is Absence.LACKING
@@ -286,7 +282,7 @@ async def test_a_lender_tells_what_it_gave_up_from_what_it_has_not_got_or_not_se
     assert await c.lend_stream(SLOT, END - 1, END + 1) is Absence.GONE
 
 
-async def test_an_envelope_that_is_shed_while_it_is_read_for_a_follower_is_not_gone(
+async def test_entry_pruned_during_a_replication_read_is_still_returned(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tier = holders["a"].tier

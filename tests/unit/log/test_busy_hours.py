@@ -1,4 +1,4 @@
-"""Over a slow line to the cloud a busy quarter of an hour finds room on disk when a forecast says that it comes."""
+"""With a slow cloud uplink, a traffic forecast frees disk space before a burst."""
 
 from pathlib import Path
 
@@ -13,18 +13,18 @@ from tests.unit.log.test_cleaning import SECOND, House
 
 _BOUND = 1 << 24
 _MESSAGE = b'{"payload":"%s"}' % (b"." * 50_000)
-# Of the line in a minute: half of what a busy one brings.
+# Upload capacity per minute: half of the burst rate.
 _LINE_BYTES = 325_000
 _BEGIN, _END = 24 * 60 + 20, 25 * 60 + 15
 
 
 def _count(minute: int) -> int:
-    """Messages of a minute: each hour begins with a busy quarter."""
+    """Return the message count of a minute. Each hour starts with a 15-minute burst."""
     return 13 if minute % 60 < 15 else 1
 
 
 class Line:
-    """Moves one window at a time, and slowly."""
+    """A slow uploader that moves one window at a time."""
 
     def __init__(self, house: House) -> None:
         self._house = house
@@ -45,7 +45,7 @@ class Line:
 
 
 async def _publish(house: House) -> bool:
-    """False where the disk has no room for it."""
+    """Publish one message. Return False if it is rejected for lack of space."""
     while True:
         house.now_ns += SECOND
         answer, _ = house.engine.publish_json("a", _MESSAGE, house.now_ns)
@@ -54,12 +54,12 @@ async def _publish(house: House) -> bool:
         if b"disk_behind" not in answer:
             return b'"offset"' in answer
         await house.tier.synced.wait(house.engine.head_lsn())
-        # What memory has is in windows then.
+        # Seal, so that memory can be freed.
         await house.tier.sealer.seal_until_now()
 
 
 async def _refused(directory: Path, *, has_forecasts: bool) -> int:
-    """How many messages of a busy quarter find no room on a disk that is at 80 % half an hour before."""
+    """Count the rejected publishes of a burst, with the disk 80% full half an hour earlier."""
     house = House(directory, 1, disk_bytes_max=_BOUND, cloud_age_s=10**6)
     house.open()
     line, growth = Line(house), Growth(lambda: appended_bytes(house.engine.stats()["counters"]))
@@ -84,7 +84,7 @@ async def _refused(directory: Path, *, has_forecasts: bool) -> int:
     return refused
 
 
-async def test_a_busy_quarter_finds_room_when_it_is_forecast(
+async def test_forecast_burst_is_not_rejected(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     assert await _refused(tmp_path_factory.mktemp("without"), has_forecasts=False) > 20

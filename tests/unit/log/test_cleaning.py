@@ -1,4 +1,4 @@
-"""Cleaning a window in place: the room comes back, and what is needed stays whatever the moment of a crash."""
+"""Cleaning reclaims space and preserves live data through a crash at any point."""
 
 import asyncio
 import itertools
@@ -46,7 +46,7 @@ from tests.models.log import TOPIC, envelopes
 NOW = 1_700_000_000 * 1_000_000_000
 SECOND = 1_000_000_000
 KEPT = 7
-"""What a topic keeps by its retention."""
+"""The number of messages that the busy topic retains."""
 
 Messages = dict[str, list[tuple[int, str]]]
 
@@ -69,7 +69,7 @@ def _fail(error: SprawlError) -> None:
 
 @dataclass
 class House:
-    """A disk tier as a node has it, without the node; ``number`` is that of its start."""
+    """A real engine and disk tier without a node. ``number`` is the boot number."""
 
     directory: Path
     number: int
@@ -101,7 +101,7 @@ class House:
             failed=_fail,
             replay=replay,
         )
-        # Nobody does.
+        # No subscription holds back retention.
         Replicas(self.engine).know_holders()
         self.tier.start(self)
 
@@ -114,16 +114,16 @@ class House:
         wake_committer: Callable[[], None],
         read_disk: Callable[[Want, Callable[[Page | None], None]], None],
     ) -> None:
-        """Nobody reads but the test."""
+        """Ignore the callbacks, because tests call the tier directly."""
 
     async def publish(self, topic: str, count: int, size: int = 2_000) -> None:
-        """Messages of a topic, each a batch of its own, on disk when this returns."""
+        """Publish ``count`` single-message batches and wait until they are synced."""
         mark = self.append(topic, count, size)
         while await self.marks.get() < mark:
             pass
 
     def append(self, topic: str, count: int, size: int = 2_000) -> int:
-        """The same without waiting for the disk; with which mark they are on it."""
+        """Publish without waiting for the sync, and return the commit mark."""
         for _ in range(count):
             self.now_ns += SECOND
             payload = f"{(self.now_ns - NOW) // SECOND}".ljust(size, ".")
@@ -142,7 +142,7 @@ class House:
         return {"id": info["topic_id"], **part}
 
     async def messages(self, *topics: str) -> Messages:
-        """What can be read of topics, all of it from disk, and nothing of it damaged."""
+        """Read all messages of ``topics`` from disk, asserting that none is corrupt."""
         return {topic: await self.tier.pool.run(lambda: self._read(topic)) for topic in topics}  # noqa: B023
 
     def _read(self, topic: str) -> list[tuple[int, str]]:
@@ -169,7 +169,7 @@ class House:
         return [message for message in found if message[0] >= held["low_offset"]]
 
     async def require_sound(self) -> None:
-        """Neither a start nor the scrubber takes anything for damage."""
+        """Assert that neither the recovery scan nor the scrubber finds corruption."""
         for window in self.tier.windows.all:
             found = await self.tier.pool.run(
                 lambda: damaged_ranges(self.tier.store, window.first_lsn, window.end_lsn)  # noqa: B023
@@ -181,7 +181,7 @@ class House:
 
 @pytest.fixture
 def steps(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Path]:
-    """What a crash after each transaction of a cleaning leaves: copies of the directory, in order."""
+    """Collect a copy of the directory after each cleaning transaction, to simulate crashes."""
     made: list[Path] = []
     clean = LogStore.clean_window
 
@@ -203,7 +203,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 async def _lived_in(directory: Path) -> House:
-    """A log in which single messages of quiet topics lie among much that retention took."""
+    """Create a log with a few live messages among many that exceed their retention."""
     house = House(directory, 1)
     house.open()
     house.engine.topic_put("busy", {"retention": {"count": KEPT}})
@@ -219,7 +219,7 @@ async def _lived_in(directory: Path) -> House:
     return house
 
 
-async def test_a_quiet_message_keeps_no_room_but_its_own(directory: Path) -> None:
+async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path) -> None:
     house = await _lived_in(directory)
     topics = ("busy", "even", "quiet-0", "quiet-1", "quiet-2")
     used = house.tier.store.used_bytes()
@@ -237,16 +237,16 @@ async def test_a_quiet_message_keeps_no_room_but_its_own(directory: Path) -> Non
     await house.require_sound()
     cleaned = house.tier.maintenance.cleaned_windows
     assert cleaned >= 3
-    # What is clean is left alone.
+    # Cleaned windows are not cleaned again.
     assert await house.tier.compact(60)
     assert house.tier.maintenance.cleaned_windows == cleaned
     assert await house.tier.stop()
 
 
-async def test_no_bit_of_what_stands_for_the_newest_messages_moves_the_end(
+async def test_bit_flip_in_a_final_cleaned_marker_does_not_move_the_log_end(
     directory: Path,
 ) -> None:
-    """The log ends in positions that were cleaned: their value is a head alone."""
+    """The log ends in a cleaned range, which is stored as a header-only fragment."""
     house = House(directory, 1)
     house.open()
     await house.publish("busy", 10)
@@ -286,12 +286,12 @@ async def test_a_crash_after_any_transaction_loses_nothing(
         assert await again.messages(*topics) == expected
         assert {topic: again.held(topic) for topic in topics} == held
         await again.require_sound()
-        # It goes on where it was ended.
+        # Cleaning resumes after the crash.
         assert await again.tier.compact(60)
         assert again.tier.store.used_bytes() < used * 1.1
         assert await again.messages(*topics) == expected
         await again.require_sound()
-        # No offset is given twice.
+        # Offsets are not reused.
         await again.publish("busy", 1)
         await again.tier.let_go()
         ((offset, _),) = (await again.messages("busy"))["busy"][-1:]
@@ -300,7 +300,7 @@ async def test_a_crash_after_any_transaction_loses_nothing(
         shutil.rmtree(left)
 
 
-async def test_what_was_looked_at_before_a_cleaning_says_nothing_of_what_is_left(
+async def test_cleaning_resets_the_deletion_scan(
     directory: Path,
 ) -> None:
     house = House(directory, 1)
@@ -308,7 +308,7 @@ async def test_what_was_looked_at_before_a_cleaning_says_nothing_of_what_is_left
     topics = [f"t-{n}" for n in range(6)]
     for topic in topics:
         house.engine.topic_put(topic, {"retention": {"count": 1}})
-    # A look goes by topic ids: it passes what is over, and stops at the first that is needed.
+    # The scan runs in topic id order and stops at the first live batch.
     topics.sort(key=lambda topic: topic_id_parse(house.held(topic)["id"]) or 0)
     busy, quiet = topics[:3], topics[3:]
     for topic in busy:
@@ -332,7 +332,7 @@ async def test_what_was_looked_at_before_a_cleaning_says_nothing_of_what_is_left
     assert await house.tier.stop()
 
 
-async def test_a_disk_without_room_keeps_nobody_waiting_for_a_cleaning(
+async def test_cleaning_on_a_full_disk_does_not_block_commits(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house = await _lived_in(directory)
@@ -353,7 +353,7 @@ async def test_a_disk_without_room_keeps_nobody_waiting_for_a_cleaning(
     assert await house.tier.stop()
 
 
-async def test_cleaning_leaves_what_only_a_lapse_has_hidden(directory: Path) -> None:
+async def test_cleaning_keeps_messages_that_expired_only_through_downtime(directory: Path) -> None:
     house = House(directory, 1)
     house.open()
     house.engine.topic_put("short", {"ttl_s": 3_600})
@@ -366,7 +366,7 @@ async def test_cleaning_leaves_what_only_a_lapse_has_hidden(directory: Path) -> 
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
     assert (house.held("short")["low_offset"], house.tier.maintenance.cleaned_windows) == (0, 0)
-    # Once they have been there for their lifetime, all of them go.
+    # They are removed once the node has been running for their TTL.
     house.now_ns += 3_601 * SECOND
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
@@ -374,7 +374,7 @@ async def test_cleaning_leaves_what_only_a_lapse_has_hidden(directory: Path) -> 
     assert await house.tier.stop()
 
 
-async def test_a_forgotten_topic_stays_so_after_a_crash(directory: Path, tmp_path: Path) -> None:
+async def test_purged_topic_stays_purged_after_a_crash(directory: Path, tmp_path: Path) -> None:
     house = House(directory, 1)
     house.open()
     await house.publish("quiet", 1)
@@ -382,7 +382,7 @@ async def test_a_forgotten_topic_stays_so_after_a_crash(directory: Path, tmp_pat
     assert house.engine.topic_delete("gone", house.now_ns)
     await house.publish("quiet", 1)
     await house.tier.let_go()
-    # Its grace time ends, and nothing that is published tells the log of that time.
+    # The grace period ends without any append recording that time in the log.
     house.now_ns += 86_401 * SECOND
     house.engine.sweep(house.now_ns)
     assert await house.tier.compact(60)
@@ -396,7 +396,7 @@ async def test_a_forgotten_topic_stays_so_after_a_crash(directory: Path, tmp_pat
     assert await again.tier.stop()
 
 
-async def test_a_window_goes_only_when_nobody_builds_its_index_again(
+async def test_window_deletion_waits_for_an_index_rebuild(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house = House(directory, 1)
@@ -411,7 +411,7 @@ async def test_a_window_goes_only_when_nobody_builds_its_index_again(
 
     def built(*arguments: Any) -> Any:
         loop.call_soon_threadsafe(is_building.set)
-        # It must not get so far: this only gives it the time.
+        # This should time out. It gives a premature deletion the chance to happen.
         is_dropped.wait(0.5)
         return build(*arguments)
 
@@ -429,7 +429,7 @@ async def test_a_window_goes_only_when_nobody_builds_its_index_again(
     assert await house.tier.stop()
 
 
-async def test_a_window_moves_also_when_its_index_was_built_again_meanwhile(
+async def test_uploaded_window_is_deleted_after_an_index_rebuild(
     directory: Path,
 ) -> None:
     house = House(directory, 1)
@@ -438,17 +438,17 @@ async def test_a_window_moves_also_when_its_index_was_built_again_meanwhile(
         await house.publish("t", 10)
         await house.tier.let_go()
     window, left = house.tier.windows.all
-    # A rebuilt one names less where something is damaged.
+    # A rebuilt index lists fewer batches if some are corrupt.
     house.tier.windows.replace(window, replace(window, batches=9, records=9))
     await house.tier.maintenance.hand_over(window)
     assert house.tier.windows.all == (left,)
-    # It is gone: the next one is another's.
+    # Repeating the call must not delete the next window.
     await house.tier.maintenance.hand_over(window)
     assert house.tier.windows.all == (left,)
     assert await house.tier.stop()
 
 
-async def test_a_scrubber_believes_nothing_it_read_while_a_cleaning_found_no_room(
+async def test_scrubber_discards_a_scan_that_overlapped_an_aborted_cleaning(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house = await _lived_in(directory)
@@ -459,7 +459,7 @@ async def test_a_scrubber_believes_nothing_it_read_while_a_cleaning_found_no_roo
     async def bad_ranges(window: Window, _: float) -> list[tuple[int, int, str]]:
         if window.first_lsn > 0:
             return []
-        # Some values it has from before, others from after: together they are no log.
+        # The scan sees an inconsistent mix of old and new fragments.
         with monkeypatch.context() as patched:
             patched.setattr(LogStore, "rewrite", refuse)
             assert await house.tier.compact(60)
@@ -473,10 +473,10 @@ async def test_a_scrubber_believes_nothing_it_read_while_a_cleaning_found_no_roo
 
 
 @pytest.mark.parametrize("discard", ["old", "new"])
-async def test_nothing_is_dropped_or_refused_for_room_that_cleaning_gives(
+async def test_cleaning_runs_before_dropping_or_rejecting_messages(
     directory: Path, monkeypatch: pytest.MonkeyPatch, discard: str
 ) -> None:
-    # A look a second finds it too late.
+    # Make the incremental scan too slow to keep up.
     monkeypatch.setattr(maintenance_module, "CLEAN_VALUES_MAX", 1)
     house = House(directory, 1, disk_bytes_max=2 << 20)
     house.open()
@@ -485,7 +485,7 @@ async def test_nothing_is_dropped_or_refused_for_room_that_cleaning_gives(
     await house.publish("live", 2)
     await house.tier.let_go()
     for _ in range(100):
-        # Three times the bound in all.
+        # Publish three times the size limit in total.
         await house.publish("busy", 30)
         await house.tier.let_go()
         await house.tier.maintain()
@@ -495,7 +495,7 @@ async def test_nothing_is_dropped_or_refused_for_room_that_cleaning_gives(
     assert await house.tier.stop()
 
 
-def test_slot_sequences_never_fall_when_an_older_window_goes(directory: Path) -> None:
+def test_deleting_an_older_window_does_not_lower_slot_sequences(directory: Path) -> None:
     whole = envelopes(4)
     lsns = [0, *itertools.accumulate(map(len, whole))]
     with LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
@@ -508,7 +508,7 @@ def test_slot_sequences_never_fall_when_an_older_window_goes(directory: Path) ->
         (cleaned,) = slot_states(store, newer).items()
         assert (counter_of(*cleaned), epoch_of(cleaned[1])) == (3, 1)
         store.state_put(dict([cleaned]))
-        # That of the older one is 1, and would be taken for the newest that was cut away.
+        # The older window's sequence, 1, must not overwrite the checkpoint.
         assert cleaned[0] not in {
             n for states in states_of_window(store, older, bool) for n in states
         }
@@ -516,7 +516,7 @@ def test_slot_sequences_never_fall_when_an_older_window_goes(directory: Path) ->
 
 @dataclass(frozen=True)
 class Batch:
-    """One envelope of a drawn log; ``ends_commit``: the next one begins a piece."""
+    """A generated log entry. With ``ends_commit``, the next entry starts a new fragment."""
 
     value_bytes: int
     is_needed: bool
@@ -530,7 +530,7 @@ drawn_batches = st.builds(
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(drawn_batches, min_size=3, max_size=40), st.data())
-def test_each_step_leaves_a_whole_log_and_a_reader_that_goes_on(
+def test_each_cleaning_step_keeps_the_log_and_open_readers_valid(
     batches: list[Batch], data: st.DataObject
 ) -> None:
     log = [envelopes(1, n, b"v" * batch.value_bytes)[0] for n, batch in enumerate(batches)]
@@ -562,7 +562,7 @@ def test_each_step_leaves_a_whole_log_and_a_reader_that_goes_on(
         seen = [found.base // 2 for found in itertools.islice(reader, data.draw(inner))]
         cleaning, cleaned = plan_cleaning(store, Sparse(window, runs))
         for _ in range(2):
-            # The second time nothing changes: so it is after a disk that was full.
+            # Cleaning is idempotent, so it can be retried after a full disk.
             for _ in store.clean_window(cleaning):
                 assert damaged_ranges(store, 0, lsns[-1]) == []
                 assert store.ends() == (0, lsns[-1])

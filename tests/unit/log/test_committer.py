@@ -1,4 +1,4 @@
-"""The committer: told durable is synced, in order, once a commit; a full disk waits, EIO ends it."""
+"""The committer reports synced commits in order, waits on a full disk and stops on I/O errors."""
 
 import asyncio
 import threading
@@ -22,7 +22,7 @@ DEADLINE_S = 60
 
 
 class FakeSource:
-    """Ticks of the log, handed over whole."""
+    """A commit source that supplies whole ticks."""
 
     def __init__(self) -> None:
         self.lsn = 0
@@ -32,7 +32,7 @@ class FakeSource:
         self._ticks: deque[tuple[int, bytes]] = deque()
 
     def publish(self, data: bytes) -> int:
-        """One tick that holds ``data``; its number."""
+        """Add a tick that holds ``data`` and return its number."""
         self.tick += 1
         self._ticks.append((self.tick, data))
         return self.tick
@@ -56,7 +56,7 @@ class FakeSource:
 
 
 class HeldStore(LogStore):
-    """A store whose writes can be held up or made to fail."""
+    """A store whose writes can be blocked or made to fail."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self.may_go = threading.Event()
@@ -89,7 +89,7 @@ class HeldStore(LogStore):
 
 
 class PlainLog:
-    """A log that is the store alone: a value for each part."""
+    """A log without a journal that stores each part as one fragment."""
 
     def __init__(self, store: LogStore) -> None:
         self._store = store
@@ -106,7 +106,7 @@ class PlainLog:
 
 
 class House:
-    """A committer with its store and source, and what it called, in order."""
+    """A committer with its store, its source and a record of its callbacks."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
         self.store = HeldStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock())
@@ -149,7 +149,7 @@ class House:
         await self.until(lambda: (what, value) in self.called)
 
     async def until_waiting(self) -> None:
-        """Until a write is held up."""
+        """Wait until a write is blocked."""
         assert await asyncio.to_thread(self.store.is_waiting.wait, DEADLINE_S)
 
 
@@ -162,7 +162,7 @@ async def house(tmp_path: Path) -> AsyncIterator[House]:
     house.store.close()
 
 
-async def test_what_is_told_durable_is_in_the_store(house: House) -> None:
+async def test_data_reported_durable_is_in_the_store(house: House) -> None:
     house.committer.start()
     for _ in range(20):
         tick = house.publish()
@@ -171,7 +171,7 @@ async def test_what_is_told_durable_is_in_the_store(house: House) -> None:
     assert house.threads == {threading.get_ident()}
 
 
-async def test_what_comes_while_a_commit_runs_shares_the_next(house: House) -> None:
+async def test_appends_during_a_commit_are_grouped_into_the_next(house: House) -> None:
     house.committer.start()
     house.store.may_go.clear()
     first = house.publish()
@@ -183,7 +183,7 @@ async def test_what_comes_while_a_commit_runs_shares_the_next(house: House) -> N
     assert house.store.puts[-2:] == [(1, 0), (50, 0)]
 
 
-async def test_a_commit_takes_whole_ticks_up_to_its_bound(tmp_path: Path) -> None:
+async def test_commit_takes_whole_ticks_up_to_the_size_limit(tmp_path: Path) -> None:
     house = House(tmp_path, bytes_max=250)
     for _ in range(5):
         house.source.publish(b"x" * 100)
@@ -194,7 +194,7 @@ async def test_a_commit_takes_whole_ticks_up_to_its_bound(tmp_path: Path) -> Non
     house.store.close()
 
 
-async def test_a_wake_in_any_moment_is_heard(house: House) -> None:
+async def test_wakeups_are_never_lost(house: House) -> None:
     house.committer.start()
     for turn in range(300):
         tick = house.publish(b"z")
@@ -204,7 +204,7 @@ async def test_a_wake_in_any_moment_is_heard(house: House) -> None:
     assert house.store.ends() == (0, 300)
 
 
-async def test_an_idle_committer_does_not_look_again_and_again(house: House) -> None:
+async def test_idle_committer_does_not_poll(house: House) -> None:
     house.committer.start()
     await house.until_called("durable", house.publish())
     await house.until_called("durable", house.publish())
@@ -213,11 +213,11 @@ async def test_an_idle_committer_does_not_look_again_and_again(house: House) -> 
             await asyncio.sleep(0)
     looks = house.source.takes
     await asyncio.sleep(0.05)
-    # One more for a ring that was heard already.
+    # Allow for one redundant wakeup.
     assert house.source.takes <= looks + 1
 
 
-async def test_stopping_commits_what_is_there_and_ends_the_thread(house: House) -> None:
+async def test_stop_drains_pending_work_and_ends_the_thread(house: House) -> None:
     house.committer.start()
     house.store.may_go.clear()
     house.publish()
@@ -233,10 +233,10 @@ async def test_stopping_commits_what_is_there_and_ends_the_thread(house: House) 
     assert house.store.index_get(b"k") == b"v"
 
 
-# --- Jobs. ---
+# --- Jobs ---
 
 
-async def test_index_entries_go_in_a_transaction_of_their_own(house: House) -> None:
+async def test_index_writes_use_their_own_transaction(house: House) -> None:
     house.committer.start()
     house.committer.submit(
         [(b"a", b"1"), (b"b", b"2")], lambda: house.note("indexed"), state={b"s": b"t"}
@@ -249,7 +249,7 @@ async def test_index_entries_go_in_a_transaction_of_their_own(house: House) -> N
     assert house.store.puts[-2:] == [(0, 2), (0, 1)]
 
 
-async def test_dropping_a_window_lets_commits_through(house: House) -> None:
+async def test_commits_proceed_during_a_window_deletion(house: House) -> None:
     count = 5 * LOG_DELETES_MAX
     house.committer.start()
     for _ in range(count):
@@ -275,10 +275,10 @@ async def test_jobs_are_bounded(house: House) -> None:
     assert house.called == [("done", None)] * LOG_JOBS_MAX
 
 
-# --- Failures. ---
+# --- Failures ---
 
 
-async def test_a_full_disk_keeps_the_commit_until_there_is_room(house: House) -> None:
+async def test_commit_is_retried_until_the_disk_has_space(house: House) -> None:
     house.committer.start()
     await house.until_called("durable", house.publish())
     house.store.is_full = True
@@ -301,7 +301,7 @@ async def test_a_full_disk_keeps_the_commit_until_there_is_room(house: House) ->
     assert house.store.ends() == (0, 300)
 
 
-async def test_a_job_on_a_full_disk_begins_again(house: House) -> None:
+async def test_job_is_restarted_after_a_full_disk(house: House) -> None:
     house.committer.start()
     house.store.errors.append(DiskFull("no room"))
     house.committer.submit([(b"k", b"v")], lambda: house.note("indexed"))
@@ -310,7 +310,7 @@ async def test_a_job_on_a_full_disk_begins_again(house: House) -> None:
     assert house.store.index_get(b"k") == b"v"
 
 
-async def test_stopping_on_a_full_disk_leaves_what_cannot_be_written(house: House) -> None:
+async def test_stop_on_a_full_disk_reports_unwritten_data(house: House) -> None:
     house.committer.start()
     house.store.is_full = True
     house.publish()
@@ -323,7 +323,7 @@ async def test_stopping_on_a_full_disk_leaves_what_cannot_be_written(house: Hous
 @pytest.mark.parametrize(
     "error", [DiskFailed("fdatasync: Input/output error"), MemoryError("none left")]
 )
-async def test_a_failed_disk_ends_it_without_telling_anything_durable(
+async def test_disk_failure_stops_the_committer_without_acknowledging(
     house: House, error: Exception
 ) -> None:
     house.committer.start()
@@ -341,7 +341,7 @@ async def test_a_failed_disk_ends_it_without_telling_anything_durable(
     assert house.store.ends() == (0, 100)
 
 
-async def test_one_that_was_never_started_ends_with_what_it_was_given(house: House) -> None:
+async def test_stop_before_start_runs_queued_jobs(house: House) -> None:
     house.committer.submit((), lambda: house.note("done"), state={b"name": b"value"})
     assert await house.committer.stop()
     assert house.called == [("done", None)]

@@ -1,4 +1,4 @@
-"""A log that is copied while it goes on: whoever starts with the copy knows what its node knows."""
+"""Snapshot transfer of a live log: a node that starts from the copy has the sender's state."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -27,7 +27,7 @@ async def in_place(work: Callable[[], None]) -> None:
 
 
 async def lived(directory: Path, rng: Random) -> House:
-    """A log of which much has gone, after a crash or two: low offsets, cleaned windows, skipped offsets."""
+    """Create a log with advanced start offsets, cleaned windows and offset jumps from crashes."""
     number = 0
     for number in range(1, rng.randrange(2, 4)):
         house = House(directory, number)
@@ -58,7 +58,7 @@ async def lived(directory: Path, rng: Random) -> House:
 
 
 def ends(house: House) -> dict[str, int]:
-    """Where topics go on, but for offsets that a start has skipped: a copy shows these once something follows them."""
+    """Return end offsets without crash jumps, which a copy shows only after the next append."""
     infos = {topic: house.engine.topic_get(topic) for topic in TOPICS}
     return {
         name: info["partitions"][0]["high_offset"] % LOST_OFFSETS
@@ -68,7 +68,7 @@ def ends(house: House) -> dict[str, int]:
 
 
 def known(house: House) -> dict[str, object]:
-    """What a log says of its topics and slots."""
+    """Return a log's topic, slot and deduplication state."""
     stands = {slot: end for slot, _, _, end, _, _ in Replicas(house.engine).stands()}
     infos = {topic: house.engine.topic_get(topic) for topic in TOPICS}
     topics = {
@@ -93,7 +93,7 @@ async def copied(
     is_strict: bool = False,
     who: str = "b",
 ) -> None:
-    """Copies a log; ``between`` happens before each answer."""
+    """Copy a log, calling ``between`` before each response."""
     copy = LogCopy(directory, start, house.tier._clock, is_strict=is_strict)
 
     async def ask(question: bytes) -> bytes:
@@ -108,10 +108,10 @@ async def copied(
 
 @pytest.mark.parametrize("is_full", [False, True])
 @pytest.mark.parametrize("seed", range(4))
-def test_a_copy_knows_what_the_log_knew_and_goes_on(
+def test_copy_matches_the_source_and_continues_replicating(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, is_full: bool
 ) -> None:
-    """Where it ``is_full``, the oldest windows go all the while."""
+    """With ``is_full``, the oldest windows are deleted throughout the transfer."""
     rng = Random(seed)
     monkeypatch.setattr(send_module, "COPY_PAGE_BYTES", rng.choice((1, 3_000, 100_000)))
     first, second = tmp_path / "first", tmp_path / "second"
@@ -131,7 +131,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
                 await house.tier.maintenance._drop(oldest, house.engine.discard_value)
                 dropped += 1
             if asked % 50 == 3:
-                # What comes meanwhile is copied or is not; retention and cleaning go on.
+                # Publishes, retention and cleaning continue during the transfer.
                 await house.publish(rng.choice(TOPICS), 3)
                 await house.tier.let_go()
                 await house.tier.compact(60)
@@ -143,18 +143,18 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
         twin = House(second, 2, house.now_ns)
         twin.open()
         assert twin.tier.store.state_get(REPLICA_STATE) is not None
-        # Whatever the log got since is in its windows behind the copy, and is fed as ever.
+        # Normal replication delivers whatever was appended after the end of the copy.
         replicas = Replicas(twin.engine)
         slots = [(slot, 1) for slot in range(4096)]
         replicas.follow(slots, 0, twin.now_ns)
         Replicas(house.engine).lead(slots, [(0, True)], house.now_ns)
         await feed(house, twin)
         while twin.tier.windows.all[0].first_lsn < house.tier.windows.all[0].first_lsn:
-            # It went when the copy had it.
+            # The sender deleted this window after it was copied.
             await twin.tier.maintenance._drop(twin.tier.windows.all[0], twin.engine.discard_value)
         assert ends(twin) == ends(house)
         for one in (house, twin):
-            # Each node raises low offsets by itself.
+            # Each node applies retention independently.
             await one.tier.let_go()
             await one.tier.compact(60)
         assert known(twin) == known(house)
@@ -170,7 +170,7 @@ def test_a_copy_knows_what_the_log_knew_and_goes_on(
 
 
 async def feed(house: House, twin: House) -> None:
-    """Everything that the copy has not, as two nodes say it."""
+    """Replicate all missing entries to ``twin`` through the replication protocol."""
     leader, follower = Replicas(house.engine), Replicas(twin.engine)
     while (have := follower.have(0)) is not None:
         leader.hear(0, have, house.now_ns)
@@ -188,7 +188,7 @@ async def feed(house: House, twin: House) -> None:
 
 
 async def said(house: House) -> AsyncIterator[bytes]:
-    """What a follower is told next, from memory and from disk."""
+    """Yield the leader's next replication messages, from memory and from disk."""
     leader = Replicas(house.engine)
     if (body := leader.feed(0, 1 << 18)) is not None:
         yield body
@@ -200,11 +200,11 @@ async def said(house: House) -> AsyncIterator[bytes]:
 
 
 async def nothing() -> None:
-    """Happens."""
+    """Do nothing."""
 
 
 async def with_windows(directory: Path, count: int) -> House:
-    """A node with so many windows."""
+    """Create a log with ``count`` windows."""
     house = House(directory, 1)
     house.open()
     for _ in range(count):
@@ -213,7 +213,7 @@ async def with_windows(directory: Path, count: int) -> House:
     return house
 
 
-def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
+def test_transfer_fails_if_copied_data_changes(tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     first.mkdir()
     second.mkdir()
@@ -228,7 +228,7 @@ def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
             nonlocal asked
             asked += 1
             if asked == 4:
-                # As from 80 % of the bound on.
+                # Simulate usage above 80% of the size limit.
                 house.tier.maintenance._is_pinned = lambda: False
                 await house.tier.compact(60)
 
@@ -240,7 +240,7 @@ def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
             await copied(house, second, between)
         install_copy(second)
         assert list(second.iterdir()) == []
-        # Another one need not wait for who was refused.
+        # A failed transfer does not block the next receiver.
         await copied(house, second, nothing, who="c")
         with pytest.raises(Unavailable, match="under way"):
             await house.tier.snapshots.entries("c", "log", b"")
@@ -252,8 +252,8 @@ def test_a_copy_of_what_has_changed_is_refused(tmp_path: Path) -> None:
     asyncio.run(live())
 
 
-def test_who_hears_nothing_of_what_went_meanwhile_has_no_copy(tmp_path: Path) -> None:
-    """So do older versions: they ask for no states at the end."""
+def test_transfer_fails_if_the_receiver_misses_deleted_windows(tmp_path: Path) -> None:
+    """A receiver misses them if it skips the final pass over the state records."""
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
@@ -273,10 +273,10 @@ def test_who_hears_nothing_of_what_went_meanwhile_has_no_copy(tmp_path: Path) ->
     asyncio.run(live())
 
 
-def test_a_copy_begins_where_the_log_did_when_its_last_states_were_asked_for(
+def test_copy_start_is_frozen_at_the_final_state_pass(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else it might lack pieces in the cloud that were named when their place had been passed."""
+    """Otherwise the copy could miss cloud manifests stored under keys that were already passed."""
     monkeypatch.setattr(send_module, "COPY_PAGE_BYTES", 1)
 
     async def live() -> None:
@@ -300,8 +300,8 @@ def test_a_copy_begins_where_the_log_did_when_its_last_states_were_asked_for(
     asyncio.run(live())
 
 
-def test_a_topic_that_was_forgotten_meanwhile_does_not_live_on_in_a_copy(tmp_path: Path) -> None:
-    """What told of its deletion may have gone with the oldest windows."""
+def test_topic_purged_during_a_transfer_is_not_resurrected(tmp_path: Path) -> None:
+    """Its deletion record may have been deleted with the oldest windows."""
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
@@ -320,8 +320,8 @@ def test_a_topic_that_was_forgotten_meanwhile_does_not_live_on_in_a_copy(tmp_pat
 
 
 @pytest.mark.parametrize("left", ["copied/log", "log.old", "copied"])
-def test_a_start_that_was_killed_goes_on_with_the_copy(tmp_path: Path, left: str) -> None:
-    """``left`` is there beside what a whole exchange makes of it."""
+def test_interrupted_installation_is_completed(tmp_path: Path, left: str) -> None:
+    """``left`` is the directory that the interrupted installation left behind."""
     (tmp_path / "copied/log").mkdir(parents=True)
     (tmp_path / "copied/log/new").touch()
     (tmp_path / "copy").mkdir()
@@ -339,7 +339,7 @@ def test_a_start_that_was_killed_goes_on_with_the_copy(tmp_path: Path, left: str
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_damaged_log_is_kept_whenever_its_start_is_killed(
+def test_corrupt_log_is_quarantined_even_after_a_crash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_killed: bool
 ) -> None:
     (tmp_path / "log").mkdir()
@@ -353,7 +353,7 @@ def test_a_damaged_log_is_kept_whenever_its_start_is_killed(
     assert sorted(path.name for path in tmp_path.iterdir()) == ["log", "log.damaged"]
 
 
-def test_a_copy_that_is_given_up_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_abandoned_copy_leaves_no_files(tmp_path: Path) -> None:
     copy = LogCopy(tmp_path, 1, SystemClock())
     copy.put("state", [(b"key", b"value")])
     copy.remove()
@@ -361,12 +361,12 @@ def test_a_copy_that_is_given_up_leaves_nothing_behind(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("question", [b"", b"\x91\x05", b"\x93\x02\xa3abc\xc4\x00"])
-def test_what_is_no_question_ends_the_link(question: bytes) -> None:
+def test_malformed_request_breaks_the_link(question: bytes) -> None:
     with pytest.raises(LinkBroken):
         asyncio.run(snapshot_rpc.handle_request(None, "b", question))  # type: ignore[arg-type]
 
 
-def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: Path) -> None:
+def test_corrupt_replica_stays_empty_until_a_snapshot_arrives(tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     first.mkdir()
     second.mkdir()
@@ -385,7 +385,7 @@ def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: 
         data[at] ^= 1
         (second / "log/data.mdb").write_bytes(data)
         for number in (2, 3):
-            # However often it starts.
+            # The state survives restarts.
             twin = House(second, number)
             twin.open()
             assert (twin.tier.replica.is_lost, twin.engine.head_lsn()) == (True, 0)
@@ -393,7 +393,7 @@ def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: 
             await twin.tier.stop()
         house = House(first, 2)
         house.open()
-        # What no window has is committed by who leads, here alone.
+        # The leader, here the only replica, commits the unsealed tail.
         Replicas(house.engine).lead([(slot, 1) for slot in range(4096)], [], house.now_ns)
         house.engine.end_tick(house.now_ns)
         house.tier.committer.wake()
@@ -409,14 +409,14 @@ def test_a_damaged_log_that_others_have_is_empty_until_theirs_is_here(tmp_path: 
     asyncio.run(live())
 
 
-def test_a_damaged_log_that_perhaps_nobody_else_has_stays(tmp_path: Path) -> None:
+def test_corrupt_log_without_other_copies_is_not_replaced(tmp_path: Path) -> None:
     async def live() -> None:
         house = House(tmp_path, 1)
         house.open()
         await house.tier.replica.become_replica()
         await house.tier.replica.set_shared(is_shared=True)
         await house.publish("t", 3)
-        # The others have left.
+        # The other nodes have left.
         await house.tier.replica.set_shared(is_shared=False)
         await house.tier.committer.stop()
         house.tier.store.close()
@@ -429,7 +429,7 @@ def test_a_damaged_log_that_perhaps_nobody_else_has_stays(tmp_path: Path) -> Non
     assert [path.name for path in tmp_path.iterdir()] == ["log"]
 
 
-def test_a_replica_is_not_mended_by_what_is_damaged_as_well(tmp_path: Path) -> None:
+def test_strict_copy_rejects_a_corrupt_source(tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     first.mkdir()
     second.mkdir()
@@ -448,16 +448,14 @@ def test_a_replica_is_not_mended_by_what_is_damaged_as_well(tmp_path: Path) -> N
             await copied(house, second, nothing, is_strict=True)
         install_copy(second)
         assert list(second.iterdir()) == []
-        # Who has nothing takes what there is.
+        # A node without any data accepts a partly corrupt copy.
         await copied(house, second, nothing)
         await house.tier.stop()
 
     asyncio.run(live())
 
 
-def test_a_copy_has_room_for_as_much_as_comes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_copy_grows_its_memory_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sprawl.log.store.LOG_MAP_BYTES_MIN", 1 << 20)
     copy = LogCopy(tmp_path, 1, SystemClock())
     for number in range(60):

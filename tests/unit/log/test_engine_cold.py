@@ -1,4 +1,4 @@
-"""The engine with a cloud tier: what lies in segments alone is counted, read and taken up by a start."""
+"""The engine counts, reads and recovers data that exists only in the cloud tier."""
 
 import json
 from collections.abc import Iterator
@@ -48,7 +48,7 @@ def fresh(disk_lsn: int = 0) -> Engine:
 
 @dataclass
 class Window:
-    """A sealed window: where it begins and ends, and the values of its index by key."""
+    """A sealed window with its index entries."""
 
     first_lsn: int
     end_lsn: int
@@ -59,7 +59,7 @@ class Window:
 
     @property
     def lifespans(self) -> Lifespans:
-        """How long its records live."""
+        """The TTLs of its records."""
         return Lifespans(self.values(LIFETIMES))
 
 
@@ -74,7 +74,7 @@ class World:
     pieces: list[tuple[int, bytes]] = field(default_factory=list)
     now_ns: int = NOW
     copies: int = 1
-    """How many times a page from disk or cloud has each batch."""
+    """How many times each batch appears in a page from disk or cloud."""
 
     def publish(self, topic: str, count: int, members: str = "") -> None:
         for _ in range(count):
@@ -84,7 +84,7 @@ class World:
             self.engine.end_tick(self.now_ns)
 
     def publish_long_batches(self) -> None:
-        """20 batches of 300 messages each, of which none lives as long as the next."""
+        """Publish 20 batches of 300 messages, each with a different TTL."""
         for _ in range(20):
             self.now_ns += SECOND
             for ttl_s in range(3_600, 3_900):
@@ -101,7 +101,7 @@ class World:
             self.engine.synced(end_lsn, mark)
 
     def seal(self) -> None:
-        """Everything so far is a window on disk, and on disk alone."""
+        """Seal everything into a window and evict it from memory."""
         self.sync()
         window = self.engine.window(1)
         assert window is not None
@@ -114,7 +114,7 @@ class World:
         assert self.engine.tail_lsn() == end_lsn
 
     def move(self) -> None:
-        """Moves the oldest window to the cloud, its manifest records included."""
+        """Upload the oldest window and append its manifest records."""
         window = self.windows[0]
         part = self.log[window.first_lsn : window.end_lsn]
         ids = {fields.topic_id for fields in envelopes(part)} - {1, 2}
@@ -136,11 +136,11 @@ class World:
         self.windows = later
 
     def spans(self, place: tuple[int, int]) -> list[ColdSpan]:
-        """What the manifests say of a partition."""
+        """Return a partition's spans from all manifests."""
         return [span for manifest, _ in self.segments for span in manifest.spans(*place)]
 
     def page(self, want: tuple[int, int, int, int, int, int]) -> Page:
-        """What the host reads for a want: from the cloud what lies there, else from disk."""
+        """Serve a page request from the cloud if possible, otherwise from disk."""
         topic_id, partition, offset, since_ns, end, _ = want
         for manifest, data in self.segments:
             place = (topic_id, partition, offset, since_ns)
@@ -164,7 +164,7 @@ class World:
         return Page(want, end, parts * self.copies, [])
 
     def read(self, topic: str, query: bytes = b"") -> list[int]:
-        """Payloads of all that follows, across the tiers."""
+        """Return the payloads that a reader gets across all tiers."""
         reader, out = self.engine.reader(topic, query, "ndjson", None, self.now_ns), b""
         for _ in range(1000):
             if (want := reader.want) is not None:
@@ -175,7 +175,7 @@ class World:
         return [int(json.loads(line)["payload"]) for line in out.splitlines()]
 
     def held(self, topic: str) -> dict[str, tuple[int, int]]:
-        """Records and bytes of a topic by tier; the sums are checked."""
+        """Return a topic's records and bytes by tier, checking them against the totals."""
         info = self.engine.topic_get(topic)
         assert info is not None
         (partition,) = info["partitions"]
@@ -188,7 +188,7 @@ class World:
         return {name: (tier["records"], tier["bytes"]) for name, tier in tiers.items()}
 
     def restart(self) -> None:
-        """A new engine over what is on disk and in the cloud."""
+        """Recover a new engine from the disk and the cloud."""
         old, self.engine = self.engine, fresh(len(self.log))
         ids = [topic_id_parse(t["topic_id"]) for t in old.topics_page("", None, 100)[0]]
         for key, state in old.topic_states([topic_id for topic_id in ids if topic_id is not None]):
@@ -228,7 +228,7 @@ def world() -> World:
     return made
 
 
-def test_each_message_counts_in_the_one_tier_that_has_it(world: World) -> None:
+def test_each_message_is_counted_in_exactly_one_tier(world: World) -> None:
     held = world.held("t")
     assert {name: records for name, (records, _) in held.items()} == {
         "memory": 1,
@@ -243,13 +243,13 @@ def test_each_message_counts_in_the_one_tier_that_has_it(world: World) -> None:
     assert (summary["oldest_ns"], summary["newest_ns"]) == (NOW + SECOND, NOW + 6 * SECOND)
 
 
-def test_what_two_tiers_have_is_given_once(world: World) -> None:
+def test_message_in_two_tiers_is_delivered_once(world: World) -> None:
     world.copies = 2
     assert world.read("t") == [1, 2, 3, 4, 5, 6]
     assert world.read("t", b"from=offset:1") == [2, 3, 4, 5, 6]
 
 
-def test_a_read_goes_through_all_tiers(world: World) -> None:
+def test_read_spans_all_tiers(world: World) -> None:
     assert world.read("t") == [1, 2, 3, 4, 5, 6]
     assert world.read("t", b"from=earliest") == [1, 2, 3, 4, 5, 6]
     for offset in range(6):
@@ -258,14 +258,14 @@ def test_a_read_goes_through_all_tiers(world: World) -> None:
 
 
 @pytest.mark.parametrize("second", range(8))
-def test_a_read_by_time_begins_in_the_tier_that_has_it(world: World, second: int) -> None:
+def test_time_seek_starts_in_the_right_tier(world: World, second: int) -> None:
     ago = (world.now_ns - NOW) // SECOND - second
     query = b"from=-%ds" % ago if ago >= 0 else b"from=time:2023-11-14T22:13:27Z"
     assert world.read("t", query) == [n for n in range(1, 7) if n >= second]
 
 
 @pytest.mark.parametrize("second", range(8))
-def test_a_stream_by_time_that_goes_on_at_its_first_cursor_gives_nothing_from_before(
+def test_time_seek_resumed_from_its_first_cursor_skips_older_messages(
     world: World, second: int
 ) -> None:
     query = b"from=time:2023-11-14T22:13:2%dZ" % second
@@ -274,7 +274,7 @@ def test_a_stream_by_time_that_goes_on_at_its_first_cursor_gives_nothing_from_be
     assert world.read("t", again) == [n for n in range(1, 7) if n >= second]
 
 
-def test_a_read_finds_what_is_in_the_cloud_alone() -> None:
+def test_read_finds_cloud_only_messages() -> None:
     world = World()
     world.publish("t", 4)
     world.seal()
@@ -300,7 +300,7 @@ def test_a_message_is_looked_up_in_the_cloud(world: World) -> None:
         assert found["payload"] == b"%d" % (offset + 1)
 
 
-def test_a_start_takes_up_what_is_in_the_cloud(world: World) -> None:
+def test_restart_recovers_cloud_ranges(world: World) -> None:
     before = world.held("t")
     world.seal()
     world.restart()
@@ -311,7 +311,7 @@ def test_a_start_takes_up_what_is_in_the_cloud(world: World) -> None:
     world.publish("t", 1)
     world.sync()
     assert world.read("t", b"from=offset:5") == [6, 7]
-    # What is moved later joins what was there.
+    # Later uploads add to the recovered ranges.
     world.move()
     assert {name: records for name, (records, _) in world.held("t").items()} == {
         "memory": 1,
@@ -321,7 +321,7 @@ def test_a_start_takes_up_what_is_in_the_cloud(world: World) -> None:
     assert world.read("t") == [1, 2, 3, 4, 5, 6, 7]
 
 
-def test_a_topic_that_was_moved_whole_is_there_after_a_start() -> None:
+def test_fully_uploaded_topic_survives_a_restart() -> None:
     world = World()
     world.publish("t", 3)
     world.publish("other", 1)
@@ -336,7 +336,7 @@ def test_a_topic_that_was_moved_whole_is_there_after_a_start() -> None:
     assert world.read("t") == [1, 2, 3, 5]
 
 
-def test_retention_takes_the_oldest_from_the_cloud(world: World) -> None:
+def test_retention_removes_the_oldest_cloud_messages(world: World) -> None:
     world.engine.topic_put("t", {"retention": {"count": 4}})
     ((place, low, end, before_ns, size, records, cold_end),) = world.engine.overdue(10)
     assert (low, end, before_ns < 0, size, records, cold_end) == (0, 5, True, 0, 2, 3)
@@ -354,7 +354,7 @@ def test_retention_takes_the_oldest_from_the_cloud(world: World) -> None:
     assert world.read("t", b"from=earliest") == [3, 4, 5, 6]
 
 
-def test_messages_in_the_cloud_are_over_in_time() -> None:
+def test_cloud_messages_expire_on_time() -> None:
     world = World()
     world.engine.topic_put("t", {"ttl_s": 60})
     world.publish("t", 2)
@@ -367,7 +367,7 @@ def test_messages_in_the_cloud_are_over_in_time() -> None:
     world.engine.sweep(world.now_ns)
     assert world.held("t")["cloud"][0] == 1
     assert world.read("t") == [3]
-    # After a start as before it.
+    # Expiry works the same after a restart.
     held = world.held("t")["cloud"]
     world.seal()
     world.restart()
@@ -382,7 +382,7 @@ def test_messages_in_the_cloud_are_over_in_time() -> None:
 
 
 class Store:
-    """The index and the log bytes of a world, as the cleaner looks at them."""
+    """Exposes a world's index and log bytes to the cleaner."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -406,7 +406,7 @@ def cleaner_of(world: World, *, keeps_damaged: bool = False) -> Cleaner:
     return Cleaner(store, windows, world.engine, lambda: world.now_ns, lambda: keeps_damaged)
 
 
-def test_what_cannot_be_read_keeps_a_window_only_where_others_may_have_it() -> None:
+def test_corrupt_batch_blocks_deletion_only_on_a_replica() -> None:
     world = World()
     world.publish("t", 1)
     world.seal()
@@ -416,7 +416,7 @@ def test_what_cannot_be_read_keeps_a_window_only_where_others_may_have_it() -> N
     assert cleaner_of(world).can_drop() is not None
 
 
-def test_a_window_that_is_over_moves_while_older_messages_are_in_the_cloud() -> None:
+def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
     world = World()
     world.publish("t", 1)
     world.seal()
@@ -433,7 +433,7 @@ def test_a_window_that_is_over_moves_while_older_messages_are_in_the_cloud() -> 
     world.engine.sweep(world.now_ns)
     assert cleaner.can_drop() is None
     assert cleaner_of(world).can_drop() is None
-    # Once nothing older is there the low offset may rise over it.
+    # Once the older data is gone, the log start offset can pass the window.
     world.engine.pass_over_cold(world.spans((topic_id, 0)))
     for looked in (cleaner, cleaner_of(world)):
         found = looked.can_drop()
@@ -441,7 +441,7 @@ def test_a_window_that_is_over_moves_while_older_messages_are_in_the_cloud() -> 
         assert found.first_lsn == world.windows[0].first_lsn
 
 
-def test_manifest_records_lie_in_the_snapshots_of_windows(world: World) -> None:
+def test_manifest_records_are_in_the_index_snapshot_section(world: World) -> None:
     world.seal()
     states = [
         s for w in world.windows for value in w.values(SNAPSHOT) for s in snapshot_entries(value)
@@ -477,7 +477,7 @@ def test_offsets_of_manifest_records_ascend() -> None:
         ([(b"k%d" % n, bytes(32_000)) for n in range(33)], "exceeds 1048576"),
     ],
 )
-def test_manifest_records_that_no_window_can_hold_are_refused(
+def test_invalid_manifest_records_are_rejected(
     records: list[tuple[bytes, bytes | None]], text: str
 ) -> None:
     engine = fresh()
@@ -486,7 +486,7 @@ def test_manifest_records_that_no_window_can_hold_are_refused(
     assert not engine.is_dirty()
 
 
-def test_a_value_that_memory_still_has_is_not_moved(world: World) -> None:
+def test_batches_still_in_memory_cannot_move_to_the_cloud(world: World) -> None:
     world.sync()
     window = world.engine.window(1)
     assert window is not None
@@ -503,10 +503,10 @@ def test_a_value_that_memory_still_has_is_not_moved(world: World) -> None:
 
 
 STEPS = [*range(900, 6_000, 900), 6_000]
-"""Low offsets after each step over long batches: it ends at 1,024 lifetimes."""
+"""The log start offset after each step. A step covers at most 1,024 TTL entries."""
 
 
-def test_for_want_of_room_messages_go_step_by_step() -> None:
+def test_discarding_for_space_is_incremental() -> None:
     world = World()
     world.publish_long_batches()
     world.seal()
@@ -525,9 +525,9 @@ def test_for_want_of_room_messages_go_step_by_step() -> None:
     assert world.held("t")["disk"] == (0, 0)
 
 
-def test_what_is_over_is_passed_step_by_step() -> None:
+def test_skipping_expired_batches_is_incremental() -> None:
     world = World()
-    # The record of the topic is in a window of its own.
+    # Put the topic's config record in its own window.
     world.engine.topic_put("t", {})
     world.seal()
     world.publish_long_batches()
@@ -557,7 +557,7 @@ def test_what_is_over_is_passed_step_by_step() -> None:
     assert start is None
 
 
-def test_the_cloud_is_named_once_there_is_one() -> None:
+def test_cloud_tier_is_reported_once_enabled() -> None:
     engine = fresh()
     engine.topic_put("t", {})
 
@@ -572,7 +572,7 @@ def test_the_cloud_is_named_once_there_is_one() -> None:
     assert tiers()["cloud"] == {"records": 0, "bytes": 0, "oldest_ns": None, "newest_ns": None}
 
 
-def test_topics_for_a_segment_have_their_lifetimes() -> None:
+def test_topics_for_segment_includes_ttl_history() -> None:
     engine = fresh()
     engine.topic_put("t", {"ttl_s": 60})
     info = engine.topic_get("t")

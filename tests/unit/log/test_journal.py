@@ -1,4 +1,4 @@
-"""The journal: what was appended is there after reopening, and what is damaged passes for nothing."""
+"""Journal records survive reopening, and corrupt data is never accepted as a record."""
 
 import errno
 import itertools
@@ -22,7 +22,7 @@ HEAD = 32
 
 
 def body(size: int) -> bytes:
-    """Different bytes for each size."""
+    """Return deterministic bytes that differ for each size."""
     return random.Random(size).randbytes(size)
 
 
@@ -47,12 +47,12 @@ def append(journal: Journal, lsn: int, *sizes: int) -> int:
 
 
 def reread(path: Path) -> list[Record]:
-    """The records that are whole."""
+    """Return the complete records."""
     return [record for record in Journal(path).records() if record.data]
 
 
 def taken_up(path: Path, end_lsn: int = 0) -> list[Record]:
-    """What a start finds behind a log that ends at ``end_lsn``."""
+    """Return the records that recovery replays into a store that ends at ``end_lsn``."""
     return relevant(Journal(path).records(), end_lsn, path)
 
 
@@ -62,7 +62,7 @@ def change(path: Path, at: int, data: bytes) -> None:
         file.write(data)
 
 
-def test_a_new_journal_is_empty_and_of_its_start(path: Path) -> None:
+def test_new_journal_is_empty_and_has_its_boot_number(path: Path) -> None:
     journal = Journal(path)
     assert journal.start == 0
     assert list(journal.records()) == []
@@ -71,11 +71,11 @@ def test_a_new_journal_is_empty_and_of_its_start(path: Path) -> None:
     again = Journal(path)
     assert again.start == 7
     assert path.stat().st_size == JOURNAL_BYTES
-    # A reserved block would cost a write of metadata when it is first used.
+    # A merely preallocated block would need a metadata write on first use.
     assert path.stat().st_blocks * 512 >= JOURNAL_BYTES
 
 
-def test_records_are_there_after_reopening(path: Path, journal: Journal) -> None:
+def test_records_survive_reopening(path: Path, journal: Journal) -> None:
     sizes = [1, PAGE - HEAD, PAGE - HEAD + 1, PAGE, JOURNAL_RECORD_BYTES_MAX]
     append(journal, 100, *sizes)
     found = reread(path)
@@ -84,7 +84,7 @@ def test_records_are_there_after_reopening(path: Path, journal: Journal) -> None
     assert all(one.end_lsn == next_.lsn for one, next_ in itertools.pairwise(found))
 
 
-def test_a_record_lies_as_the_model_says(path: Path, journal: Journal) -> None:
+def test_record_layout_matches_the_model(path: Path, journal: Journal) -> None:
     append(journal, 5, 100)
     content = path.read_bytes()
     model = journal_record(int.from_bytes(content[16:24], "little"), 5, body(100))
@@ -98,9 +98,7 @@ def test_parts_are_one_record(path: Path, journal: Journal) -> None:
     assert reread(path) == [Record(5, b"abcde")]
 
 
-def test_it_takes_records_until_it_is_full_and_again_after_rewinding(
-    path: Path, journal: Journal
-) -> None:
+def test_journal_fills_up_and_is_reusable_after_rewind(path: Path, journal: Journal) -> None:
     assert not journal.has_room(JOURNAL_RECORD_BYTES_MAX + 1)
     lsn = count = 0
     while journal.has_room(60_000):
@@ -115,7 +113,7 @@ def test_it_takes_records_until_it_is_full_and_again_after_rewinding(
     assert taken_up(path, end) == []
 
 
-def test_the_last_record_has_room_for_its_mark(path: Path, journal: Journal) -> None:
+def test_last_record_leaves_space_for_the_end_mark(path: Path, journal: Journal) -> None:
     lsn = 0
     while journal.has_room(1):
         lsn = append(journal, lsn, 1)
@@ -125,17 +123,17 @@ def test_the_last_record_has_room_for_its_mark(path: Path, journal: Journal) -> 
     assert taken_up(path)[-2:] == [Record(lsn - 2, body(1)), Record(lsn, b"")]
 
 
-def test_records_of_an_earlier_start_are_none(path: Path, journal: Journal) -> None:
+def test_records_of_an_earlier_boot_are_ignored(path: Path, journal: Journal) -> None:
     append(journal, 0, 100, 5_000, 100)
     journal.begin(2)
     append(journal, 50, 10)
     assert reread(path) == [Record(50, body(10))]
 
 
-def test_a_record_that_was_not_written_whole_is_none(path: Path, journal: Journal) -> None:
+def test_torn_record_is_ignored(path: Path, journal: Journal) -> None:
     end = append(journal, 0, 100)
     append(journal, end, 9_000)
-    # The last of its pages never reached the disk, so there is no mark.
+    # Its last page never reached the disk, so there is no end mark.
     change(path, 4 * PAGE, bytes(2 * PAGE))
     assert taken_up(path) == [Record(0, body(100))]
     again = Journal(path)
@@ -144,7 +142,7 @@ def test_a_record_that_was_not_written_whole_is_none(path: Path, journal: Journa
 
 
 @pytest.mark.parametrize("at", [0, 8, 16, 24, 28, HEAD, HEAD + 99])
-def test_a_damaged_record_leaves_a_hole_and_the_next_is_found(
+def test_corrupt_record_leaves_a_hole_and_the_next_is_found(
     path: Path, journal: Journal, at: int
 ) -> None:
     append(journal, 0, 50, 100, 200)
@@ -155,12 +153,12 @@ def test_a_damaged_record_leaves_a_hole_and_the_next_is_found(
 
 @pytest.mark.parametrize("at", [0, 8, 16, 24, 28, HEAD, HEAD + 99])
 @pytest.mark.parametrize("is_followed", [False, True])
-def test_a_damaged_last_record_is_no_record_that_was_cut_off(
+def test_corrupt_last_record_is_not_mistaken_for_a_torn_one(
     path: Path, journal: Journal, at: int, *, is_followed: bool
 ) -> None:
     end = append(journal, 0, 50, 100)
     if is_followed:
-        # By one that was cut off: only its first page reached the disk, where the mark was.
+        # Follow it with a torn record whose first page overwrote the end mark.
         append(journal, end, 9_000)
         change(path, 4 * PAGE, bytes(3 * PAGE))
     place = 2 * PAGE + at
@@ -169,14 +167,14 @@ def test_a_damaged_last_record_is_no_record_that_was_cut_off(
 
 
 @pytest.mark.parametrize("at", [8, 16, 24, 28])
-def test_a_damaged_mark_says_nothing(path: Path, journal: Journal, at: int) -> None:
+def test_corrupt_end_mark_is_ignored(path: Path, journal: Journal, at: int) -> None:
     append(journal, 0, 50, 100)
     place = 3 * PAGE + at
     change(path, place, bytes([path.read_bytes()[place] ^ 4]))
     assert taken_up(path) == [Record(0, body(50)), Record(50, body(100))]
 
 
-def test_marks_of_before_the_last_rewind_say_nothing(path: Path, journal: Journal) -> None:
+def test_end_marks_from_before_a_rewind_are_ignored(path: Path, journal: Journal) -> None:
     end = append(journal, 0, 50, 100, 200, 300)
     journal.rewind()
     assert taken_up(path, end) == []
@@ -201,9 +199,9 @@ def test_a_journal_of_version_1_is_read(path: Path) -> None:
     assert path.read_bytes()[4] == 2
 
 
-def test_bytes_of_a_client_never_pass_for_a_record(path: Path, journal: Journal) -> None:
+def test_client_data_cannot_forge_a_record(path: Path, journal: Journal) -> None:
     append(journal, 0, 100)
-    # A whole record of an earlier start, sent again at a page's begin inside a message.
+    # Embed a valid record from an earlier boot in a message, at a page boundary.
     record = path.read_bytes()[PAGE : 2 * PAGE]
     journal.begin(2)
     forged = body(PAGE - HEAD) + record + body(77)
@@ -212,14 +210,14 @@ def test_bytes_of_a_client_never_pass_for_a_record(path: Path, journal: Journal)
     assert reread(path) == []
 
 
-def test_records_that_do_not_ascend_are_damage(path: Path) -> None:
+def test_out_of_order_records_are_corruption(path: Path) -> None:
     with pytest.raises(LogDamaged, match="begins before 30"):
         relevant(iter([Record(20, b"x" * 10), Record(25, b"x" * 10)]), 20, path)
     with pytest.raises(LogDamaged, match="begins before 25"):
         relevant(iter([Record(20, b"x" * 10)]), 25, path)
 
 
-# --- What is refused. ---
+# --- Startup errors ---
 
 
 def refusal(path: Path) -> str:
@@ -231,7 +229,7 @@ def refusal(path: Path) -> str:
 
 
 @pytest.mark.parametrize("size", [0, 10, PAGE, JOURNAL_BYTES // 2, JOURNAL_BYTES - 1])
-def test_a_file_that_was_cut_is_refused(path: Path, size: int) -> None:
+def test_truncated_file_is_rejected(path: Path, size: int) -> None:
     os.truncate(path, size)
     assert f"it has {size} bytes" in refusal(path)
 
@@ -240,16 +238,16 @@ def test_a_file_that_was_cut_is_refused(path: Path, size: int) -> None:
     ("at", "why"),
     [(0, "not a journal"), (4, "journal version"), (8, "head is damaged"), (31, "head is damaged")],
 )
-def test_a_damaged_head_is_refused(path: Path, at: int, why: str) -> None:
+def test_corrupt_header_is_rejected(path: Path, at: int, why: str) -> None:
     change(path, at, bytes([path.read_bytes()[at] ^ 2]))
     assert why in refusal(path)
 
 
-def test_a_missing_file_is_refused(tmp_path: Path) -> None:
+def test_missing_file_is_rejected(tmp_path: Path) -> None:
     assert "No such file" in refusal(tmp_path / "journal")
 
 
-# --- Errors of the disk. ---
+# --- Disk errors ---
 
 
 class FailingFile:
@@ -290,10 +288,10 @@ def test_an_error_appends_nothing(
 @pytest.mark.parametrize(
     ("limit", "written"), [(PAGE + 100, []), (2 * PAGE, [Record(0, b"x" * 200)])]
 )
-def test_a_write_beyond_the_limit_of_the_process_is_a_full_disk(
+def test_file_size_limit_is_reported_as_a_full_disk(
     path: Path, limit: int, written: list[Record]
 ) -> None:
-    """Also when only the mark has no room: what is tried again then is the same record."""
+    """This also applies if only the end mark does not fit. The retry rewrites the same record."""
     program = f"""
 import pathlib, resource, signal
 from sprawl.errors import DiskFull

@@ -1,4 +1,4 @@
-"""While a window goes the node lives on: every message counts once, and a crash finds all of them."""
+"""Maintenance works in small steps, with exact totals and crash safety after each step."""
 
 import asyncio
 import shutil
@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.unit.log.test_cleaning import SECOND, House
 
 
-async def test_a_window_goes_to_the_cloud_step_by_step(tmp_path: Path) -> None:
+async def test_window_moves_to_the_cloud_incrementally(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
     house = House(directory, 1)
@@ -30,7 +30,7 @@ async def test_a_window_goes_to_the_cloud_step_by_step(tmp_path: Path) -> None:
         tiers = {name: tier["records"] for name, tier in held["tiers"].items()}
         if tiers.get("cloud", 0) == steps[-1]:
             continue
-        # A step was done, and nothing of the next.
+        # Exactly one more step has completed.
         assert tiers == {
             "memory": len(steps) - 1,
             "disk": 6_002 - tiers["cloud"],
@@ -44,7 +44,7 @@ async def test_a_window_goes_to_the_cloud_step_by_step(tmp_path: Path) -> None:
         house.engine.publish_json("t", b'{"payload":"new"}', house.now_ns)
         house.engine.end_tick(house.now_ns)
     await moving
-    # Each ends at 1,024 lifetimes; the first batch has none.
+    # A step covers at most 1,024 TTL entries. The first batch has none.
     assert steps == [0, *range(901, 6_000, 900), 6_002]
     assert house.tier.windows.all == ()
     assert await house.tier.stop()
@@ -55,7 +55,7 @@ async def test_a_window_goes_to_the_cloud_step_by_step(tmp_path: Path) -> None:
     assert await again.tier.stop()
 
 
-async def test_memory_lets_go_step_by_step(tmp_path: Path) -> None:
+async def test_eviction_is_incremental(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
     house = House(directory, 1)
@@ -74,12 +74,12 @@ async def test_memory_lets_go_step_by_step(tmp_path: Path) -> None:
         left.append(tiers["memory"]["records"])
     await letting_go
     assert left[-1] == 0
-    # Other work has a turn after each step.
+    # Other tasks run between steps.
     assert max(before - after for before, after in pairwise(left)) < 1_000
     assert await house.tier.stop()
 
 
-async def test_retention_goes_on_while_more_ends_than_is_counted_out_at_once(
+async def test_retention_runs_despite_an_expiry_backlog(
     tmp_path: Path,
 ) -> None:
     directory = tmp_path / "data"
@@ -87,7 +87,7 @@ async def test_retention_goes_on_while_more_ends_than_is_counted_out_at_once(
     house = House(directory, 1)
     house.open()
     await house.publish("kept", 10)
-    # An entry for each partition: more than the 4,096 of one pass.
+    # One expiry entry per partition exceeds the 4,096 that one pass handles.
     wide = [f"wide-{number}" for number in range(5)]
     for topic in wide:
         house.engine.topic_put(topic, {"partitions": 1_000})

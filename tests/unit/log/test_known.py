@@ -1,4 +1,4 @@
-"""Publishes that come again after a start, and messages that are found by their publisher's id."""
+"""Deduplication across restarts, and lookup of messages by publisher-assigned id."""
 
 import shutil
 from collections.abc import Awaitable, Callable, Iterator
@@ -20,11 +20,11 @@ from sprawl.log.store import LogStore
 from tests.unit.log.test_cleaning import SECOND, House
 
 WINDOW = 600 * SECOND
-"""For so long a topic knows what was published, unless it says otherwise."""
+"""The default deduplication period."""
 KEYS_MAX = 100
-"""Idempotency keys that the engine of a house remembers."""
+"""The capacity of the test engine's idempotency key table."""
 QUIET = 90 * SECOND
-"""For so long nothing is appended before a window goes."""
+"""The idle time before a window is removed."""
 
 Live = Callable[[House], Awaitable[None]]
 
@@ -43,7 +43,7 @@ def opened(directory: Path, number: int, now_ns: int | None = None) -> House:
 
 
 async def put(house: House, topic: str, key: str, payload: str = "a") -> dict[str, Any]:
-    """Publishes under an idempotency key: the receipt or the problem, on disk when this returns."""
+    """Publish with an idempotency key, wait for the sync and return the receipt or error."""
     line = orjson.dumps({"payload": payload, "idempotency_key": key})
     answer, _ = house.engine.publish_json(topic, line, house.now_ns)
     mark = house.engine.mark()
@@ -56,7 +56,7 @@ async def put(house: House, topic: str, key: str, payload: str = "a") -> dict[st
 
 
 async def crashed(house: House) -> House:
-    """A start on what the disk had at this moment; the first house is stopped after."""
+    """Simulate a crash: copy the directory, stop the tier and start a new one on the copy."""
     copy = house.directory.with_name(f"{house.directory.name}-{house.number + 1}")
     shutil.copytree(house.directory, copy)
     assert await house.tier.stop()
@@ -64,7 +64,7 @@ async def crashed(house: House) -> House:
 
 
 async def in_the_tail(_: House) -> None:
-    """Nothing was sealed."""
+    """Leave the publish unsealed."""
 
 
 async def in_a_window(house: House) -> None:
@@ -72,7 +72,7 @@ async def in_a_window(house: House) -> None:
 
 
 async def in_a_window_that_is_gone(house: House) -> None:
-    """Retention took everything, long before the publishes may be forgotten."""
+    """Let retention delete the window well before the deduplication period ends."""
     await house.tier.let_go()
     house.now_ns += QUIET
     house.engine.sweep(house.now_ns)
@@ -96,9 +96,7 @@ lived = pytest.mark.parametrize(
 
 
 @lived
-async def test_a_publish_is_known_after_a_crash_for_as_long_as_before(
-    directory: Path, live: Live
-) -> None:
+async def test_dedup_period_survives_a_crash(directory: Path, live: Live) -> None:
     house = opened(directory, 1)
     house.engine.topic_put("short", {"retention": {"age_s": 60}})
     first = await put(house, "short", "k")
@@ -111,13 +109,13 @@ async def test_a_publish_is_known_after_a_crash_for_as_long_as_before(
         assert (await put(house, "short", "k", "b"))["code"] == "idempotency_conflict"
     house.now_ns = known_until_ns - 1
     assert (await put(house, "short", "k"))["duplicate"]
-    # What passed between the newest append and the crash was taken for time without a node.
+    # The time between the last append and the crash counts as downtime.
     house.now_ns = known_until_ns + QUIET
     assert not (await put(house, "short", "k", "b"))["duplicate"]
     assert await house.tier.stop()
 
 
-async def test_time_without_a_node_is_not_taken_from_what_is_known(directory: Path) -> None:
+async def test_downtime_does_not_count_towards_the_dedup_period(directory: Path) -> None:
     house = opened(directory, 1)
     first = await put(house, "a", "k")
     house.now_ns += WINDOW // 2
@@ -132,7 +130,7 @@ async def test_time_without_a_node_is_not_taken_from_what_is_known(directory: Pa
     assert await house.tier.stop()
 
 
-async def test_what_need_not_be_known_leaves_the_disk(directory: Path) -> None:
+async def test_expired_dedup_checkpoints_are_deleted(directory: Path) -> None:
     house = opened(directory, 1)
     house.engine.topic_put("short", {"retention": {"age_s": 60}})
     await put(house, "short", "k")
@@ -144,7 +142,7 @@ async def test_what_need_not_be_known_leaves_the_disk(directory: Path) -> None:
     assert await house.tier.stop()
 
 
-async def test_a_window_that_a_crash_kept_from_going_tells_of_a_publish_once(
+async def test_dedup_works_when_both_checkpoint_and_window_exist(
     directory: Path,
 ) -> None:
     house = opened(directory, 1)
@@ -159,7 +157,7 @@ async def test_a_window_that_a_crash_kept_from_going_tells_of_a_publish_once(
     assert await house.tier.stop()
 
 
-async def test_a_cleaned_window_that_a_crash_kept_from_going_makes_nothing_unknown(
+async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     drop = LogStore.drop_window
@@ -184,7 +182,7 @@ async def test_a_cleaned_window_that_a_crash_kept_from_going_makes_nothing_unkno
         await house.tier.maintain()
     assert house.tier.maintenance.dropped_windows == 1
     assert await house.tier.stop()
-    # The window goes in the next life, and a third one knows the publishes.
+    # The second boot deletes the window, and the third still detects duplicates.
     for number in (2, 3):
         house = opened(tmp_path / "crash", number, house.now_ns)
         await house.tier.maintain()
@@ -195,7 +193,7 @@ async def test_a_cleaned_window_that_a_crash_kept_from_going_makes_nothing_unkno
         assert await house.tier.stop()
 
 
-async def test_where_a_full_disk_has_no_room_for_what_is_known_nothing_waits_for_a_cleaning(
+async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_blocking(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_commit = LogStore.put_commit
@@ -225,7 +223,7 @@ async def test_where_a_full_disk_has_no_room_for_what_is_known_nothing_waits_for
     assert await house.tier.stop()
 
 
-async def test_a_full_table_refuses_new_keys_after_a_start_and_forgets_none(
+async def test_full_key_table_survives_a_restart_and_rejects_new_keys(
     directory: Path,
 ) -> None:
     house = opened(directory, 1)
@@ -242,7 +240,7 @@ async def test_a_full_table_refuses_new_keys_after_a_start_and_forgets_none(
     assert await house.tier.stop()
 
 
-async def test_a_damaged_section_of_keys_is_built_again_and_known(directory: Path) -> None:
+async def test_corrupt_key_index_is_rebuilt_for_dedup(directory: Path) -> None:
     house = opened(directory, 1)
     first = await put(house, "a", "k")
     await house.tier.let_go()
@@ -259,11 +257,11 @@ async def test_a_damaged_section_of_keys_is_built_again_and_known(directory: Pat
 
 
 async def found(house: House, key: str) -> int:
-    """Offset of the message that is found by its publisher's id."""
+    """Return the offset of the message with a publisher-assigned id."""
     disk = DiskWaits(house.tier.lookups.find_key)
 
     class Reading:
-        """Reads pages as a listener does."""
+        """A listener stub that only reads pages."""
 
         when_synced = None
         read_page = staticmethod(house.tier.reader.read)
@@ -273,7 +271,7 @@ async def found(house: House, key: str) -> int:
 
 
 @pytest.mark.parametrize("windows_count", [1, 256])
-async def test_a_message_is_found_by_its_publishers_id_wherever_it_lies(
+async def test_message_is_found_by_publisher_id_in_memory_and_on_disk(
     directory: Path, monkeypatch: pytest.MonkeyPatch, windows_count: int
 ) -> None:
     monkeypatch.setattr(windows_module, "KEY_WINDOWS_COUNT", windows_count)
@@ -284,7 +282,7 @@ async def test_a_message_is_found_by_its_publishers_id_wherever_it_lies(
             offsets[name] = (await put(house, "a", name))["offset"]
         if number < 3:
             await house.tier.let_go()
-    # The same id again, once its first message need not be known any more: the newest is found.
+    # If an id is reused after the deduplication period, the newest message is found.
     house.now_ns += 2 * WINDOW
     offsets["k1"] = (await put(house, "a", "k1"))["offset"]
     assert offsets["k1"] == 8
@@ -300,7 +298,7 @@ async def test_a_message_is_found_by_its_publishers_id_wherever_it_lies(
 
 
 @pytest.mark.parametrize("windows_count", [1, 256])
-async def test_what_went_to_the_cloud_is_found_by_its_publishers_id(
+async def test_message_is_found_by_publisher_id_in_the_cloud(
     directory: Path, monkeypatch: pytest.MonkeyPatch, windows_count: int
 ) -> None:
     for module in (windows_module, publisher_ids_module):
@@ -332,7 +330,7 @@ async def test_what_went_to_the_cloud_is_found_by_its_publishers_id(
         ]
     house = await crashed(house)
     assert [await offsets(key) for key in ("k0", "k")] == [[0], [5, 3, 1]]
-    # Once the cloud has nothing from then any more.
+    # Ids are deleted once the cloud has no data of their age.
     await house.tier.maintenance.put_states(
         {}, publisher_ids_module.expired_publisher_id_keys(house.tier.store, newest_ns[1])
     )
@@ -340,7 +338,7 @@ async def test_what_went_to_the_cloud_is_found_by_its_publishers_id(
     assert await house.tier.stop()
 
 
-async def test_what_tells_of_ids_in_the_cloud_takes_a_part_of_the_disk_alone(
+async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bound = 2 << 20

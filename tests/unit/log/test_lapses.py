@@ -1,18 +1,18 @@
-"""What removal counts: time in which a node ran, whatever node time says."""
+"""Data removal counts only the time during which a node was running."""
 
 from tests.unit.log.test_engine_cold import SECOND, World, cleaner_of
 
 DAY = 86_400 * SECOND
 
 
-def test_a_window_stays_for_the_running_time_of_its_last_record() -> None:
+def test_downtime_postpones_window_deletion() -> None:
     world = World()
     world.publish("t", 1, ',"ttl_s":60')
     world.seal()
     cleaner = cleaner_of(world)
     world.now_ns += 30 * SECOND
     assert cleaner.can_drop() is None
-    # It has looked, and knows a date; then node time jumps.
+    # Node time jumps after the cleaner has cached an expiry time.
     world.engine.add_lapse(world.now_ns, world.now_ns + DAY)
     world.now_ns += DAY + 29 * SECOND
     world.engine.sweep(world.now_ns)
@@ -23,7 +23,7 @@ def test_a_window_stays_for_the_running_time_of_its_last_record() -> None:
     assert cleaner.can_drop() is not None
 
 
-def test_retention_by_age_counts_no_lapse() -> None:
+def test_retention_by_age_ignores_downtime() -> None:
     for is_on_disk in (False, True):
         world = World()
         world.publish("t", 1)
@@ -42,7 +42,7 @@ def test_retention_by_age_counts_no_lapse() -> None:
         assert world.held("t")["memory"][0] == 0
 
 
-def test_a_deleted_topic_can_be_brought_back_for_its_grace_of_running_time() -> None:
+def test_undelete_grace_period_ignores_downtime() -> None:
     world = World()
     world.publish("t", 1)
     world.sync()

@@ -1,4 +1,4 @@
-"""What subscriptions know becomes states when its window is sealed: nobody needs the records then, whatever crashes."""
+"""Subscription records are checkpointed at sealing and survive cleaning, deletion and crashes."""
 
 import shutil
 from collections.abc import Callable, Iterator, Sequence
@@ -30,7 +30,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 class Told:
-    """What was written to ``$sys.subscriptions``, and up to which log position."""
+    """Writes to ``$sys.subscriptions`` and remembers each record's log position."""
 
     def __init__(self, house: House) -> None:
         self._house = house
@@ -45,7 +45,7 @@ class Told:
         self._house.tier.committer.wake()
 
     def known(self, lsn: int) -> dict[bytes, bytes]:
-        """What a log that ends there says."""
+        """Return the expected records for a log that ends at ``lsn``."""
         last: dict[bytes, bytes | None] = {}
         for end_lsn, records in self._records:
             if end_lsn <= lsn:
@@ -58,7 +58,7 @@ def _key(number: int) -> bytes:
 
 
 def _copy_after_each(patched: pytest.MonkeyPatch, folder: Path) -> list[Path]:
-    """What a crash after each transaction of the log leaves: copies of the directory, in order."""
+    """Collect a copy of the directory after each transaction, to simulate crashes."""
     made: list[Path] = []
 
     def watched(name: str) -> Callable[..., Any]:
@@ -77,14 +77,14 @@ def _copy_after_each(patched: pytest.MonkeyPatch, folder: Path) -> list[Path]:
     return made
 
 
-async def test_a_start_after_any_transaction_knows_the_last_record_of_each_key(
+async def test_crash_after_any_transaction_recovers_the_latest_record_of_each_key(
     directory: Path, tmp_path: Path
 ) -> None:
     house = House(directory, 1)
     house.open()
     told = Told(house)
     with pytest.MonkeyPatch.context() as patched:
-        # A window's states take several transactions.
+        # Make each window's checkpoint take several transactions.
         patched.setattr(checkpoint_module, "STATES_PUT_MAX", 3)
         crashes = _copy_after_each(patched, tmp_path)
         await _seal_clean_and_drop(house, told)
@@ -99,11 +99,11 @@ async def test_a_start_after_any_transaction_knows_the_last_record_of_each_key(
 
 
 async def _seal_clean_and_drop(house: House, told: Told) -> None:
-    """All that becomes of windows with records of subscriptions."""
+    """Seal, clean and delete windows that hold subscription records."""
     house.engine.topic_put("busy", {"retention": {"count": 1}})
     await house.publish("quiet", 1)
     for number in range(4):
-        # Some for the first time, some again, some that are forgotten, and come back.
+        # Mix new, updated, deleted and recreated keys.
         told.write(number, {_key(n): b"%d of %d" % (n, number) for n in range(number, number + 7)})
         told.write(number, {_key(number): None, _key(number + 2): None})
         told.write(9, {_key(100): b"%d" % number})
@@ -111,7 +111,7 @@ async def _seal_clean_and_drop(house: House, told: Told) -> None:
         await house.tier.let_go()
     assert await house.tier.compact(60)
     assert house.tier.maintenance.cleaned_windows >= 3
-    # The oldest window has nothing more to say, and takes the others with it.
+    # Once the oldest window is obsolete, the following ones are deleted too.
     assert house.engine.topic_delete("quiet", house.now_ns)
     house.now_ns += 86_401 * 10**9
     house.engine.sweep(house.now_ns)
@@ -119,7 +119,7 @@ async def _seal_clean_and_drop(house: House, told: Told) -> None:
     assert house.tier.maintenance.dropped_windows >= 3
 
 
-async def test_offsets_of_what_was_cleaned_are_never_given_again(directory: Path) -> None:
+async def test_offsets_of_cleaned_records_are_not_reused(directory: Path) -> None:
     house = House(directory, 1)
     house.open()
     await house.publish("quiet", 1)
@@ -142,7 +142,7 @@ async def test_offsets_of_what_was_cleaned_are_never_given_again(directory: Path
 
 
 @pytest.mark.parametrize("lost", [1, 2])
-async def test_windows_without_headers_say_nothing_of_subscriptions(
+async def test_rebuilt_windows_do_not_override_the_subscription_checkpoint(
     directory: Path, lost: int
 ) -> None:
     house = House(directory, 1)
@@ -155,7 +155,7 @@ async def test_windows_without_headers_say_nothing_of_subscriptions(
         await house.publish("busy", 10)
         await house.tier.let_go()
     assert await house.tier.compact(60)
-    # The newest has lost its records, the one before it has older ones.
+    # The newest window's records were cleaned, while the previous one still has stale records.
     assert [bool(window.cleaned_bytes) for window in house.tier.windows.all] == [True, False, True]
     told.write(1, {_key(3): b"in the tail"})
     await house.publish("busy", 1)
@@ -171,7 +171,7 @@ async def test_windows_without_headers_say_nothing_of_subscriptions(
 
 
 class Queue:
-    """A subscription on the log of a house, as a node has it."""
+    """A subscription on a test tier. Also acts as a listener that never waits."""
 
     def __init__(self, house: House) -> None:
         self.house = house
@@ -185,19 +185,19 @@ class Queue:
         self.all.attach(self)
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Who asks does not wait."""
+        """Do nothing."""
 
     def park(self, reader: object) -> None:
-        """Nobody is told of anything."""
+        """Do nothing."""
 
     def unpark(self, reader: object) -> None:
-        """Nobody is told of anything."""
+        """Do nothing."""
 
     def unwatch(self, reader: object) -> None:
-        """Nobody waits."""
+        """Do nothing."""
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """All that is asked for is in memory."""
+        """Fetch nothing, because all messages are in memory."""
         return False
 
     def states(self) -> list[tuple[int, int, bytes]]:
@@ -210,7 +210,7 @@ class Queue:
         await self.house.publish(topic, 1, 10)
 
     async def pull(self) -> list[str]:
-        """Ack ids of all that is there."""
+        """Pull all available messages and return their ack ids."""
         live, ask = self.all.ask(
             "work", "json", messages_max=10_000, bytes_max=1 << 24, lease_s=LEASE_S
         )
@@ -226,17 +226,15 @@ class Queue:
 
 
 def _spread(ack_ids: Sequence[str], count: int) -> Iterator[Sequence[str]]:
-    """Ack ids in parts, every second one first: so much is open in between, and each state is long."""
+    """Split ack ids into interleaved groups, which fragments progress and enlarges its records."""
     return (ack_ids[at::count] for at in (*range(0, count, 2), *range(1, count, 2)))
 
 
-async def test_acks_take_no_room_for_longer_than_their_window(
-    directory: Path, tmp_path: Path
-) -> None:
+async def test_ack_records_are_reclaimed_after_sealing(directory: Path, tmp_path: Path) -> None:
     house = House(directory, 1)
     house.open()
     house.engine.topic_put("jobs", {"retention": {"count": 100}})
-    # It keeps the oldest window for ever.
+    # This message prevents the deletion of the oldest window.
     await house.publish("quiet", 1)
     queue = Queue(house)
     queue.all.put(
@@ -254,9 +252,9 @@ async def test_acks_take_no_room_for_longer_than_their_window(
         used.append(house.tier.store.used_bytes())
     assert house.tier.maintenance.dropped_windows == 0
     assert written > 2_000_000
-    # What stays of each window is its place.
+    # Only a marker and an empty index remain of each window.
     assert max(used) < 200_000
-    # Some are open, and the node dies.
+    # Crash with some messages unacknowledged.
     await queue.publish("jobs", 49)
     open_ids = await queue.pull()
     await queue.ack(open_ids[::3])
@@ -271,7 +269,7 @@ async def test_acks_take_no_room_for_longer_than_their_window(
     assert await again.tier.stop()
 
 
-async def test_keys_of_ack_ids_outlive_a_crash_and_go_to_who_leads_next(
+async def test_ack_id_keys_survive_a_crash_and_a_leader_change(
     directory: Path, tmp_path: Path
 ) -> None:
     house = House(directory, 1)
@@ -295,7 +293,7 @@ async def test_keys_of_ack_ids_outlive_a_crash_and_go_to_who_leads_next(
     again.open()
     after = Queue(again)
     await after.ack(open_ids[::2])
-    # Another node led meanwhile.
+    # Lose leadership and regain it.
     after.all.give_up(range(SLOTS_COUNT))
     await again.tier.sealer.seal_until_now()
     own, unslotted = by_slot(await again.tier.lookups.subscriptions_sealed())
@@ -306,7 +304,7 @@ async def test_keys_of_ack_ids_outlive_a_crash_and_go_to_who_leads_next(
     assert await again.tier.stop()
 
 
-async def test_progress_in_topics_that_are_gone_for_good_is_forgotten_by_a_start(
+async def test_startup_deletes_progress_of_purged_topics(
     directory: Path,
 ) -> None:
     house = House(directory, 1)
@@ -322,12 +320,12 @@ async def test_progress_in_topics_that_are_gone_for_good_is_forgotten_by_a_start
     await queue.ack(await queue.pull())
     assert house.engine.topic_delete("gone", house.now_ns)
     await house.publish("jobs", 1)
-    # One with two states of its own goes while the node runs, and leaves nothing.
+    # Deleting a subscription at run time removes both of its progress records.
     queue.all.delete("other")
     await house.publish("jobs", 1)
     assert await house.tier.stop()
     now_ns = house.now_ns
-    # Deleted, it may be brought back for a day in which a node runs.
+    # A deleted topic can be undeleted for one day of uptime.
     for number, left in ((2, 2), (3, 1), (4, 1)):
         again = House(directory, number, now_ns=now_ns)
         again.open()
@@ -345,7 +343,7 @@ async def test_progress_in_topics_that_are_gone_for_good_is_forgotten_by_a_start
 
 
 @pytest.mark.parametrize("is_cloud", [False, True])
-async def test_a_window_of_such_records_alone_is_needed_by_nobody(
+async def test_window_with_only_subscription_records_is_obsolete(
     directory: Path, *, is_cloud: bool
 ) -> None:
     house = House(directory, 1, cloud_age_s=3_600 if is_cloud else None)
@@ -360,7 +358,7 @@ async def test_a_window_of_such_records_alone_is_needed_by_nobody(
     assert full.records == 500
     assert await house.tier.compact(60)
     if is_cloud:
-        # Nothing is cleaned there, and once the older window moved it goes, with nothing to move.
+        # Cleaning is off. The window is deleted without an upload once it is the oldest.
         assert house.tier.maintenance.cleaned_windows == 0
         await house.tier.maintenance.hand_over(oldest)
         await house.tier.maintain()

@@ -1,4 +1,4 @@
-"""Where the log lies: file systems by their mounts, and another program's database."""
+"""File system detection and data directory checks."""
 
 from pathlib import Path
 
@@ -52,20 +52,18 @@ def test_the_deepest_and_latest_mount_decides(mounts: Path, path: str, kind: str
         ("/odd/d", "lies on vboxsf, of which this version knows nothing"),
     ],
 )
-def test_a_file_system_that_cannot_keep_the_promises_is_named(
-    mounts: Path, path: str, words: str
-) -> None:
+def test_unsafe_file_system_causes_a_warning(mounts: Path, path: str, words: str) -> None:
     warning = file_system_warning(Path(path), mounts)
     assert words in warning
     assert "\n" not in warning
 
 
-def test_a_disk_is_no_warning_and_neither_is_a_system_that_does_not_tell(mounts: Path) -> None:
+def test_safe_or_undetectable_file_system_causes_no_warning(mounts: Path) -> None:
     assert file_system_warning(Path("/mnt/data"), mounts) == ""
     assert file_system_warning(Path("/run/d"), mounts.parent / "absent") == ""
 
 
-def test_a_link_is_followed_to_where_it_leads(mounts: Path, tmp_path: Path) -> None:
+def test_symlinks_are_resolved(mounts: Path, tmp_path: Path) -> None:
     (tmp_path / "data").symlink_to("/run/elsewhere")
     assert file_system_of(tmp_path / "data", mounts) == "tmpfs"
 
@@ -80,14 +78,16 @@ def test_a_link_is_followed_to_where_it_leads(mounts: Path, tmp_path: Path) -> N
         ((), False),
     ],
 )
-def test_rocksdb_is_known_by_its_files(tmp_path: Path, names: tuple[str, ...], is_it: bool) -> None:
+def test_rocksdb_is_detected_by_its_files(
+    tmp_path: Path, names: tuple[str, ...], is_it: bool
+) -> None:
     for name in names:
         (tmp_path / name).touch()
     assert is_rocksdb(tmp_path) == is_it
     assert not is_rocksdb(tmp_path / "absent")
 
 
-def test_room_is_where_files_can_be_put(tmp_path: Path) -> None:
+def test_writability_check_creates_nothing(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     require_writable(tmp_path)
     require_writable(tmp_path / "a/b")

@@ -1,4 +1,4 @@
-"""LMDB's reader table lies in memory, whatever happened to the folder of the log before."""
+"""LMDB's reader table is placed in memory, also after a crash or a directory copy."""
 
 import shutil
 from pathlib import Path
@@ -14,7 +14,7 @@ from sprawl.log.store import LogStore
 
 @pytest.fixture
 def memory(tmp_path: Path) -> Path:
-    """Stands for the machine's memory file system."""
+    """A stand-in for the memory file system."""
     path = tmp_path / "memory"
     path.mkdir()
     return path
@@ -28,7 +28,7 @@ def folder(tmp_path: Path) -> Path:
     return path
 
 
-def test_lmdb_uses_the_table_in_memory_as_it_is(folder: Path, memory: Path) -> None:
+def test_lmdb_uses_the_preallocated_table_without_resizing_it(folder: Path, memory: Path) -> None:
     table = ReaderTable(folder, memory)
     table.place()
     (file,) = memory.iterdir()
@@ -37,7 +37,7 @@ def test_lmdb_uses_the_table_in_memory_as_it_is(folder: Path, memory: Path) -> N
     size = file.stat().st_size
     with lmdb.open(str(folder), max_readers=LOG_READERS_MAX) as environment:
         assert environment.info()["max_readers"] >= LOG_READERS_MAX
-        # What LMDB added itself would have no memory yet.
+        # Any space that LMDB added would not be preallocated.
         assert file.stat().st_size == size
         assert any(file.read_bytes())
     table.remove()
@@ -46,7 +46,7 @@ def test_lmdb_uses_the_table_in_memory_as_it_is(folder: Path, memory: Path) -> N
     assert not (folder / TABLE_NAME).is_symlink()
 
 
-def test_a_start_after_a_kill_leaves_one_table(folder: Path, memory: Path) -> None:
+def test_restart_after_a_crash_leaves_one_table(folder: Path, memory: Path) -> None:
     ReaderTable(folder, memory).place()
     (old,) = memory.iterdir()
     ReaderTable(folder, memory).place()
@@ -55,7 +55,7 @@ def test_a_start_after_a_kill_leaves_one_table(folder: Path, memory: Path) -> No
     assert (folder / TABLE_NAME).readlink() == new
 
 
-def test_a_copied_folder_takes_no_table_from_its_original(folder: Path, memory: Path) -> None:
+def test_copied_folder_gets_its_own_table(folder: Path, memory: Path) -> None:
     ReaderTable(folder, memory).place()
     (original,) = memory.iterdir()
     copy = folder.with_name("copy")
@@ -67,7 +67,7 @@ def test_a_copied_folder_takes_no_table_from_its_original(folder: Path, memory: 
     assert list(memory.iterdir()) == [original]
 
 
-def test_without_room_in_memory_the_table_lies_on_the_disk(
+def test_table_falls_back_to_disk(
     folder: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (folder / TABLE_NAME).symlink_to(tmp_path / "gone" / "table")

@@ -1,4 +1,4 @@
-"""A start that finds an index damaged: it is built again from the log, and what cannot be is refused."""
+"""Recovery rebuilds a corrupt index from the log, and fails startup if it cannot."""
 
 import shutil
 from collections.abc import Iterator, Sequence
@@ -18,7 +18,7 @@ from tests.unit.log.test_cleaning import House
 
 TOPICS = ("all", "new-0", "new-1", "new-2")
 LOST_OFFSETS = 1 << 24
-"""Offsets that a partition passes over where it may have lost its newest."""
+"""The offset jump of a partition that may have lost its newest messages."""
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def directory(tmp_path: Path) -> Path:
 def overwrite(
     directory: Path, database: bytes, items: Sequence[tuple[bytes, bytes | None]]
 ) -> None:
-    """Changes or deletes values of a log that nobody has open."""
+    """Change or delete raw values in a closed log."""
     with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
         opened = environment.open_db(database)
         with environment.begin(write=True) as txn:
@@ -43,7 +43,7 @@ def overwrite(
 
 
 async def lived_in(directory: Path) -> House:
-    """Three windows, each with messages that live for a while and a new topic."""
+    """Create three windows, each with a new topic that has a TTL."""
     house = House(directory, 1)
     house.open()
     for number in range(3):
@@ -56,7 +56,7 @@ async def lived_in(directory: Path) -> House:
 
 
 async def started(house: House) -> House:
-    """The next start on the directory of a tier that has stopped."""
+    """Restart a stopped tier on the same directory."""
     after = House(house.directory, house.number + 1, now_ns=house.now_ns)
     after.open()
     return after
@@ -68,7 +68,7 @@ def rebuilt(caplog: pytest.LogCaptureFixture) -> Iterator[str]:
 
 @harmed
 @in_section
-async def test_a_start_builds_a_damaged_index_again(
+async def test_recovery_rebuilds_a_corrupt_index(
     directory: Path, section: int, harm: Harm, caplog: pytest.LogCaptureFixture
 ) -> None:
     house = await lived_in(directory)
@@ -93,7 +93,7 @@ async def test_a_start_builds_a_damaged_index_again(
     ("lost", "left"), [((0,), 3), ((1,), 3), ((2,), 3), ((0, 1), 2), ((1, 2), 2), ((0, 1, 2), 1)]
 )
 @pytest.mark.parametrize("is_whole_block", [False, True])
-async def test_windows_without_headers_are_one_between_their_neighbours(
+async def test_adjacent_windows_without_headers_are_merged(
     directory: Path, lost: Sequence[int], left: int, *, is_whole_block: bool
 ) -> None:
     house = await lived_in(directory)
@@ -118,7 +118,7 @@ async def test_windows_without_headers_are_one_between_their_neighbours(
 
 
 async def damage_newest(house: House, topic: str) -> House:
-    """Stops a tier, flips a bit in the fifth message of a topic, and starts the next."""
+    """Stop a tier, flip a bit in the fifth message of a topic, and restart."""
     topic_id = topic_id_parse(house.held(topic)["id"])
     assert topic_id is not None
     (newest,) = house.tier.windows.batches(topic_id, 0, 4)
@@ -131,11 +131,11 @@ async def damage_newest(house: House, topic: str) -> House:
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-async def test_the_offsets_of_damage_that_no_index_names_are_never_given_again(
+async def test_offsets_of_unindexed_corrupt_batches_are_not_reused(
     directory: Path, *, is_running: bool
 ) -> None:
     house = await damage_newest(await lived_in(directory), "new-0")
-    # As long as the index names it, everybody knows where its partition ends.
+    # While the batch is indexed, the end offset of its partition is known.
     assert house.held("new-0")["high_offset"] == 5
     key, _ = first_value(house, 1)
     if is_running:
@@ -153,18 +153,18 @@ async def test_the_offsets_of_damage_that_no_index_names_are_never_given_again(
 
 
 def flip_length(value: bytes) -> bytes:
-    """One bit of the length that a piece states."""
+    """Flip one bit of the length in a fragment header."""
     return value[:5] + bytes([value[5] ^ 2]) + value[6:]
 
 
 @pytest.mark.parametrize("harm", [flip_length, lambda _: None], ids=["length", "gone"])
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean", "killed"])
-async def test_damage_of_the_last_value_is_fenced_and_the_rest_is_served(
+async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
     directory: Path, harm: Harm, *, is_clean: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     house = await lived_in(directory)
     before = await house.messages(*TOPICS)
-    # More than the journal takes, so that the log has it at once; then one that the journal has.
+    # The first message is too large for the journal and goes to the store. The second is journaled.
     await house.publish("new-0", 1, JOURNAL_RECORD_BYTES_MAX)
     if not is_clean:
         await house.publish("new-1", 1)
@@ -182,7 +182,7 @@ async def test_damage_of_the_last_value_is_fenced_and_the_rest_is_served(
     assert "damaged log: positions" in caplog.text
     assert await after.messages("all", "new-2") == {name: before[name] for name in ("all", "new-2")}
     assert after.held("new-0")["high_offset"] == 5 + LOST_OFFSETS
-    # The log goes on above the damage, and is whole at the next start.
+    # The log continues after the corruption and recovers normally next time.
     await after.publish("new-0", 1)
     assert await after.tier.stop()
     again = await started(after)
@@ -190,7 +190,7 @@ async def test_damage_of_the_last_value_is_fenced_and_the_rest_is_served(
     assert await again.tier.stop()
 
 
-async def test_what_cannot_be_built_again_is_refused_and_nothing_is_changed(
+async def test_unrepairable_index_fails_startup_without_changes(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house = await lived_in(directory)

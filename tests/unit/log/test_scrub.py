@@ -1,4 +1,4 @@
-"""The scrubber over a real log: bits that flipped are found, and an index is built again."""
+"""The scrubber detects flipped bits in a real log and rebuilds corrupt indexes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -25,7 +25,7 @@ FAST = 1e12
 
 
 class NoSource:
-    """Nothing to commit."""
+    """A commit source and log that never have data."""
 
     def put(self, first_lsn: int, parts: Sequence[Buffer]) -> None:
         raise AssertionError("nothing is committed")
@@ -46,7 +46,7 @@ def _fail(error: SprawlError) -> None:
 
 
 def _made(directory: Path, whole: list[bytes]) -> Window:
-    """A log of one window; its pieces are one envelope each."""
+    """Create a log of one window, with one entry per fragment."""
     with LogStore(directory, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
         lsn = 0
         for data in whole:
@@ -58,7 +58,7 @@ def _made(directory: Path, whole: list[bytes]) -> Window:
 
 
 def _overwrite(directory: Path, db: bytes, key: bytes, value: bytes | None) -> None:
-    """Puts another value, or none."""
+    """Replace a raw value, or delete it if ``value`` is None."""
     with lmdb.open(str(directory / "log"), max_dbs=3, map_size=1 << 30) as environment:
         opened = environment.open_db(db)
         with environment.begin(write=True) as txn:
@@ -101,7 +101,7 @@ async def _scrubbed(
             assert await committer.stop()
 
 
-async def test_a_sound_log_is_read_whole_and_nothing_is_said(tmp_path: Path) -> None:
+async def test_intact_log_is_fully_scanned_without_reports(tmp_path: Path) -> None:
     whole = envelopes(20)
     window = _made(tmp_path, whole)
 
@@ -136,7 +136,7 @@ async def test_a_flipped_bit_is_reported_once_with_its_offsets(
 
 
 @pytest.mark.parametrize("section", [0, 1, 2, 3])
-async def test_a_damaged_index_is_built_again_from_the_log(tmp_path: Path, section: int) -> None:
+async def test_corrupt_index_is_rebuilt_from_the_log(tmp_path: Path, section: int) -> None:
     window = _made(tmp_path, envelopes(20))
     prefix = (0).to_bytes(8, "big") + bytes([section])
     with LogStore(tmp_path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
@@ -156,7 +156,7 @@ async def test_a_damaged_index_is_built_again_from_the_log(tmp_path: Path, secti
     await _scrubbed(tmp_path, window, look)
 
 
-async def test_an_index_is_built_again_without_the_end_of_its_window(tmp_path: Path) -> None:
+async def test_index_is_rebuilt_when_the_last_fragment_is_missing(tmp_path: Path) -> None:
     whole = envelopes(20)
     window = _made(tmp_path, whole)
     with LogStore(tmp_path, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:

@@ -1,4 +1,4 @@
-"""Ranges of a log that are shed and refilled in any order, beside its plain bytes."""
+"""Pruning and backfilling log ranges in any order, checked against the original bytes."""
 
 import tempfile
 from itertools import accumulate, pairwise
@@ -26,7 +26,7 @@ from sprawl.model import slot_bits, slots_of
 from tests.models import batch, envelope
 
 _OWN = 3
-"""Stands for a record of the log itself, in slot 0."""
+"""Stands for an internal record in slot 0."""
 
 _SIZES = st.one_of(st.integers(0, 200), st.integers(0, 9_000), st.sampled_from([32_600, 70_000]))
 _ENVELOPES = st.lists(st.tuples(st.integers(0, _OWN), _SIZES), min_size=1, max_size=40)
@@ -45,13 +45,13 @@ def _store(directory: Path) -> LogStore:
 @pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(_ENVELOPES, st.integers(1, 40), st.integers(1, 100_000), st.data())
-def test_what_is_not_shed_has_its_bytes_under_its_positions(
+def test_unpruned_entries_keep_their_bytes_and_positions(
     made: list[tuple[int, int]], per_commit: int, step_bytes: int, data: st.DataObject
 ) -> None:
     parts = [_envelope(number, *one) for number, one in enumerate(made)]
     lsns = [*accumulate(map(len, parts), initial=0)]
     log, shed, counted = b"".join(parts), set[int](), 0
-    # Windows begin between envelopes, and not where commits do.
+    # Windows start at entry boundaries, which need not be commit boundaries.
     ends = sorted({0, lsns[-1], *data.draw(st.lists(st.sampled_from(lsns), max_size=2))})
     windows = [Window(first, end, 0, 0, 0, 0) for first, end in pairwise(ends)]
     with (
@@ -92,7 +92,7 @@ def test_what_is_not_shed_has_its_bytes_under_its_positions(
 
 
 @pytest.mark.parametrize("fault", ["not shed", "too long", "flipped", "twice"])
-def test_only_a_whole_envelope_comes_back_and_only_where_one_was_shed(fault: str) -> None:
+def test_backfill_accepts_only_a_valid_entry_at_a_pruned_position(fault: str) -> None:
     gone, kept = _envelope(0, 1, 10), _envelope(1, 2, 10)
     span = 0, len(gone + kept)
     thin = reshape_log(cut_log(0, [gone, kept]), span, slot_bits(slots_of([1])), [])
@@ -107,7 +107,7 @@ def test_only_a_whole_envelope_comes_back_and_only_where_one_was_shed(fault: str
         reshape_log(thin[0], span, slot_bits(0), fills[fault])
 
 
-def test_nothing_is_shed_beside_what_is_damaged() -> None:
+def test_corrupt_fragment_is_not_pruned() -> None:
     log = _envelope(0, 1, 10) + _envelope(1, 2, 10)
     ((key, value),) = cut_log(0, [log])
     damaged = bytes(memoryview(value))[:-1] + b"!"  # type: ignore[arg-type]
@@ -115,7 +115,7 @@ def test_nothing_is_shed_beside_what_is_damaged() -> None:
         reshape_log([(key, damaged)], (0, len(log)), slot_bits(slots_of([1])), [])
 
 
-def test_a_state_is_read_as_it_was_put_and_one_of_another_version_is_refused(
+def test_prune_state_round_trips_and_an_unknown_version_is_rejected(
     tmp_path: Path,
 ) -> None:
     window, lack = Window(7, 9, 0, 0, 0, 0), PruneState(slots_of([0, 4_095]), 2, is_settled=False)

@@ -1,4 +1,4 @@
-"""Holders shed what three others have, and get back their share: whatever happens meanwhile, three copies stay."""
+"""Nodes prune surplus data and backfill their retained slots, always leaving three copies."""
 
 import asyncio
 import shutil
@@ -37,12 +37,12 @@ SHED_SLOTS = slots_of(slot_of(topic, 0) for topic in SHED)
 
 
 def shed_of(holder: Holder) -> list[Pruned]:
-    """The positions that it lacks, by its log."""
+    """Return the pruned ranges of a node's log."""
     return [part for part in holder.tier.store.iter_log(0) if isinstance(part, Pruned)]
 
 
 def require_counted(holder: Holder) -> None:
-    """Its states name all that is missing, in memory and on disk."""
+    """Assert that the pruning state, in memory and on disk, accounts for all missing data."""
     stored = holder.stored()
     missing = slots_of(b.slot for b in holder.batches() if (b.topic_id, b.base) not in stored)
     size = sum(part.end_lsn - part.lsn for part in shed_of(holder))
@@ -51,7 +51,7 @@ def require_counted(holder: Holder) -> None:
 
 
 def crashes_of(holder: Holder, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
-    """What a crash after each transaction from now on leaves: copies of its directory, in order."""
+    """Collect a copy of the directory after each transaction, to simulate crashes."""
     made: list[Path] = []
 
     def watch(name: str) -> None:
@@ -70,7 +70,7 @@ def crashes_of(holder: Holder, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
 
 
 def keep_newest(holder: Holder, but: tuple[str, ...]) -> None:
-    """Retention leaves one message of each topic but these."""
+    """Set retention to one message for all topics except those in ``but``."""
     for topic in TOPICS:
         if topic not in but:
             holder.engine.topic_put(topic, {"retention": {"count": 1}})
@@ -78,10 +78,10 @@ def keep_newest(holder: Holder, but: tuple[str, ...]) -> None:
     holder.tier.committer.wake()
 
 
-# --- There and back. ---
+# --- Pruning and backfill ---
 
 
-async def test_three_disks_keep_each_message_and_what_comes_back_lies_where_it_lay(
+async def test_pruning_leaves_three_copies_and_backfill_restores_the_same_bytes(
     holders: Holders,
 ) -> None:
     before = {name: holders[name].log() for name in NAMES}
@@ -106,7 +106,7 @@ async def test_three_disks_keep_each_message_and_what_comes_back_lies_where_it_l
         await holders[name].require_sound()
 
 
-async def test_what_is_shed_stays_so_after_a_start_and_the_log_goes_on(holders: Holders) -> None:
+async def test_pruning_survives_a_restart(holders: Holders) -> None:
     await holders.settle()
     stored = holders["a"].stored()
     a = await holders.restart("a")
@@ -123,7 +123,7 @@ async def test_what_is_shed_stays_so_after_a_start_and_the_log_goes_on(holders: 
 
 
 @pytest.mark.parametrize("is_refill", [False, True])
-async def test_a_crash_between_any_two_transactions_leaves_a_log_that_goes_either_way(
+async def test_crash_at_any_transaction_allows_both_pruning_and_backfill(
     holders: Holders, monkeypatch: pytest.MonkeyPatch, is_refill: bool
 ) -> None:
     before = holders["a"].log()
@@ -146,7 +146,7 @@ async def test_a_crash_between_any_two_transactions_leaves_a_log_that_goes_eithe
         assert (a.log(), bool(a.tier.pruned)) == (before, False)
 
 
-async def test_a_disk_without_room_for_a_step_is_shed_later(
+async def test_pruning_is_retried_after_a_full_disk(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -162,11 +162,11 @@ async def test_a_disk_without_room_for_a_step_is_shed_later(
     assert len(a.stored()) == COUNT * len(KEPT)
 
 
-# --- When. ---
+# --- Preconditions ---
 
 
 @pytest.mark.parametrize("why", ["silent", "unsound", "other table", "has shed", "behind"])
-async def test_nothing_is_shed_unless_three_vouch_by_the_same_table(
+async def test_pruning_needs_three_confirmations_under_the_same_slot_table(
     holders: Holders, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
     a, doubted = holders["a"], keepers(SHED[0])[-1]
@@ -180,7 +180,7 @@ async def test_nothing_is_shed_unless_three_vouch_by_the_same_table(
     elif why == "has shed":
         monkeypatch.setattr(other.tier, "pruned", type("PrunedWindows", (), {"slots": SHED_SLOTS}))
     else:
-        # It has the topic's own record, and not all messages of the first window.
+        # The peer has the topic's config record but only part of the first window.
         monkeypatch.setattr(other, "kept_ends", lambda: dict.fromkeys(range(4_096), COUNT // 3))
     await a.round()
     gone = [topic for topic in SHED if doubted not in keepers(topic)]
@@ -189,7 +189,7 @@ async def test_nothing_is_shed_unless_three_vouch_by_the_same_table(
     assert len(a.stored()) == COUNT * (len(TOPICS) - len(gone))
 
 
-async def test_nothing_is_shed_by_words_of_a_table_that_has_passed_meanwhile(
+async def test_confirmations_for_an_outdated_slot_table_are_ignored(
     holders: Holders,
 ) -> None:
     async def change(_asker: str, _asked: str) -> None:
@@ -204,16 +204,14 @@ async def test_nothing_is_shed_by_words_of_a_table_that_has_passed_meanwhile(
 @pytest.mark.parametrize(
     ("names", "level"), [("abc", 7), ("bcde", 7), (NAMES, FEATURE_HOLDERS)], ids=str
 )
-async def test_one_of_three_one_that_is_no_holder_and_one_before_the_upgrade_shed_nothing(
-    holders: Holders, names: str, level: int
-) -> None:
+async def test_ineligible_nodes_do_not_prune(holders: Holders, names: str, level: int) -> None:
     for name in NAMES:
         holders[name].state = state_of(name, names, 2, level)
     await holders["a"].round()
     assert (holders.asked_count, bool(holders["a"].tier.pruned)) == (0, False)
 
 
-async def test_what_is_young_is_shed_only_for_want_of_room(
+async def test_recent_data_is_pruned_only_when_space_is_low(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
@@ -225,8 +223,8 @@ async def test_what_is_young_is_shed_only_for_want_of_room(
     assert a.shed_slots == SHED_SLOTS
 
 
-async def test_a_window_whose_index_has_no_lifetimes_is_not_shed(holders: Holders) -> None:
-    """By its index a message with a lifetime of its own would go when its topic says."""
+async def test_window_without_indexed_ttls_is_not_pruned(holders: Holders) -> None:
+    """Retention would otherwise apply the topic's TTL to a message that has its own."""
     a = holders["a"]
     old, *later = a.tier.windows.all
     a.tier.windows.replace(old, replace(old, has_lifetimes=False))
@@ -234,7 +232,7 @@ async def test_a_window_whose_index_has_no_lifetimes_is_not_shed(holders: Holder
     assert [a.tier.pruned.is_pruned(window) for window in (old, *later)] == [False, True, True]
 
 
-async def test_a_disk_that_refuses_refills_nothing(
+async def test_nearly_full_disk_is_not_backfilled(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
@@ -245,11 +243,11 @@ async def test_a_disk_that_refuses_refills_nothing(
     assert (a.tier.figures().lacking_slots, len(a.stored())) == (len(SHED), COUNT * len(KEPT))
 
 
-async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(
+async def test_cancelled_round_stops_even_if_a_backfill_is_due(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await holders.settle()
-    # Of these four ``a`` gets more than it has; it is yet to find out that it has nothing to shed.
+    # With four nodes ``a`` must backfill, and after the restart it first tries to prune.
     a = await holders.restart("a")
     holders.agree("abcd")
     is_waiting = asyncio.Event()
@@ -270,12 +268,12 @@ async def test_a_round_that_is_cancelled_ends_although_a_refill_is_due(
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
-async def test_three_full_copies_remain_while_holders_change_and_each_hears_of_it_late(
+async def test_three_copies_remain_under_delayed_membership_changes(
     holders: Holders, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """Rounds run side by side; between any two questions the table may change, or a node fall silent.
+    """Rounds run concurrently, and tables or reachability may change between any two requests.
 
-    By the ring the first three of five would never shed anything, so here other holders have wholly other shares.
+    Placement is randomized, because on the ring a slot's first three nodes would never prune it.
     """
     rng, tables = Random(seed), [(NAMES, 1)]
     known, fewest = dict.fromkeys(NAMES, 0), set[int]()
@@ -315,10 +313,10 @@ async def test_three_full_copies_remain_while_holders_change_and_each_hears_of_i
         require_counted(holders[name])
 
 
-# --- Refills that cannot be had. ---
+# --- Failed backfills ---
 
 
-async def test_a_refill_waits_for_a_silent_member_and_its_node_vouches_for_nothing_of_that(
+async def test_backfill_waits_for_an_unreachable_peer(
     holders: Holders, caplog: pytest.LogCaptureFixture
 ) -> None:
     await holders.settle()
@@ -335,7 +333,7 @@ async def test_a_refill_waits_for_a_silent_member_and_its_node_vouches_for_nothi
     assert len(a.stored()) == COUNT * len(TOPICS)
 
 
-async def test_what_nobody_has_is_listed_and_holds_no_refill_up(holders: Holders) -> None:
+async def test_lost_batches_are_reported_and_do_not_block_backfill(holders: Holders) -> None:
     await holders.settle()
     a = holders["a"]
     left = "".join(name for name in NAMES if name not in keepers(SHED[0]))
@@ -343,12 +341,12 @@ async def test_what_nobody_has_is_listed_and_holds_no_refill_up(holders: Holders
     await a.round()
     lost = [topic for topic in SHED if keepers(topic) == keepers(SHED[0])]
     assert (a.tier.pruner.lacking, a.tier.corruption.count) == (0, COUNT * len(lost))
-    # No copy of another log would mend that.
+    # A snapshot from another node could not repair this.
     assert a.tier.corruption.own_count == 0
     assert await a.reads_all(topic for topic in TOPICS if topic not in lost)
 
 
-async def test_the_mover_has_its_slots_whole_and_they_are_shed_again_after_it(
+async def test_slots_are_backfilled_for_an_upload_and_pruned_again(
     holders: Holders,
 ) -> None:
     a = holders["a"]
@@ -366,7 +364,7 @@ async def test_the_mover_has_its_slots_whole_and_they_are_shed_again_after_it(
     require_counted(a)
 
 
-# --- Damage. ---
+# --- Corruption ---
 
 
 def overwrite(holder: Holder, database: Any, key: bytes, value: bytes, byte: int) -> None:
@@ -380,7 +378,7 @@ def thin_piece(holder: Holder) -> tuple[bytes, bytes]:
     return next((key, value) for key, value in pieces if value[0] == 3 and len(value) > 2_000)
 
 
-async def test_damage_inside_a_thin_piece_costs_its_batch_alone(holders: Holders) -> None:
+async def test_corruption_in_a_sparse_fragment_affects_only_one_batch(holders: Holders) -> None:
     a = holders["a"]
     await a.round()
     overwrite(a, "log", *thin_piece(a), -100)
@@ -391,7 +389,7 @@ async def test_damage_inside_a_thin_piece_costs_its_batch_alone(holders: Holders
     assert gaps == [(found.first, found.end, "damaged")]
 
 
-async def test_a_thin_piece_whose_table_is_damaged_is_damage_and_not_taken_for_shed(
+async def test_corrupt_run_table_is_not_mistaken_for_pruning(
     holders: Holders,
 ) -> None:
     a = holders["a"]
@@ -407,7 +405,7 @@ async def test_a_thin_piece_whose_table_is_damaged_is_damage_and_not_taken_for_s
     assert a.tier.pruner.lacking
 
 
-async def test_the_index_of_a_shed_window_is_not_built_again_without_what_it_named(
+async def test_index_of_a_pruned_window_is_not_rebuilt(
     holders: Holders,
 ) -> None:
     a = holders["a"]
@@ -416,7 +414,7 @@ async def test_the_index_of_a_shed_window_is_not_built_again_without_what_it_nam
     overwrite(a, "index", *next(a.tier.store.index_iter(window.first_lsn.to_bytes(8) + b"\1")), -1)
     await a.tier.scrubber.round(1e12)
     assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.own_count) == (0, 1)
-    # A gap would have readers pass over all that the topic has on disk, and other nodes have it.
+    # A gap would make readers skip data that other nodes still have.
     with pytest.raises(Unavailable):
         await a.read(SHED[0])
     crashed = shutil.copytree(a.directory, a.directory.with_name("crashed"))
@@ -424,7 +422,7 @@ async def test_the_index_of_a_shed_window_is_not_built_again_without_what_it_nam
         Holder(crashed, 3).open()
 
 
-async def test_an_index_is_built_again_where_slots_count_as_shed_and_no_byte_is(
+async def test_index_is_rebuilt_if_slots_are_marked_but_no_bytes_are_pruned(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
@@ -436,7 +434,7 @@ async def test_an_index_is_built_again_where_slots_count_as_shed_and_no_byte_is(
     assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.count) == (1, 0)
 
 
-async def test_a_window_that_is_shed_while_the_scrubber_reads_it_is_no_damage(
+async def test_pruning_during_a_scrub_is_not_reported_as_corruption(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
@@ -455,10 +453,10 @@ async def test_a_window_that_is_shed_while_the_scrubber_reads_it_is_no_damage(
     assert a.tier.pruned
 
 
-# --- Retention and cleaning. ---
+# --- Retention and cleaning ---
 
 
-async def test_retention_drops_shed_windows_with_their_states_and_asks_nobody(
+async def test_retention_deletes_pruned_windows_without_contacting_peers(
     holders: Holders,
 ) -> None:
     a = holders["a"]
@@ -474,7 +472,7 @@ async def test_retention_drops_shed_windows_with_their_states_and_asks_nobody(
     assert await a.read(SHED[0]) == ([*range(first, COUNT)], [])
 
 
-async def test_the_index_tells_when_a_batch_is_over_as_its_bytes_do(holders: Holders) -> None:
+async def test_indexed_expiry_matches_entry_expiry(holders: Holders) -> None:
     a = holders["a"]
     for topic_ttl_s in (0, 60, 10, 600):
         a.engine.topic_put("short", {"ttl_s": topic_ttl_s})
@@ -494,7 +492,7 @@ async def test_the_index_tells_when_a_batch_is_over_as_its_bytes_do(holders: Hol
     assert None in told and len(set(told)) > 10
 
 
-async def test_a_shed_window_goes_when_its_last_message_is_over_and_not_before(
+async def test_pruned_window_is_deleted_when_its_last_message_expires(
     tmp_path: Path, holders: Holders
 ) -> None:
     (tmp_path / "new").mkdir()
@@ -515,7 +513,7 @@ async def test_a_shed_window_goes_when_its_last_message_is_over_and_not_before(
     assert dropped == [0, 0, 1]
 
 
-async def test_a_shed_window_is_cleaned_and_a_cleaned_one_shed_whatever_the_moment_of_a_crash(
+async def test_pruning_and_cleaning_combine_across_crashes(
     holders: Holders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, quiet = holders["a"], (SHED[0], KEPT[0])
@@ -537,7 +535,7 @@ async def test_a_shed_window_is_cleaned_and_a_cleaned_one_shed_whatever_the_mome
         assert await a.reads_all(quiet)
 
 
-async def test_a_window_is_not_cleaned_while_what_stays_of_it_cannot_be_had(
+async def test_cleaning_waits_until_live_batches_can_be_fetched(
     holders: Holders,
 ) -> None:
     a = holders["a"]
@@ -552,7 +550,7 @@ async def test_a_window_is_not_cleaned_while_what_stays_of_it_cannot_be_had(
     assert await a.reads_all(SHED[:1])
 
 
-async def test_a_window_is_cleaned_although_its_refill_finds_that_less_stays(
+async def test_cleaning_succeeds_when_backfill_advances_the_start_offset(
     holders: Holders,
 ) -> None:
     await holders.settle()
@@ -565,10 +563,10 @@ async def test_a_window_is_cleaned_although_its_refill_finds_that_less_stays(
     assert await a.reads_all(KEPT[:1])
 
 
-# --- Copies. ---
+# --- Snapshots ---
 
 
-async def test_a_damaged_log_stays_where_the_copy_in_its_place_lacks_something(
+async def test_quarantined_log_is_kept_if_its_replacement_is_pruned(
     holders: Holders, tmp_path: Path
 ) -> None:
     await holders.settle()
@@ -581,7 +579,7 @@ async def test_a_damaged_log_stays_where_the_copy_in_its_place_lacks_something(
     assert [file.read_bytes() for file in folder.glob("log.damaged.*/*")] == [b"the last copy"]
 
 
-async def test_a_copy_lacks_the_same_and_gets_its_own_share_and_nothing_changes_meanwhile(
+async def test_pruned_snapshot_is_rebalanced_and_its_source_stays_unchanged(
     holders: Holders, tmp_path: Path
 ) -> None:
     await holders.settle()

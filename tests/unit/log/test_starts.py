@@ -1,4 +1,4 @@
-"""Which start has the log: what is refused, and what is taken for a crash in between."""
+"""Boot records distinguish clean shutdowns, crashes and stale copies."""
 
 import struct
 from pathlib import Path
@@ -20,21 +20,21 @@ def opened(path: Path) -> LogStore:
 @pytest.mark.parametrize(
     ("note", "starts", "is_in_order"),
     [
-        # number, where it ended in order; number of this start, last with the log, was clean
+        # The first field is the log's boot number and its clean end position.
         (None, Starts(1, 0, was_clean=True), False),
         ((1, None), Starts(2, 1, was_clean=False), False),
         ((1, 50), Starts(2, 1, was_clean=True), True),
-        # The end was noted in the log, not yet in node.json.
+        # The shutdown was recorded in the log but not yet in node.json.
         ((1, 50), Starts(2, 1, was_clean=False), True),
-        # The start was noted in the log, not yet in node.json; once, and the very first.
+        # A later boot, or the first one, was recorded in the log but not yet in node.json.
         ((2, None), Starts(2, 1, was_clean=True), False),
         ((1, None), Starts(2, 0, was_clean=False), False),
-        # Starts without the disk tier came between.
+        # The boots in between ran without the disk tier.
         ((1, 50), Starts(9, 1, was_clean=False), True),
         ((1, None), Starts(9, 1, was_clean=False), False),
     ],
 )
-def test_how_the_log_was_left(
+def test_clean_shutdown_detection(
     tmp_path: Path, note: tuple[int, int | None] | None, starts: Starts, is_in_order: bool
 ) -> None:
     with opened(tmp_path) as store:
@@ -52,7 +52,7 @@ def test_how_the_log_was_left(
         ((4, None), Starts(3, 2, was_clean=False), "node.json is older than the log"),
     ],
 )
-def test_what_was_put_back_is_refused(
+def test_stale_log_or_node_file_is_rejected(
     tmp_path: Path, note: tuple[int, int | None] | None, starts: Starts, why: str
 ) -> None:
     with opened(tmp_path) as store:
@@ -65,23 +65,21 @@ def test_what_was_put_back_is_refused(
 
 
 @pytest.mark.parametrize("end_lsn", [0, 49, 51])
-def test_a_log_that_does_not_end_where_it_ended_in_order_is_damaged(
-    tmp_path: Path, end_lsn: int
-) -> None:
+def test_log_end_must_match_the_clean_shutdown_record(tmp_path: Path, end_lsn: int) -> None:
     with opened(tmp_path) as store:
         store.state_put(start_state(2, 50))
         with pytest.raises(LogDamaged, match=f"ends at {end_lsn}; in order it ended at 50"):
             was_clean_shutdown(store, Starts(3, 2, was_clean=True), end_lsn)
 
 
-def test_a_note_of_another_version_is_damaged(tmp_path: Path) -> None:
+def test_boot_record_of_an_unknown_version_is_corruption(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.state_put({START_STATE: b"\2" + start_state(1)[START_STATE][1:]})
         with pytest.raises(LogDamaged, match="state start"):
             was_clean_shutdown(store, Starts(2, 1, was_clean=False), 0)
 
 
-def test_a_key_far_above_what_the_file_holds_is_refused(tmp_path: Path) -> None:
+def test_key_far_beyond_the_file_size_is_rejected(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit([piece(0, b"x")])
     with opened(tmp_path) as store:
@@ -90,7 +88,7 @@ def test_a_key_far_above_what_the_file_holds_is_refused(tmp_path: Path) -> None:
             find_log(store, Starts(1, 0, was_clean=False))
 
 
-def test_every_end_without_order_counts_also_at_the_same_place(tmp_path: Path) -> None:
+def test_repeated_crashes_at_one_position_are_all_counted(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit([piece(0, b"not an envelope")])
         first = find_log(store, Starts(1, 0, was_clean=False))

@@ -1,4 +1,4 @@
-"""The log in LMDB: what was committed comes back, what is not there is named, never made up."""
+"""The LMDB store returns exactly what was committed and reports every absent range."""
 
 import array
 import errno
@@ -44,7 +44,7 @@ def opened(directory: Path, *, is_new: bool | None = None, **options: Any) -> Lo
 
 
 def log_bytes(lsn: int, end_lsn: int) -> bytes:
-    """What the log of these tests holds at each position."""
+    """Return the deterministic test data for a range of positions."""
     first, last = lsn // 4, (end_lsn + 3) // 4
     whole = array.array("I", range(first, last)).tobytes()
     return whole[lsn - 4 * first : end_lsn - 4 * first]
@@ -65,7 +65,7 @@ def store(tmp_path: Path) -> Iterator[LogStore]:
 
 
 def raw(directory: Path, changes: dict[bytes, bytes | None], db: bytes = b"log") -> None:
-    """Changes a closed log behind its back."""
+    """Modify a closed log directly through LMDB."""
     with lmdb.open(str(directory / "log"), max_dbs=3, map_size=GIB) as environment:
         handle = environment.open_db(db)
         with environment.begin(write=True, db=handle) as txn:
@@ -76,10 +76,10 @@ def raw(directory: Path, changes: dict[bytes, bytes | None], db: bytes = b"log")
                     txn.put(key, value)
 
 
-# --- Round trip. ---
+# --- Round trip ---
 
 
-def test_a_commit_is_there_after_reopening(tmp_path: Path) -> None:
+def test_commit_survives_reopening(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 100, 50), [(b"k", b"v")], state={b"s": b"t"})
         store.put_commit(pieces(150, FULL_PIECE))
@@ -90,7 +90,7 @@ def test_a_commit_is_there_after_reopening(tmp_path: Path) -> None:
         assert store.state_get(b"s") == b"t"
 
 
-def test_values_may_be_views_of_somebody_elses_bytes(tmp_path: Path) -> None:
+def test_values_may_be_memory_views(tmp_path: Path) -> None:
     views: list[Item] = [(key, memoryview(value)) for key, value in pieces(0, 100, 50)]
     for _ in range(2):
         with opened(tmp_path) as store:
@@ -99,7 +99,7 @@ def test_values_may_be_views_of_somebody_elses_bytes(tmp_path: Path) -> None:
             assert store.index_get(b"k") == b"v"
 
 
-def test_the_log_goes_on_after_reopening(tmp_path: Path) -> None:
+def test_appends_continue_after_reopening(tmp_path: Path) -> None:
     for start in range(0, 500, 100):
         with opened(tmp_path) as store:
             store.put_commit(pieces(start, 60, 40))
@@ -107,7 +107,7 @@ def test_the_log_goes_on_after_reopening(tmp_path: Path) -> None:
         assert store.read_log(0, 500) == log_bytes(0, 500)
 
 
-def test_any_range_is_read_whatever_the_pieces(store: LogStore) -> None:
+def test_reads_work_across_any_fragment_boundaries(store: LogStore) -> None:
     chance = random.Random(7)
     lsn = 1_000
     while lsn < 300_000:
@@ -133,7 +133,7 @@ def test_an_empty_log_has_nothing_to_read(store: LogStore) -> None:
         store.read_log(0, 1)
 
 
-def test_the_whole_log_is_read_in_stretches(store: LogStore) -> None:
+def test_full_scan_is_chunked(store: LogStore) -> None:
     count = 2 * LOG_STRETCH_BYTES // FULL_PIECE + 3
     store.put_commit(pieces(0, *[FULL_PIECE] * count))
     end = count * FULL_PIECE
@@ -148,7 +148,7 @@ def test_the_whole_log_is_read_in_stretches(store: LogStore) -> None:
     assert at == end
 
 
-def test_pieces_are_given_as_they_are_from_the_one_that_covers(tmp_path: Path) -> None:
+def test_raw_fragments_start_at_the_one_covering_the_position(tmp_path: Path) -> None:
     lengths = [FULL_PIECE] * (LOG_STRETCH_BYTES // FULL_PIECE + 5)
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, *lengths))
@@ -164,7 +164,7 @@ def test_pieces_are_given_as_they_are_from_the_one_that_covers(tmp_path: Path) -
         assert len(list(store.iter_pieces(0))) == len(lengths)
 
 
-def test_reading_holds_no_transaction_between_stretches(store: LogStore) -> None:
+def test_iterators_hold_no_transaction_between_chunks(store: LogStore) -> None:
     store.put_commit(pieces(0, *[FULL_PIECE] * (LOG_STRETCH_BYTES // FULL_PIECE + 9)))
     reading = store.iter_log(0)
     next(reading)
@@ -175,7 +175,7 @@ def test_reading_holds_no_transaction_between_stretches(store: LogStore) -> None
     assert store.oldest_reader_age_ns() == 0
 
 
-def test_a_piece_that_is_there_already_is_passed_over(tmp_path: Path) -> None:
+def test_identical_existing_fragment_is_skipped(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 10, 10))
     with opened(tmp_path) as store:
@@ -183,7 +183,7 @@ def test_a_piece_that_is_there_already_is_passed_over(tmp_path: Path) -> None:
         assert store.read_log(0, 30) == log_bytes(0, 30)
 
 
-def test_bytes_that_are_there_are_never_changed(tmp_path: Path) -> None:
+def test_existing_bytes_are_never_overwritten(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 10, 10))
     with opened(tmp_path) as store:
@@ -193,7 +193,7 @@ def test_bytes_that_are_there_are_never_changed(tmp_path: Path) -> None:
         assert store.index_get(b"k") is None
 
 
-def test_a_commit_with_a_hole_is_refused(store: LogStore) -> None:
+def test_commit_with_a_hole_is_rejected(store: LogStore) -> None:
     store.put_commit(pieces(0, 10))
     with pytest.raises(AssertionError, match="piece at 11, the log ends at 10"):
         store.put_commit(pieces(11, 10))
@@ -202,10 +202,10 @@ def test_a_commit_with_a_hole_is_refused(store: LogStore) -> None:
     assert store.ends() == (0, 10)
 
 
-# --- Index. ---
+# --- Index ---
 
 
-def test_the_index_is_found_from_below_and_from_above(store: LogStore) -> None:
+def test_index_seeks_in_both_directions(store: LogStore) -> None:
     store.put_commit((), [(key, key.upper()) for key in (b"a1", b"a3", b"b2")])
     assert store.index_seek_le(b"a3") == (b"a3", b"A3")
     assert store.index_seek_le(b"a4") == (b"a3", b"A3")
@@ -217,7 +217,7 @@ def test_the_index_is_found_from_below_and_from_above(store: LogStore) -> None:
     assert [key for key, _ in store.index_iter(b"a")] == [b"a1", b"a3"]
 
 
-def test_the_index_is_read_in_order_whatever_its_length(store: LogStore) -> None:
+def test_large_index_is_iterated_in_order(store: LogStore) -> None:
     keys = [b"p" + struct.pack(">H", n) for n in range(1_000)]
     store.put_commit((), [(key, b"") for key in reversed(keys)] + [(b"o", b""), (b"q", b"")])
     assert [key for key, _ in store.index_iter(b"p")] == keys
@@ -225,14 +225,14 @@ def test_the_index_is_read_in_order_whatever_its_length(store: LogStore) -> None
     assert [key for key, _ in store.index_iter()] == [b"o", keys[0], b"q"]
 
 
-# --- Windows. ---
+# --- Windows ---
 
 
 def window_entry(window: int, number: int) -> Item:
     return struct.pack(">QBQ", window, 1, number), b"x"
 
 
-def test_a_dropped_window_leaves_the_rest(store: LogStore) -> None:
+def test_deleting_a_window_keeps_the_others(store: LogStore) -> None:
     count = LOG_DELETES_MAX + 10
     store.put_commit(
         pieces(0, *[100] * (2 * count)),
@@ -247,7 +247,7 @@ def test_a_dropped_window_leaves_the_rest(store: LogStore) -> None:
     assert list(store.drop_window(0, 100 * count)) == []
 
 
-def test_a_piece_that_reaches_into_the_next_window_stays(store: LogStore) -> None:
+def test_fragment_that_crosses_into_the_next_window_is_kept(store: LogStore) -> None:
     store.put_commit(pieces(0, 100, 100, 100))
     list(store.drop_window(0, 150))
     assert store.cut_lsn() == 150
@@ -255,7 +255,7 @@ def test_a_piece_that_reaches_into_the_next_window_stays(store: LogStore) -> Non
     assert store.read_log(150, 150) == log_bytes(150, 300)
 
 
-def test_a_drop_that_was_interrupted_is_finished_by_the_next(tmp_path: Path) -> None:
+def test_interrupted_deletion_is_completed_by_the_next(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, *[10] * 600), [window_entry(0, 1)])
         next(store.drop_window(0, 5_000))
@@ -267,7 +267,7 @@ def test_a_drop_that_was_interrupted_is_finished_by_the_next(tmp_path: Path) -> 
         assert list(store.index_iter()) == []
 
 
-def test_pages_of_dropped_windows_are_used_again(store: LogStore) -> None:
+def test_pages_of_deleted_windows_are_reused(store: LogStore) -> None:
     lsn, sizes = 0, []
     for turn in range(24):
         store.put_commit(pieces(lsn, *[FULL_PIECE] * 32))
@@ -280,7 +280,7 @@ def test_pages_of_dropped_windows_are_used_again(store: LogStore) -> None:
     assert store.used_bytes() < store.file_bytes()
 
 
-def test_the_fill_is_that_of_the_pages_in_use(tmp_path: Path) -> None:
+def test_fill_ratio_counts_pages_in_use(tmp_path: Path) -> None:
     with opened(tmp_path, disk_bytes_max=64 * MIB) as store:
         before = store.fill_ratio()
         assert before < 0.001
@@ -290,7 +290,7 @@ def test_the_fill_is_that_of_the_pages_in_use(tmp_path: Path) -> None:
         assert store.fill_ratio() < before + 0.001
 
 
-# --- Damage. ---
+# --- Corruption ---
 
 
 def key(lsn: int) -> bytes:
@@ -307,7 +307,7 @@ def key(lsn: int) -> bytes:
         (struct.pack("<B3xIQ", 1, 100, 300) + bytes(100), "its piece says position 300"),
     ],
 )
-def test_a_damaged_piece_is_named_and_the_rest_is_read(
+def test_corrupt_fragment_is_reported_and_the_rest_is_readable(
     tmp_path: Path, value: bytes | None, why: str
 ) -> None:
     with opened(tmp_path) as store:
@@ -328,7 +328,7 @@ def test_a_damaged_piece_is_named_and_the_rest_is_read(
         assert found == [Damage(250, 260, why), log_bytes(310, 320), Damage(200, 201, why)]
 
 
-def test_no_bit_in_the_head_of_the_last_piece_moves_the_end(tmp_path: Path) -> None:
+def test_bit_flip_in_the_last_fragment_header_does_not_move_the_log_end(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 200, 100))
     last, value = piece(200, bytes(100))
@@ -340,7 +340,7 @@ def test_no_bit_in_the_head_of_the_last_piece_moves_the_end(tmp_path: Path) -> N
             assert store.ends() == (0, 300), f"bit {bit}"
 
 
-def test_a_last_piece_that_was_cut_ends_where_its_bytes_do(tmp_path: Path) -> None:
+def test_truncated_last_fragment_ends_with_its_bytes(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 200, 100))
     raw(tmp_path, {key(200): piece(200, bytes(100))[1][:40]})
@@ -349,10 +349,10 @@ def test_a_last_piece_that_was_cut_ends_where_its_bytes_do(tmp_path: Path) -> No
         assert list(store.iter_log(210)) == [Damage(210, 224, "its piece has 24 of 100 bytes")]
 
 
-def test_what_was_cleaned_hides_nothing_that_follows_it(tmp_path: Path) -> None:
+def test_corrupt_cleaned_marker_does_not_hide_the_next_fragment(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 100, 100, 100))
-    # One bit of the length of the positions from 100 to 200.
+    # Add 128 to the length of the marker for positions 100 to 200.
     raw(tmp_path, dict([cleaned_item(100, 200 + 128)]))  # type: ignore[arg-type]
     with opened(tmp_path) as store:
         assert list(store.iter_log(0)) == [
@@ -362,7 +362,7 @@ def test_what_was_cleaned_hides_nothing_that_follows_it(tmp_path: Path) -> None:
         ]
 
 
-def test_what_lies_below_the_first_piece_is_damage(store: LogStore) -> None:
+def test_positions_outside_the_fragments_are_corruption(store: LogStore) -> None:
     store.put_commit(pieces(1_000, 100))
     assert store.read_ranges([(900, 150), (1_000, 150)]) == [
         Damage(900, 1_000, "no piece of the log covers it"),
@@ -370,7 +370,7 @@ def test_what_lies_below_the_first_piece_is_damage(store: LogStore) -> None:
     ]
 
 
-# --- Opening. ---
+# --- Opening ---
 
 
 def refusal(directory: Path, **options: Any) -> str:
@@ -382,7 +382,7 @@ def refusal(directory: Path, **options: Any) -> str:
 
 
 @pytest.mark.parametrize("what", ["folder", "file", "bytes"])
-def test_a_log_that_is_gone_is_missed(tmp_path: Path, what: str) -> None:
+def test_missing_log_is_detected(tmp_path: Path, what: str) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 100))
     data = tmp_path / "log/data.mdb"
@@ -396,14 +396,14 @@ def test_a_log_that_is_gone_is_missed(tmp_path: Path, what: str) -> None:
     assert not data.exists() or data.stat().st_size == 0
 
 
-def test_a_start_that_was_interrupted_before_the_log_was_made_goes_on(tmp_path: Path) -> None:
+def test_interrupted_first_boot_can_create_the_log(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log/data.mdb").touch()
     with opened(tmp_path, is_new=True) as store:
         store.put_commit(pieces(0, 10))
 
 
-def test_a_truncated_file_is_refused_before_it_is_mapped(tmp_path: Path) -> None:
+def test_truncated_file_is_rejected_before_it_is_mapped(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, *[FULL_PIECE] * 20))
         length = store.file_bytes()
@@ -416,12 +416,12 @@ def test_a_truncated_file_is_refused_before_it_is_mapped(tmp_path: Path) -> None
         assert data.read_bytes() == before
 
 
-def test_pages_that_were_free_may_be_missing_at_the_end(tmp_path: Path) -> None:
+def test_trailing_free_pages_may_be_missing(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 100))
         store.put_commit((), [(b"x%05d" % n, bytes(65_520)) for n in range(700)])
         store.put_commit((), deletes=[b"x%05d" % n for n in range(700)])
-        # The transaction behind it moves what else lies at the end of the file below.
+        # Further transactions move the remaining live pages away from the end of the file.
         for n in range(8):
             store.put_commit((), [(b"y", b"%d" % n)])
         length = store.file_bytes()
@@ -434,7 +434,7 @@ def test_pages_that_were_free_may_be_missing_at_the_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("at", [16, 20, 4_096 + 16])
-def test_a_damaged_meta_page_is_refused(tmp_path: Path, at: int) -> None:
+def test_corrupt_meta_page_is_rejected(tmp_path: Path, at: int) -> None:
     opened(tmp_path).close()
     data = tmp_path / "log/data.mdb"
     content = bytearray(data.read_bytes())
@@ -446,14 +446,14 @@ def test_a_damaged_meta_page_is_refused(tmp_path: Path, at: int) -> None:
 
 
 @pytest.mark.parametrize("content", [bytes(12_288), b"SQLite format 3\0" * 1_000])
-def test_a_file_that_is_no_log_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_non_lmdb_file_is_rejected(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log/data.mdb").write_bytes(content)
     assert "not an LMDB file" in refusal(tmp_path, is_new=True)
     assert (tmp_path / "log/data.mdb").read_bytes() == content
 
 
-def test_a_log_of_a_later_lmdb_is_refused(tmp_path: Path) -> None:
+def test_newer_lmdb_format_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     with lmdb.open(str(tmp_path / "log"), lib_version=1):
         pass
@@ -461,7 +461,7 @@ def test_a_log_of_a_later_lmdb_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [0, 6])
-def test_a_log_of_another_format_is_refused(tmp_path: Path, number: int) -> None:
+def test_unsupported_log_format_is_rejected(tmp_path: Path, number: int) -> None:
     with opened(tmp_path) as store:
         store.state_put({b"format": counter(number)})
     before = (tmp_path / "log/data.mdb").read_bytes()
@@ -470,7 +470,7 @@ def test_a_log_of_another_format_is_refused(tmp_path: Path, number: int) -> None
 
 
 @pytest.mark.parametrize("key", [b"a", b"nine bytes"])
-def test_a_key_that_is_no_position_is_damage(tmp_path: Path, key: bytes) -> None:
+def test_malformed_fragment_key_is_corruption(tmp_path: Path, key: bytes) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, 10))
     raw(tmp_path, {key: b"value"}, db=b"log")
@@ -482,7 +482,7 @@ def test_a_key_that_is_no_position_is_damage(tmp_path: Path, key: bytes) -> None
 
 
 @pytest.mark.parametrize("value", [b"", b"abc", counter(7), counter(7) + bytes(4)])
-def test_a_state_that_is_not_what_was_written_is_damage(tmp_path: Path, value: bytes) -> None:
+def test_state_checksum_mismatch_is_corruption(tmp_path: Path, value: bytes) -> None:
     with opened(tmp_path) as store:
         store.state_put({b"good": b""})
     raw(tmp_path, {b"bad": value}, db=b"state")
@@ -494,7 +494,7 @@ def test_a_state_that_is_not_what_was_written_is_damage(tmp_path: Path, value: b
             list(store.state_iter())
 
 
-def test_a_rocksdb_database_in_its_place_is_named(tmp_path: Path) -> None:
+def test_rocksdb_database_is_identified(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log/CURRENT").touch()
     (tmp_path / "log/MANIFEST-000001").touch()
@@ -502,7 +502,7 @@ def test_a_rocksdb_database_in_its_place_is_named(tmp_path: Path) -> None:
     assert not (tmp_path / "log/data.mdb").exists()
 
 
-def test_one_log_is_open_once_by_whatever_name(tmp_path: Path) -> None:
+def test_log_cannot_be_opened_twice_through_a_symlink(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "alias").symlink_to("real")
     with opened(tmp_path / "real") as store:
@@ -512,7 +512,7 @@ def test_one_log_is_open_once_by_whatever_name(tmp_path: Path) -> None:
         assert store.ends() == (0, 10)
 
 
-def test_a_refused_log_can_be_opened_once_it_is_mended(tmp_path: Path) -> None:
+def test_rejected_log_can_be_opened_after_repair(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, FULL_PIECE))
     data = tmp_path / "log/data.mdb"
@@ -524,7 +524,7 @@ def test_a_refused_log_can_be_opened_once_it_is_mended(tmp_path: Path) -> None:
         assert store.ends() == (0, FULL_PIECE)
 
 
-def test_a_closed_log_says_so(tmp_path: Path) -> None:
+def test_closed_log_raises_closed(tmp_path: Path) -> None:
     store = opened(tmp_path)
     store.close()
     store.close()
@@ -532,17 +532,17 @@ def test_a_closed_log_says_so(tmp_path: Path) -> None:
         store.ends()
 
 
-def test_the_file_takes_what_it_holds_and_not_what_it_may(tmp_path: Path) -> None:
+def test_data_file_is_not_preallocated(tmp_path: Path) -> None:
     with opened(tmp_path, disk_bytes_max=100 * GIB) as store:
         assert store.file_bytes() < MIB
         assert store._environment.info()["map_size"] == 200 * GIB
     assert (tmp_path / "log/data.mdb").stat().st_mode & 0o077 == 0
 
 
-# --- Readers. ---
+# --- Readers ---
 
 
-def test_the_age_of_the_oldest_read_is_told(tmp_path: Path) -> None:
+def test_oldest_read_age_is_reported(tmp_path: Path) -> None:
     clock = ManualClock()
     with opened(tmp_path, clock=clock) as store:
         assert store.oldest_reader_age_ns() == 0
@@ -560,7 +560,7 @@ def test_the_age_of_the_oldest_read_is_told(tmp_path: Path) -> None:
         lambda store: dict(store.state_iter(b"s"))[b"s"],
     ],
 )
-def test_a_read_that_was_called_before_a_reopening_reads_the_log_as_it_is_then(
+def test_read_racing_a_reopen_uses_the_new_environment(
     store: LogStore, monkeypatch: pytest.MonkeyPatch, read: Callable[[LogStore], bytes]
 ) -> None:
     store.put_commit(pieces(0, 100), [(b"k", b"v")], state={b"s": b"v"})
@@ -596,7 +596,7 @@ def test_reopening_waits_for_reads_and_reads_wait_for_it(store: LogStore) -> Non
     assert failures == []
 
 
-def test_the_place_of_a_killed_reader_is_freed(tmp_path: Path) -> None:
+def test_entry_of_a_killed_reader_is_released(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         code = (
             "import lmdb, os, signal, sys\n"
@@ -610,18 +610,18 @@ def test_the_place_of_a_killed_reader_is_freed(tmp_path: Path) -> None:
         assert store.reader_check() == 0
 
 
-# --- Failures. ---
+# --- Failures ---
 
 
 def lmdb_error(kind: type[lmdb.Error], code: int) -> lmdb.Error:
-    """An error as the library raises it."""
+    """Build an error like those that lmdb raises."""
     error = kind("mdb_txn_commit")
     error.code = code  # type: ignore[misc]
     return error
 
 
 class FailingTransaction:
-    """A write transaction whose commit fails, as LMDB's does: nothing of it is visible."""
+    """A write transaction that aborts and raises instead of committing."""
 
     def __init__(self, transaction: Any, error: Exception) -> None:
         self._transaction, self._error = transaction, error
@@ -669,7 +669,7 @@ class FailingEnvironment:
         (OSError(errno.EIO, "Input/output error"), DiskFailed),
     ],
 )
-def test_a_failed_commit_is_told_for_what_it_is(
+def test_commit_errors_are_classified(
     tmp_path: Path, error: Exception, kind: type[Exception]
 ) -> None:
     errors: list[Exception] = []
@@ -687,7 +687,7 @@ def test_a_failed_commit_is_told_for_what_it_is(
 
 
 def fill(store: LogStore, lsn: int, count: int) -> int:
-    """Commits ``count`` pieces at a time until there is no room; where the log ends then."""
+    """Commit ``count`` fragments at a time until the disk is full. Return the log's end."""
     for _ in range(1_000):
         try:
             store.put_commit(pieces(lsn, *[FULL_PIECE] * count))
@@ -697,7 +697,7 @@ def fill(store: LogStore, lsn: int, count: int) -> int:
     raise AssertionError("the disk never filled")
 
 
-def test_a_full_file_refuses_and_takes_the_same_commit_once_it_may_grow(tmp_path: Path) -> None:
+def test_commit_succeeds_after_the_file_size_limit_is_raised(tmp_path: Path) -> None:
     with opened(tmp_path) as store:
         store.put_commit(pieces(0, *[FULL_PIECE] * 4))
         soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -717,7 +717,7 @@ def test_a_full_file_refuses_and_takes_the_same_commit_once_it_may_grow(tmp_path
 
 
 @pytest.mark.needs("small-mount")
-def test_a_full_file_system_refuses_reads_on_and_recovers(tmp_path: Path) -> None:
+def test_full_file_system_rejects_writes_serves_reads_and_recovers(tmp_path: Path) -> None:
     mount = ["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", str(tmp_path)]
     subprocess.run(mount, check=True)
     try:
@@ -766,10 +766,10 @@ print(store.ends()[1] == lsn, len(store.read_log(0, lsn)) == lsn)
     ],
 )
 @pytest.mark.parametrize("when", [10, 11, 12, 13])
-def test_what_the_system_refuses_is_not_stored(
+def test_failed_system_call_stores_nothing(
     tmp_path: Path, call: str, error: str, told: str, when: int
 ) -> None:
-    """With pwrite64 some of these meet data pages and some a meta page."""
+    """The pwrite64 failures hit both data pages and meta pages."""
     inject = f"inject={call}:error={error}:when={when}"
     command = ["strace", "-f", "-o", str(tmp_path / "trace"), "-e", f"trace={call}", "-e", inject]
     command += [sys.executable, "-c", INJECTED, str(tmp_path), str(ROOT)]
@@ -798,7 +798,7 @@ while True:
 """
 
 
-def test_a_commit_that_was_told_survives_kill_9_and_one_that_was_not_is_whole_or_absent(
+def test_commits_are_durable_and_atomic_under_sigkill(
     tmp_path: Path,
 ) -> None:
     chance = random.Random(4)
@@ -825,7 +825,7 @@ def test_a_commit_that_was_told_survives_kill_9_and_one_that_was_not_is_whole_or
             assert all(isinstance(part, LogBytes) for part in store.iter_log(0))
 
 
-def test_a_map_that_grows_under_readers_changes_no_byte(
+def test_map_growth_does_not_disturb_readers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sprawl.log.store.LOG_MAP_BYTES_MIN", MIB)
@@ -835,7 +835,7 @@ def test_a_map_that_grows_under_readers_changes_no_byte(
 
     def read(store: LogStore, seed: int) -> None:
         draw, count = random.Random(seed), 0
-        # The pause gives the interpreter to the writer, which asks for it again for every page.
+        # Yield the GIL to the writer, which reacquires it for every page.
         while not stop.wait(0.002):
             _, end = store.ends()
             lsn = draw.randrange(end)
@@ -843,7 +843,7 @@ def test_a_map_that_grows_under_readers_changes_no_byte(
             try:
                 if store.read_log(lsn, length) != log_bytes(lsn, lsn + length):
                     wrong.append((lsn, length))
-            except Exception as error:  # noqa: BLE001 - told by the test's own thread
+            except Exception as error:  # noqa: BLE001 - reported by the main thread
                 wrong.append(error)
             count += 1
         reads.append(count)
@@ -872,7 +872,7 @@ def test_a_map_that_grows_under_readers_changes_no_byte(
             store.put_commit(pieces(lsn, FULL_PIECE))
             lsn += FULL_PIECE
     with opened(tmp_path) as store:
-        # As after a crash, when the journal has something.
+        # Write immediately after opening, as journal replay does.
         store.put_commit(pieces(lsn, *[FULL_PIECE] * 5))
         lsn += 5 * FULL_PIECE
         found = b"".join(part.data for part in store.iter_log(0) if isinstance(part, LogBytes))

@@ -1,4 +1,4 @@
-"""Envelopes of a slot as another node gets them from disk."""
+"""Reading a slot's entries from disk for replication."""
 
 import asyncio
 from pathlib import Path
@@ -18,7 +18,7 @@ def _pieces(found: tuple[bytes, int] | None) -> tuple[bytes, int]:
 
 
 @pytest.mark.parametrize("bytes_max", [1, 5_000, 1 << 20])
-def test_all_envelopes_come_in_their_order(tmp_path: Path, bytes_max: int) -> None:
+def test_entries_are_returned_in_sequence_order(tmp_path: Path, bytes_max: int) -> None:
     async def read() -> None:
         house = cleaning.House(tmp_path, 1)
         house.open()
@@ -28,7 +28,7 @@ def test_all_envelopes_come_in_their_order(tmp_path: Path, bytes_max: int) -> No
             await house.tier.let_go()
             await house.publish("t", 5)
             await house.tier.let_go()
-            # The topic's own record, and ten messages.
+            # The topic's config record and ten messages.
             end, parts, sequence = 11, b"", 0
             whole, _ = _pieces(await house.tier.lookups.read_stream(slot, 0, end, 1 << 20))
             while sequence < end:
@@ -46,7 +46,7 @@ def test_all_envelopes_come_in_their_order(tmp_path: Path, bytes_max: int) -> No
     asyncio.run(read())
 
 
-def test_what_no_window_has_is_open_again_after_a_start(tmp_path: Path) -> None:
+def test_unsealed_replica_tail_is_uncommitted_after_a_restart(tmp_path: Path) -> None:
     async def live() -> None:
         house = cleaning.House(tmp_path, 1)
         house.open()
@@ -69,7 +69,8 @@ def test_what_no_window_has_is_open_again_after_a_start(tmp_path: Path) -> None:
         )
         assert tier.replica.is_replica
         assert tier.windows.all == ()
-        # The topic's own record and three messages, which nobody sees before it is known that others have them.
+        # The config record and three messages are present, but invisible until a quorum confirms
+        # them.
         assert max(end for _, _, _, end, _, _ in Replicas(engine).stands()) == 4
         info = engine.topic_get("t")
         assert info is not None

@@ -1,4 +1,4 @@
-"""What the disk tier does once a second near its bound, when the oldest are to go to the cloud."""
+"""Sealing, eviction and reads of a disk tier that is near its size limit."""
 
 import asyncio
 import gc
@@ -25,7 +25,7 @@ _BOUND = 1 << 24
 
 @pytest.fixture
 async def house(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> House:
-    """A tier at 85 % of its bound, with a cloud tier that moves nothing."""
+    """A tier at 85% of its size limit, with a cloud tier that uploads nothing."""
     monkeypatch.setattr(LogStore, "used_bytes", lambda _: _BOUND * 85 // 100)
     directory = tmp_path / "data"
     directory.mkdir()
@@ -35,7 +35,7 @@ async def house(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> House:
     return house
 
 
-async def test_near_the_bound_memory_lets_go_of_what_can_move(house: House) -> None:
+async def test_windows_are_evicted_for_upload_near_the_size_limit(house: House) -> None:
     def can_move() -> bool:
         windows = house.tier.windows.all
         return bool(windows) and windows[0].end_lsn <= house.engine.tail_lsn()
@@ -46,10 +46,10 @@ async def test_near_the_bound_memory_lets_go_of_what_can_move(house: House) -> N
     await house.tier.stop()
 
 
-async def test_what_sealed_a_window_does_not_outlive_it(
+async def test_sealing_leaves_no_reference_cycle(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has the bytes of the window: left to the garbage collector, memory would grow by all that is published."""
+    """A cycle would keep the bytes of every window in memory until garbage collection."""
     begun, goes_on = threading.Event(), threading.Event()
 
     def sealed(*window: Any) -> Any:
@@ -76,21 +76,21 @@ async def test_what_sealed_a_window_does_not_outlive_it(
     await house.tier.stop()
 
 
-async def test_no_window_is_sealed_early_while_one_waits_to_move(house: House) -> None:
+async def test_no_early_seal_while_a_window_awaits_upload(house: House) -> None:
     await house.publish("a", 1)
     await house.tier.let_go()
     assert len(house.tier.windows.all) == 1
     for _ in range(3):
         await house.publish("a", 1)
         await house.tier.maintain()
-    # All that came since lies in one window.
+    # All later messages end up in one window.
     await house.tier.let_go()
     assert len(house.tier.windows.all) == 2
     await house.tier.stop()
 
 
-async def test_a_window_brings_the_lapses_before_it(house: House) -> None:
-    """A start goes by its newest time, and would count what was skipped."""
+async def test_sealing_persists_downtime_intervals(house: House) -> None:
+    """Recovery takes its time from the newest window, and would otherwise count the downtime."""
     lapse = (NOW, NOW + SECOND)
     house.engine.add_lapse(*lapse)
     await house.publish("a", 1)
@@ -99,8 +99,8 @@ async def test_a_window_brings_the_lapses_before_it(house: House) -> None:
     await house.tier.stop()
 
 
-async def test_a_large_commit_and_a_small_one_are_told_in_order(tmp_path: Path) -> None:
-    """The large one is put by the interpreter, the small one is not, and the loop hears of both at once."""
+async def test_large_and_small_commits_are_reported_in_order(tmp_path: Path) -> None:
+    """Python writes the large commit and native code the small one. The loop sees both at once."""
     (tmp_path / "data").mkdir()
     house = House(tmp_path / "data", 1)
     house.open()
@@ -108,10 +108,11 @@ async def test_a_large_commit_and_a_small_one_are_told_in_order(tmp_path: Path) 
         end_lsn, before = house.engine.head_lsn(), house.tier.committer.stats.log_bytes
         house.append("a", 1, size)
         while house.tier.committer.stats.log_bytes - before < house.engine.head_lsn() - end_lsn:
-            # The loop stands still meanwhile.
+            # Block the event loop on purpose.
             time.sleep(0.001)  # noqa: ASYNC251
     async with asyncio.timeout(10):
-        # The first time it is told; the second time it is known.
+        # The first wait needs the notification. The second checks that the position did not
+        # regress.
         await house.tier.synced.wait(house.engine.head_lsn())
         await asyncio.sleep(0.01)
         await house.tier.synced.wait(house.engine.head_lsn())
@@ -119,7 +120,7 @@ async def test_a_large_commit_and_a_small_one_are_told_in_order(tmp_path: Path) 
 
 
 class Later:
-    """Windows that have offsets 50 to 149, appended a second after each other."""
+    """Fake windows with offsets 50 to 149, appended one second apart."""
 
     all: tuple[Window, ...] = ()
     held = tuple(Located(n, n, 1, 1, NOW + n * SECOND) for n in range(50, 150))
@@ -132,7 +133,7 @@ class Later:
 
 
 @pytest.mark.parametrize("second", [20, 60])
-async def test_a_time_is_read_where_it_begins(house: House, second: int) -> None:
+async def test_time_seek_picks_the_tier_with_the_first_match(house: House, second: int) -> None:
     segment = ColdRange("key", b"", 0, 99, 100, 1, NOW, NOW + 99 * SECOND)
     found = read_parts(
         house.tier.store,
@@ -152,14 +153,14 @@ async def test_a_time_is_read_where_it_begins(house: House, second: int) -> None
 
 
 @pytest.mark.parametrize(("offset", "since_ns"), [(0, 0), (3, 0), (0, NOW + 4 * SECOND)])
-async def test_what_is_on_disk_is_read_there_while_it_moves(
+async def test_data_in_both_tiers_is_read_from_disk(
     house: House, offset: int, since_ns: int
 ) -> None:
     await house.publish("a", 8)
     await house.tier.let_go()
     topic_id = topic_id_parse(house.held("a")["id"])
     assert topic_id is not None
-    # The manifest is recorded, and the window not dropped yet.
+    # The manifest is committed, but the window is not deleted yet.
     segment = ColdRange("key", b"", 0, 7, 8, 1, NOW + SECOND, NOW + 8 * SECOND)
     found = await house.tier.pool.run(
         lambda: read_parts(

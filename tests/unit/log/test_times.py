@@ -1,4 +1,4 @@
-"""What the log knows of node time, over its state and its windows."""
+"""Recovery of node time from the state record and the windows."""
 
 from pathlib import Path
 
@@ -15,20 +15,20 @@ def window(newest_ns: int) -> Window:
     return Window(0, 1, 1, 1, 1, newest_ns, 64)
 
 
-def test_the_newest_time_is_that_of_the_note_or_of_a_window(tmp_path: Path) -> None:
+def test_latest_time_comes_from_the_record_or_a_window(tmp_path: Path) -> None:
     with LogStore(tmp_path, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
         assert load_time(store, ()) == (0, [])
         assert load_time(store, [window(7), window(5)]) == (7, [])
         store.state_put(time_state(9, [(1, 3), (5, 6)]))
         assert load_time(store, [window(7)]) == (9, [(1, 3), (5, 6)])
         assert load_time(store, [window(11)]) == (11, [(1, 3), (5, 6)])
-        # Noted while node time was about to jump to 20.
+        # This was saved just before node time jumped to 20.
         store.state_put(time_state(12, [(11, 20)]))
         assert load_time(store, [window(11)]) == (20, [(11, 20)])
 
 
 @pytest.mark.parametrize("change", [lambda v: v[:-1], lambda v: b"\2" + v[1:], lambda v: v[:15]])
-def test_a_note_of_another_version_is_refused(tmp_path: Path, change: object) -> None:
+def test_malformed_time_record_is_rejected(tmp_path: Path, change: object) -> None:
     assert callable(change)
     with LogStore(tmp_path, disk_bytes_max=0, is_new=True, clock=SystemClock()) as store:
         store.state_put({TIME_STATE: change(time_state(9, [(1, 3)])[TIME_STATE])})

@@ -1,4 +1,4 @@
-"""What is left of a log that is never synced: all of it, or nothing."""
+"""An unsynced log is kept across process restarts and discarded after a reboot."""
 
 from pathlib import Path
 
@@ -9,14 +9,14 @@ from sprawl.log.starts import Starts
 from sprawl.log.volatile import begin_volatile, find_volatile, has_volatile, note_volatile
 
 
-def test_a_log_is_there_for_the_next_process_of_the_same_run_of_the_machine(tmp_path: Path) -> None:
+def test_log_survives_a_process_restart(tmp_path: Path) -> None:
     first = find_volatile(tmp_path, 5, was_clean=True, had_company=False)
     assert (first.starts, first.is_lost) == (Starts(5, 0, was_clean=True), False)
     (first.path / "log").mkdir()
     note_volatile(first.path, 5)
     again = find_volatile(tmp_path, 6, was_clean=True, had_company=True)
     assert (again.starts, again.is_lost) == (Starts(6, 5, was_clean=True), False)
-    # That start ended before it had the log.
+    # Start 6 ended before it opened the log.
     third = find_volatile(tmp_path, 7, was_clean=True, had_company=True)
     assert third.starts == Starts(7, 5, was_clean=False)
     assert (third.path / "log").exists()
@@ -24,7 +24,7 @@ def test_a_log_is_there_for_the_next_process_of_the_same_run_of_the_machine(tmp_
 
 @pytest.mark.parametrize("note", [None, "", "another-run 5\n"])
 @pytest.mark.parametrize("had_company", [True, False])
-def test_what_another_run_of_the_machine_left_is_removed(
+def test_log_from_before_a_reboot_is_deleted(
     tmp_path: Path, note: str | None, had_company: bool
 ) -> None:
     path = tmp_path / "memory"
@@ -36,19 +36,19 @@ def test_what_another_run_of_the_machine_left_is_removed(
     assert list(path.iterdir()) == []
 
 
-def test_a_log_that_begins_with_the_first_other_node_has_lost_nothing(tmp_path: Path) -> None:
+def test_newly_prepared_log_is_not_considered_lost(tmp_path: Path) -> None:
     begin_volatile(tmp_path)
     found = find_volatile(tmp_path, 2, was_clean=True, had_company=True)
     assert (found.starts, found.is_lost) == (Starts(2, 0, was_clean=True), False)
 
 
-def test_a_node_knows_whether_it_ever_had_one(tmp_path: Path) -> None:
+def test_existing_volatile_log_is_detected(tmp_path: Path) -> None:
     assert not has_volatile(tmp_path)
     begin_volatile(tmp_path)
     assert has_volatile(tmp_path)
 
 
-def test_a_file_in_its_place_is_refused_by_name(tmp_path: Path) -> None:
+def test_file_at_the_log_path_is_reported(tmp_path: Path) -> None:
     (tmp_path / "memory").touch()
     with pytest.raises(StartError, match=r"cannot use .*/memory: "):
         find_volatile(tmp_path, 1, was_clean=True, had_company=False)
