@@ -70,7 +70,7 @@ def build_block(
             parts.append(part.data)
             continue
         if isinstance(part, Pruned):
-            raise LogDamaged(f"the log has no index for what it has shed at {part.lsn}")
+            raise LogDamaged(f"the log has no index for the pruned batches at {part.lsn}")
         # Pad absent ranges to preserve positions.
         parts.append(bytes(part.end_lsn - part.lsn))
         if isinstance(part, Cleaned):

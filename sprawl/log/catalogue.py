@@ -535,5 +535,5 @@ def _id_of(name: bytes, value: bytes | None) -> str:
 
 def _stored(name: bytes, value: bytes) -> tuple[int, bytes]:
     if len(name) != len(COLD_STATE) + PIECE_KEY.size or len(value) < _LSN.size:
-        raise LogDamaged(f"state {name!r} of the log is no piece of a manifest")
+        raise LogDamaged(f"state {name!r} of the log is not a valid manifest record")
     return _LSN.unpack_from(value)[0], value[_LSN.size :]

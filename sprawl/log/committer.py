@@ -268,7 +268,7 @@ class Committer:
         except SprawlError as error:
             self._call(self._on_failed, error)
         except BaseException as error:  # noqa: BLE001 - whatever ends this thread ends the node
-            failure = DiskFailed(f"the committer ended: {type(error).__name__}: {error}")
+            failure = DiskFailed(f"the committer thread failed: {type(error).__name__}: {error}")
             failure.__cause__ = error
             self._call(self._on_failed, failure)
         finally:
@@ -346,7 +346,7 @@ class Committer:
 
     def _submit(self, job: _Job) -> None:
         if len(self._jobs) >= LOG_JOBS_MAX:
-            raise Unavailable(f"{len(self._jobs)} jobs wait for the committer, the most it holds")
+            raise Unavailable(f"the committer queue is full: {len(self._jobs)} jobs waiting")
         self._jobs.append(job)
         self._signal.call()
 

@@ -114,7 +114,7 @@ def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:
 
     def read(number: int, pages: int = 1) -> bytes:
         if number + pages > present:
-            raise InvalidDataFile(f"its free list lies on page {number}, which is missing")
+            raise InvalidDataFile(f"its free list is on page {number}, which is missing")
         return os.pread(handle, pages * meta.page_bytes, number * meta.page_bytes)
 
     def values(number: int, depth: int) -> Iterator[bytes]:

@@ -13,16 +13,16 @@ from sprawl import portable
 
 # File system types that break the disk tier's guarantees, with the reason.
 _WEAK: Final = {
-    "tmpfs": "keeps files in memory: what is acknowledged at disk is lost with the machine",
-    "ramfs": "keeps files in memory: what is acknowledged at disk is lost with the machine",
+    "tmpfs": "keeps files in memory: writes acknowledged with disk durability are lost on reboot",
+    "ramfs": "keeps files in memory: writes acknowledged with disk durability are lost on reboot",
     "nfs": "does not keep memory maps and locks coherent: the log can be damaged",
     "nfs4": "does not keep memory maps and locks coherent: the log can be damaged",
     "cifs": "does not keep memory maps and locks coherent: the log can be damaged",
     "smb3": "does not keep memory maps and locks coherent: the log can be damaged",
     "9p": "does not keep memory maps and locks coherent: the log can be damaged",
-    "fuse": "is a program of somebody's: whether a sync reaches the disk is up to it",
-    "overlay": "is the layer of a container: it goes with the container; mount a volume",
-    "aufs": "is the layer of a container: it goes with the container; mount a volume",
+    "fuse": "runs in user space: fsync may not reach the disk",
+    "overlay": "is a container layer: the data is deleted with the container; mount a volume",
+    "aufs": "is a container layer: the data is deleted with the container; mount a volume",
 }
 # Local file systems that are known to preserve synced data.
 _SOUND: Final = {"ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "jfs", "bcachefs"}
@@ -59,9 +59,7 @@ def file_system_warning(path: Path, mounts: Path = _MOUNTS) -> str:
     if not kind or kind in _SOUND:
         return ""
     why = _WEAK.get("fuse" if kind.startswith("fuse") else kind)
-    return (
-        f"{path} lies on {kind}, {f'which {why}' if why else 'of which this version knows nothing'}"
-    )
+    return f"{path} is on {kind}, {f'which {why}' if why else 'whose durability is unknown'}"
 
 
 def is_rocksdb(path: Path) -> bool:

@@ -228,12 +228,12 @@ def _read_head(path: Path) -> tuple[int, int, int]:
         raise _open_error(path, f"it has {size} bytes")
     magic, version, start, salt, own_bytes = _FILE.unpack_from(head)
     if magic != _MAGIC:
-        raise _open_error(path, "it is not a journal, or its head is damaged")
+        raise _open_error(path, "it is not a journal, or its header is damaged")
     if version not in _VERSIONS_READ:
         known = " and ".join(map(str, _VERSIONS_READ))
         raise _open_error(path, f"journal version {version}; this version reads {known}")
     if _SUM.unpack_from(head, _FILE.size)[0] != zlib.crc32(head[: _FILE.size]):
-        raise _open_error(path, "its head is damaged")
+        raise _open_error(path, "its header is damaged")
     if size != own_bytes:
         raise _open_error(path, f"it has {size} bytes of {own_bytes}")
     return start, salt, own_bytes
@@ -251,7 +251,7 @@ def _pages(size: int) -> int:
 
 def _translate_error(error: OSError, doing: str) -> SprawlError:
     if error.errno in _FULL:
-        return DiskFull(f"{doing}: no room left")
+        return DiskFull(f"{doing}: no space left")
     return DiskFailed(f"{doing}: {error.strerror or error}")
 
 

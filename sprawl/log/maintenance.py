@@ -246,7 +246,7 @@ class LogMaintenance:
         and IndexDamaged is raised.
         """
         while self._is_frozen():
-            _log.debug("a window waits: another node copies the log")
+            _log.debug("window deletion is waiting for a snapshot transfer")
             await asyncio.sleep(_PINNED_POLL_S)
         async with self._round_lock:
             # Compare by position, because an index rebuild replaces the Window object.
@@ -414,7 +414,9 @@ class LogMaintenance:
             except IndexDamaged:
                 raise
             except (Unavailable, LogDamaged) as error:
-                _log.debug("window %d is cleaned later: %s", sparse.window.first_lsn, error.detail)
+                _log.debug(
+                    "cleaning of window %d postponed: %s", sparse.window.first_lsn, error.detail
+                )
 
     async def _clean_unless_changed(self, sparse: Sparse) -> bool:
         """Clean a window unless it was replaced. Return False if cleaning must stop for now."""
@@ -430,7 +432,7 @@ class LogMaintenance:
             cleaning, cleaned = await self._run(partial(plan_cleaning, self._store, sparse))
         except LogDamaged as error:
             # Leave a corrupt window alone: parts may be readable, and reads report the rest.
-            _log.warning("window %d stays: %s", window.first_lsn, error.detail)
+            _log.warning("cannot clean window %d: %s", window.first_lsn, error.detail)
             self._sparse.exclude(window)
             return True
         cleaning = replace(cleaning, known=await self._dedup_checkpoint(window))
@@ -438,7 +440,7 @@ class LogMaintenance:
         self._committer.clean_window(cleaning, partial(_resolve, done))
         if not await done:
             # If the disk stays full, the next commit reports it.
-            _log.debug("window not cleaned: no room", extra={"lsn": window.first_lsn})
+            _log.debug("window not cleaned: no space", extra={"lsn": window.first_lsn})
             # Some fragments may have changed, so invalidate scans in progress.
             self._windows.replace(window, replace(window))
             return False
@@ -576,14 +578,14 @@ class LogMaintenance:
         was, self._logged_state = self._logged_state, state
         if state == "refusing":
             _log.error(
-                "the %s tier is at %.0f %% of %d bytes: publishes are refused with 507, "
-                "reads go on",
+                "the %s tier is at %.0f %% of %d bytes: publishes are rejected with 507, "
+                "reads continue",
                 self._tier_name,
                 percent,
                 self.bytes_max,
             )
         elif was == "refusing":
-            _log.warning("the %s tier has room again: publishes go on", self._tier_name)
+            _log.warning("the %s tier has space again: accepting publishes", self._tier_name)
         elif state == "warning" and not self._store.is_volatile:
             _log.warning("the disk tier is at %.0f %% of %d bytes", percent, self.bytes_max)
 

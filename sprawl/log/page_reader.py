@@ -133,7 +133,7 @@ class PageReader:
             return await self._fetch_pruned(want, parts)
         except Unavailable as error:
             if (cause := error.detail.partition(": ")[2]) != self._last_fetch_error:
-                _log.warning("a read of topic id %x fails: %s", want[0], error.detail)
+                _log.warning("failed to read topic id %x: %s", want[0], error.detail)
             self._last_fetch_error = cause
             return None
 

@@ -51,7 +51,7 @@ class ReaderTable:
             _log.log(
                 # macOS has no memory file system, so the operator cannot act on a warning.
                 logging.DEBUG if sys.platform == "darwin" else logging.WARNING,
-                "%s lies on the disk, and while that hangs the whole node may stand still: %s: %s",
+                "%s is on disk instead of in memory, so a hung disk can freeze the node: %s: %s",
                 self._link,
                 self._memory,
                 error.strerror,

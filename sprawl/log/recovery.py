@@ -182,7 +182,7 @@ def find_log(store: LogStore, starts: Starts) -> Found:
     if end_lsn - sealed_lsn > store.file_bytes() + JOURNAL_BYTES:
         # The last key must be corrupt: apart from lost journal data, the log fits in its file.
         raise LogDamaged(
-            f"the log ends at {end_lsn} by its last key, which is more after {sealed_lsn} "
+            f"the log ends at {end_lsn} according to its last key, which is more data after {sealed_lsn} "
             f"than its file of {store.file_bytes()} bytes can hold"
         )
     windows = list(index.windows)
@@ -201,7 +201,7 @@ def find_log(store: LogStore, starts: Starts) -> Found:
         built[first_lsn] = block.items
         windows.append(window_of(block.header, block.cleaned_bytes))
         if fault:
-            _log.warning("index of window %d is built again from the log: %s", first_lsn, fault)
+            _log.warning("index of window %d is being rebuilt from the log: %s", first_lsn, fault)
     windows.sort(key=lambda window: window.first_lsn)
     unclean = dict(_numbers(store, UNCLEAN_STATE))
     if is_replica:
@@ -260,7 +260,7 @@ def restore(
     nameless = engine.finish_restore(found.unclean, found.damaged_lsns)
     if nameless is not None and found.is_damaged:
         raise LogDamaged(
-            f"the log holds messages of topic id {nameless:x}, and not what it is called"
+            f"the log holds messages of topic id {nameless:x}, but not the topic's config record"
         )
     state = start_state(start) | lost
     if IN_SLOTS_KEY in subscriptions:
@@ -395,8 +395,7 @@ def _read_index(store: LogStore) -> _Index:
             continue
         if first_lsn < index.end_lsn:
             raise LogDamaged(
-                f"windows of the log do not join: one ends at {index.end_lsn}, "
-                f"the next begins at {first_lsn}"
+                f"log windows overlap: one ends at {index.end_lsn}, the next begins at {first_lsn}"
             )
         if first_lsn > index.end_lsn:
             index.lost.append((index.end_lsn, first_lsn, index.fault or "it is missing"))
@@ -426,7 +425,7 @@ def damaged_bytes(store: LogStore, first_lsn: int, end_lsn: int) -> list[Damaged
     for kind, start, end, reason, claim in events:
         if kind in ("damaged", "torn") and start < end_lsn:
             _log.error(
-                "damaged log: positions %d to %d hold no whole batch: %s",
+                "damaged log: positions %d to %d hold no valid batch: %s",
                 start,
                 min(end, end_lsn),
                 reason,

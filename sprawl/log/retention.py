@@ -78,7 +78,7 @@ def retention_candidates(
     knows which records have expired, so the caller may need several calls.
     """
     place, _, end, before_ns, bytes_over, records_over, cold_end = due
-    assert cold_end == 0, f"the oldest of {place} is in the cloud"
+    assert cold_end == 0, f"the oldest data of {place} is in the cloud"
     found: list[Located] = []
     records = size = 0
     for batch in windows.batches(*place, low):
@@ -224,7 +224,7 @@ class Cleaner:
             topic_id, partition, end = ending
             batch = next(self._windows.batches_in(window, topic_id, partition, end - 1), None)
             if batch is None:
-                raise LogDamaged(f"it names no batch that ends at offset {end}")
+                raise LogDamaged(f"the index has no batch that ends at offset {end}")
             return indexed_expiry(self._windows, self._engine, (topic_id, partition), batch)
         try:
             if isinstance(data, bytes):

@@ -77,7 +77,7 @@ class Scrubber:
                 await self._verify(window, bytes_per_s)
             except LogDamaged as error:
                 # Continue with the other windows. The next round retries this one.
-                _log.error("window %d cannot be mended: %s", window.first_lsn, error.detail)
+                _log.error("window %d cannot be repaired: %s", window.first_lsn, error.detail)
 
     def is_unrepairable(self, window: Window) -> bool:
         """Return True if a window's corrupt index cannot be rebuilt because it has been pruned."""
@@ -110,7 +110,7 @@ class Scrubber:
             if not await self._run(lambda: self._has_bad_index(window)):
                 return
             if self._is_pruned(window):
-                why = "only its index knew what it has shed"
+                why = "the index of a pruned window cannot be rebuilt"
                 self._unrepairable.add(window.first_lsn)
                 self._corruption.record_unindexed(window.first_lsn, None, why)
                 raise LogDamaged(why)
@@ -139,7 +139,7 @@ class Scrubber:
         # The scan cannot detect missing fragments after the last one that it saw.
         end_lsn = max((end for _, _, end, _, _ in events), default=window.first_lsn)
         if end_lsn < window.end_lsn:
-            ranges.append((end_lsn, window.end_lsn, "no value has these bytes", None))
+            ranges.append((end_lsn, window.end_lsn, "the log fragment is missing", None))
         return ranges
 
     def _has_bad_index(self, window: Window) -> bool:
@@ -173,7 +173,7 @@ class Scrubber:
         await done
         self._windows.replace(window, built)
         self.rebuilt_count += 1
-        _log.warning("index of window %d was built again from the log", window.first_lsn)
+        _log.warning("index of window %d was rebuilt from the log", window.first_lsn)
 
     def _built(
         self, window: Window, damaged: list[tuple[int, int]]

@@ -149,7 +149,7 @@ class WindowSealer:
                         is_reappended = reappend()
                     await asyncio.sleep(_SEAL_RETRY_S)
         except TimeoutError as error:
-            detail = "the newest of the log is not committed: that needs another node that has it"
+            detail = "the log tail is not committed: waiting for another replica to acknowledge it"
             raise Unavailable(detail, retry_after_s=1) from error
         return self._sealed_lsn
 

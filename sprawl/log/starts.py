@@ -47,7 +47,7 @@ def was_clean_shutdown(store: LogStore, starts: Starts, end_lsn: int) -> bool:
     """
     clean_lsn = clean_shutdown_lsn(store, starts)
     if clean_lsn is not None and clean_lsn != end_lsn:
-        raise LogDamaged(f"the log ends at {end_lsn}; in order it ended at {clean_lsn}")
+        raise LogDamaged(f"the log ends at {end_lsn}, but the clean shutdown recorded {clean_lsn}")
     return clean_lsn is not None
 
 
@@ -61,20 +61,21 @@ def clean_shutdown_lsn(store: LogStore, starts: Starts) -> int | None:
     if record is None:
         if starts.with_log:
             raise _stale_log_error(
-                store, f"it knows no start, node.json names start {start_of(starts.with_log)}"
+                store,
+                f"it has no start record, but node.json is from start {start_of(starts.with_log)}",
             )
         return None
     is_clean, number, clean_lsn = record
     if number < starts.with_log:
         raise _stale_log_error(
             store,
-            f"it is of start {start_of(number)}, node.json of start {start_of(starts.with_log)}",
+            f"it is from start {start_of(number)}, node.json is from start {start_of(starts.with_log)}",
         )
     if number > starts.number:
-        detail = f"node.json is older than the log under {store.path}, which is of start {start_of(number)}"
-        raise StartError(f"{detail}; put the newer one back", code="directory_unreadable")
+        detail = f"node.json is older than the log under {store.path}, which is from start {start_of(number)}"
+        raise StartError(f"{detail}; restore the newer copy", code="directory_unreadable")
     if starts.was_clean and number == starts.with_log and not is_clean:
-        raise _stale_log_error(store, f"it is of before start {start_of(number)} ended in order")
+        raise _stale_log_error(store, f"it predates the clean shutdown of start {start_of(number)}")
     return clean_lsn if is_clean else None
 
 
@@ -90,11 +91,11 @@ def _boot_record(store: LogStore) -> tuple[bool, int, int] | None:
     if value is None:
         return None
     if len(value) != _START.size or value[0] != _VERSION or value[1] > 1:
-        raise LogDamaged("state start of the log is not of version 1")
+        raise LogDamaged("state start of the log is malformed, expected version 1")
     _, is_clean, number, clean_lsn = _START.unpack(value)
     return bool(is_clean), number, clean_lsn
 
 
 def _stale_log_error(store: LogStore, why: str) -> StartError:
     detail = f"the log under {store.path} is older than its directory: {why}"
-    return StartError(f"{detail}; put the newer one back", code="directory_unreadable")
+    return StartError(f"{detail}; restore the newer copy", code="directory_unreadable")

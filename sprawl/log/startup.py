@@ -111,7 +111,7 @@ def open_tier(
         # Save before any append, or a crash would make this downtime count towards retention.
         store.state_put(time_state(began_ns, engine.lapses()))
         if store.state_get(REPLICA_STATE) is not None:
-            assert replay is not None, "the log of a replica is opened by a node"
+            assert replay is not None, "a replica log requires a replay function"
             data = _log_bytes(store, found.end_lsn, found.open_lsn)
             # A volatile log acknowledges after writing, and writes survive a process crash.
             if not (found.was_clean or is_volatile):
@@ -177,7 +177,9 @@ def _open_log(
                 raise
             names = (CLUSTER_STATE, HISTORY_STATE, BINDING_STATE)
             found_states = {name: store.state_get(name) for name in names}
-        _log.error("%s: this node gets all of it anew from the one that leads", error.detail)
+        _log.error(
+            "%s: this node will replace its log with a snapshot from the leader", error.detail
+        )
     except BaseException:
         store.close()
         raise
@@ -214,7 +216,7 @@ def _require_cluster_cloud_tier(store: LogStore, *, has_cloud: bool) -> None:
     if not any(map(store.state_get, (CLUSTER_STATE, BINDING_STATE))):
         return
     raise StartError(
-        f"other nodes hold the log in {store.path}, too, and have a cloud tier, which is off here: "
+        f"the other replicas of the log in {store.path} use a cloud tier, which is off here: "
         "set SPRAWL_STORAGE_CLOUD_ENABLED=true with its endpoint and keys",
         location="SPRAWL_STORAGE_CLOUD_ENABLED",
     )

@@ -193,7 +193,9 @@ def counter(number: int, epoch: int = 0) -> bytes:
 def counter_of(name: bytes, value: bytes) -> int:
     """Decode a value written by ``counter``. Raise LogDamaged if it is malformed."""
     if len(value) != _COUNTER.size or value[0] != _PIECE_VERSION:
-        raise LogDamaged(f"state {name.decode()} of the log is not a number of version 1")
+        raise LogDamaged(
+            f"state {name.decode()} of the log is malformed, expected a version 1 counter"
+        )
     number: int = _COUNTER.unpack(value)[2]
     return number
 
@@ -512,7 +514,7 @@ class LogStore:
         """Read ``length`` bytes at ``lsn``. Raise LogDamaged if any of them are absent."""
         found = self.read_or_pruned(lsn, length)
         if isinstance(found, Pruned):
-            raise _read_error(found, "they were shed")
+            raise _read_error(found, "they were pruned")
         return found
 
     def read_or_pruned(self, lsn: int, length: int) -> bytes | Pruned:
@@ -585,7 +587,7 @@ class LogStore:
                 found.append(Piece(start, at, _first_lsn(start, value) if is_plain else start))
                 has = cursor.next()
         if at < end_lsn or found[0].end_lsn <= lsn:
-            raise LogDamaged(f"no whole piece of the log covers position {max(at, lsn)}")
+            raise LogDamaged(f"no valid log fragment covers position {max(at, lsn)}")
         return found
 
     @contextlib.contextmanager
@@ -818,7 +820,7 @@ class LogStore:
 
         # Reopening takes milliseconds. On a full disk it is retried every second.
         if not self._gate.wait_for(is_ready, LOG_REOPEN_TIMEOUT_S):
-            raise Unavailable(f"the log under {self.path} is being opened again")
+            raise Unavailable(f"the log under {self.path} is being reopened")
         if self._is_closed:
             raise Closed(f"the log under {self.path} is closed")
         return self._environment
@@ -852,7 +854,7 @@ class LogStore:
             lsn = _lsn_of(key)
             assert len(value) <= DISK_VALUE_BYTES_MAX, f"value of {len(value)} bytes"
             assert expected is None or lsn == expected, (
-                f"piece at {lsn}, the log ends at {expected}"
+                f"fragment at {lsn}, the log ends at {expected}"
             )
             expected = lsn + len(value) - PIECE_HEAD_BYTES
         return expected or 0
@@ -919,7 +921,7 @@ class LogStore:
             return DiskFull(f"{doing}: the map of {self._map_bytes} bytes is full")
         # LMDB reports a short write as EIO, and the write that fills a disk is short.
         if number in _FULL or (number == errno.EIO and self._has_no_room(written)):
-            return DiskFull(f"{doing}: no room left under {self.path}")
+            return DiskFull(f"{doing}: no space left under {self.path}")
         if isinstance(error, _DAMAGED):
             return LogDamaged(f"{doing}: {error}")
         return DiskFailed(f"{doing}: {error}")
@@ -1053,7 +1055,9 @@ def _state_of(name: bytes, stored: bytes) -> bytes:
     """Verify and strip the checksum of a stored state value."""
     value = stored[:-4]
     if _state_sum(name, value) != stored[-4:]:
-        raise LogDamaged(f"state {name.decode(errors='replace')} of the log does not hold its sum")
+        raise LogDamaged(
+            f"state {name.decode(errors='replace')} of the log has a checksum mismatch"
+        )
     return value
 
 
@@ -1113,7 +1117,7 @@ def _walk(
         start = _lsn_of(cursor.key()) if has else end_lsn
         if start > at or not has:
             stop = min(start, end_lsn)
-            yield at, Damage(at, stop, "no piece of the log covers it")
+            yield at, Damage(at, stop, "no log fragment covers it")
             at = stop
             continue
         value = cursor.value()
@@ -1185,14 +1189,14 @@ def _first_lsn(lsn: int, value: memoryview) -> int | None:
 def _fault(lsn: int, value: memoryview) -> str:
     """Describe what is wrong with a fragment's header, or return "" if it is valid."""
     if len(value) < PIECE_HEAD_BYTES:
-        return f"its piece has {len(value)} bytes"
+        return f"its fragment has {len(value)} bytes"
     version, _, length, own_lsn = _PIECE_HEAD.unpack_from(value)
     if version != _PIECE_VERSION:
-        return f"its piece has version {version}"
+        return f"its fragment has version {version}"
     if own_lsn != lsn:
-        return f"its piece says position {own_lsn}"
+        return f"its fragment has position {own_lsn}"
     if length != len(value) - PIECE_HEAD_BYTES:
-        return f"its piece has {len(value) - PIECE_HEAD_BYTES} of {length} bytes"
+        return f"its fragment has {len(value) - PIECE_HEAD_BYTES} of {length} bytes"
     return ""
 
 

@@ -393,7 +393,7 @@ class DiskTier:
             end_lsn = log_end(self.store, self.windows.all)
             self.store.state_put(start_state(self._start, end_lsn) | self._time_state())
         except SprawlError as error:
-            _log.warning("the orderly end of the log is not noted: %s", error)
+            _log.warning("failed to record the clean shutdown: %s", error)
             return False
         return True
 
@@ -574,9 +574,9 @@ class DiskTier:
         self.is_full = is_full
         self._engine.set_disk_full(is_full)
         if is_full:
-            _log.error("the disk is full: publishes are refused with 507, reads go on")
+            _log.error("the disk is full: publishes are rejected with 507, reads continue")
         else:
-            _log.warning("the disk has room again: publishes go on")
+            _log.warning("the disk has space again: accepting publishes")
 
     def _on_time_saved(self) -> None:
         self._is_saving_time = False

@@ -40,7 +40,7 @@ def load_time(store: LogStore, windows: Sequence[Window]) -> tuple[int, list[Dow
         return newest_ns, []
     rest = len(value) - _NEWEST.size
     if rest < 0 or rest % _LAPSE.size or value[0] != _VERSION:
-        raise LogDamaged("state time of the log is not of version 1")
+        raise LogDamaged("state time of the log is malformed, expected version 1")
     noted_ns: int = _NEWEST.unpack_from(value)[1]
     lapses: list[Downtime] = list(_LAPSE.iter_unpack(value[_NEWEST.size :]))
     # If the node crashed after recording a clock jump but before applying it, apply it now.

@@ -103,8 +103,8 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
     """Replay the records that a crash left in the journal into the store."""
     if journal.start < last_boot_number(store):
         raise StartError(
-            f"cannot use {journal.path}: it is of start {journal.start}, "
-            f"the log beside it of start {last_boot_number(store)}; put the newer one back",
+            f"cannot use {journal.path}: it is from start {journal.start}, "
+            f"the log is from start {last_boot_number(store)}; restore the newer copy",
             code="directory_unreadable",
         )
     end_lsn = max(store.ends()[1], store.cut_lsn())
@@ -116,7 +116,9 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
         end_lsn = clean_lsn
     records = relevant(journal.records(), end_lsn, journal.path)
     if records and clean_lsn is not None:
-        raise LogDamaged(f"{journal.path} goes on after the log ended in order at {end_lsn}")
+        raise LogDamaged(
+            f"{journal.path} has records after the clean shutdown at position {end_lsn}"
+        )
     # Batch the records: one transaction each could mean over a thousand syncs.
     parts: list[bytes] = []
     first_lsn = end_lsn
@@ -135,6 +137,6 @@ def _recover(store: LogStore, journal: Journal, starts: Starts) -> None:
         store.put_commit(cut_log(first_lsn, parts))
     if journal.is_begun(end_lsn):
         # No end mark follows the torn record, so it was never acknowledged.
-        _log.warning("the journal ends in a record at %d that is not whole: it is cut", end_lsn)
+        _log.warning("discarding a torn journal record at position %d", end_lsn)
     if count := sum(bool(record.data) for record in records):
-        _log.info("%d commits were taken up from the journal", count)
+        _log.info("%d commits were replayed from the journal", count)

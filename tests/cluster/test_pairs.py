@@ -306,7 +306,7 @@ def start_damaged(node: NodeProcess) -> None:
     for file in (node.directory / "log" / name for name in ("journal", "data.mdb")):
         file.write_bytes(file.read_bytes().replace(b"here it is damaged", b"here it is Damaged"))
     node.start("/health")
-    assert "is damaged: this node gets all of it anew" in node.log.read_text()
+    assert "is damaged: this node will replace its log" in node.log.read_text()
 
 
 @pytest.mark.long

@@ -496,7 +496,7 @@ def test_a_replica_that_is_damaged_gets_everything_anew(three: list[NodeProcess]
     three[2].kill()
     damage(three[2])
     three[2].start()
-    assert "is damaged: this node gets all of it anew" in three[2].log.read_text()
+    assert "is damaged: this node will replace its log" in three[2].log.read_text()
     takes_part(three, publisher, three[2])
     assert payloads(three[2], "t") == publisher.sent
     assert payloads(three[2], "other") == ["here it is damaged"]

@@ -454,14 +454,14 @@ def test_at_the_bound_a_topic_refuses_and_goes_on_when_there_is_room(start: Star
     put(node, "a", retention={"count": 0})
     until("it refuses", lambda: fill(node, "a", 4) == 507)
     assert tiers(node)["disk"]["state"] == "refusing"
-    until("it says so", lambda: "publishes are refused with 507" in node.log.read_text())
+    until("it says so", lambda: "publishes are rejected with 507" in node.log.read_text())
     assert read(node, "a").status_code == 200
     assert metric(node, "sprawl_disk_refuses") == 1
     put(node, "a", retention={"count": 1})
     to_disk(node, "a")
     until("there is room again", lambda: fill(node, "a", 1) is None)
     assert tiers(node)["disk"]["state"] == "ok"
-    assert "the disk tier has room again" in node.log.read_text()
+    assert "the disk tier has space again" in node.log.read_text()
 
 
 def test_a_fast_publisher_does_not_pass_the_bound(start: Start) -> None:

@@ -209,7 +209,9 @@ class Pruner:
                 await self._drop(window, share, prunable)
             if prunable != surplus:
                 count = (surplus & ~prunable).bit_count()
-                raise _Transient(f"not three others have all of {count} slots", retry_after_s=1)
+                raise _Transient(
+                    f"{count} slots are not yet confirmed by three other nodes", retry_after_s=1
+                )
             # An upload may have backfilled slots while the peers were being queried.
             if not record.slots & ~self._pruned.of(window).slots:
                 self._pruned_to[window.first_lsn] = share.slots
@@ -220,9 +222,9 @@ class Pruner:
         await self._lookup(partial(self._windows.verify_window_index, window))
         steps = await self._lookup(partial(steps_of, self._store, window))
         async with self._rewriting(window):
-            assert self.holders is not None, "who has a share has holders"
+            assert self.holders is not None, "placement must be set before pruning"
             if self.holders.share is not share:
-                raise _Transient("the slot table is another one by now", retry_after_s=1)
+                raise _Transient("the slot table has changed", retry_after_s=1)
             before = self._pruned.of(window)
             # Mark before awaiting, so that this node never confirms these slots under a newer
             # table.
@@ -287,7 +289,7 @@ class Pruner:
             done: asyncio.Future[bool] = loop.create_future()
             self._committer.rewrite(rewrite, prune_state_record(window, record), done.set_result)
             if not await asyncio.shield(done):
-                raise Unavailable("the disk has no room to rewrite it", retry_after_s=1)
+                raise Unavailable("not enough disk space to rewrite the window", retry_after_s=1)
             self._pruned.put(window, record)
         if self._maintenance.state == "ok":
             await asyncio.sleep(loop.time() - began_s)
@@ -309,7 +311,7 @@ class Pruner:
             if window not in self._windows.all:
                 raise _Transient("it was dropped or cleaned meanwhile", retry_after_s=1)
             if self._is_pinned():
-                raise _Transient("another node copies the log", retry_after_s=1)
+                raise _Transient("a snapshot transfer is in progress", retry_after_s=1)
             yield
 
     def _log_failure(self, window: Window, error: SprawlError) -> None:
@@ -317,7 +319,9 @@ class Pruner:
         is_transient = isinstance(error, _Transient) or window not in self._windows.all
         why = error.detail if isinstance(error, LogDamaged) else error.detail.partition(": ")[2]
         level = logging.DEBUG if is_transient or why == self._last_cause else logging.WARNING
-        _log.log(level, "window %d stays as it is for now: %s", window.first_lsn, error.detail)
+        _log.log(
+            level, "pruning or backfill of window %d postponed: %s", window.first_lsn, error.detail
+        )
         self._last_cause = self._last_cause if is_transient else why
 
 

@@ -164,7 +164,7 @@ class RemoteFetcher:
             cold = await self._lookup(partial(find, batch.topic_id, batch.partition, batch.base, 0))
             if cold is not None and cold.first <= batch.base:
                 return ColdWant(want, cold, min(cold.last + 1, want[4]))
-        raise Unavailable(f"offset {batch.base} lies on other nodes: {why}", retry_after_s=1)
+        raise Unavailable(f"offset {batch.base} is stored on other nodes: {why}", retry_after_s=1)
 
     async def fetch(self, wanted: Sequence[Batch]) -> FetchResult:
         """Fetch up to ``BORROW_BYTES_MAX`` of batches, first from peers that retain their slots.
@@ -289,12 +289,12 @@ class RemoteFetcher:
         if is_gone or not why:
             return None
         await asyncio.sleep(BORROW_AGAIN_S)
-        raise Unavailable(f"sequence {first} lies on other nodes: {why}", retry_after_s=1)
+        raise Unavailable(f"sequence {first} is stored on other nodes: {why}", retry_after_s=1)
 
     def _rotated_peers(self) -> tuple[Peers, list[tuple[str, Slots]]]:
         """Return the peers and their retained slots, rotating the order on each call."""
         if self.lenders is None:
-            raise Unavailable("this node is in no cluster yet", retry_after_s=1)
+            raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
         shares = sorted(self.lenders.lenders().items())
         self._turn = (self._turn + 1) % max(1, len(shares))
         return self.lenders, shares[self._turn :] + shares[: self._turn]
@@ -368,11 +368,15 @@ def _verified(batch: Batch, response: bytes | Absence) -> tuple[Batch, bytes | A
     end = batch.base + batch.records
     try:
         if len(response) != batch.length or int.from_bytes(response[_BASE], "big") != batch.base:
-            raise ValueError("it is another batch")  # Page also raises ValueError
+            raise ValueError(
+                "its length or base offset does not match the index"
+            )  # Page also raises ValueError
         Page((batch.topic_id, batch.partition, batch.base, 0, end, 0), end, [response], [])
     except (ValueError, LogDamaged) as error:
         _log.warning(
-            "another node cannot give topic id %x, partition %d, offset %d: %s", *batch[3:6], error
+            "a peer returned an invalid batch for topic id %x, partition %d, offset %d: %s",
+            *batch[3:6],
+            error,
         )
         return batch, Absence.LACKING
     return batch, response

@@ -106,7 +106,9 @@ def prune_state_key(first_lsn: int) -> bytes:
 
 def _decode_state(value: bytes) -> PruneState:
     if len(value) != _VALUE.size or value[0] != _VERSION:
-        raise LogDamaged(f"a state {_STATE.decode()} of the log is not of version {_VERSION}")
+        raise LogDamaged(
+            f"a state {_STATE.decode()} of the log is malformed, expected version {_VERSION}"
+        )
     _, is_settled, shed_bytes, bits = _VALUE.unpack(value)
     return PruneState(int.from_bytes(bits, "little"), shed_bytes, is_settled)
 

@@ -115,7 +115,7 @@ class LogCopy:
             }
         )
         if find_log(store, Starts(self._start + 1, self._start, was_clean=True)).lost:
-            raise LogDamaged("the copy of the log is not whole")
+            raise LogDamaged("the received copy of the log is damaged")
         if self._is_strict and damaged_ranges(store, store.cut_lsn(), end_lsn):
             raise LogDamaged("the log of the other node is damaged, too")
         store.close()

@@ -84,7 +84,7 @@ class SnapshotSender:
         if not self.is_pinned:
             self._transfers.clear()
         if self._transfers.keys() - {receiver}:
-            raise Unavailable("another node copies the log now", retry_after_s=1)
+            raise Unavailable("another node is already copying the log", retry_after_s=1)
         self._extend_pin()
         # Wait for any cleaning or deletion in progress.
         async with self._windows.rewriting:
@@ -213,7 +213,7 @@ class SnapshotSender:
         is_pinned = self.is_pinned
         self._extend_pin()
         if receiver not in self._transfers or not is_pinned:
-            raise Unavailable(f"no copy of the log for {receiver} is under way", retry_after_s=1)
+            raise Unavailable(f"no snapshot transfer to {receiver} is in progress", retry_after_s=1)
         transfer = self._transfers[receiver]
         try:
             yield transfer
@@ -242,4 +242,4 @@ class SnapshotSender:
 
 
 def _changed() -> Unavailable:
-    return Unavailable("a part of what is copied has changed or gone", retry_after_s=1)
+    return Unavailable("the log was cleaned or truncated during the transfer", retry_after_s=1)

@@ -164,7 +164,7 @@ def test_torn_commit_is_not_corruption(house: House, caplog: pytest.LogCaptureFi
     # Only the record's first page reached the disk, so there is no end mark.
     change(left / "log" / JOURNAL_NAME, 3 * PAGE, b"\xff" * 3 * PAGE)
     assert recovered(left) == whole
-    assert "is not whole: it is cut" in caplog.text
+    assert "discarding a torn journal record" in caplog.text
 
 
 def test_corrupt_record_is_isolated_and_reported(
@@ -203,7 +203,7 @@ def test_log_continues_after_a_corrupt_last_record(
     with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         journal = open_journal(store, CRASHED)
         assert f"damaged journal: positions {first} to {end} are missing" in caplog.text
-        assert "it is cut" not in caplog.text
+        assert "torn journal record" not in caplog.text
         found = find_log(store, CRASHED)
         assert (found.end_lsn, found.damaged_lsns) == (end, (end,))
         assert store.read_log(0, first) == house.log[:first]
@@ -309,7 +309,7 @@ def test_stale_journal_is_rejected(house: House) -> None:
     house.put()
     left = house.crash()
     older.replace(left / "log" / JOURNAL_NAME)
-    assert "it is of start 1, the log beside it of start 2" in refusal(
+    assert "it is from start 1, the log is from start 2" in refusal(
         left, Starts(3, 2, was_clean=False)
     )
 
@@ -323,7 +323,7 @@ def test_stale_store_is_rejected_without_replaying_the_journal(house: House) -> 
     house.put()
     left = house.crash()
     older.replace(left / "log" / "data.mdb")
-    assert "node.json of start 2" in refusal(left, Starts(3, 2, was_clean=False))
+    assert "node.json is from start 2" in refusal(left, Starts(3, 2, was_clean=False))
 
 
 def test_journal_records_after_a_clean_shutdown_are_rejected(house: House) -> None:
@@ -331,6 +331,6 @@ def test_journal_records_after_a_clean_shutdown_are_rejected(house: House) -> No
     house.ahead.settle()
     house.store.state_put(start_state(1, len(house.log)))
     house.put()
-    assert "goes on after the log ended in order" in refusal(
+    assert "has records after the clean shutdown" in refusal(
         house.crash(), Starts(2, 1, was_clean=True)
     )

@@ -236,13 +236,13 @@ def test_transfer_fails_if_copied_data_changes(tmp_path: Path) -> None:
         await house.tier.let_go()
         await house.publish("t", 50)
         await house.tier.let_go()
-        with pytest.raises(Unavailable, match="changed or gone"):
+        with pytest.raises(Unavailable, match="cleaned or truncated"):
             await copied(house, second, between)
         install_copy(second)
         assert list(second.iterdir()) == []
         # A failed transfer does not block the next receiver.
         await copied(house, second, nothing, who="c")
-        with pytest.raises(Unavailable, match="under way"):
+        with pytest.raises(Unavailable, match="no snapshot transfer"):
             await house.tier.snapshots.entries("c", "log", b"")
         await house.tier.snapshots.begin("b")
         with pytest.raises(Unavailable, match="another node"):
@@ -266,7 +266,7 @@ def test_transfer_fails_if_the_receiver_misses_deleted_windows(tmp_path: Path) -
                 assert await lending.entries("b", "state", b"")
                 await lending.end("b")
             else:
-                with pytest.raises(Unavailable, match="changed or gone"):
+                with pytest.raises(Unavailable, match="cleaned or truncated"):
                     await lending.end("b")
         await house.tier.stop()
 
@@ -312,7 +312,7 @@ def test_topic_purged_during_a_transfer_is_not_resurrected(tmp_path: Path) -> No
         await lending.seal("b", lambda: False)
         await keeping.put_states({}, [name])
         await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
-        with pytest.raises(Unavailable, match="changed or gone"):
+        with pytest.raises(Unavailable, match="cleaned or truncated"):
             await lending.entries("b", "state", b"")
         await house.tier.stop()
 

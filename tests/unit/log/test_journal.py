@@ -236,7 +236,12 @@ def test_truncated_file_is_rejected(path: Path, size: int) -> None:
 
 @pytest.mark.parametrize(
     ("at", "why"),
-    [(0, "not a journal"), (4, "journal version"), (8, "head is damaged"), (31, "head is damaged")],
+    [
+        (0, "not a journal"),
+        (4, "journal version"),
+        (8, "header is damaged"),
+        (31, "header is damaged"),
+    ],
 )
 def test_corrupt_header_is_rejected(path: Path, at: int, why: str) -> None:
     change(path, at, bytes([path.read_bytes()[at] ^ 2]))
@@ -306,5 +311,5 @@ except DiskFull as error:
     print(error.detail)
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
-    assert b"no room left" in ended.stdout
+    assert b"no space left" in ended.stdout
     assert reread(path) == written

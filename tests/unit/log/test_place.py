@@ -46,10 +46,10 @@ def test_the_deepest_and_latest_mount_decides(mounts: Path, path: str, kind: str
 @pytest.mark.parametrize(
     ("path", "words"),
     [
-        ("/run/d", "/run/d lies on tmpfs, which keeps files in memory"),
-        ("/mnt/with blank", "lies on nfs4, which does not keep memory maps"),
-        ("/mnt/deep/d", "lies on fuse.sshfs, which is a program"),
-        ("/odd/d", "lies on vboxsf, of which this version knows nothing"),
+        ("/run/d", "/run/d is on tmpfs, which keeps files in memory"),
+        ("/mnt/with blank", "is on nfs4, which does not keep memory maps"),
+        ("/mnt/deep/d", "is on fuse.sshfs, which runs in user space"),
+        ("/odd/d", "is on vboxsf, whose durability is unknown"),
     ],
 )
 def test_unsafe_file_system_causes_a_warning(mounts: Path, path: str, words: str) -> None:

@@ -72,7 +72,7 @@ def test_table_falls_back_to_disk(
 ) -> None:
     (folder / TABLE_NAME).symlink_to(tmp_path / "gone" / "table")
     ReaderTable(folder, tmp_path / "none").place()
-    assert "lies on the disk" in caplog.text
+    assert "is on disk instead of in memory" in caplog.text
     with lmdb.open(str(folder)):
         assert (folder / TABLE_NAME).is_file()
         assert not (folder / TABLE_NAME).is_symlink()

@@ -63,7 +63,7 @@ async def started(house: House) -> House:
 
 
 def rebuilt(caplog: pytest.LogCaptureFixture) -> Iterator[str]:
-    return (line for line in caplog.messages if "is built again from the log" in line)
+    return (line for line in caplog.messages if "is being rebuilt from the log" in line)
 
 
 @harmed

@@ -123,5 +123,5 @@ def test_prune_state_round_trips_and_an_unknown_version_is_rejected(
         store.state_put(state := prune_state_record(window, lack))
         assert PrunedWindows(store).of(window) == lack
         store.state_put({name: b"\2" + value[1:] for name, value in state.items()})
-        with pytest.raises(LogDamaged, match="not of version 1"):
+        with pytest.raises(LogDamaged, match="malformed, expected version 1"):
             PrunedWindows(store)

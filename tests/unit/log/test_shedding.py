@@ -418,7 +418,7 @@ async def test_index_of_a_pruned_window_is_not_rebuilt(
     with pytest.raises(Unavailable):
         await a.read(SHED[0])
     crashed = shutil.copytree(a.directory, a.directory.with_name("crashed"))
-    with pytest.raises(LogDamaged, match="no index for what it has shed"):
+    with pytest.raises(LogDamaged, match="no index for the pruned batches"):
         Holder(crashed, 3).open()
 
 

@@ -46,9 +46,9 @@ def test_clean_shutdown_detection(
 @pytest.mark.parametrize(
     ("note", "starts", "why"),
     [
-        (None, Starts(3, 2, was_clean=False), "older than its directory: it knows no start"),
-        ((1, 50), Starts(3, 2, was_clean=False), "it is of start 1, node.json of start 2"),
-        ((2, None), Starts(3, 2, was_clean=True), "it is of before start 2 ended in order"),
+        (None, Starts(3, 2, was_clean=False), "older than its directory: it has no start record"),
+        ((1, 50), Starts(3, 2, was_clean=False), "it is from start 1, node.json is from start 2"),
+        ((2, None), Starts(3, 2, was_clean=True), "it predates the clean shutdown of start 2"),
         ((4, None), Starts(3, 2, was_clean=False), "node.json is older than the log"),
     ],
 )
@@ -68,7 +68,9 @@ def test_stale_log_or_node_file_is_rejected(
 def test_log_end_must_match_the_clean_shutdown_record(tmp_path: Path, end_lsn: int) -> None:
     with opened(tmp_path) as store:
         store.state_put(start_state(2, 50))
-        with pytest.raises(LogDamaged, match=f"ends at {end_lsn}; in order it ended at 50"):
+        with pytest.raises(
+            LogDamaged, match=f"ends at {end_lsn}, but the clean shutdown recorded 50"
+        ):
             was_clean_shutdown(store, Starts(3, 2, was_clean=True), end_lsn)
 
 

@@ -195,9 +195,9 @@ def test_existing_bytes_are_never_overwritten(tmp_path: Path) -> None:
 
 def test_commit_with_a_hole_is_rejected(store: LogStore) -> None:
     store.put_commit(pieces(0, 10))
-    with pytest.raises(AssertionError, match="piece at 11, the log ends at 10"):
+    with pytest.raises(AssertionError, match="fragment at 11, the log ends at 10"):
         store.put_commit(pieces(11, 10))
-    with pytest.raises(AssertionError, match="piece at 30, the log ends at 20"):
+    with pytest.raises(AssertionError, match="fragment at 30, the log ends at 20"):
         store.put_commit([*pieces(10, 10), *pieces(30, 10)])
     assert store.ends() == (0, 10)
 
@@ -300,11 +300,11 @@ def key(lsn: int) -> bytes:
 @pytest.mark.parametrize(
     ("value", "why"),
     [
-        (None, "no piece of the log covers it"),
-        (b"", "its piece has 0 bytes"),
-        (struct.pack("<B3xIQ", 1, 100, 200) + b"short", "its piece has 5 of 100 bytes"),
-        (struct.pack("<B3xIQ", 2, 100, 200) + bytes(100), "its piece has version 2"),
-        (struct.pack("<B3xIQ", 1, 100, 300) + bytes(100), "its piece says position 300"),
+        (None, "no log fragment covers it"),
+        (b"", "its fragment has 0 bytes"),
+        (struct.pack("<B3xIQ", 1, 100, 200) + b"short", "its fragment has 5 of 100 bytes"),
+        (struct.pack("<B3xIQ", 2, 100, 200) + bytes(100), "its fragment has version 2"),
+        (struct.pack("<B3xIQ", 1, 100, 300) + bytes(100), "its fragment has position 300"),
     ],
 )
 def test_corrupt_fragment_is_reported_and_the_rest_is_readable(
@@ -346,7 +346,7 @@ def test_truncated_last_fragment_ends_with_its_bytes(tmp_path: Path) -> None:
     raw(tmp_path, {key(200): piece(200, bytes(100))[1][:40]})
     with opened(tmp_path) as store:
         assert store.ends() == (0, 224)
-        assert list(store.iter_log(210)) == [Damage(210, 224, "its piece has 24 of 100 bytes")]
+        assert list(store.iter_log(210)) == [Damage(210, 224, "its fragment has 24 of 100 bytes")]
 
 
 def test_corrupt_cleaned_marker_does_not_hide_the_next_fragment(tmp_path: Path) -> None:
@@ -365,8 +365,8 @@ def test_corrupt_cleaned_marker_does_not_hide_the_next_fragment(tmp_path: Path) 
 def test_positions_outside_the_fragments_are_corruption(store: LogStore) -> None:
     store.put_commit(pieces(1_000, 100))
     assert store.read_ranges([(900, 150), (1_000, 150)]) == [
-        Damage(900, 1_000, "no piece of the log covers it"),
-        Damage(1_100, 1_150, "no piece of the log covers it"),
+        Damage(900, 1_000, "no log fragment covers it"),
+        Damage(1_100, 1_150, "no log fragment covers it"),
     ]
 
 
@@ -488,7 +488,7 @@ def test_state_checksum_mismatch_is_corruption(tmp_path: Path, value: bytes) -> 
     raw(tmp_path, {b"bad": value}, db=b"state")
     with opened(tmp_path) as store:
         assert store.state_get(b"good") == b""
-        with pytest.raises(LogDamaged, match="state bad of the log does not hold its sum"):
+        with pytest.raises(LogDamaged, match="state bad of the log has a checksum mismatch"):
             store.state_get(b"bad")
         with pytest.raises(LogDamaged):
             list(store.state_iter())
