@@ -13,8 +13,8 @@ from sprawl.errors import LogDamaged
 from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
 from sprawl.log import block as block_module
 from sprawl.log.store import PIECE_HEAD_BYTES
-from tests.unit.log.test_block import Harm, first_value, harm_running, harmed, in_section
 from tests.unit.log.test_cleaning import House
+from tests.unit.log.test_index_repair import Harm, first_value, harm_running, harmed, in_section
 
 TOPICS = ("all", "new-0", "new-1", "new-2")
 LOST_OFFSETS = 1 << 24
