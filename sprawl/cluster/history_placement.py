@@ -1,8 +1,7 @@
-"""Which three holders have all of a slot, and what nodes ask each other about that.
+"""Assign each slot's full history to three storage nodes, and fetch pruned data from them.
 
-In: what was agreed on, links, the log of this node. Out: its share, what three others vouch for, batches that it has
-shed. Invariants: shares depend on the holders alone; a node vouches only by the table that it names, for a sound log, and for
-slots of which it has shed nothing; a question that no version knows ends the link. Source: docs/design/shedding.md.
+The assignment depends only on the set of storage nodes. A node confirms that it retains a slot only
+for a stated table epoch, with a healthy log, and if it has pruned nothing from that slot.
 """
 
 import asyncio
@@ -31,25 +30,25 @@ from sprawl.model import ALL_SLOTS, Absence, Share, Slots, slot_bits, slots_of
 
 T = TypeVar("T")
 
-# With these msgpack arrays of one to four members begin; other questions on the channel are text.
+# These requests are msgpack arrays of one to four elements. Others on the channel are text.
 _ARRAYS: Final = (b"\x91", b"\x92", b"\x93", b"\x94")
 
 
-class ShedLog(Protocol):
-    """The log of this node; ``sprawl.node.held_log.HeldLog``."""
+class PrunedLog(Protocol):
+    """The local log, as needed to report and serve retained history."""
 
     @property
     def shed_slots(self) -> Slots:
-        """Those of which it may lack something."""
+        """The slots from which data may have been pruned."""
 
     def kept_ends(self) -> Mapping[int, int]:
-        """By slot the sequence below which all is committed and synced here."""
+        """Return, per slot, the sequence below which everything is committed and fsynced here."""
 
     async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
-        """What it has of some batches."""
+        """Return each requested batch, or the reason that it is absent."""
 
     async def lend_stream(self, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """What it has of a slot from a sequence on."""
+        """Return a slot's log entries from sequence ``first``, or why they are absent."""
 
 
 _Offset = Annotated[int, Meta(ge=0, lt=2**63 - 1)]
@@ -57,7 +56,7 @@ _Partition = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 _Many: Final = Meta(max_length=BORROW_BATCHES_MAX)
 
 
-class _Standing(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=1):
+class _GetStatus(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=1):
     pass
 
 
@@ -73,62 +72,63 @@ class _Stream(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=3
     end: Count
 
 
-class _Word(msgspec.Struct, array_like=True):
-    """How a node stands."""
+class _Status(msgspec.Struct, array_like=True):
+    """A node's pruned slots (a bitmap) and committed end sequences, at ``table_epoch``."""
 
     table_epoch: int
     is_sound: bool
-    shed: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
+    pruned: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
     ends: dict[SlotNumber, int]
 
     @property
-    def whole(self) -> Slots:
-        """The slots of which it has everything below its end."""
-        return ALL_SLOTS & ~int.from_bytes(self.shed, "little") if self.is_sound else 0
+    def complete(self) -> Slots:
+        """The slots whose full history the node has, up to their end sequence."""
+        return ALL_SLOTS & ~int.from_bytes(self.pruned, "little") if self.is_sound else 0
 
 
-_Question = _Standing | _Batches | _Stream
-_decoder: Final = msgspec.msgpack.Decoder(_Question)
+_Request = _GetStatus | _Batches | _Stream
+_decoder: Final = msgspec.msgpack.Decoder(_Request)
 
 
 @lru_cache(maxsize=2)
 def shares_of(holders: frozenset[str]) -> Mapping[str, Slots]:
-    """The slots of each holder: those for which the ring names it."""
-    seats = ring_replicas(tuple(sorted(holders)))
+    """Map each storage node to the slots whose history the hash ring assigns to it."""
+    replica_sets = ring_replicas(tuple(sorted(holders)))
     return {
-        name: slots_of(slot for slot, named in enumerate(seats) if name in named)
+        name: slots_of(slot for slot, named in enumerate(replica_sets) if name in named)
         for name in holders
     }
 
 
-def is_about_shares(question: bytes) -> bool:
-    """Whether a question on the channel ``table`` is one of these."""
-    return question.startswith(_ARRAYS)
+def is_history_request(request: bytes) -> bool:
+    """Return True if a request on the ``TABLE`` channel is for ``HistoryPlacement``."""
+    return request.startswith(_ARRAYS)
 
 
-def _shed_ends(words: Iterable[_Word]) -> dict[int, int]:
-    """By slot a sequence below which all lies that these nodes have shed."""
+def _pruned_ends(statuses: Iterable[_Status]) -> dict[int, int]:
+    """Return, per slot, an upper bound on the sequences that these nodes have pruned."""
     ends: dict[int, int] = {}
-    for word in words:
-        whole = word.whole
-        for slot, end in word.ends.items():
-            if not whole >> slot & 1:
+    for status in statuses:
+        complete = status.complete
+        for slot, end in status.ends.items():
+            if not complete >> slot & 1:
                 ends[slot] = max(end, ends.get(slot, 0))
     return ends
 
 
-def _lacking(slots: Slots, words: Iterable[_Word], ends: Mapping[int, int]) -> Slots:
-    """Those of which no node has all below ``ends``: one that is behind has shed nothing, and lacks it all the same."""
-    for word in words:
-        behind = slots_of(slot for slot, end in ends.items() if word.ends.get(slot, 0) < end)
-        slots &= ~word.whole | behind
+def _lacking(slots: Slots, statuses: Iterable[_Status], ends: Mapping[int, int]) -> Slots:
+    """Return the ``slots`` that every node has pruned or not received up to ``ends``."""
+    for status in statuses:
+        behind = slots_of(slot for slot, end in ends.items() if status.ends.get(slot, 0) < end)
+        slots &= ~status.complete | behind
     return slots
 
 
 class HistoryPlacement:
-    """Asks other nodes, and answers them; ``state`` is the newest that was agreed on.
+    """Determines which slots this node must retain, and exchanges history with its peers.
 
-    Until the node ``has_booted`` that may be the state of its last life. It ``is_sound`` while it takes part with a log of which no damage is known.
+    ``state()`` returns the latest Raft state, which may date from the previous boot until
+    ``has_booted()``. ``is_sound()`` is True while the node replicates with no known corruption.
     """
 
     def __init__(
@@ -136,7 +136,7 @@ class HistoryPlacement:
         node_id: str,
         links: Links,
         state: Callable[[], ClusterState],
-        log: ShedLog | None,
+        log: PrunedLog | None,
         *,
         has_booted: Callable[[], bool],
         is_sound: Callable[[], bool],
@@ -147,13 +147,16 @@ class HistoryPlacement:
         self._log: Final = log
         self._has_booted: Final = has_booted
         self._is_sound: Final = is_sound
-        # As of a table and a feature level.
+        # Cached for the table epoch and feature level in ``_seen``.
         self._share: Share | None = None
         self._seen = 0, 0
 
     @property
     def share(self) -> Share | None:
-        """That of this node; the same object for as long as table and feature level are. None while it is no holder, or does not know."""
+        """The slots that this node must retain; None if unknown or not a storage node.
+
+        The object stays the same until the slot table or the feature level changes.
+        """
         if not self._has_booted():
             return None
         state = self._state()
@@ -166,20 +169,25 @@ class HistoryPlacement:
         return self._share
 
     async def vouched(self, share: Share) -> Mapping[int, int]:
-        """Slots of other shares, each with the sequence below which three have all of it, by the table of ``share``."""
+        """Map each slot outside ``share`` to the sequence below which three peers retain it all.
+
+        Only peers at the table epoch of ``share`` count.
+        """
         state = self._state()
         if state.table_epoch != share.table_epoch:
             return {}
         shares = shares_of(state.holders)
-        said: dict[int, list[int]] = {}
-        for node_id, word in (await self._words(state.holders - {self._me})).items():
-            if word.table_epoch == share.table_epoch:
-                slots = word.whole & shares[node_id] & ~share.slots
-                for slot, end in word.ends.items():
+        confirmed: dict[int, list[int]] = {}
+        for node_id, status in (await self._fetch_statuses(state.holders - {self._me})).items():
+            if status.table_epoch == share.table_epoch:
+                slots = status.complete & shares[node_id] & ~share.slots
+                for slot, end in status.ends.items():
                     if slots >> slot & 1:
-                        said.setdefault(slot, []).append(end)
+                        confirmed.setdefault(slot, []).append(end)
         return {
-            slot: min(ends) for slot, ends in said.items() if len(ends) >= REPLICAS_WANTED_COUNT
+            slot: min(ends)
+            for slot, ends in confirmed.items()
+            if len(ends) >= REPLICAS_WANTED_COUNT
         }
 
     async def catch_up(self) -> None:
@@ -193,7 +201,7 @@ class HistoryPlacement:
         if log is None or self.share is None:
             raise Unavailable("this node is not a storage node of its cluster", retry_after_s=1)
         peers = {name for name in state.leaders if name is not None and name != self._me}
-        reports = await self._words(peers)
+        reports = await self._fetch_statuses(peers)
         if state.leader_id is None or None in state.leaders or peers - reports.keys():
             raise Unavailable("some slots have no reachable leader", retry_after_s=1)
         targets = [target for report in reports.values() for target in report.ends.items()]
@@ -206,35 +214,38 @@ class HistoryPlacement:
                 raise Unavailable("this node is still behind the slot leaders", retry_after_s=1)
             await asyncio.sleep(BORROW_AGAIN_S)
 
-    async def left_without(self, node_id: str) -> int:
-        """Of how many slots no other holder that answers has everything; of this node only those count that it has."""
+    async def count_sole_copies(self, node_id: str) -> int:
+        """Count the slots whose full history no responding node would have without ``node_id``.
+
+        If that is the local node, count only the slots that it has in full.
+        """
         state = self._state()
         if state.feature_level < FEATURE_SHEDDING:
             return 0
 
-        async def staying() -> list[_Word]:
-            words = await self._words(state.holders - {self._me, node_id})
-            return [*words.values(), *([] if node_id == self._me else [self._word()])]
+        async def staying() -> list[_Status]:
+            statuses = await self._fetch_statuses(state.holders - {self._me, node_id})
+            return [*statuses.values(), *([] if node_id == self._me else [self._local_status()])]
 
-        words, wanted = await staying(), ALL_SLOTS
-        ends = _shed_ends(words)
+        statuses, wanted = await staying(), ALL_SLOTS
+        ends = _pruned_ends(statuses)
         if node_id == self._me:
-            # What is damaged here it has for the most part, and what it has lost it has not.
+            # A corrupt log still has most of its data, but a lost log has none.
             wanted = 0 if self._log is None else ALL_SLOTS & ~self._log.shed_slots
             ours = {} if self._log is None else self._log.kept_ends()
             ends = {slot: min(end, ours.get(slot, 0)) for slot, end in ends.items()}
-        lacking = _lacking(wanted, words, ends)
-        if lacking and not _lacking(wanted, words, {}):
-            # While clients publish, somebody is behind by a moment.
+        lacking = _lacking(wanted, statuses, ends)
+        if lacking and not _lacking(wanted, statuses, {}):
+            # Under load some replica always lags slightly, so check once more.
             await asyncio.sleep(BORROW_AGAIN_S)
             lacking = _lacking(wanted, await staying(), ends)
         return lacking.bit_count()
 
     def lenders(self) -> Mapping[str, Slots]:
-        """All other members with their shares. Raises Unavailable while it is not known who they are."""
+        """Map each peer to its retained slots. Raises Unavailable until the members are known."""
         state = self._state()
         if not self._has_booted():
-            raise Unavailable("it is not known yet who is in the cluster", retry_after_s=1)
+            raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
         shares = shares_of(state.holders)
         return {
             name: shares.get(name, 0)
@@ -243,70 +254,69 @@ class HistoryPlacement:
         }
 
     async def batches(self, node_id: str, asked: Asked) -> Sequence[bytes | Absence]:
-        """What a node has of some batches, in their order."""
-        question = _Batches([(*place, list(bases)) for *place, bases in asked])  # type: ignore[misc]
-        found = await self._ask(node_id, question, list[bytes | Absence])
+        """Fetch batches from a peer, in request order, with an ``Absence`` for each missing one."""
+        request = _Batches([(*place, list(bases)) for *place, bases in asked])  # type: ignore[misc]
+        found = await self._call(node_id, request, list[bytes | Absence])
         if len(found) != sum(len(bases) for *_, bases in asked):
-            raise LinkBroken(f"an answer about {len(found)} batches, which were not asked for")
+            raise LinkBroken(f"the response has an unexpected number of batches: {len(found)}")
         return found
 
     async def stream(self, node_id: str, slot: int, first: int, end: int) -> Envelopes | Absence:
-        """What a node has of a slot from a sequence on."""
-        found: Envelopes | Absence = await self._ask(
+        """Fetch a slot's log entries from a peer, from sequence ``first`` up to at most ``end``."""
+        found: Envelopes | Absence = await self._call(
             node_id,
             _Stream(slot, first, end),
             tuple[bytes, int] | Absence,  # type: ignore[arg-type]
         )
         if not isinstance(found, Absence) and not first < found[1] <= end:
-            raise LinkBroken(f"envelopes up to {found[1]} are not those from {first} to {end}")
+            raise LinkBroken(f"the response ends at {found[1]}, outside the range {first} to {end}")
         return found
 
-    async def answer(self, body: bytes) -> bytes:
-        """What another node is told. Raises LinkBroken for what is no question."""
+    async def handle(self, body: bytes) -> bytes:
+        """Serve a peer's request. Raises LinkBroken if it is malformed."""
         try:
-            question = _decoder.decode(body)
+            request = _decoder.decode(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise LinkBroken(f"a question about shares: {error}") from error
-        told: object
-        if isinstance(question, _Standing):
-            told = self._word()
-        elif isinstance(question, _Stream):
-            place = question.slot, question.first, question.end
-            told = Absence.LACKING if self._log is None else await self._log.lend_stream(*place)
-        elif (count := sum(len(bases) for *_, bases in question.asked)) > BORROW_BATCHES_MAX:
+            raise LinkBroken(f"invalid history request: {error}") from error
+        result: object
+        if isinstance(request, _GetStatus):
+            result = self._local_status()
+        elif isinstance(request, _Stream):
+            place = request.slot, request.first, request.end
+            result = Absence.LACKING if self._log is None else await self._log.lend_stream(*place)
+        elif (count := sum(len(bases) for *_, bases in request.asked)) > BORROW_BATCHES_MAX:
             raise LinkBroken(f"{count} batches exceed borrow_batches_max {BORROW_BATCHES_MAX}")
         elif self._log is None:
-            told = [Absence.LACKING] * count
+            result = [Absence.LACKING] * count
         else:
-            told = await self._log.lend(question.asked)
-        return msgspec.msgpack.encode(told)
+            result = await self._log.lend(request.asked)
+        return msgspec.msgpack.encode(result)
 
-    def _word(self) -> _Word:
+    def _local_status(self) -> _Status:
         share = self.share
         if self._log is None or share is None or not self._is_sound():
-            return _Word(0, is_sound=False, shed=b"", ends={})
+            return _Status(0, is_sound=False, pruned=b"", ends={})
         ends = dict(self._log.kept_ends())
-        return _Word(
-            share.table_epoch, is_sound=True, shed=slot_bits(self._log.shed_slots), ends=ends
+        return _Status(
+            share.table_epoch, is_sound=True, pruned=slot_bits(self._log.shed_slots), ends=ends
         )
 
-    async def _words(self, node_ids: Iterable[str]) -> dict[str, _Word]:
-        """How those of some nodes stand that answer."""
+    async def _fetch_statuses(self, node_ids: Iterable[str]) -> dict[str, _Status]:
+        """Fetch the retention status of the given nodes, omitting those that do not respond."""
 
-        async def word(node_id: str) -> tuple[str, _Word | None]:
+        async def status(node_id: str) -> tuple[str, _Status | None]:
             try:
-                return node_id, await self._ask(node_id, _Standing(), _Word)
+                return node_id, await self._call(node_id, _GetStatus(), _Status)
             except SprawlError:
-                # Who is silent vouches for nothing.
                 return node_id, None
 
-        told = await asyncio.gather(*map(word, node_ids))
-        return {node_id: one for node_id, one in told if one is not None}
+        result = await asyncio.gather(*map(status, node_ids))
+        return {node_id: one for node_id, one in result if one is not None}
 
-    async def _ask(self, node_id: str, question: _Question, kind: type[T]) -> T:
-        body = msgspec.msgpack.encode(question)
-        answer = await self._links.call(node_id, Channel.TABLE, body, BORROW_TIMEOUT_S)
+    async def _call(self, node_id: str, request: _Request, kind: type[T]) -> T:
+        body = msgspec.msgpack.encode(request)
+        response = await self._links.call(node_id, Channel.TABLE, body, BORROW_TIMEOUT_S)
         try:
-            return msgspec.msgpack.decode(answer, type=kind)
+            return msgspec.msgpack.decode(response, type=kind)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise LinkBroken(f"an answer about shares: {error}") from error
+            raise LinkBroken(f"invalid history response: {error}") from error

@@ -1,9 +1,7 @@
-"""What the cloud tier of a node needs of other nodes.
+"""The cloud tier's requests to other nodes: upload permits, manifest appends and remote reads.
 
-In: links, the agreed slot table, the cloud tier of this node. Out: who uploads which slots, grants of the home, records
-of ``$sys.manifest`` in slots that others lead, batches that cannot be read here, which bucket each node sees. Invariants: who does not lead slot 0 has
-nothing recorded, nor does anybody under an older epoch of a slot; what is answered a majority has. Source:
-docs/design/cloud.md, Several nodes.
+Only the current coordinator may have manifest records appended, and only under each slot's current
+epoch. An append is acknowledged once a majority has it. See docs/design/cloud.md.
 """
 
 import asyncio
@@ -27,41 +25,44 @@ _log: Final = logging.getLogger("sprawl.cluster")
 _MALFORMED: Final = "a question about a move to the cloud"
 
 Records = Sequence[tuple[bytes, bytes | None]]
-"""Keys and values; without a value a key is taken back."""
+"""Manifest keys and values. A value of None deletes the key."""
 
 BySlot = Mapping[int, int]
-"""Slots, each with an epoch or with a slot sequence."""
+"""Maps slots to epochs or to slot sequences."""
 
-Sight = tuple[str, str, str, str, bool]
-"""What a node says of its bucket, first of all why it cannot tell; ``sprawl.log.cloud.sights.Sight``."""
+BucketStatus = tuple[str, str, str, str, bool]
+"""A node's bucket status. The first field is the reason if the status is unavailable."""
 
 T = TypeVar("T")
 
 
 class Recorder(Protocol):
-    """What records moves on this node, as others ask it."""
+    """The local manifest writer, which serves upload requests from peers."""
 
     async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Appends manifest records to slots that this node leads; a majority has them on return."""
+        """Append manifest records to slots that this node leads, and wait for a majority."""
 
     def ends(self) -> Mapping[int, int]:
-        """The sequence behind what a majority has, by slot."""
+        """Return each slot's committed end sequence (exclusive)."""
 
     async def grant(self, node_id: str, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
-        """As the home: lets a node move slots up to sequences; the number of the grant, and their covers."""
+        """On the coordinator, permit a node to upload slots up to the sequences in ``lasts``.
+
+        Return the permit number and how far each slot has already been uploaded.
+        """
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
-        """As the home: notes the objects that a node is about to put; False when its grant has ended."""
+        """On the coordinator, record the keys about to be uploaded. False if the permit ended."""
 
     async def commit(self, node_id: str, number: int) -> bool:
-        """As the home: records what a node has put and read back; False when its grant has ended."""
+        """On the coordinator, commit a verified upload. Return False if the permit has ended."""
 
 
-class Pledge(Protocol):
-    """What binds this node to a bucket, as others ask it."""
+class Binding(Protocol):
+    """The node's durable binding to one bucket."""
 
-    async def sight(self, cluster_id: str, claim: str) -> Sight:
-        """What it sees below the id of its cluster; where that is ``claim``, it is pledged to it first."""
+    async def sight(self, cluster_id: str, claim: str) -> BucketStatus:
+        """Return the bucket status for a cluster, first binding to it if it matches ``claim``."""
 
 
 class Fencing(Protocol):
@@ -72,25 +73,25 @@ class Fencing(Protocol):
 
 
 class Cloud(Protocol):
-    """The cloud tier of this node, as others ask it."""
+    """The parts of the local cloud tier that serve peer requests."""
 
     @property
     def recorder(self) -> Recorder:
-        """Its part that writes to the log."""
+        """The manifest writer."""
 
     @property
     def fencing(self) -> Fencing:
-        """Its bucket ownership state."""
+        """The bucket ownership state."""
 
     @property
-    def pledge(self) -> Pledge:
-        """Its part that agrees on a bucket."""
+    def pledge(self) -> Binding:
+        """The bucket binding."""
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """The batch that begins at an offset; empty where it is not there any more, or damaged."""
+        """Return the batch that starts at ``offset``, or b"" if it is deleted or corrupt."""
 
     async def hurry(self, lasts: BySlot) -> str:
-        """Has those of some slots that this node leads move up to sequences; why moves fail here, or nothing."""
+        """Trigger uploads of locally led slots up to ``lasts``. Return the upload error or ""."""
 
 
 _Number = Annotated[int, Meta(ge=0)]
@@ -106,12 +107,12 @@ class _Ends(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=2):
 
 class _Read(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=3):
     topic_id: _Number
-    # Those of the log's own topics are as many as slots.
+    # Internal topics have one partition per slot.
     partition: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
     offset: _Number
 
 
-class _Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=4):
+class _RequestPermit(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=4):
     slots: list[tuple[SlotNumber, Epoch, _Number]]
 
 
@@ -124,11 +125,11 @@ class _Commit(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=6
     number: _Number
 
 
-class _Hurry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=7):
+class _UploadNow(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=7):
     lasts: dict[SlotNumber, _Number]
 
 
-class _See(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=8):
+class _GetBucketStatus(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=8):
     claim: Annotated[str, Meta(pattern=r"\A([0-9a-f]{64})?\Z")]
 
 
@@ -136,25 +137,36 @@ class _SyncOwnership(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     body: bytes
 
 
-_Question = _Record | _Ends | _Read | _Grant | _Announce | _Commit | _Hurry | _See | _SyncOwnership
-_decoder: Final = msgspec.msgpack.Decoder(_Question)
+_Request = (
+    _Record
+    | _Ends
+    | _Read
+    | _RequestPermit
+    | _Announce
+    | _Commit
+    | _UploadNow
+    | _GetBucketStatus
+    | _SyncOwnership
+)
+_decoder: Final = msgspec.msgpack.Decoder(_Request)
 
 
-def _answer_of(body: bytes, kind: type[T]) -> T:
+def _decode_response(body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(body, type=kind)
     except msgspec.MsgspecError as error:
-        raise LinkBroken(f"an answer about a move to the cloud: {error}") from error
+        raise LinkBroken(f"invalid cloud tier response: {error}") from error
 
 
-def _blind(why: str) -> Sight:
+def _unknown_status(why: str) -> BucketStatus:
     return why, "", "", "", False
 
 
 class TieringRpc:
-    """Asks other nodes, and answers them; ``state`` is the newest that was agreed on.
+    """The client and server for the ``CLOUD`` channel.
 
-    A node that ``has_disk`` may hold a log that goes to the cloud. Until it ``has_booted`` its state may be that of its last life.
+    ``state()`` returns the latest Raft state, which may date from the previous boot until
+    ``has_booted()``. Only a node that ``has_disk`` can have a cloud tier.
     """
 
     def __init__(
@@ -175,28 +187,27 @@ class TieringRpc:
         self._has_booted: Final = has_booted
         self._seen: ClusterState | None = None
         self._uploads: dict[str, dict[int, int]] = {}
-        links.on_request(Channel.CLOUD, self._answer)
+        links.on_request(Channel.CLOUD, self._handle)
 
     @property
     def cluster_id(self) -> str:
-        """Of the cluster. Raises Unavailable while that is not known."""
+        """The cluster id. Raises Unavailable until it is known."""
         self._table()
         return self._state().cluster_id
 
     def is_elsewhere(self, slot: int) -> bool:
-        """Whether this node does not lead a slot."""
+        """Return True if this node does not lead the slot."""
         return self._table().leader_id(slot) != self.node_id
 
     def home(self) -> tuple[str | None, int]:
-        """Who leads slot 0, and under which epoch."""
+        """Return the coordinator (the leader of slot 0) and its epoch."""
         table = self._table()
         return table.leader_id(0), table.epoch(0)
 
     def uploads(self, node_id: str) -> BySlot:
-        """The slots that a node moves to the cloud, with their epochs: those that it leads.
+        """Return the slots that a node uploads, normally those that it leads, with their epochs.
 
-        Older versions leave all of them to the home, and as the home grant nothing. The same object
-        is given for as long as nothing new was agreed on.
+        The same object is returned until the Raft state changes.
         """
         if (state := self._state()) is not self._seen:
             self._uploads = {}
@@ -210,31 +221,37 @@ class TieringRpc:
         return self._uploads.setdefault(node_id, {})
 
     def _knows(self, node_id: str) -> bool:
-        """Whether the version of a node knows of grants."""
+        """Return True if a node's version supports upload permits."""
         member = self._state().members.get(node_id)
         return member is not None and member.feature_level >= FEATURE_UPLOADS
 
     async def grant(self, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
-        """Asks the home to let this node move slots up to sequences; the number of the grant, and their covers."""
-        question = _Grant([(slot, epoch, lasts[slot]) for slot, epoch in epochs.items()])
-        return _answer_of(await self._ask_home(question), tuple[int, dict[int, int]])
+        """Request a permit from the coordinator to upload slots up to ``lasts``.
+
+        Return the permit number and how far each slot has already been uploaded.
+        """
+        request = _RequestPermit([(slot, epoch, lasts[slot]) for slot, epoch in epochs.items()])
+        return _decode_response(await self._call_coordinator(request), tuple[int, dict[int, int]])
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
-        """Tells the home which objects are about to be put; False when the grant has ended."""
-        return _answer_of(await self._ask_home(_Announce(number, list(keys))), bool)
+        """Announce object keys to the coordinator before the upload. False if the permit ended."""
+        return _decode_response(await self._call_coordinator(_Announce(number, list(keys))), bool)
 
     async def commit(self, number: int) -> bool:
-        """Has the home record them; False when the grant has ended, with their records or without."""
-        return _answer_of(await self._ask_home(_Commit(number)), bool)
+        """Ask the coordinator to commit the announced objects.
+
+        Return False if the permit has ended; they may or may not have been committed then.
+        """
+        return _decode_response(await self._call_coordinator(_Commit(number)), bool)
 
     async def hurry(self, node_id: str, lasts: BySlot) -> str:
-        """Has another node move its slots up to sequences, whatever their age; why moves fail there, or nothing."""
-        return _answer_of(await self._ask(node_id, _Hurry(dict(lasts))), str)
+        """Make a peer upload its slots up to ``lasts`` now. Return its upload error or ""."""
+        return _decode_response(await self._call(node_id, _UploadNow(dict(lasts))), str)
 
     async def sync_ownership(self, body: bytes) -> bytes:
         """Exchange bucket ownership state with the coordinator. Empty if its version has no fencing."""
         try:
-            return _answer_of(await self._ask_home(_SyncOwnership(body)), bytes)
+            return _decode_response(await self._call_coordinator(_SyncOwnership(body)), bytes)
         except SprawlError as error:
             # Earlier versions reject the unknown tag as a malformed request.
             if error.detail.startswith(_MALFORMED):
@@ -242,95 +259,101 @@ class TieringRpc:
             raise
 
     def uploaders(self) -> list[str]:
-        """The other nodes that move slots and can be asked to."""
+        """Return the peers that currently upload at least one slot."""
         others = sorted(self._state().members.keys() - {self.node_id})
         return [node_id for node_id in others if self._knows(node_id) and self.uploads(node_id)]
 
-    async def sights(self, claim: str) -> dict[str, Sight]:
-        """What all other members see of their buckets, but those without a disk tier; who sees ``claim`` is pledged to it.
+    async def sights(self, claim: str) -> dict[str, BucketStatus]:
+        """Return the bucket status of every peer with a disk tier.
 
-        Raises Unavailable while members may have come of which this node has not heard.
+        A peer whose bucket matches ``claim`` binds itself to it. Raises Unavailable while the
+        member list may be outdated.
         """
         if not self._has_booted():
-            raise Unavailable("it is not known yet who is in the cluster", retry_after_s=1)
+            raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
         self._table()
         others = sorted(self._state().members.keys() - {self.node_id})
-        told = await asyncio.gather(*(self._sight(node_id, claim) for node_id in others))
-        return {name: one for name, one in zip(others, told, strict=True) if one is not None}
+        statuses = await asyncio.gather(*(self._peer_status(node_id, claim) for node_id in others))
+        return {name: one for name, one in zip(others, statuses, strict=True) if one is not None}
 
-    async def _sight(self, node_id: str, claim: str) -> Sight | None:
+    async def _peer_status(self, node_id: str, claim: str) -> BucketStatus | None:
         try:
-            told = _answer_of(await self._ask(node_id, _See(claim)), list[Sight])
-        except SprawlError as error:
-            _log.debug("node %s does not tell its bucket: %s", short_id(node_id), error.detail)
-            return _blind(
-                "it is away or of an earlier version, start it with this one (remove it if it is lost)"
+            statuses = _decode_response(
+                await self._call(node_id, _GetBucketStatus(claim)), list[BucketStatus]
             )
-        return told[0] if told else None
+        except SprawlError as error:
+            _log.debug(
+                "node %s did not report its bucket status: %s", short_id(node_id), error.detail
+            )
+            return _unknown_status(
+                "it is offline or runs an older version; start or upgrade it, or remove it if lost"
+            )
+        return statuses[0] if statuses else None
 
     async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Has records appended by who leads their slots; a majority has them on return.
+        """Append manifest records at their slots' leaders, and wait for a majority.
 
-        Twice is as once. Raises SprawlError; some may be there then.
+        Raises SprawlError, possibly after a partial append. The records are idempotent, so retrying
+        is safe.
         """
         table = self._table()
-        questions: dict[str, _Record] = {}
+        requests: dict[str, _Record] = {}
         for slot, records in recorded:
-            question = questions.setdefault(self._leader(table, slot), _Record([]))
-            question.slots.append((slot, table.epoch(slot), list(records)))
-        await asyncio.gather(*(self._ask(*one) for one in questions.items()))
+            request = requests.setdefault(self._leader(table, slot), _Record([]))
+            request.slots.append((slot, table.epoch(slot), list(records)))
+        await asyncio.gather(*(self._call(*one) for one in requests.items()))
 
     async def ends(self) -> dict[int, int]:
-        """The sequence behind what a majority has by now, of each slot that another node leads.
+        """Return the committed end sequence of every slot that a peer leads.
 
-        Raises SprawlError while one of them has no leader, or that does not say.
+        Raises SprawlError if a slot has no leader or its leader does not respond.
         """
         table = self._table()
         leaders = {slot: self._leader(table, slot) for slot in range(SLOTS_COUNT)}
         found: dict[int, int] = {}
         for node_id in set(leaders.values()) - {self.node_id}:
-            found |= _answer_of(await self._ask(node_id, _Ends()), dict[int, int])
+            found |= _decode_response(await self._call(node_id, _Ends()), dict[int, int])
         for slot, node_id in leaders.items():
             if node_id != self.node_id and slot not in found:
-                detail = f"slot {slot} changes its leader"
+                detail = f"slot {slot} is changing leaders"
                 raise Unavailable(detail, code="no_leader", retry_after_s=1)
         return found
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """A batch that cannot be read here, from a node that can; empty: none has it.
+        """Fetch a locally unreadable batch from a peer. Return b"" if no peer has it.
 
-        Raises Unavailable when one that may have it does not say.
+        Raises Unavailable if a peer that might have it does not respond.
         """
         self._table()
-        silent = ""
+        failure = ""
         for node_id in sorted(self._state().members.keys() - {self.node_id}):
             try:
-                if found := await self._ask(node_id, _Read(topic_id, partition, offset)):
+                if found := await self._call(node_id, _Read(topic_id, partition, offset)):
                     return found
             except SprawlError as error:
-                silent = f"node {short_id(node_id)} does not say whether it can: {error.detail}"
-        if silent:
+                failure = f"node {short_id(node_id)} did not return it: {error.detail}"
+        if failure:
             raise Unavailable(
                 f"offset {offset} of topic id {topic_id:x}, partition {partition}, cannot be read here, "
-                f"and {silent}",
+                f"and {failure}",
                 retry_after_s=1,
             )
         return b""
 
-    async def _ask(self, node_id: str, question: _Question) -> bytes:
-        body = msgspec.msgpack.encode(question)
+    async def _call(self, node_id: str, request: _Request) -> bytes:
+        body = msgspec.msgpack.encode(request)
         return await self._links.call(node_id, Channel.CLOUD, body, CLOUD_ASK_TIMEOUT_S)
 
-    async def _ask_home(self, question: _Question) -> bytes:
+    async def _call_coordinator(self, request: _Request) -> bytes:
         home = self._leader(self._table(), 0)
         if not self._knows(home):
             raise Unavailable(f"node {short_id(home)} moves all slots itself", retry_after_s=1)
-        return await self._ask(home, question)
+        return await self._call(home, request)
 
     def _table(self) -> SlotTable:
         table = self._state().table
         if table is None:
-            raise Unavailable("it is not known yet who is in the cluster", retry_after_s=1)
+            raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
         return table
 
     def _leader(self, table: SlotTable, slot: int) -> str:
@@ -338,56 +361,60 @@ class TieringRpc:
             raise Unavailable(f"slot {slot} has no leader", code="no_leader", retry_after_s=1)
         return leader
 
-    async def _answer(self, node_id: str, body: bytes) -> bytes:
+    async def _handle(self, node_id: str, body: bytes) -> bytes:
         try:
-            question = _decoder.decode(body)
+            request = _decoder.decode(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise LinkBroken(f"{_MALFORMED}: {error}") from error
-        if isinstance(question, _Read):
+        if isinstance(request, _Read):
             if self._cloud is None:
                 return b""
-            return await self._cloud.envelope(
-                question.topic_id, question.partition, question.offset
-            )
-        if isinstance(question, _See):
-            return msgspec.msgpack.encode(await self._own_sight(question.claim))
+            return await self._cloud.envelope(request.topic_id, request.partition, request.offset)
+        if isinstance(request, _GetBucketStatus):
+            return msgspec.msgpack.encode(await self._local_status(request.claim))
         if self._cloud is None:
             raise NotAvailable("this node has no cloud tier")
-        if isinstance(question, _Grant | _Announce | _Commit | _Hurry | _SyncOwnership):
-            return msgspec.msgpack.encode(await _of_a_move(self._cloud, node_id, question))
+        if isinstance(request, _RequestPermit | _Announce | _Commit | _UploadNow | _SyncOwnership):
+            return msgspec.msgpack.encode(await _dispatch_upload(self._cloud, node_id, request))
         table = self._table()
-        if isinstance(question, _Ends):
+        if isinstance(request, _Ends):
             ends = self._cloud.recorder.ends()
             led = {slot: end for slot, end in ends.items() if table.leader_id(slot) == self.node_id}
             return msgspec.msgpack.encode(led)
         if table.leader_id(0) != node_id:
-            raise Unavailable(f"node {short_id(node_id)} is not the home any more", retry_after_s=1)
-        for slot, epoch, _ in question.slots:
+            raise Unavailable(
+                f"node {short_id(node_id)} is no longer the coordinator", retry_after_s=1
+            )
+        for slot, epoch, _ in request.slots:
             if table.epoch(slot) != epoch:
                 detail = f"slot {slot} has another epoch"
                 raise Unavailable(detail, code="no_leader", retry_after_s=1)
-        recorded = [(slot, records) for slot, _, records in question.slots]
+        recorded = [(slot, records) for slot, _, records in request.slots]
         try:
             async with asyncio.timeout(CLOUD_ASK_TIMEOUT_S):
                 await self._cloud.recorder.append(recorded)
         except TimeoutError as error:
-            raise Unavailable("no majority has the records yet", retry_after_s=1) from error
+            raise Unavailable(
+                "the manifest records are not committed yet", retry_after_s=1
+            ) from error
         return b""
 
-    async def _own_sight(self, claim: str) -> list[Sight]:
-        """One, or none of a node that never holds a log with a cloud tier."""
+    async def _local_status(self, claim: str) -> list[BucketStatus]:
+        """Return the local bucket status as a one-item list, or [] without a disk tier."""
         if self._cloud is not None:
             return [await self._cloud.pledge.sight(self.cluster_id, claim)]
         why = "its cloud tier is off, start it with SPRAWL_STORAGE_CLOUD_ENABLED=true"
-        return [_blind(why)] if self._has_disk else []
+        return [_unknown_status(why)] if self._has_disk else []
 
 
-async def _of_a_move(
-    cloud: Cloud, node_id: str, question: _Grant | _Announce | _Commit | _Hurry | _SyncOwnership
+async def _dispatch_upload(
+    cloud: Cloud,
+    node_id: str,
+    request: _RequestPermit | _Announce | _Commit | _UploadNow | _SyncOwnership,
 ) -> object:
-    """What the cloud tier answers to a node that uploads, or that waits for an upload."""
-    match question:
-        case _Grant(slots):
+    """Pass an upload or ownership request to the local cloud tier and return its result."""
+    match request:
+        case _RequestPermit(slots):
             epochs = {slot: epoch for slot, epoch, _ in slots}
             return await cloud.recorder.grant(
                 node_id, epochs, {slot: last for slot, _, last in slots}
@@ -396,7 +423,7 @@ async def _of_a_move(
             return await cloud.recorder.announce(node_id, number, keys)
         case _Commit(number):
             return await cloud.recorder.commit(node_id, number)
-        case _Hurry(lasts):
+        case _UploadNow(lasts):
             return await cloud.hurry(lasts)
         case _SyncOwnership(body):
             return await cloud.fencing.handle_sync(body)

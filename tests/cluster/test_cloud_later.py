@@ -114,7 +114,7 @@ def test_two_nodes_begin_at_once_though_the_leader_has_dropped_what_the_other_ha
     until_both_hold(pair)
     # So the small one leads from here on.
     assert large.stop() == 0
-    until_told(small, "node b: it is away")
+    until_told(small, "node b: it is offline")
     small.kill()
     # It needs the room, and asks for it.
     large.settings.update(settings_of(objects) | _SMALL)

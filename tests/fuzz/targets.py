@@ -337,7 +337,7 @@ def cloud(data: bytes) -> bool:
     table = SlotTable.single("node-a", 1)
     state = ClusterState("node-a", "c1", table=table)
     moves = TieringRpc("node-a", _Links(), lambda: state, _Log())  # type: ignore[arg-type]
-    return _is_read(lambda body: _ends(moves._answer("node-a", body)), SprawlError, data)
+    return _is_read(lambda body: _ends(moves._handle("node-a", body)), SprawlError, data)
 
 
 class _Shed:
@@ -377,7 +377,7 @@ def _shares(links: object = None) -> HistoryPlacement:
 
 def shares(data: bytes) -> bool:
     """A question of who sheds."""
-    return _is_read(lambda body: _ends(_shares().answer(body)), LinkBroken, data)
+    return _is_read(lambda body: _ends(_shares().handle(body)), LinkBroken, data)
 
 
 class _Answering:
@@ -392,7 +392,7 @@ def lent(data: bytes) -> bool:
     """An answer to each of these questions."""
     asking = _shares(_Answering(data))
     _ends(asking.vouched(Share(1, 0, may_shed=True)))
-    is_word = bool(_ends(asking._words(["node-b"])))
+    is_word = bool(_ends(asking._fetch_statuses(["node-b"])))
     questions = (asking.batches("node-b", [(9, 0, [0, 7])]), asking.stream("node-b", 7, 1, 9))
     taken = [_is_read(lambda _: _ends(one), LinkBroken, data) for one in questions]  # noqa: B023 # it has run before the next
     return is_word or any(taken)

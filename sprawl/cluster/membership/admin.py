@@ -10,7 +10,7 @@ import msgspec
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.balance import Balancing, Plan
 from sprawl.cluster.control.commands import FEATURE_SHEDDING, Leave, Member, SetFeatureLevel
-from sprawl.cluster.history_placement import HistoryPlacement, is_about_shares
+from sprawl.cluster.history_placement import HistoryPlacement, is_history_request
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.drain import DRAIN_TIMEOUT_S, Drainer
@@ -71,8 +71,8 @@ class Admin:
 
     def handle(self, _: str, request: bytes) -> bytes | Awaitable[bytes]:
         """Serve a peer's request on the ``TABLE`` channel. An unknown request lists the topics."""
-        if is_about_shares(request):
-            return self._placement.answer(request)
+        if is_history_request(request):
+            return self._placement.handle(request)
         if request == _DRAIN:
             return self._handle_drain()
         if request == _EVICT:
@@ -129,7 +129,7 @@ class Admin:
         """
         sole_count = 0
         if node_id in self._raft.state.members:
-            sole_count = await self._placement.left_without(node_id)
+            sole_count = await self._placement.count_sole_copies(node_id)
         state, linked = self._raft.state, self._links.node_ids
         if is_forced and not (sole_count and state.leader_id is not None):
             await self._force_single_voter(node_id)

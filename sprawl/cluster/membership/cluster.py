@@ -204,7 +204,7 @@ class Cluster:
                 spawn=spawn,
                 hand_over=self._transfer_raft_leadership,
                 tell_apart=self._router.set_partitioned,
-                sole_slots=partial(self._placement.left_without, node.node_id),
+                sole_slots=partial(self._placement.count_sole_copies, node.node_id),
             )
             self._balancing = Balancing(
                 self._replication,

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from sprawl._native import SlotTable
-from sprawl.cluster.history_placement import HistoryPlacement, ShedLog
+from sprawl.cluster.history_placement import HistoryPlacement, PrunedLog
 from sprawl.cluster.replication import HeldLog
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
@@ -38,7 +38,7 @@ class Listener(Protocol):
         """Set the function that opens a forwarding stream to another node."""
 
 
-class Log(HeldLog, ShedLog, Protocol):
+class Log(HeldLog, PrunedLog, Protocol):
     """The local log, as replication and pruning use it."""
 
     async def shed(self, placement: HistoryPlacement, /) -> None:

@@ -1,4 +1,4 @@
-"""Who has which share, who vouches for what, and whether a node is the last one with something."""
+"""Assignment of retained slots, retention confirmations, and detection of last copies."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -10,20 +10,20 @@ import pytest
 
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import FEATURE_HOLDERS
-from sprawl.cluster.history_placement import HistoryPlacement, is_about_shares, shares_of
+from sprawl.cluster.history_placement import HistoryPlacement, is_history_request, shares_of
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import BORROW_BATCHES_MAX, SLOTS_COUNT
 from sprawl.model import ALL_SLOTS, Slots
 from tests.unit.log.holders import NAMES, state_of
 
 SHARES = shares_of(frozenset(NAMES))
-# One of which ``a`` and ``b`` need nothing.
+# A slot that neither ``a`` nor ``b`` has to retain.
 SLOT = next(slot for slot in range(SLOTS_COUNT) if not (SHARES["a"] | SHARES["b"]) >> slot & 1)
 
 
 @dataclass
 class Node:
-    """What ``HistoryPlacement`` knows of its node and its log, and its links to the others."""
+    """A fake log and fake links for one ``HistoryPlacement``."""
 
     state: ClusterState
     others: Mapping[str, "Node"]
@@ -49,10 +49,10 @@ class Node:
 
     async def call(self, node_id: str, _channel: int, body: bytes, _timeout_s: float) -> bytes:
         other = self.others[node_id]
-        assert is_about_shares(body)
+        assert is_history_request(body)
         if other.is_silent:
             raise Unavailable(f"no link to node {node_id}")
-        return other.says or await other.shares.answer(body)
+        return other.says or await other.shares.handle(body)
 
     async def vouched(self) -> Mapping[int, int]:
         assert self.shares.share is not None
@@ -68,14 +68,14 @@ def five(monkeypatch: pytest.MonkeyPatch) -> dict[str, Node]:
 
 
 @pytest.mark.parametrize("count", range(1, 6))
-def test_each_slot_is_in_three_shares_of_about_one_size(count: int) -> None:
+def test_each_slot_is_retained_by_three_evenly_loaded_nodes(count: int) -> None:
     shares = shares_of(frozenset(NAMES[:count])).values()
     wanted = min(count, 3)
     assert {sum(one >> slot & 1 for one in shares) for slot in range(SLOTS_COUNT)} == {wanted}
     assert max(one.bit_count() for one in shares) <= 1.15 * SLOTS_COUNT * wanted / count
 
 
-def test_a_share_is_one_object_for_as_long_as_its_table_and_none_before_the_boot(
+def test_assignment_is_cached_per_table_and_absent_before_registration(
     five: dict[str, Node],
 ) -> None:
     a = five["a"]
@@ -91,7 +91,7 @@ def test_a_share_is_one_object_for_as_long_as_its_table_and_none_before_the_boot
         a.shares.lenders()
 
 
-async def test_the_lowest_end_of_the_three_counts_and_no_word_of_a_fourth(
+async def test_confirmation_is_the_lowest_end_of_the_three_assigned_nodes(
     five: dict[str, Node],
 ) -> None:
     five["d"].ends, five["b"].ends = {SLOT: 4}, {SLOT: 2}
@@ -113,20 +113,22 @@ async def test_the_lowest_end_of_the_three_counts_and_no_word_of_a_fourth(
     ],
     ids=lambda change: next(iter(change)),
 )
-async def test_two_words_are_not_enough(five: dict[str, Node], change: dict[str, object]) -> None:
+async def test_two_confirmations_are_not_enough(
+    five: dict[str, Node], change: dict[str, object]
+) -> None:
     assert await five["a"].vouched() == {SLOT: 9}
     vars(five["d"]).update(change)
     assert await five["a"].vouched() == {}
 
 
-async def test_nobody_is_asked_for_a_share_of_an_older_table(five: dict[str, Node]) -> None:
+async def test_outdated_assignment_gets_no_confirmations(five: dict[str, Node]) -> None:
     share = five["a"].shares.share
     assert share is not None
     five["a"].state = state_of("a", "abcd", 2)
     assert await five["a"].shares.vouched(share) == {}
 
 
-async def test_a_node_is_the_last_one_with_the_slots_whose_other_two_are_silent(
+async def test_node_has_the_last_copy_if_the_other_two_are_unreachable(
     five: dict[str, Node],
 ) -> None:
     for name, node in five.items():
@@ -136,31 +138,29 @@ async def test_a_node_is_the_last_one_with_the_slots_whose_other_two_are_silent(
             node.is_silent = name in silent
         sole = SHARES["c"] & SHARES[silent[0]] & SHARES[silent[-1]] if len(silent) == 2 else 0
         for asker in "ac":
-            assert await five[asker].shares.left_without("c") == sole.bit_count()
+            assert await five[asker].shares.count_sole_copies("c") == sole.bit_count()
     assert sole
 
 
-async def test_nothing_holds_a_node_before_shedding_has_begun(five: dict[str, Node]) -> None:
+async def test_removal_is_not_blocked_before_pruning_is_enabled(five: dict[str, Node]) -> None:
     five["a"].state = state_of("a", NAMES, 1, FEATURE_HOLDERS)
     for node in five.values():
         node.is_sound = False
-    assert await five["a"].shares.left_without("c") == 0
+    assert await five["a"].shares.count_sole_copies("c") == 0
 
 
 @pytest.mark.parametrize("asker", "ac")
-async def test_a_node_that_is_behind_does_not_stand_in_for_the_last_one(
-    five: dict[str, Node], asker: str
-) -> None:
-    """It has shed nothing, and has to get from that one what the others have shed."""
+async def test_lagging_node_does_not_count_as_a_copy(five: dict[str, Node], asker: str) -> None:
+    """It has pruned nothing, but still needs data that the others have pruned."""
     five["a"].shed_slots = five["b"].shed_slots = 1 << SLOT
     five["d"].is_silent = True
     five["e"].ends = {SLOT: 8}
-    assert await five[asker].shares.left_without("c") == 1
+    assert await five[asker].shares.count_sole_copies("c") == 1
     five["e"].ends = {SLOT: 9}
-    assert await five[asker].shares.left_without("c") == 0
+    assert await five[asker].shares.count_sole_copies("c") == 0
 
 
-async def test_one_that_is_behind_by_a_moment_does(
+async def test_briefly_lagging_node_counts_as_a_copy(
     five: dict[str, Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     five["a"].shed_slots = five["b"].shed_slots = 1 << SLOT
@@ -168,7 +168,7 @@ async def test_one_that_is_behind_by_a_moment_does(
     for name, first in (("a", 9), ("b", 9), ("e", 8)):
         ends = iter(range(first, 99))
         monkeypatch.setattr(five[name], "kept_ends", lambda ends=ends: {SLOT: next(ends)})
-    assert await five["a"].shares.left_without("c") == 0
+    assert await five["a"].shares.count_sole_copies("c") == 0
 
 
 @pytest.mark.parametrize(
@@ -183,12 +183,14 @@ async def test_one_that_is_behind_by_a_moment_does(
     ],
     ids=lambda question: str(question)[:24],
 )
-async def test_what_is_no_question_ends_the_link(five: dict[str, Node], question: object) -> None:
+async def test_malformed_request_raises_link_broken(
+    five: dict[str, Node], question: object
+) -> None:
     with pytest.raises(LinkBroken):
-        await five["a"].shares.answer(msgspec.msgpack.encode(question))
+        await five["a"].shares.handle(msgspec.msgpack.encode(question))
 
 
-async def test_an_answer_about_something_else_is_refused(five: dict[str, Node]) -> None:
+async def test_mismatched_response_is_rejected(five: dict[str, Node]) -> None:
     shares = five["a"].shares
     five["b"].says = msgspec.msgpack.encode([b"one", 0])
     assert await shares.batches("b", [(9, 0, [0, 1])]) == [b"one", 0]

@@ -1,4 +1,4 @@
-"""Whom the cloud tier of a node asks."""
+"""Which peers the cloud tier queries."""
 
 from unittest.mock import Mock
 
@@ -10,10 +10,10 @@ from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import Unavailable
 
 
-async def test_the_members_of_a_last_life_are_not_taken_for_all() -> None:
+async def test_member_list_from_the_previous_boot_is_not_trusted() -> None:
     state, has_booted = ClusterState("c", table=SlotTable.single("a", 1)), Mock(return_value=False)
     moves = TieringRpc("a", Mock(), lambda: state, None, has_booted=has_booted)
-    with pytest.raises(Unavailable, match="who is in the cluster"):
+    with pytest.raises(Unavailable, match="members are not known yet"):
         await moves.sights("")
     has_booted.return_value = True
     assert await moves.sights("") == {}

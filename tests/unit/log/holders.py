@@ -250,7 +250,7 @@ class _Links:
             await self._holders.before(self._name, node_id)
         if node_id in self._holders.silent:
             raise Unavailable(f"no link to node {node_id}")
-        return await self._holders[node_id].shares.answer(body)
+        return await self._holders[node_id].shares.handle(body)
 
 
 @pytest.fixture(scope="session")

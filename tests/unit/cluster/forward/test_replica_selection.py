@@ -99,20 +99,20 @@ def pair() -> tuple[Node, Node]:
 
 
 def test_proxy_forwards_to_an_available_replica() -> None:
-    door = Node("c", {})
-    assert _goes_to(door, "read=follower") == "a"
-    door.engine.expect_answers([("b", 1)])
-    assert _goes_to(door, "read=follower") == "b"
-    assert _goes_to(door, "") == "a"
-    assert _goes_to(door, "read=follower", topic="t.*") == "a"
+    proxy = Node("c", {})
+    assert _goes_to(proxy, "read=follower") == "a"
+    proxy.engine.expect_answers([("b", 1)])
+    assert _goes_to(proxy, "read=follower") == "b"
+    assert _goes_to(proxy, "") == "a"
+    assert _goes_to(proxy, "read=follower", topic="t.*") == "a"
     # A read that was already forwarded does not choose a replica again.
-    assert _goes_to(door, "read=follower", hops=1) == "a"
+    assert _goes_to(proxy, "read=follower", hops=1) == "a"
 
 
 def test_read_that_a_replica_did_not_accept_goes_to_the_leader() -> None:
-    door = Node("c", {})
-    door.engine.expect_answers([("b", 1)])
-    connection, request = door.connect(), _read("read=follower")
+    proxy = Node("c", {})
+    proxy.engine.expect_answers([("b", 1)])
+    connection, request = proxy.connect(), _read("read=follower")
     for name, step in (
         ("b", connection.receive(request, NOW)),
         ("a", connection.lost(len(request), NOW)),
@@ -122,9 +122,9 @@ def test_read_that_a_replica_did_not_accept_goes_to_the_leader() -> None:
 
 
 def test_slow_replica_is_used_only_when_the_other_has_many_pending_reads() -> None:
-    door = Node("c", {})
-    door.engine.expect_answers([("a", 1_000), ("b", 10_000)])
-    waiting = [door.connect() for _ in range(12)]
+    proxy = Node("c", {})
+    proxy.engine.expect_answers([("a", 1_000), ("b", 10_000)])
+    waiting = [proxy.connect() for _ in range(12)]
     asked = [
         step[2][0]
         for c in waiting
@@ -136,9 +136,9 @@ def test_slow_replica_is_used_only_when_the_other_has_many_pending_reads() -> No
 
 
 def test_long_polls_do_not_count_as_load() -> None:
-    door = Node("c", {})
-    door.engine.expect_answers([("a", 1_000), ("b", 10_000)])
-    waiting = [door.connect() for _ in range(30)]
+    proxy = Node("c", {})
+    proxy.engine.expect_answers([("a", 1_000), ("b", 10_000)])
+    waiting = [proxy.connect() for _ in range(30)]
     for connection in waiting:
         step = connection.receive(_read("read=follower&from=latest&wait=30"), NOW)
         assert isinstance(step, tuple)
@@ -146,9 +146,9 @@ def test_long_polls_do_not_count_as_load() -> None:
 
 
 def test_equally_fast_replicas_share_pending_reads() -> None:
-    door = Node("c", {})
-    door.engine.expect_answers([("a", 1_000), ("b", 1_900)])
-    waiting = [door.connect() for _ in range(20)]
+    proxy = Node("c", {})
+    proxy.engine.expect_answers([("a", 1_000), ("b", 1_900)])
+    waiting = [proxy.connect() for _ in range(20)]
     asked = [
         step[2][0]
         for c in waiting
@@ -158,10 +158,10 @@ def test_equally_fast_replicas_share_pending_reads() -> None:
 
 
 def test_pipelined_reads_go_to_one_node() -> None:
-    door = Node("c", {})
-    door.engine.expect_answers([("a", 1), ("b", 1)])
+    proxy = Node("c", {})
+    proxy.engine.expect_answers([("a", 1), ("b", 1)])
     for _ in range(10):
-        connection = door.connect()
+        connection = proxy.connect()
         step = connection.receive(_read("read=follower") * 5, NOW)
         assert isinstance(step, tuple)
         assert step[2][1] == _read("read=follower") * 5

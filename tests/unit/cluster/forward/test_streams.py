@@ -54,7 +54,7 @@ class Two:
         return module.Streams(accept, wake=tell("wake"), hurry=tell("hurry"), failed=pytest.fail)
 
     def _reject(self, *_: object) -> None:
-        pytest.fail("nobody opens a stream to the first node")
+        pytest.fail("unexpected stream to the first node")
 
     def _accept(self, *said: Any) -> None:
         *client, stream = said

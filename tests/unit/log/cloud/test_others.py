@@ -187,7 +187,7 @@ async def test_who_is_not_the_home_has_nothing_recorded(
         others = other.cloud._others()
         assert others is not None
         head_lsn = one.house.engine.head_lsn()
-        with pytest.raises(Unavailable, match="is not the home any more"):
+        with pytest.raises(Unavailable, match="is no longer the coordinator"):
             await others.record([(slot_of(TOPICS[-1], 0), [(b"k", b"v")])])
         assert one.house.engine.head_lsn() == head_lsn
 
@@ -253,5 +253,5 @@ async def test_what_is_damaged_at_the_home_is_moved_as_others_have_it(
         assert records(await one.cloud._built(local_window(window))) == 2
         # Nobody knows whether the other one has.
         await other.node.links.stop()
-        with pytest.raises(Unavailable, match="does not say whether it can"):
+        with pytest.raises(Unavailable, match="did not return it"):
             await one.cloud._built(local_window(window))
