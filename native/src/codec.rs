@@ -1,4 +1,4 @@
-//! Bindings of the formats: whole batches at the border, a list in and bytes out, or the reverse.
+//! Bindings for encoding and decoding batches, envelopes, ids and cursors.
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -11,14 +11,14 @@ use sprawl_core::problem::{Code, Problem};
 
 use crate::errors::to_py;
 
-/// Bytes from which the interpreter is released while they are worked on.
+/// Input size from which work runs without the GIL.
 const RELEASE_FROM: usize = 64 * 1024;
 
 fn batch_error(error: BatchError) -> PyErr {
     to_py(error.into())
 }
 
-/// `work()`, without the interpreter when it is long.
+/// Runs `work`, releasing the GIL if `bytes` is at least [`RELEASE_FROM`].
 pub fn released<T: Send>(py: Python<'_>, bytes: usize, work: impl FnOnce() -> T + Send) -> T {
     if bytes < RELEASE_FROM {
         return work();
@@ -26,7 +26,7 @@ pub fn released<T: Send>(py: Python<'_>, bytes: usize, work: impl FnOnce() -> T 
     py.detach(work)
 }
 
-/// The bytes of a member that may be `None`.
+/// Casts a Python object to `bytes`, allowing `None`.
 fn optional<'a, 'py>(member: Borrowed<'a, 'py, PyAny>) -> PyResult<Option<Borrowed<'a, 'py, PyBytes>>> {
     if member.is_none() {
         return Ok(None);
@@ -86,7 +86,7 @@ fn encode_batch<'py>(
         records.try_iter()?.try_for_each(|item| push(&mut builder, &item?))?;
     }
     if builder.is_empty() {
-        return Err(to_py(Problem::new(Code::InvalidBatch, "batch of 0 records, there must be 1 at least")));
+        return Err(to_py(Problem::new(Code::InvalidBatch, "batch of 0 records, at least 1 is required")));
     }
     if codec == Codec::None {
         return PyBytes::new_with(py, builder.encoded_len(), |out| {
@@ -149,11 +149,7 @@ fn checked_records<'a>(
 ) -> Result<batch::Records<'a>, BatchError> {
     let header = Header::parse(bytes).map_err(|error| moved(error, at))?;
     if header.is_some_and(|header| header.length <= bytes.len() && !header.has_valid_crc(bytes)) {
-        return Err(BatchError {
-            code: Code::BadChecksum,
-            at: at + 17,
-            reason: "CRC32C does not hold".into(),
-        });
+        return Err(BatchError { code: Code::BadChecksum, at: at + 17, reason: "CRC32C mismatch".into() });
     }
     batch::records(bytes, scratch).map_err(|error| moved(error, at))
 }
@@ -214,7 +210,8 @@ fn invalid_envelope(error: &sprawl_core::envelope::EnvelopeError, at: usize) -> 
 
 type PyEnvelope<'py> = (u8, u16, u32, u16, u64, u64, i64, i64, u32, Bound<'py, PyBytes>);
 
-/// The whole envelopes at the start of `data`, each with its batch, and the bytes that they take.
+/// Decodes the complete envelopes at the start of `data`, and returns them with the number of bytes
+/// consumed.
 #[pyfunction]
 fn decode_envelopes<'py>(py: Python<'py>, data: &[u8]) -> PyResult<(Vec<PyEnvelope<'py>>, usize)> {
     let (mut out, mut at) = (Vec::new(), 0);
@@ -247,7 +244,7 @@ fn slot_of(name: &str, partition: u32) -> u16 {
 #[pyfunction]
 fn partition_of_key(key: &[u8], partitions: u32) -> PyResult<u32> {
     if partitions == 0 {
-        return Err(to_py(Problem::new(Code::InvalidParameter, "partitions 0 is not 1 at least")));
+        return Err(to_py(Problem::new(Code::InvalidParameter, "partitions is 0, must be at least 1")));
     }
     Ok(ids::partition_of_key(key, partitions))
 }

@@ -1,7 +1,8 @@
-//! Small commits without the interpreter: taken from the engine, made durable in the journal, told to the loop.
+//! The GIL-free commit loop: takes small commits from the engine, fsyncs them to the journal and
+//! notifies the event loop.
 //!
-//! The committer's thread stays in [`follow`] while nothing else is to be done, so neither it nor the loop
-//! waits for the other to let go of the interpreter. What is told is always synced before, and in log order.
+//! The commit thread stays in [`follow`] until it has other work, so it does not compete with the
+//! event loop for the GIL. Commits are reported after fsync and in log order.
 use crate::journal::JournalFile;
 use crate::slice::Slice;
 use crate::state::EngineState;
@@ -21,22 +22,24 @@ const BUCKETS: usize = 40;
 type PyCommit = (u64, Vec<Slice>, u64, u64);
 /// Commits, log bytes, nanoseconds, commits by powers of two of nanoseconds.
 type PyCounts = (u64, u64, u64, Vec<u64>);
-/// Where the next record begins, the end of the journal, its salt.
+/// The next record's file offset, the journal size, and the salt.
 pub type Place = (u64, u64, u64);
-/// Where the next record begins, first position, bytes, the commit that is left, number and text of an error.
+/// The next record's file offset, the first LSN and bytes written, any unwritten commit, and any
+/// (errno, message).
 pub type PyFollowed = (u64, u64, Vec<Slice>, Option<PyCommit>, Option<(i32, String)>);
 
 #[derive(Default)]
 struct Calls {
-    /// Something was appended.
+    /// New log data is ready to commit.
     is_rung: bool,
-    /// Something else is to be done.
+    /// The commit thread should return to Python for other work.
     is_called: bool,
 }
 
 #[derive(Default)]
 struct Told {
-    /// End of the newest commit, and its mark, while the loop has not heard it. Then one byte is on its way, too.
+    /// End LSN and mark of the newest commit that the event loop has not taken. While set, one
+    /// wakeup byte is in the socket.
     newest: Option<(u64, u64)>,
     commits: u64,
     log_bytes: u64,
@@ -44,7 +47,7 @@ struct Told {
     buckets: Vec<u64>,
 }
 
-/// What the loop and the committer's thread tell each other.
+/// Two-way notifications between the event loop and the commit thread.
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct CommitSignal {
     calls: Mutex<Calls>,
@@ -54,7 +57,7 @@ pub struct CommitSignal {
     far: UnixStream,
 }
 
-/// The state, also after a panic: it is plain data.
+/// Locks a mutex, ignoring poisoning because the state is plain data.
 fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -107,7 +110,7 @@ impl CommitSignal {
 }
 
 impl CommitSignal {
-    /// Sleeps until somebody rings or calls; `false` when the time is over before.
+    /// Blocks until `ring` or `call` is invoked. Returns `false` on timeout.
     fn sleep(&self, until: Instant) -> bool {
         let mut calls = locked(&self.calls);
         while !calls.is_rung && !calls.is_called {
@@ -121,7 +124,7 @@ impl CommitSignal {
         true
     }
 
-    /// Whether something else is to be done; said once.
+    /// Returns and clears the request to leave the commit loop.
     fn take_call(&self) -> bool {
         std::mem::take(&mut locked(&self.calls).is_called)
     }
@@ -142,7 +145,7 @@ impl CommitSignal {
     }
 }
 
-/// Makes commits of `engine` durable as they come, until something else is to be done.
+/// Writes commits to the journal until interrupted, timed out, or a commit cannot be written there.
 pub fn follow(
     py: Python<'_>,
     engine: &EngineState,
@@ -161,20 +164,20 @@ pub fn follow(
     (done.at, done.first_lsn, plain(done.slices), left, error)
 }
 
-/// What a stretch of commits did.
+/// The progress of one run of the commit loop.
 struct Followed {
-    /// Where the next record begins.
+    /// File offset of the next journal record.
     at: u64,
     /// Position of the first of `slices`.
     first_lsn: u64,
-    /// What the journal holds of it, in log order.
+    /// The bytes written to the journal, in log order.
     slices: Vec<sprawl_core::arena::Slice>,
-    /// Taken from the engine and not durable.
+    /// A commit taken from the engine but not written.
     left: Option<Taken>,
 }
 
-/// Where the record after one of so many log bytes at `at` begins; `None` when the journal has no room for it and for
-/// the mark behind it.
+/// Returns the file offset after a record with `len` log bytes at `at`, or `None` if the record and
+/// its end marker do not fit.
 fn place_after(at: u64, len: u64, end: u64) -> Option<u64> {
     let page = JOURNAL_PAGE_LEN as u64;
     let next = at + (RECORD_HEADER_LEN as u64 + len).next_multiple_of(page);
@@ -192,7 +195,7 @@ impl Followed {
         until: Instant,
     ) -> Result<(), Error> {
         while !signal.take_call() {
-            // A statement of its own: the engine is free again before anything is written.
+            // A separate statement, so that the engine lock is released before any I/O.
             let taken = engine.lock_detached().edge.log.take_commit(bytes_max);
             let Some(commit) = taken else {
                 if signal.sleep(until) {

@@ -1,4 +1,5 @@
-//! A connection's parser: bytes in, answer bytes or a step for the event loop out.
+//! Bindings of the HTTP connection state machine, which turns request bytes into response bytes or
+//! an action for the event loop.
 use crate::reader::Reader;
 use crate::state::EngineState;
 use pyo3::prelude::*;
@@ -7,20 +8,20 @@ use sprawl_core::edge::admission::Address;
 use sprawl_core::edge::{self, Step};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Steps as numbers, the same in `sprawl/_hot/protocol.pyx`.
+/// Step codes. They must match those in `sprawl/_hot`.
 pub const COLD: u8 = 1;
 pub const UPGRADE: u8 = 2;
 pub const WAIT: u8 = 3;
 pub const STREAM: u8 = 4;
 pub const CLOSE: u8 = 5;
 pub const FULL: u8 = 6;
-/// Not a step of the engine: answers to write while another request has begun, whose deadline runs.
+/// Write the responses and keep the deadline of a partly received request running.
 pub const BEGUN: u8 = 7;
-/// Not a step of the engine: answers wait for the disk, [`Connection::release`] gives them.
+/// Responses are waiting for durability. [`Connection::release`] returns them.
 pub const HELD: u8 = 8;
-/// Not a step of the engine: requests for the leader of another slot, as (node id, bytes).
+/// Forward requests to another leader, given as (node id, bytes).
 pub const FORWARD: u8 = 9;
-/// Not a step of the engine: a request waits for a leader of its slot, [`Connection::release`] looks at it again.
+/// A request is waiting for a leader election. [`Connection::release`] retries it.
 pub const LEADERLESS: u8 = 10;
 /// A publish for several leaders, as a [`Split`].
 pub const SPLIT: u8 = 11;
@@ -69,7 +70,7 @@ impl Connection {
         drop(inner);
         let engine = || Arc::clone(&self.engine);
         let (kind, payload, until_ns) = match step {
-            // While requests are away nothing else is asked of the driver.
+            // The driver gets no other action while requests are being forwarded.
             _ if away.is_some() => (FORWARD, away.transpose()?.map(Bound::into_any), 0),
             Step::More if holds && bytes.is_none() => return Ok(PyBool::new(py, true).to_owned().into_any()),
             Step::More if holds => (HELD, None, 0),
@@ -245,7 +246,7 @@ impl Request {
     }
 }
 
-/// A publish on its way to several leaders; `members` are those of the table by which it was cut.
+/// A publish split across several leaders. `members` comes from the slot table used for the split.
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct Split {
     members: Vec<Box<str>>,

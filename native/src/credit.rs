@@ -1,4 +1,4 @@
-//! The credit of a consumer that grants more by and by.
+//! Bindings of consumer flow-control credit.
 use pyo3::prelude::*;
 use sprawl_core::credit::Allowance;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,5 @@
-//! Bindings of the disk tier's formats: buffers in, views of one allocation out; long work without the interpreter.
+//! Bindings of the on-disk formats. Results share one allocation, and long operations release the
+//! GIL.
 use std::sync::Mutex;
 
 use pyo3::prelude::*;
@@ -22,7 +23,7 @@ fn to_pairs(py: Python<'_>, pairs: Vec<Pair>) -> Vec<PyPair<'_>> {
     pairs.into_iter().map(|pair| (PyBytes::new(py, &pair.key), Slice { inner: pair.value })).collect()
 }
 
-/// The bytes of `parts` and how many they are.
+/// Returns `parts` as byte slices, with their total length.
 fn slices(parts: &[View]) -> (Vec<&[u8]>, usize) {
     (parts.iter().map(|part| &**part).collect(), parts.iter().map(|part| part.len()).sum())
 }
@@ -64,7 +65,7 @@ fn build_window(
     Ok((header_dict(py, &window.header)?, to_pairs(py, window.pairs)))
 }
 
-/// Positions as `Engine.window` gives them: u32, little-endian.
+/// Decodes the little-endian u32 positions returned by `Engine.window`.
 fn positions(bytes: &[u8]) -> Vec<u32> {
     bytes.chunks_exact(4).map(|at| u32::from_le_bytes([at[0], at[1], at[2], at[3]])).collect()
 }
@@ -134,7 +135,7 @@ fn thin_span(key: View, value: View, lsn: u64) -> Option<(u64, u64, Option<usize
 type PyReshaped<'py> = (Vec<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)>, i64);
 
 #[pyfunction]
-#[allow(clippy::large_types_passed_by_value)] // The bindings take arrays by value alone.
+#[allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
 fn reshape_log(
     py: Python<'_>,
     values: Vec<(View, View)>,
@@ -212,7 +213,7 @@ fn all_entries(value: View) -> PyResult<Vec<PyPlaced>> {
 type PyNamed = (u32, u32, u16, u64, u16, u64, u32);
 
 #[pyfunction]
-#[allow(clippy::large_types_passed_by_value)] // The bindings take arrays by value alone.
+#[allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
 fn entries_of_slots(value: View, slots: disk::SlotBits) -> PyResult<Vec<PyNamed>> {
     let entries = PartitionEntries::open(&value).map_err(damaged)?;
     Ok((0..entries.len())
@@ -308,7 +309,7 @@ impl LogScan {
 
     fn feed(&self, py: Python<'_>, key: View, value: View) -> Vec<PyEvent> {
         let mut events = Vec::new();
-        // Never waits for the lock with the interpreter held: another thread may hold it and want the interpreter.
+        // Release the GIL before locking: the thread that holds the lock may need it.
         py.detach(|| self.with(|scan| scan.feed(&key, &value, &mut events, |_, _, _| {})));
         events.into_iter().map(to_event).collect()
     }

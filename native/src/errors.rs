@@ -1,10 +1,11 @@
-//! A core's [`Problem`] as the exception that Python's registry, `sprawl.errors`, has for its code.
+//! Converts a [`Problem`] to the exception that `sprawl.errors` registers for its code.
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 use sprawl_core::problem::Problem;
 
-/// The exception for `problem`; `sprawl.errors` is imported at the first one. Needs to be called with the interpreter.
+/// Returns the Python exception for `problem`. Needs the GIL, and imports `sprawl.errors` on first
+/// use.
 pub fn to_py(problem: Problem) -> PyErr {
     static ERROR_FOR: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     Python::attach(|py| {

@@ -1,4 +1,4 @@
-//! The journal's file: a record written, synced and marked in one call, without the interpreter.
+//! Journal file I/O. One call writes a record, fsyncs it and adds the end marker, without the GIL.
 use crate::slice::View;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
@@ -35,7 +35,7 @@ impl JournalFile {
     }
 }
 
-/// The error with its number: PyO3's own conversion keeps the text alone.
+/// Converts an I/O error to an `OSError` with its errno, which PyO3's own conversion drops.
 fn os_error(error: Error) -> PyErr {
     match error.raw_os_error() {
         Some(number) => PyOSError::new_err((number, error.to_string())),
@@ -57,7 +57,7 @@ impl JournalFile {
         self.write_synced(at, &record)?;
         let end_lsn = lsn + parts.iter().map(|part| part.len() as u64).sum::<u64>();
         let next = at + record.len().next_multiple_of(disk::JOURNAL_PAGE_LEN) as u64;
-        // Never synced by itself: the next record takes its place and says the same.
+        // The end marker needs no fsync: the next record overwrites it and proves the same thing.
         self.file.write_all_at(&disk::journal_record(salt, end_lsn, &[]), next)
     }
 }

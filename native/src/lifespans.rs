@@ -1,4 +1,4 @@
-//! Lifetimes of stored records, read from the index of their windows.
+//! Bindings of the TTL index for on-disk records.
 use pyo3::prelude::*;
 use sprawl_core::log;
 

@@ -1,4 +1,4 @@
-//! A reader: a cursor over the log that gives ready-made bytes.
+//! Bindings of log readers, which return encoded response bytes.
 use crate::slice::{Slice, View};
 use crate::state::{EngineState, Shared};
 use pyo3::exceptions::PyValueError;
@@ -12,10 +12,11 @@ use sprawl_core::http::response;
 use sprawl_core::problem::{Code, Problem};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Batches from this size on leave the ring without a copy; below it one copy is cheaper than three buffers.
+/// Minimum batch size for zero-copy sends. Below it, one copy is cheaper than three buffers.
 const LEASE_BYTES: usize = 32 * 1024;
 
-/// Topic id, partition, offset, append time to begin at (0: the offset), end, records that are enough (0: a page).
+/// A page request: topic id, partition, offset, start time (0 to use the offset), end offset, and
+/// records needed (0 for a full page).
 pub type WantTuple = (u64, u16, u64, i64, u64, u64);
 
 pub fn want_tuple(want: &Want) -> WantTuple {
@@ -42,7 +43,7 @@ fn pull_into(
     out: &mut Vec<u8>,
 ) -> Pulled {
     if waiting.reader.form() == Form::Json {
-        // One document a pull, for readers inside the node.
+        // Internal readers get one JSON document per pull.
         let start = out.len();
         out.extend_from_slice(b"{\"messages\":[");
         let pulled = edge.pull(&mut waiting.reader, bytes_max, messages_max, now_ns, out);
@@ -73,7 +74,8 @@ impl Reader {
         Self { engine, inner: Mutex::new(State { waiting, pulled: Pulled::default() }) }
     }
 
-    /// A large batch as it lies in the ring, between the marks of its chunk.
+    /// Returns the next batch without copying, wrapped in HTTP chunk framing, if it is large
+    /// enough.
     fn lease<'py>(&self, py: Python<'py>, now_ns: i64) -> PyResult<Option<Bound<'py, PyAny>>> {
         let mut inner = self.engine.lock();
         let State { waiting, pulled } = &mut *self.lock();
@@ -126,7 +128,7 @@ impl Reader {
         inner.edge.stats.bytes_out += inner.out.len() as u64;
         let bytes = inner.take_out(py);
         if let Some(key) = key {
-            // Where a filter found nothing, others with the same one need not look again.
+            // Cache empty results too, so that readers with the same filter skip the scan.
             let shared = bytes.as_ref().map(|bytes| bytes.clone().unbind());
             let after = waiting.reader.clone();
             inner.shared.insert(key, Shared { bytes: shared, after, pulled: *pulled });
@@ -160,7 +162,7 @@ impl Reader {
     fn refuse<'py>(&self, py: Python<'py>, now_ns: i64) -> Option<Bound<'py, PyBytes>> {
         let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
-        let problem = Problem::new(Code::Busy, "a colder tier cannot be read now");
+        let problem = Problem::new(Code::Busy, "the disk or cloud tier is temporarily unreadable");
         inner.edge.refuse_fetch(&self.lock().waiting, &problem, now_ns, &mut out);
         inner.edge.stats.bytes_out += out.len() as u64;
         inner.out = out;
@@ -225,7 +227,7 @@ impl Reader {
         self.lock().waiting.reader.cursor()
     }
 
-    /// What keeps a silent stream alive, or `None` where nothing may be said.
+    /// Returns the heartbeat for an idle stream, or `None` if the format has none.
     #[getter]
     fn heartbeat<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         let state = self.lock();
@@ -242,7 +244,7 @@ impl Reader {
         Some(PyBytes::new(py, &out))
     }
 
-    /// What ends a stream in the middle of a connection.
+    /// Returns the terminating HTTP chunk, or `None` if the stream is not chunked.
     #[getter]
     fn ending<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         self.lock().waiting.is_chunked.then(|| PyBytes::new(py, b"0\r\n\r\n"))

@@ -1,4 +1,4 @@
-//! An engine's log in the hands of several nodes: messages in, messages out.
+//! Bindings of the log's replication state machine.
 use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::slice::View;
@@ -7,12 +7,12 @@ use pyo3::types::PyBytes;
 use sprawl_core::log::replica::{Duty, State, Want};
 use sprawl_core::problem::Code;
 
-/// Slot, epoch of its duty, epoch of the newest envelope, sequence behind it, behind what is synced, behind what is committed.
+/// Slot, current epoch, last envelope's epoch, end sequence, synced sequence and high watermark.
 type PyStand = (u16, u32, u32, u64, u64, u64);
-/// Watched partitions that show more; whether to say `have` at once; whether there was no room; what was refused, by slot.
+/// Partitions to wake, whether to send `have` now, whether memory was full, and errors by slot.
 type PyHeard = (Vec<u32>, bool, bool, Vec<(u16, String)>);
 type PyWant = (u16, u64, u64);
-/// Key and value of a record; `None`: forgotten.
+/// A record's key and value. `None` is a tombstone.
 type PyState = (Py<PyBytes>, Option<Py<PyBytes>>);
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -70,7 +70,7 @@ impl Replicas {
 
     fn hear(&self, peer: u16, message: View, now_ns: i64) -> PyResult<PyHeard> {
         let heard = self.engine.get().lock().edge.log.hear(peer, &message, now_ns).map_err(to_py)?;
-        // A batch whose topic is made in another slot comes again, and is no fault.
+        // A batch that arrives before its topic record is resent, so it is not an error.
         let faults = heard.faults.into_iter().filter(|(_, problem)| problem.code != Code::TopicNotFound);
         let faults = faults.map(|(slot, problem)| (slot, problem.detail)).collect();
         Ok((heard.woken, heard.asks, heard.is_full, faults))

@@ -1,4 +1,5 @@
-//! Bindings of slots, routes, placement and patterns, for control and tests; publishing stays in the core.
+//! Bindings of slots, routes, placement and patterns, for control and tests; publishing stays in
+//! the core.
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use pyo3::exceptions::{PyIndexError, PyRuntimeError, PyValueError};
@@ -23,7 +24,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(pattern_matches, module)?)
 }
 
-/// The guard of an object whose last user did not panic.
+/// Locks a mutex, raising `RuntimeError` if it is poisoned.
 fn lock<T>(mutex: &Mutex<T>) -> PyResult<MutexGuard<'_, T>> {
     mutex.lock().map_err(|_| PyRuntimeError::new_err("the object is poisoned: an earlier call panicked"))
 }

@@ -1,4 +1,4 @@
-//! Bindings of the cold tier's format: a window in, files and manifests out; a range of a file in, envelopes out.
+//! Bindings for building and reading the Parquet segments of the cloud tier.
 use std::sync::Arc;
 
 use pyo3::prelude::*;
@@ -28,7 +28,7 @@ fn to_range(range: &PartitionRange) -> PyRange {
     (topic_id, partition, slot, first, last, count, oldest_ns, newest_ns, log_bytes, last_expiry_ns)
 }
 
-/// The range that [`to_range`] gave; the row in the file is not known.
+/// Reverses [`to_range`]. The row number is not preserved.
 pub fn from_range(range: PyRange) -> PartitionRange {
     let (topic_id, partition, slot, first, last, count, oldest_ns, newest_ns, log_bytes, last_expiry_ns) =
         range;
@@ -192,7 +192,7 @@ impl SegmentManifest {
         self.inner.locate(&seek, rows_max, bytes_max).map(|found| (found.at, found.length))
     }
 
-    #[allow(clippy::too_many_arguments, reason = "one crossing of the border")]
+    #[allow(clippy::too_many_arguments, reason = "a single call from Python")]
     fn page<'py>(
         &self,
         py: Python<'py>,

@@ -1,9 +1,8 @@
-//! Bytes that cross the border without a copy: a view of ours as a Python buffer, a buffer of Python as a slice.
+//! Zero-copy byte buffers between Rust and Python. This is the only `unsafe` code in the bindings.
 //!
-//! The only `unsafe` of the bindings. A [`Slice`] holds its chunk by reference count, its bytes are immutable once
-//! published, and the buffer's owner keeps the slice alive, so the pointer handed out stays valid and unchanged. A
-//! [`View`] holds the buffer of a Python object, which keeps its bytes where they are; only read-only ones are taken.
-//! New `bytes` are filled before anybody else has them.
+//! A [`Slice`] holds a reference to its immutable chunk, and each exported buffer keeps the slice
+//! alive, so the pointer stays valid. A [`View`] holds a read-only Python buffer, which pins its
+//! bytes. New `bytes` objects are filled before they are shared.
 #![allow(unsafe_code)]
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyBufferError;
@@ -31,8 +30,8 @@ impl Slice {
         let bytes: &[u8] = &slf.get().inner;
         let length =
             ffi::Py_ssize_t::try_from(bytes.len()).map_err(|_| PyBufferError::new_err("slice too long"))?;
-        // SAFETY: `view` is the caller's structure; pointer and length are those of a live slice (see the module's
-        // text); read-only is set, so nobody writes through it; the view takes its own reference to `slf`.
+        // SAFETY: the caller provides `view`. The pointer and length describe a live slice (see the
+        // module docs), the buffer is read-only, and the view takes its own reference to `slf`.
         let filled = unsafe {
             ffi::PyBuffer_FillInfo(
                 view,
@@ -76,13 +75,14 @@ impl Deref for View {
         if length == 0 {
             return &[];
         }
-        // SAFETY: the buffer is contiguous, holds `length` bytes at `buf_ptr` for as long as `self` does, and is
-        // read-only: its exporter promises that nobody writes to it.
+        // SAFETY: the buffer is contiguous and has `length` bytes at `buf_ptr` while `self` lives.
+        // It is read-only, so its exporter guarantees that there are no writes.
         unsafe { std::slice::from_raw_parts(self.buffer.buf_ptr().cast::<u8>(), length) }
     }
 }
 
-/// One `bytes` of all parts, copied without the interpreter: what lies in LMDB's map may have to come from disk first.
+/// Concatenates `parts` into one `bytes`. Large copies release the GIL, since reading LMDB's map
+/// can page-fault.
 #[pyfunction]
 pub fn join_views(py: Python<'_>, parts: Vec<View>) -> PyResult<Bound<'_, PyBytes>> {
     let length = parts.iter().map(|part| part.len()).sum::<usize>();
@@ -90,12 +90,12 @@ pub fn join_views(py: Python<'_>, parts: Vec<View>) -> PyResult<Bound<'_, PyByte
         return Ok(PyBytes::new(py, b""));
     }
     let size = ffi::Py_ssize_t::try_from(length).map_err(|_| PyBufferError::new_err("parts too long"))?;
-    // SAFETY: without bytes to copy this makes an object with room for `size`, or sets an error.
+    // SAFETY: with a null source, this allocates `size` uninitialized bytes or sets an error.
     let joined = unsafe {
         let object = ffi::PyBytes_FromStringAndSize(std::ptr::null(), size);
         Bound::from_owned_ptr_or_err(py, object)?.cast_into_unchecked::<PyBytes>()
     };
-    // SAFETY: its room is `length` bytes, which nobody else knows of before this function returns.
+    // SAFETY: the object has `length` bytes and is not shared until this function returns.
     let room = unsafe {
         let start = ffi::PyBytes_AsString(joined.as_ptr()).cast::<MaybeUninit<u8>>();
         std::slice::from_raw_parts_mut(start, length)
@@ -104,7 +104,8 @@ pub fn join_views(py: Python<'_>, parts: Vec<View>) -> PyResult<Bound<'_, PyByte
         let mut rest = room;
         for part in &parts {
             let (here, after) = rest.split_at_mut(part.len());
-            // SAFETY: both have `part.len()` bytes, and nothing that Python holds lies in what was made just now.
+            // SAFETY: both regions have `part.len()` bytes, and the new object cannot overlap an
+            // existing one.
             unsafe { std::ptr::copy_nonoverlapping(part.as_ptr(), here.as_mut_ptr().cast(), part.len()) };
             rest = after;
         }

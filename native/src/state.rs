@@ -6,9 +6,9 @@ use sprawl_core::edge::{self, Edge};
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
-/// One pull that other readers at the same place share within a tick.
+/// A cached read result, shared within a tick by readers at the same position.
 pub struct Shared {
-    /// `None` where the pull passed over everything it looked at.
+    /// `None` if the read skipped every record it scanned.
     pub bytes: Option<Py<PyBytes>>,
     pub after: edge::reader::Reader,
     pub pulled: edge::reader::Pulled,
@@ -20,11 +20,11 @@ pub struct Inner {
     pub shared: HashMap<u128, Shared>,
 }
 
-/// Buffers above this are given back after use: one large answer must not stay for ever.
+/// Output buffers larger than this are freed after use, so one large response does not pin memory.
 const KEPT_BYTES: usize = 1024 * 1024;
 
 impl Inner {
-    /// The answer bytes as an object, or `None`; the buffer is empty afterwards.
+    /// Drains the output buffer into a `bytes` object. Returns `None` if it is empty.
     pub fn take_out<'py>(&mut self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         if self.out.is_empty() {
             return None;
@@ -48,9 +48,10 @@ impl EngineState {
         Self { inner: Mutex::new(Inner { edge, out: Vec::new(), shared: HashMap::new() }) }
     }
 
-    /// The state, also after a panic inside a call: its invariants are checked where they are used.
+    /// Locks the state from a thread that holds the GIL. Ignores poisoning, since invariants are
+    /// checked where they are used.
     ///
-    /// For threads with the interpreter. Who waits lets go of it: the state's owner may need it, for the text of an error.
+    /// Releases the GIL while waiting, because the lock's owner may need it to build an exception.
     pub fn lock(&self) -> MutexGuard<'_, Inner> {
         match self.inner.try_lock() {
             Ok(inner) => inner,
@@ -61,7 +62,8 @@ impl EngineState {
         }
     }
 
-    /// The same for a thread without the interpreter, which must not want it before it has let go of the state.
+    /// Locks the state from a thread without the GIL. The thread must not acquire the GIL until it
+    /// unlocks.
     pub fn lock_detached(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -21,7 +21,7 @@ fn appends(c: &mut Criterion) {
         group.bench_function(name, |b| {
             b.iter(|| {
                 for _ in 0..64 {
-                    // A stride that is prime to the count visits every topic in no order that a cache likes.
+                    // A stride coprime to the count visits every topic in a cache-unfriendly order.
                     at = (at + 61_001) % topics.len();
                     log.publish(topics[at], &record, &Options::default(), NOW).expect("taken");
                 }

@@ -1,8 +1,8 @@
-//! Append-only memory shared between one writer and many readers: the only module with `unsafe`.
+//! Append-only memory with one writer and many readers. This is the crate's only `unsafe` code.
 //!
-//! A [`Chunk`] is a zeroed allocation of fixed capacity. Its unique [`Tail`] writes beyond `len` and then publishes by
-//! raising `len`; a [`Slice`] is a reference-counted view of published bytes, which never change again. So a slice on its
-//! way into a socket stays valid when the ring has long dropped the chunk.
+//! A [`Chunk`] is a zeroed allocation of fixed capacity. Its unique [`Tail`] writes beyond `len`
+//! and publishes by raising `len`. A [`Slice`] is a reference-counted view of published, immutable
+//! bytes, so it stays valid during a socket write even if the ring evicts the chunk.
 #![allow(unsafe_code)]
 
 use std::ops::{Deref, Range};
@@ -17,15 +17,16 @@ pub struct Chunk {
     len: AtomicUsize,
 }
 
-// SAFETY: bytes below `len` are never written again, bytes above are touched only through the unique `Tail`, and `len`
-// is raised with Release after they were written and read with Acquire.
+// SAFETY: bytes below `len` are never written again, bytes above are touched only through the
+// unique `Tail`, and `len` is raised with Release after they were written and read with Acquire.
 unsafe impl Send for Chunk {}
 // SAFETY: as above.
 unsafe impl Sync for Chunk {}
 
 impl Chunk {
     fn new(capacity: usize) -> Self {
-        // Zeroed memory of this size comes from the kernel untouched, so an unused chunk costs address space only.
+        // Zeroed memory of this size comes from the kernel untouched, so an unused chunk costs
+        // address space only.
         let memory: Box<[u8]> = vec![0; capacity].into_boxed_slice();
         let start = NonNull::from(Box::leak(memory)).cast::<u8>();
         Self { start, capacity, len: AtomicUsize::new(0) }
@@ -52,7 +53,8 @@ impl Chunk {
     /// All published bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: `[0, len)` lies inside the allocation, was initialised (zeroed, then written) and is immutable.
+        // SAFETY: `[0, len)` lies inside the allocation, was initialised (zeroed, then written) and
+        // is immutable.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len()) }
     }
 }
@@ -60,7 +62,8 @@ impl Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         let memory = std::ptr::slice_from_raw_parts_mut(self.start.as_ptr(), self.capacity);
-        // SAFETY: `memory` is exactly the box leaked in `new`, and no view outlives the last reference to the chunk.
+        // SAFETY: `memory` is exactly the box leaked in `new`, and no view outlives the last
+        // reference to the chunk.
         drop(unsafe { Box::from_raw(memory) });
     }
 }
@@ -83,15 +86,15 @@ impl Tail {
         self.chunk.capacity - self.chunk.len()
     }
 
-    /// Lets `write` fill the next `size` bytes (handed over zeroed), publishes them and returns where they begin.
+    /// Calls `write` on the next `size` zeroed bytes, publishes them and returns their offset.
     ///
     /// # Panics
-    /// When `size` exceeds [`Tail::room`]: the caller checks.
+    /// If `size` exceeds [`Tail::room`].
     pub fn append(&mut self, size: usize, write: impl FnOnce(&mut [u8])) -> usize {
         let at = self.chunk.len();
         assert!(size <= self.chunk.capacity - at, "append of {size} bytes exceeds the room of the chunk");
-        // SAFETY: `[at, at + size)` is inside the allocation and above `len`, so no reader sees it, and `&mut self`
-        // of the unique tail keeps any other writer away.
+        // SAFETY: `[at, at + size)` is inside the allocation and above `len`, so no reader sees it,
+        // and `&mut self` of the unique tail keeps any other writer away.
         let region = unsafe { std::slice::from_raw_parts_mut(self.chunk.start.as_ptr().add(at), size) };
         write(region);
         self.chunk.len.store(at + size, Ordering::Release);
@@ -120,10 +123,10 @@ impl Slice {
             .then(|| Self { chunk: Arc::clone(chunk), range })
     }
 
-    /// The part of this view that `range` (relative to it) names.
+    /// Returns a sub-slice. `range` is relative to this slice.
     ///
     /// # Panics
-    /// When `range` leaves the view.
+    /// If `range` is out of bounds.
     #[must_use]
     pub fn sub(&self, range: Range<usize>) -> Self {
         assert!(range.start <= range.end && range.end <= self.range.len(), "sub-slice outside its slice");

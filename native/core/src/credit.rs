@@ -1,65 +1,65 @@
-//! Credit: how much may still be given.
+//! Credit-based flow control for buffered bytes and for consumers.
 //!
-//! In: what is allowed, what was given, what came back. Out: what is left. One for connections and producers, whose bytes lie in the
-//! node, and for consumers, who allow messages and bytes. Invariants: nothing is given once it is used up; the last that is
-//! given may overdraw it; only what was given comes back.
+//! Callers stop sending once the credit is exhausted, though the last send may overdraw it. Only
+//! spent credit can be returned.
 
-/// The most that can be left of what was granted; more is cut to this, which no client can tell apart.
+/// Maximum balance. Larger grants are clamped, which a client cannot observe in practice.
 pub const CREDIT_MAX: u64 = (1 << 53) - 1;
 
-/// Credit of one kind.
+/// A credit balance in one unit, such as messages or bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Credit {
-    /// `None`: nobody has named a bound.
+    /// `None` means unlimited.
     allowed: Option<u64>,
     used: u64,
 }
 
 impl Credit {
-    /// So much may be given before something comes back.
+    /// Creates a balance of `allowed`.
     #[must_use]
     pub const fn of(allowed: u64) -> Self {
         Self { allowed: Some(allowed), used: 0 }
     }
 
-    /// Allows more; the first grant is the first bound.
+    /// Adds credit. The first grant turns an unlimited balance into a limited one.
     pub fn grant(&mut self, more: u64) {
         let before = self.allowed.map_or(0, |_| self.left());
         let left = before.saturating_add_unsigned(more).min(CREDIT_MAX as i64);
         self.allowed = Some(self.used.wrapping_add_signed(left));
     }
 
-    /// So much was given.
+    /// Deducts `amount` from the balance.
     pub fn spend(&mut self, amount: u64) {
         self.used += amount;
     }
 
-    /// So much of it came back.
+    /// Returns previously spent credit to the balance.
     pub fn give_back(&mut self, amount: u64) {
-        debug_assert!(amount <= self.used, "{amount} came back of {}", self.used);
+        debug_assert!(amount <= self.used, "returned {amount} credit but spent only {}", self.used);
         self.used -= amount;
     }
 
-    /// What was given and did not come back.
+    /// Returns the amount spent and not yet returned.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.used
     }
 
-    /// What may still be given; below 0 it is overdrawn.
+    /// Returns the balance, which is negative if overdrawn.
     #[must_use]
     pub fn left(&self) -> i64 {
         self.allowed.map_or(CREDIT_MAX as i64, |allowed| allowed.wrapping_sub(self.used) as i64)
     }
 
-    /// Whether nothing more is given for now.
+    /// Returns whether the balance is zero or negative.
     #[must_use]
     pub fn is_used_up(&self) -> bool {
         self.left() <= 0
     }
 }
 
-/// What a consumer allows: nothing before its first grant, and after it no more than both kinds do.
+/// A consumer's message and byte credit. Nothing may be sent before the first grant; after it, both
+/// limits apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Allowance {
     messages: Credit,
@@ -67,13 +67,13 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// So much may be given before something comes back.
+    /// Creates an allowance with the given balances.
     #[must_use]
     pub const fn of(messages: u64, bytes: u64) -> Self {
         Self { messages: Credit::of(messages), bytes: Credit::of(bytes) }
     }
 
-    /// Allows more; a kind that was never granted does not limit.
+    /// Adds credit. A unit that has never been granted is unlimited.
     pub fn grant(&mut self, messages: Option<u64>, bytes: Option<u64>) {
         if let Some(more) = messages {
             self.messages.grant(more);
@@ -83,20 +83,20 @@ impl Allowance {
         }
     }
 
-    /// So much was given.
+    /// Deducts sent messages and bytes.
     pub fn spend(&mut self, messages: u64, bytes: u64) {
         self.messages.spend(messages);
         self.bytes.spend(bytes);
     }
 
-    /// What is left of each kind that was ever granted.
+    /// Returns the message and byte balances, with `None` for a unit never granted.
     #[must_use]
     pub fn granted(&self) -> (Option<i64>, Option<i64>) {
         let left = |credit: &Credit| credit.allowed.map(|_| credit.left());
         (left(&self.messages), left(&self.bytes))
     }
 
-    /// Messages and bytes that may be given now; nothing when either is not above 0.
+    /// Returns the message and byte balances. Sending is allowed only if both are positive.
     #[must_use]
     pub fn left(&self) -> (i64, i64) {
         if self.messages.allowed.is_none() && self.bytes.allowed.is_none() {
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_back_can_be_given_again() {
+    fn returned_credit_can_be_spent_again() {
         let mut credit = Credit::of(10);
         credit.spend(12);
         assert!((credit.left(), credit.is_used_up()) == (-2, true));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_add_up_and_one_never_made_does_not_limit() {
+    fn grants_accumulate_and_ungranted_units_are_unlimited() {
         let mut allowance = Allowance::default();
         assert_eq!(allowance.left(), (0, 0));
         allowance.grant(Some(2), None);

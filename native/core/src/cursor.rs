@@ -1,10 +1,11 @@
-//! A reader's next positions as one opaque text that every node understands.
+//! Cursors: a reader's next offsets as an opaque string that is valid on every node.
 //!
-//! Bytes, little-endian: version (1), then for each partition, ascending and each once, topic id (8), partition (2),
-//! epoch (4), next offset (8); last the low half of XXH3-64 of everything before. As text: base64url (RFC 4648
-//! section 5) without padding. In: text of clients, checked against its longest length before anything is allocated.
+//! The little-endian layout is a version byte, one entry per partition in ascending order, and the
+//! low half of an XXH3-64 over the preceding bytes. An entry is a topic id (8 bytes), partition
+//! (2), epoch (4) and next offset (8). The text form is unpadded base64url (RFC 4648 section 5),
+//! and its length is checked before allocating.
 //!
-//! A cursor of more than 64 partitions has version 2, and the body that `packed` describes.
+//! A cursor of more than 64 partitions has version 2 and the body described in `packed`.
 mod packed;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -43,7 +44,8 @@ pub struct Entry {
     pub topic_id: u64,
     /// The partition.
     pub partition: u16,
-    /// The stamp that detects a restore (`edge/divergence.rs`). Older cursors have the leader epoch here.
+    /// The stamp that detects a restore (`edge/divergence.rs`). Older cursors have the leader epoch
+    /// here.
     pub epoch: u32,
     /// Offset to read next.
     pub next: u64,
@@ -82,8 +84,10 @@ pub fn check_size(topic_ids: impl ExactSizeIterator<Item = u64>) -> Result<(), P
     Err(Problem::new(Code::TooManyPartitions, detail))
 }
 
-/// The cursor over `entries` in any order: at most `READ_PARTITIONS_MAX`, no partition twice. A read is refused before
-/// it covers more, so anything else is a defect of the caller: see [`try_encode`] for entries from outside.
+/// Encodes entries given in any order. Use [`try_encode`] for untrusted input.
+///
+/// # Panics
+/// If there are more than `READ_PARTITIONS_MAX` entries or a partition is repeated.
 pub fn encode(entries: &[Entry]) -> String {
     if let [entry] = entries {
         return encode_one(entry);
@@ -91,7 +95,7 @@ pub fn encode(entries: &[Entry]) -> String {
     try_encode(entries).unwrap_or_else(|problem| panic!("{}", problem.detail))
 }
 
-/// The cursor of one partition: every message of a stream carries one, so nothing is sorted or cleared for it.
+/// Fast path for a single partition, since every streamed message carries a cursor.
 fn encode_one(entry: &Entry) -> String {
     let mut bytes = [0; 1 + ENTRY_LEN + CHECK_LEN];
     bytes[0] = VERSION;
@@ -101,7 +105,8 @@ fn encode_one(entry: &Entry) -> String {
     to_base64(&bytes)
 }
 
-/// [`encode`] of entries that nobody has checked: `TooManyPartitions`, or `InvalidCursor` for a partition twice.
+/// Like [`encode`], but fails with `TooManyPartitions`, or `InvalidCursor` for a repeated
+/// partition.
 pub fn try_encode(entries: &[Entry]) -> Result<String, Problem> {
     if entries.len() > READ_PARTITIONS_MAX {
         let detail = format!("{} partitions exceed read_partitions_max {READ_PARTITIONS_MAX}", entries.len());
@@ -127,7 +132,7 @@ pub fn try_encode(entries: &[Entry]) -> Result<String, Problem> {
     Ok(to_base64(&bytes))
 }
 
-/// The entries of a cursor, ascending by topic id and partition; `InvalidCursor` for text that [`encode`] never wrote.
+/// Decodes a cursor into entries sorted by topic id and partition, or fails with `InvalidCursor`.
 pub fn decode(text: &str) -> Result<Vec<Entry>, Problem> {
     if text.len() > CURSOR_LEN_MAX {
         return Err(invalid(&format!("cursor of {} characters exceeds {CURSOR_LEN_MAX}", text.len())));
@@ -139,7 +144,7 @@ pub fn decode(text: &str) -> Result<Vec<Entry>, Problem> {
         bytes.split_last_chunk::<CHECK_LEN>().ok_or_else(|| invalid("cursor is too short"))?;
     let (version, body) = head.split_first().ok_or_else(|| invalid("cursor is too short"))?;
     if check_of(head) != *check {
-        return Err(invalid("cursor is damaged (its check does not hold)"));
+        return Err(invalid("cursor is corrupt (checksum mismatch)"));
     }
     let entries: Option<Vec<Entry>> = match *version {
         VERSION => (body.len() % ENTRY_LEN == 0 && body.len() <= PLAIN_ENTRIES_MAX * ENTRY_LEN)
@@ -193,7 +198,8 @@ fn to_base64(bytes: &[u8]) -> String {
     text
 }
 
-/// Decodes at most `out.len()` bytes; `None` for a foreign character, a length or spare bits that no encoder writes.
+/// Decodes up to `out.len()` bytes. Returns `None` for an invalid character or length, or nonzero
+/// trailing bits.
 fn from_base64<'a>(text: &[u8], out: &'a mut [u8]) -> Option<&'a [u8]> {
     let mut length = 0;
     for group in text.chunks(4) {
@@ -243,7 +249,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cursor_with_another_character_or_length_is_refused(entries in entries(), at: prop::sample::Index, to in 0..64usize) {
+        fn a_cursor_with_another_character_or_length_is_rejected(entries in entries(), at: prop::sample::Index, to in 0..64usize) {
             let mut text = encode(&entries).into_bytes();
             let at = at.index(text.len());
             prop_assume!(text[at] != ALPHABET[to]);
@@ -253,7 +259,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_a_cursor_or_refused(text: String) {
+        fn any_text_is_a_cursor_or_rejected(text: String) {
             if let Ok(entries) = decode(&text) {
                 prop_assert_eq!(encode(&entries), text);
             }
@@ -293,14 +299,14 @@ mod tests {
     }
 
     #[test]
-    fn a_version_of_the_future_is_named() {
+    fn unknown_version_is_reported() {
         let mut bytes = vec![9];
         bytes.extend(check_of(&bytes));
         assert!(decode(&to_base64(&bytes)).unwrap_err().detail.contains("version 9"));
     }
 
     #[test]
-    fn partitions_out_of_order_or_twice_are_refused() {
+    fn partitions_out_of_order_or_twice_are_rejected() {
         let mut bytes = vec![VERSION];
         bytes.extend([0; 2 * ENTRY_LEN]);
         bytes.extend(check_of(&bytes));
@@ -308,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn more_partitions_or_one_twice_are_refused() {
+    fn excess_or_duplicate_partitions_are_rejected() {
         let entry = Entry { topic_id: 1, partition: 2, epoch: 3, next: 4 };
         let later = Entry { epoch: 4, ..entry };
         assert_eq!(try_encode(&[entry, later]).unwrap_err().code, Code::InvalidCursor);
@@ -319,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_and_spare_bits_are_refused() {
+    fn padding_and_spare_bits_are_rejected() {
         let mut out = [0; 8];
         assert_eq!(from_base64(b"AQ", &mut out), Some(&[1][..]));
         assert_eq!(from_base64(b"AR", &mut out), None);

@@ -1,7 +1,8 @@
-//! The 64 bytes that our log puts before each batch; drawn in `docs/design/log-format.md`.
+//! The 64-byte header that precedes each batch in the log. See `docs/design/formats.md`.
 //!
-//! In: what the leader knows of a batch. Out: little-endian bytes that are the same on every replica. The checksum
-//! (XXH3-64) covers everything: the bytes after it are hashed, the bytes before it are the seed. Parsing is two-valued.
+//! The leader writes it in little-endian order, and it is identical on every replica. Its XXH3-64
+//! checksum hashes all bytes after the checksum field and uses the bytes before it as the seed.
+//! Parsers return `Ok(None)` for incomplete input and an error for invalid input.
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::limits::{BATCH_BYTES_MAX, SLOTS_COUNT};
@@ -10,27 +11,29 @@ use crate::limits::{BATCH_BYTES_MAX, SLOTS_COUNT};
 pub const ENVELOPE_LEN: usize = 64;
 /// Bytes of the longest envelope with its batch.
 pub const ENVELOPE_BYTES_MAX: usize = ENVELOPE_LEN + BATCH_BYTES_MAX;
-/// The version written; readers take this and the one before it, once there is one.
+/// Format version. Readers accept the current and the previous version.
 pub const VERSION: u8 = 1;
-/// Kind of an envelope that holds a batch of a client.
+/// Envelope kind for a client batch.
 pub const KIND_BATCH: u8 = 1;
-/// Kind of an envelope that holds a batch of `$sys.topics`: topics made, changed or forgotten.
+/// Envelope kind for `$sys.topics`: topic creations, changes and deletions.
 pub const KIND_TOPICS: u8 = 2;
-/// Kind of an envelope that holds a batch of `$sys.manifest`: what of the log is in the cloud tier.
+/// Envelope kind for `$sys.manifest`: the log ranges uploaded to the cloud tier.
 pub const KIND_MANIFEST: u8 = 3;
-/// Kind of an envelope that holds a batch of `$sys.subscriptions`: what subscriptions are, and how far they have come.
+/// Envelope kind for `$sys.subscriptions`: subscription configuration and progress.
 pub const KIND_SUBSCRIPTIONS: u8 = 4;
-/// The slot whose leader answers what is about no single slot. Earlier versions wrote most records of subscriptions there.
+/// The slot whose leader is the cluster coordinator. Older versions wrote most subscription records
+/// there.
 pub const HOME_SLOT: u16 = 0;
-/// Kind of an envelope by which a replica voids what it has of a slot from `sequence` on. It is of one node's log alone.
+/// Envelope kind for a truncation marker, which invalidates the slot's earlier envelopes from
+/// `sequence` onward. It is never replicated.
 pub const KIND_CUT: u8 = 5;
 const CHECKED_FROM: usize = 16;
 const SECOND_NS: i64 = 1_000_000_000;
 
-/// What the log says of one batch.
+/// The log entry header for one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// What follows: [`KIND_BATCH`], or a record of the log itself.
+    /// The entry type: one of the `KIND_*` constants.
     pub kind: u8,
     /// Slot of the partition, below 4096.
     pub slot: u16,
@@ -50,12 +53,12 @@ pub struct Envelope {
     pub records_count: u32,
 }
 
-/// Bytes that are no envelope, whatever follows.
+/// An error for bytes that cannot start a valid envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvelopeError {
     /// Byte position of the fault.
     pub at: usize,
-    /// One clause that names the thing, the bound and the value.
+    /// Description of the failure, with the limit and the offending value.
     pub reason: String,
 }
 
@@ -74,7 +77,7 @@ impl std::fmt::Display for EnvelopeError {
 
 impl std::error::Error for EnvelopeError {}
 
-/// `N` bytes at a fixed place that the caller knows to exist.
+/// Copies `N` bytes starting at `at`. The caller must have checked the length.
 #[inline(always)]
 fn field<const N: usize>(head: &[u8; ENVELOPE_LEN], at: usize) -> [u8; N] {
     let mut out = [0; N];
@@ -92,7 +95,7 @@ fn checksum(bytes: &[u8]) -> u64 {
 #[inline]
 fn check_kind_and_slot(kind: u8, slot: u16) -> Result<(), EnvelopeError> {
     if kind == 0 {
-        return Err(EnvelopeError::new(5, "kind 0 is none"));
+        return Err(EnvelopeError::new(5, "kind 0 is invalid"));
     }
     if usize::from(slot) >= SLOTS_COUNT {
         return Err(EnvelopeError::new(6, format!("slot {slot} is not below {SLOTS_COUNT}")));
@@ -101,10 +104,11 @@ fn check_kind_and_slot(kind: u8, slot: u16) -> Result<(), EnvelopeError> {
 }
 
 impl Envelope {
-    /// The lifetime in seconds that the leader gave to the records of its batch that have none of their own; 0: none. `least_s` is the
-    /// least one of their own. `None`: that one ends first, so only the topic tells.
+    /// Derives the default TTL in seconds that the leader applied to this batch, or 0 for none.
     ///
-    /// By this all replicas judge a record as its leader did, also those that hear late of another lifetime of its topic.
+    /// `least_s` is the smallest per-record TTL. If that expires first, the default cannot be
+    /// derived and the result is `None`. Deriving it lets replicas agree with the leader even if
+    /// they learn of a TTL change late.
     #[must_use]
     pub fn given_ttl_s(&self, least_s: Option<u32>) -> Option<u64> {
         let first_s =
@@ -116,7 +120,7 @@ impl Envelope {
         }
     }
 
-    /// Whether [`Envelope::seal`] may write this before `batch_len` bytes; it takes for granted that it may.
+    /// Checks the preconditions of [`Envelope::seal`] for a batch of `batch_len` bytes.
     pub fn validate(&self, batch_len: usize) -> Result<(), EnvelopeError> {
         if batch_len > BATCH_BYTES_MAX {
             let reason = format!("batch of {batch_len} bytes exceeds batch_bytes_max {BATCH_BYTES_MAX}");
@@ -125,7 +129,8 @@ impl Envelope {
         check_kind_and_slot(self.kind, self.slot)
     }
 
-    /// Writes the envelope over the first 64 bytes of `bytes`, whose other bytes are the batch: nothing is copied.
+    /// Writes the envelope over the first 64 bytes of `bytes`, whose other bytes are the batch:
+    /// nothing is copied.
     ///
     /// `bytes` is exactly one envelope with its batch, at most [`ENVELOPE_BYTES_MAX`].
     pub fn seal(&self, bytes: &mut [u8]) {
@@ -162,9 +167,10 @@ impl Envelope {
         self.seal(&mut out[start..]);
     }
 
-    /// The envelope at the start of `bytes` and its length with the batch; `None` when fewer than 64 bytes are there.
+    /// Parses a header and returns it with the total entry length, or `None` if `bytes` is shorter
+    /// than 64.
     ///
-    /// Every field is checked against its bounds; the batch may be incomplete and the checksum is not looked at.
+    /// Validates field ranges, but not the checksum. The batch may be incomplete.
     pub fn parse(bytes: &[u8]) -> Result<Option<(Envelope, usize)>, EnvelopeError> {
         let Some(head) = bytes.first_chunk::<ENVELOPE_LEN>() else { return Ok(None) };
         if head[4] != VERSION {
@@ -196,7 +202,8 @@ impl Envelope {
         Ok(Some((envelope, length)))
     }
 
-    /// [`Envelope::parse`] of a complete envelope with its batch whose checksum holds; `None` when bytes are missing.
+    /// Like [`Envelope::parse`], but also verifies the checksum. Returns `None` if the batch is
+    /// incomplete.
     pub fn check(bytes: &[u8]) -> Result<Option<(Envelope, usize)>, EnvelopeError> {
         let Some((envelope, length)) = Self::parse(bytes)? else { return Ok(None) };
         let Some(whole) = bytes.get(..length) else { return Ok(None) };
@@ -239,14 +246,14 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_envelope_is_incomplete(envelope in envelopes(), batch: Vec<u8>, at: prop::sample::Index) {
+        fn truncated_envelope_is_incomplete(envelope in envelopes(), batch: Vec<u8>, at: prop::sample::Index) {
             let mut out = Vec::new();
             envelope.write_into(&batch, &mut out);
             prop_assert_eq!(Envelope::check(&out[..at.index(out.len())]), Ok(None));
         }
 
         #[test]
-        fn any_bytes_are_parsed_or_refused(bytes: Vec<u8>) {
+        fn any_bytes_are_parsed_or_rejected(bytes: Vec<u8>) {
             if let Ok(Some((_, length))) = Envelope::check(&bytes) {
                 prop_assert!(length <= bytes.len());
             }
@@ -254,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_is_never_a_whole_envelope() {
+    fn bit_flip_never_passes_verification() {
         let envelope = Envelope {
             kind: KIND_BATCH,
             slot: 4095,
@@ -277,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_and_foreign_fields_are_refused_with_their_place() {
+    fn invalid_header_fields_are_rejected() {
         assert_eq!(Envelope::parse(&[0; 64]).unwrap_err().at, 4);
         let envelope = Envelope {
             kind: KIND_BATCH,

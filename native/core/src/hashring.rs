@@ -1,12 +1,13 @@
-//! The hash ring: which members shall hold each of the 4096 slots.
+//! Assigns the replicas of the 4096 slots to weighted members.
 //!
-//! In: members with weights. Out: per slot its replicas, the preferred leader first. Consistent hashing with
-//! virtual nodes ("tokens", one per unit of weight) and bounded loads: a slot walks clockwise from its own
-//! point to the first member that has room and does not hold it yet (Mirrokni, Thorup, Zadimoghaddam,
-//! "Consistent Hashing with Bounded Loads", 2016). Integers only, so that every node computes the same
-//! placement. Invariants of a placement: the replicas of a slot are distinct; no member holds more than
-//! `ceil((1 + ε) × fair share)` copies. It is computed when membership changes, never per message. Twin:
-//! tests/models/hashring.py; reasons: docs/design/routing.md.
+//! This is consistent hashing with one virtual node (token) per unit of weight and bounded loads
+//! (Mirrokni, Thorup, Zadimoghaddam 2016). Each slot walks clockwise to the first member that has
+//! capacity and is not yet its replica. Integer arithmetic makes the result identical on every
+//! node.
+//!
+//! A slot's replicas are distinct, and no member gets more than `ceil((1 + ε) × fair share)` of
+//! them. Placement runs only on membership changes. The reference model is
+//! `tests/models/hashring.py`.
 
 use std::fmt;
 
@@ -16,9 +17,9 @@ use crate::limits::{MEMBERS_COUNT_MAX, NODE_ID_BYTES_MAX, REPLICAS_COUNT_MAX, SL
 
 /// The weight of an ordinary machine; twice as much capacity is twice as much weight.
 pub const WEIGHT_ORDINARY: u32 = 128;
-/// Weight of one member at most: 32 ordinary machines.
+/// Maximum member weight, equal to 32 ordinary machines.
 pub const WEIGHT_MAX: u32 = 4096;
-/// Largest ε: a member may hold up to ten times its fair share more.
+/// Maximum ε: a member may exceed its fair share by ten times that share.
 pub const EPSILON_PERMILLE_MAX: u32 = 10_000;
 
 const SLOTS: u64 = SLOTS_COUNT as u64;
@@ -39,18 +40,18 @@ impl std::error::Error for HashRingError {}
 pub struct HashRing {
     /// Sorted by point, then by member.
     tokens: Vec<(u64, u16)>,
-    /// By member in order of ids.
+    /// Member weights, sorted by member id.
     weights: Vec<u64>,
-    /// Member in order of ids → its index as given.
+    /// Maps a member's rank by id to its index in the caller's list.
     given: Vec<u16>,
 }
 
 impl HashRing {
-    /// The ring of `members`, each an id and a weight of 1 to [`WEIGHT_MAX`]. Their order plays no part.
+    /// Builds a ring from (id, weight) pairs in any order.
     ///
     /// # Errors
-    /// When there are no members or more than `MEMBERS_COUNT_MAX`, or one has no, a repeated or too long an
-    /// id or a weight out of bounds.
+    /// The member count is not 1 to `MEMBERS_COUNT_MAX`, an id is empty, repeated or too long, or a
+    /// weight is not 1 to [`WEIGHT_MAX`].
     pub fn new<I: AsRef<str>>(members: &[(I, u32)]) -> Result<Self, HashRingError> {
         if members.is_empty() || members.len() > MEMBERS_COUNT_MAX {
             return Err(HashRingError(format!(
@@ -94,13 +95,13 @@ impl HashRing {
         Ok(Self { tokens, weights, given: sorted.iter().map(|&(_, _, index)| index).collect() })
     }
 
-    /// Per slot the indexes (into the members as given) that shall hold it, the preferred leader first:
-    /// `replicas` of them, or all members when there are fewer. ε, in thousandths, is how much more than its
-    /// fair share a member may hold; it bounds copies always, and leaderships too unless weights are so
-    /// uneven that distinct replicas cannot be had otherwise.
+    /// Returns up to `replicas` member indexes per slot, preferred leader first.
+    ///
+    /// `epsilon_permille` is how far a member may exceed its fair share. It always limits replicas.
+    /// It also limits leaders, unless very uneven weights would then prevent distinct replicas.
     ///
     /// # Errors
-    /// When `replicas` is not 1 to `REPLICAS_COUNT_MAX` or ε is above [`EPSILON_PERMILLE_MAX`].
+    /// `replicas` is not 1 to `REPLICAS_COUNT_MAX`, or ε exceeds [`EPSILON_PERMILLE_MAX`].
     pub fn placement(&self, replicas: usize, epsilon_permille: u32) -> Result<Vec<Vec<u16>>, HashRingError> {
         if !(1..=REPLICAS_COUNT_MAX).contains(&replicas) {
             return Err(HashRingError(format!("{replicas} replicas, not 1 to {REPLICAS_COUNT_MAX}")));
@@ -145,8 +146,8 @@ impl HashRing {
     }
 }
 
-/// Copies that each member may hold: `ceil((1 + ε) × share)`, where the share of a member is by weight but
-/// never more than one copy of each slot. Members whose share is cut leave the rest to the others.
+/// Returns each member's replica limit, `ceil((1 + ε) × share)`. Shares follow the weights but are
+/// capped at one replica per slot, and the excess is redistributed.
 fn bounds(weights: &[u64], copies_per_slot: u64, epsilon_permille: u32) -> Vec<u64> {
     let mut heaviest_first: Vec<usize> = (0..weights.len()).collect();
     heaviest_first.sort_by_key(|&member| std::cmp::Reverse(weights[member]));
@@ -177,10 +178,11 @@ struct Work {
 }
 
 impl Work {
-    /// Gives `slot` one more member when every member with room holds it already, and returns who got one
-    /// more copy: the shortest chain of exchanges that ends at a member with room (an augmenting path; one
-    /// exists, since the bounds add up to at least all copies). Leaders stay unless no chain without them
-    /// exists.
+    /// Adds a replica to `slot` when every member with capacity already has it, and returns the
+    /// member whose load grew.
+    ///
+    /// Uses the shortest augmenting path of swaps, which exists because the limits sum to at least
+    /// the total. Leaders move only if there is no other path.
     fn make_room(&mut self, slot: usize, limit: &[u64]) -> u16 {
         let end = self.exchange(slot, limit, 1).or_else(|| self.exchange(slot, limit, 0));
         end.expect("bounds add up to at least all copies")
@@ -191,7 +193,8 @@ impl Work {
         let mut queue: Vec<u16> =
             members.clone().filter(|member| !self.slots[slot].contains(member)).collect();
         let mut is_seen: Vec<bool> = members.clone().map(|member| queue.contains(&member)).collect();
-        // Who gives up which slot to the member; none for those that take `slot` itself.
+        // For each member, the (donor, slot) it takes over. `None` for members that take `slot`
+        // itself.
         let mut origin: Vec<Option<(u16, usize)>> = vec![None; self.load.len()];
         let mut next = 0;
         while let Some(&member) = queue.get(next) {
@@ -217,7 +220,7 @@ impl Work {
         None
     }
 
-    /// Performs the exchanges that lead to `end`; the last giver takes `slot`.
+    /// Applies the chain of swaps that leads to `end`. The last donor takes `slot`.
     fn shift(&mut self, slot: usize, end: u16, origin: &[Option<(u16, usize)>]) {
         let mut taker = end;
         while let Some((giver, at)) = origin[usize::from(taker)] {
@@ -234,7 +237,7 @@ mod tests {
     use super::Work;
 
     #[test]
-    fn a_leader_gives_way_only_when_no_other_exchange_makes_room() {
+    fn leader_moves_only_if_no_other_swap_works() {
         let mut work = Work { slots: vec![vec![1], vec![0]], load: vec![1, 1] };
         assert_eq!(work.exchange(0, &[1, 2], 1), None);
         assert_eq!(work.make_room(0, &[1, 2]), 1);
@@ -247,7 +250,8 @@ mod tests {
 
     #[test]
     fn exchanges_may_form_a_chain() {
-        // 1 alone has room and holds slots 0 and 1, so 2 takes slot 0 and gives slot 2 to 1.
+        // Only member 1 has capacity, and it has slots 0 and 1. So member 2 takes slot 0 and passes
+        // slot 2 to it.
         let mut work = Work { slots: vec![vec![1], vec![1, 0], vec![3, 2]], load: vec![1, 2, 1, 1] };
         assert_eq!(work.make_room(0, &[1, 3, 1, 1]), 1);
         assert_eq!(work.slots, [vec![1, 2], vec![1, 0], vec![3, 1]]);

@@ -1,6 +1,7 @@
-//! Names and numbers that place a message: topic names, topic ids, message ids, slots, partitions of keys.
+//! Topic names, topic and message ids, and the hashes that map keys to partitions and partitions to
+//! slots.
 //!
-//! In: bytes and integers. Out: the same for ever; `tests/golden/ids.json` holds vectors made by another
+//! These mappings must never change; `tests/golden/ids.json` has vectors from an independent
 //! implementation. Hashes are XXH3-64 with seed 0.
 use std::fmt;
 
@@ -11,11 +12,12 @@ use crate::problem::{Code, Problem};
 
 /// Characters of a topic id as text.
 pub const TOPIC_ID_LEN: usize = 13;
-/// Characters of the longest message id: topic id, partition (5), mark and number (20), two hyphens.
+/// Characters of the longest message id: topic id, partition (5), mark and number (20), two
+/// hyphens.
 pub const MESSAGE_ID_LEN_MAX: usize = TOPIC_ID_LEN + 5 + 21 + 2;
 
 const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
-/// What topic names of the node itself begin with.
+/// Name prefix reserved for internal topics.
 const INTERNAL_PREFIX: &[u8] = b"$sys.";
 /// Separates the original name from the topic id in the name of a topic that an undelete renamed.
 const RESTORED_MARK: &[u8] = b"~restored-";
@@ -47,7 +49,7 @@ pub fn parse_topic_id(text: &[u8]) -> Option<u64> {
     }
 }
 
-/// Where a message is: its place, or its turn in the schedule while it is delayed.
+/// The last component of a message id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Position {
     /// Offset in the partition.
@@ -173,8 +175,8 @@ pub fn slot_of(name: &[u8], partition: u32) -> u16 {
     (hash >> (u64::BITS - SLOT_BITS)) as u16
 }
 
-/// A new topic's id: the slot of its partition 0 in the top 12 bits, so that every node knows from the id of a message who
-/// leads it, then 52 random ones.
+/// Builds a topic id from the slot of partition 0 (top 12 bits) and 52 random bits, so that any
+/// node can route a message id.
 #[inline]
 pub fn topic_id(name: &[u8], random: u64) -> u64 {
     u64::from(slot_of(name, 0)) << (u64::BITS - SLOT_BITS) | random >> SLOT_BITS
@@ -193,9 +195,9 @@ pub fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
     (xxh3_64(key) % u64::from(partitions.max(1))) as u32
 }
 
-/// Whether a client may name a topic so: 1 to 249 bytes, tokens of `A–Z a–z 0–9 _ ~ -` joined by `.`.
+/// Validates a client topic name: 1 to 249 bytes of `A–Z a–z 0–9 _ ~ -` tokens joined by `.`.
 ///
-/// `InvalidTopic` names what is wrong. Names in `$sys.` belong to the node.
+/// Fails with `InvalidTopic`. The `$sys.` prefix is reserved.
 #[inline]
 pub fn valid_topic(name: &[u8]) -> Result<(), Problem> {
     if name.is_empty() || name.len() > TOPIC_BYTES_MAX {
@@ -228,7 +230,7 @@ fn topic_problem(detail: String) -> Problem {
 #[cold]
 fn unexpected(name: &[u8], index: usize) -> String {
     if name.starts_with(INTERNAL_PREFIX) {
-        return "topic names that begin with \"$sys.\" belong to the node".into();
+        return "topic names that begin with \"$sys.\" are reserved".into();
     }
     let byte = name[index];
     format!(
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_id_with_another_length_case_digit_or_low_bit_is_refused() {
+    fn a_topic_id_with_another_length_case_digit_or_low_bit_is_rejected() {
         for text in ["aaaaaaaaaaaa", "aaaaaaaaaaaaaa", "Aaaaaaaaaaaaa", "1aaaaaaaaaaaa", "7777777777777", ""]
         {
             assert_eq!(parse_topic_id(text.as_bytes()), None, "{text}");
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_id_with_anything_else_in_it_is_refused() {
+    fn a_message_id_with_anything_else_in_it_is_rejected() {
         let good = "aaaaaaaaaaaaa-1-2";
         assert_eq!(MessageId::parse(good.as_bytes()), Ok(MessageId::at(0, 1, 2)));
         for bad in [
@@ -295,7 +297,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_an_id_or_refused(text: Vec<u8>) {
+        fn any_text_is_an_id_or_rejected(text: Vec<u8>) {
             if let Ok(id) = MessageId::parse(&text) {
                 prop_assert_eq!(id.to_string().into_bytes(), text);
             }
@@ -328,9 +330,9 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_name_outside_the_grammar_is_refused_with_its_reason() {
+    fn a_topic_name_outside_the_grammar_is_rejected_with_its_reason() {
         for (name, reason) in [
-            ("$sys.topics", "belong to the node"),
+            ("$sys.topics", "are reserved"),
             ("$sysx", "0x24 at 0"),
             (".a", "empty token at byte 0"),
             ("a..b", "empty token at byte 2"),

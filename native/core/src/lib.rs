@@ -1,10 +1,23 @@
-//! The compiled half of a Sprawl node as pure state machines.
+//! The core of a Sprawl node, written as state machines without I/O.
 //!
-//! In: bytes and integers (time is a parameter, so is randomness). Out: bytes and events. There is no Python, clock,
-//! thread or I/O in this crate, and no `unsafe` outside `arena`. Read in this order: `ids`, `envelope`, `batch`
-//! (the formats), `ring` and `log` (where messages lie), `disk` (how they
-//! lie in files), `segment` (how they lie in the cloud), `slots`, `route`, `hashring`, `trie` (who holds what),
-//! `http` and `json` (what clients send), `credit` (how much of it at once), `edge` (a connection: bytes in, answers out).
+//! Callers pass in bytes, time and randomness, and get back bytes and events. The crate has no
+//! Python, clock or threads, and no `unsafe` outside `arena`.
+//!
+//! Suggested reading order:
+//! 1. `ids`, `envelope`, `batch`: the record formats.
+//! 2. `ring`, `log`: the memory tier, topics, retention and replication.
+//! 3. `disk`, `segment`: the disk and cloud formats.
+//! 4. `slots`, `route`, `hashring`, `trie`: placement and routing.
+//! 5. `http`, `json`, `credit`, `edge`: client connections.
+//! 6. `delivery`: subscriptions.
+//!
+//! Terms used throughout:
+//! - *Slot*: one of 4096 hash slots, the unit of leadership and replication.
+//! - *Envelope*: a log entry, which is a 64-byte header followed by a record batch.
+//! - *LSN*: a byte position in this node's log. A *sequence* numbers the envelopes of a slot.
+//! - *Window*: a sealed, indexed range of the local log.
+//! - *Segment*: a Parquet object in the cloud tier.
+//! - *Tick*: one event loop iteration. Its appends are sealed and committed together.
 #![deny(unsafe_code)]
 #![warn(missing_docs)]
 

@@ -1,11 +1,11 @@
-//! Every maximum of the compiled code, with its unit and reason. `sprawl/limits.py` states the same numbers for the
-//! rest of the node and a test holds the two equal.
+//! Limits of the native code. A test keeps them equal to those in `sprawl/limits.py`.
 
 /// Bytes of one message's payload.
 pub const PAYLOAD_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// Bytes of one batch as sent by a client (one HTTP body of batches may hold several).
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of one request body: a full batch, or a full payload written as base64 inside JSON with room to spare.
+/// Bytes of one request body: a full batch, or a full payload written as base64 inside JSON with
+/// room to spare.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Records in one batch or messages in one JSON batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
@@ -13,9 +13,9 @@ pub const BATCH_RECORDS_MAX: usize = 10_000;
 pub const INFLATED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Inflated bytes per compressed byte.
 pub const INFLATED_RATIO_MAX: usize = 100;
-/// Bytes to which all compressed batches of one body may inflate: nobody else is served meanwhile.
+/// Decompressed bytes of all batches in one request body. Decompression blocks the event loop.
 pub const BODY_INFLATED_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Lines of one body that came whole: each is answered with up to 250 bytes.
+/// Lines in one fully buffered body. Each adds up to 250 bytes to the response.
 pub const LINES_COUNT_MAX: usize = 100_000;
 /// Bytes of a request head (request line and headers).
 pub const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -45,9 +45,11 @@ pub const READ_TOPICS_MAX: usize = 256;
 pub const JSON_DEPTH_MAX: usize = 64;
 /// Slots of the cluster.
 pub const SLOTS_COUNT: usize = 4096;
-/// Longest time to live or retention age in seconds (100 years): keeps nanosecond sums inside 64 bits.
+/// Longest time to live or retention age in seconds (100 years): keeps nanosecond sums inside 64
+/// bits.
 pub const TTL_S_MAX: u64 = 100 * 366 * 86_400;
-/// Seconds by which the wall clock may differ from node time, and the time of two nodes without a lapse.
+/// Seconds of skew tolerated between the wall clock and node time, or between two nodes before it
+/// counts as downtime.
 pub const CLOCK_STEP_S_MAX: u64 = 300;
 /// Replicas of one slot (the factor is 3; the rest is room for a change of the set).
 pub const REPLICAS_COUNT_MAX: usize = 7;
@@ -57,17 +59,18 @@ pub const MEMBERS_COUNT_MAX: usize = 1_024;
 pub const NODE_ID_BYTES_MAX: usize = 128;
 /// Tokens of a topic name or pattern: what fits `TOPIC_BYTES_MAX` when each is one byte.
 pub const TOPIC_TOKENS_MAX: usize = 125;
-/// Routes that the cache of a node is made for.
+/// Capacity of a node's route cache.
 pub const ROUTES_COUNT_MAX: usize = 10_000;
-/// Messages of one plain answer to a read.
+/// Messages in one non-streaming read response.
 pub const FETCH_MESSAGES_MAX: u64 = 10_000;
-/// Bytes of one plain answer to a read.
+/// Bytes in one non-streaming read response.
 pub const FETCH_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of batches that one pull looks at beyond what it gives: a filter that matches little must not hold the loop.
+/// Bytes that one pull scans beyond those it returns, so that a selective filter cannot block the
+/// event loop.
 pub const READ_LOOK_BYTES_MAX: usize = 256 * 1024;
-/// Gaps that one plain answer tells; what is behind waits for the next read.
+/// Gaps reported in one non-streaming read response. The next read continues after them.
 pub const READ_GAPS_MAX: usize = 32;
-/// Seconds for which a plain read looks for its first match when it did not ask to wait.
+/// Seconds that a read without a wait time scans for its first match.
 pub const READ_LOOK_S_MAX: u32 = 1;
 /// Seconds that a read may wait for its first message.
 pub const FETCH_WAIT_S_MAX: u32 = 300;
@@ -75,25 +78,29 @@ pub const FETCH_WAIT_S_MAX: u32 = 300;
 pub const COLD_BODY_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of incomplete requests that the node holds for all connections.
 pub const BUFFERED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Client addresses whose rate of publishes is remembered.
+/// Client addresses tracked for publish rate limiting.
 pub const RATED_ADDRESSES_MAX: usize = 65_536;
-/// Bytes of answers that wait for the disk, all connections together.
+/// Response bytes waiting for durability, across all connections.
 pub const HELD_ANSWERS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Bytes that clients have not taken of answers above [`WRITE_BUFFER_BYTES_MAX`], all connections together.
+/// Unsent bytes of responses larger than [`WRITE_BUFFER_BYTES_MAX`], across all connections.
 pub const UNSENT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Bytes of answers of one connection at which its further requests wait.
+/// Buffered response bytes at which a connection stops processing requests.
 pub const WRITE_BUFFER_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of one value on disk: the payload of 16 pages of 4 KiB.
 pub const DISK_VALUE_BYTES_MAX: usize = 65_520;
-/// Log bytes of one record of the journal; a larger commit goes into LMDB at once, so that its bytes are written once.
+/// Log bytes of one record of the journal; a larger commit goes into LMDB at once, so that its
+/// bytes are written once.
 pub const JOURNAL_RECORD_BYTES_MAX: usize = 64 * 1024;
-/// Bytes of log that one window covers, so that its entries hold positions in 32 bits with room to spare.
+/// Bytes of log that one window covers, so that its entries hold positions in 32 bits with room to
+/// spare.
 pub const WINDOW_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// Bytes of the state of one topic as `$sys.topics` holds it, so that it fits into one value of a snapshot.
+/// Bytes of the state of one topic as `$sys.topics` holds it, so that it fits into one value of a
+/// snapshot.
 pub const TOPIC_STATE_BYTES_MAX: usize = 60 * 1024;
-/// Lifetimes that a topic gave to messages it still keeps: its state has 16 bytes for each. One more change is refused.
+/// Entries in a topic's TTL history, at 16 bytes each. Further TTL changes are rejected.
 pub const TOPIC_LIFETIMES_MAX: usize = 1024;
-/// Bytes of keys, values and texts after which a row group of a segment ends: what a cold read fetches at least.
+/// Bytes of keys, values and strings per row group, which is the smallest unit that a cloud read
+/// fetches.
 pub const SEGMENT_GROUP_BYTES: usize = 4 * 1024 * 1024;
 /// Rows of a row group of a segment.
 pub const SEGMENT_GROUP_ROWS_MAX: usize = 65_536;
@@ -103,26 +110,29 @@ pub const SEGMENT_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const SEGMENT_PARTITIONS_MAX: usize = 65_536;
 /// Segments of one window.
 pub const SEGMENT_PARTS_MAX: usize = 9_999;
-/// Spans of node time without a running node that are kept apart.
+/// Downtime intervals tracked before the closest are merged.
 pub const LAPSES_COUNT_MAX: usize = 64;
-/// Records that a subscription has open in one partition and not held: its progress names each and fits one record.
+/// Unsettled records per subscription and partition, excluding those waiting on a key. They must
+/// all fit in one progress record.
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
-/// Records of a partition that a subscription remembers while they wait for an earlier one of their key.
+/// Records per subscription and partition that wait for an earlier record with the same key.
 pub const SUBSCRIPTION_HELD_MAX: usize = 65_536;
-/// Changes of partitions that are kept for subscriptions: one that is further behind looks at all its partitions.
+/// Entries in the visibility feed. A subscription that lags further rescans all its partitions.
 pub const SHOWN_PARTITIONS_MAX: usize = 65_536;
-/// Partitions that one pull of a subscription looks at; then others have their turn.
+/// Partitions that one subscription pull scans before yielding.
 pub const PULL_PARTITIONS_MAX: usize = 4_096;
 /// Messages of one pull, and ack ids of one request.
 pub const PULL_MESSAGES_MAX: usize = 10_000;
-/// How often a request is forwarded: to who knows the topic, to who leads the partition, and once more
-/// when a table was old.
+/// Forwarding hops per request: to the topic's metadata leader, to the partition leader, and one
+/// for a stale slot table.
 pub const FORWARD_HOPS_MAX: u8 = 3;
-/// Nanoseconds for which requests wait when the slot that they are about has lost its leader.
+/// Nanoseconds that a request waits for a leader election.
 pub const LEADER_WAIT_NS: i64 = 1_000_000_000;
-/// The same at most for reads that may wait for messages, and for streams: a machine that falls silent is missed after seconds.
+/// Nanoseconds that long polls and streams wait for a leader. Detecting an unresponsive node takes
+/// seconds.
 pub const LEADER_PAUSE_NS: i64 = 30_000_000_000;
-/// Bytes of requests that other nodes have not answered, of all connections; above it further ones with a body are refused.
+/// Bytes of forwarded requests in flight, across all connections. Further requests with a body are
+/// rejected.
 pub const FORWARDED_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Requests of one connection that other nodes have not answered; further ones wait.
+/// Forwarded requests in flight per connection. Further requests wait.
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;

@@ -1,9 +1,9 @@
-//! Errors as records: one code each, with HTTP status, title and whether a retry may help.
+//! Error codes, each with an HTTP status, a title and a retry hint.
 //!
-//! The node's registry is `sprawl/errors.py`; what compiled code can answer by itself stands here too, and a test holds
-//! both tables equal. A problem's `detail` names the thing, the bound and the value.
+//! This is the subset of `sprawl/errors.py` that native code returns; a test keeps the two
+//! consistent.
 
-/// What may have happened to the data of a refused request.
+/// Whether the data of a failed request was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Certainly not stored.
@@ -19,13 +19,13 @@ macro_rules! codes {
         pub enum Code { $($(#[$doc])* $name,)* }
 
         impl Code {
-            /// Every code compiled code can answer with.
+            /// Every code that native code can return.
             pub const ALL: &'static [Code] = &[$(Code::$name,)*];
 
             /// The stable text of the code.
             pub const fn as_str(self) -> &'static str { match self { $(Code::$name => $text,)* } }
 
-            /// The HTTP status it is answered with.
+            /// The HTTP status of the response.
             pub const fn status(self) -> u16 { match self { $(Code::$name => $status,)* } }
 
             /// Whether the same request may succeed later.
@@ -38,29 +38,29 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The bytes are not HTTP/1.1 as RFC 9112 wants it; the connection closes.
+    /// The request violates RFC 9112. The connection is closed.
     BadRequest "bad_request" 400 false "Malformed HTTP request";
-    /// A body that is not the JSON it says it is.
+    /// The body is not valid JSON.
     BadJson "bad_json" 400 false "Malformed JSON";
-    /// A member or value outside what the endpoint takes.
+    /// A JSON field is unknown or has an invalid value.
     InvalidMember "invalid_member" 400 false "Invalid member";
-    /// A member the endpoint needs is absent.
+    /// A required JSON field is missing.
     MissingMember "missing_member" 400 false "Missing member";
-    /// A query parameter outside what the endpoint takes.
+    /// A query parameter is invalid.
     InvalidParameter "invalid_parameter" 400 false "Invalid parameter";
-    /// A header outside what the endpoint takes.
+    /// A request header is invalid.
     InvalidHeader "invalid_header" 400 false "Invalid header";
-    /// A topic name outside the grammar.
+    /// A topic name is invalid.
     InvalidTopic "invalid_topic" 400 false "Invalid topic name";
-    /// A cursor that is damaged or belongs to another topic.
+    /// A cursor is corrupt or belongs to another topic.
     InvalidCursor "invalid_cursor" 400 false "Invalid cursor";
-    /// A batch whose structure, counts or lengths do not hold.
+    /// A batch has an invalid structure, count or length.
     InvalidBatch "invalid_batch" 400 false "Invalid record batch";
-    /// A batch whose checksum does not hold.
+    /// A batch fails its checksum.
     BadChecksum "bad_checksum" 400 false "Wrong checksum";
     /// A read over more partitions than one cursor holds.
     TooManyPartitions "too_many_partitions" 400 false "Too many partitions";
-    /// A mutating request that a foreign web page caused.
+    /// A mutating request came from a cross-origin web page.
     ForeignOrigin "foreign_origin" 403 false "Foreign origin";
     /// No such topic.
     TopicNotFound "topic_not_found" 404 false "Topic not found";
@@ -80,29 +80,29 @@ codes! {
     ProducerFenced "producer_fenced" 409 false "Producer fenced";
     /// A change of a topic that cannot be applied.
     TopicConflict "topic_conflict" 409 false "Topic configuration conflict";
-    /// The offset lies below what the topic retains.
+    /// The offset is below the log start offset.
     OffsetExpired "offset_expired" 410 false "Offset expired";
     /// A cursor that points past the recovery point of a restored log.
     CursorDiverged "cursor_diverged" 410 false "Cursor diverged";
-    /// `If-Match` or `If-None-Match` did not hold.
+    /// An `If-Match` or `If-None-Match` precondition failed.
     ExpectationFailed "expectation_failed" 412 false "Precondition failed";
-    /// A body above its bound.
+    /// The body exceeds its size limit.
     TooLarge "too_large" 413 false "Too large";
-    /// A content type or codec that the endpoint does not take.
+    /// The content type or codec is not supported.
     UnsupportedMediaType "unsupported_media_type" 415 false "Unsupported media type";
     /// An offset above the end of the partition.
     OffsetOutOfRange "offset_out_of_range" 416 false "Offset out of range";
     /// A durability level that this slot cannot offer.
     DurabilityUnavailable "durability_unavailable" 422 false "Durability unavailable";
-    /// A quota or a table at its bound.
+    /// A quota or table is exhausted.
     TooManyRequests "too_many_requests" 429 true "Too many requests";
-    /// A request head above its bound.
+    /// The request line and headers exceed their size limit.
     HeadTooLarge "head_too_large" 431 false "Request head too large";
-    /// Something that this version does not have yet.
+    /// The feature is not implemented in this version.
     NotAvailable "not_available" 501 false "Not available in this version";
     /// Too many bytes or requests in flight.
     Busy "busy" 503 true "Server is too busy";
-    /// More bytes wait for the disk than may.
+    /// The write or replication backlog exceeds its limit.
     DiskBehind "disk_behind" 503 true "Disk behind";
     /// The node is stopping.
     Draining "draining" 503 true "Draining";
@@ -110,30 +110,30 @@ codes! {
     NoLeader "no_leader" 503 true "No leader";
     /// The node is cut off from the majority of its cluster.
     NoQuorum "no_quorum" 503 true "No quorum";
-    /// The leader was lost while it had a publish: it may be stored.
+    /// The leader became unreachable during a publish, which may have been stored.
     LeaderLost "leader_lost" 504 true "Leader lost";
-    /// A publish was not made durable in time: it may be later.
+    /// A publish did not become durable in time, but still may.
     PublishTimeout "publish_timeout" 504 true "Request timed out";
-    /// The memory tier is full of what may not be dropped.
+    /// Storage is full and no data can be discarded.
     StorageFull "storage_full" 507 true "Storage full";
-    /// Stored bytes that do not hold what they say; never an answer.
+    /// Stored data is corrupt. This code is never sent to clients.
     LogDamaged "log_damaged" 0 false "Log damaged";
-    /// A member that an alias route needs is absent (the original's spelling of `missing_member`).
+    /// A required field is missing: the legacy API's name for `missing_member`.
     MissingField "missing_field" 400 false "Missing field";
 }
 
-/// What is used up, as the `RateLimit` headers tell it.
+/// An exhausted quota, as reported in the `RateLimit` headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// What is bounded: messages of an `address` or a `topic`, request `bodies` or `answers` in flight.
+    /// The policy name: messages per `address` or `topic`, or `bodies` or `answers` in flight.
     pub policy: &'static str,
-    /// The bound.
+    /// The quota's limit.
     pub most: Most,
-    /// Seconds until there may be room, at least 1.
+    /// Seconds to wait before retrying, at least 1.
     pub wait_s: u64,
 }
 
-/// A bound with its unit.
+/// A limit and its unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Most {
     /// Messages in a second.
@@ -142,18 +142,18 @@ pub enum Most {
     Bytes(usize),
 }
 
-/// A refusal: certainly not stored, with what to tell the client.
+/// An error to report to the client (RFC 9457).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Which error.
+    /// The stable error code.
     pub code: Code,
-    /// One sentence for people: the thing, the bound, the value, what to do.
+    /// A human-readable explanation with the offending value, the limit and the remedy.
     pub detail: String,
-    /// JSON pointer to the member at fault, or empty.
+    /// JSON pointer to the invalid field, or empty.
     pub location: String,
-    /// Where a read goes on (the earliest cursor when the one asked for is gone), or empty.
+    /// A cursor from which the client can resume, such as the earliest retained position, or empty.
     pub cursor: String,
-    /// The rate that the client is above, if that is why.
+    /// The quota that was exceeded, if any.
     pub quota: Option<Quota>,
 }
 
@@ -163,20 +163,20 @@ impl Problem {
         Self { code, detail: detail.into(), location: String::new(), cursor: String::new(), quota: None }
     }
 
-    /// More bytes are in flight than may be: `too_many_requests`.
+    /// Creates a `too_many_requests` error for an exceeded limit on bytes in flight.
     pub fn of_bytes(policy: &'static str, bytes_max: usize, detail: String) -> Self {
         let quota = Quota { policy, most: Most::Bytes(bytes_max), wait_s: 1 };
         Self { quota: Some(quota), ..Self::new(Code::TooManyRequests, detail) }
     }
 
-    /// The same problem, pointing at a member of the request.
+    /// Sets the JSON pointer to the invalid field.
     #[must_use]
     pub fn at(mut self, pointer: impl Into<String>) -> Self {
         self.location = pointer.into();
         self
     }
 
-    /// The same problem, with the cursor at which a read can go on.
+    /// Sets the cursor from which the client can resume reading.
     #[must_use]
     pub fn resuming_at(mut self, cursor: String) -> Self {
         self.cursor = cursor;

@@ -1,13 +1,13 @@
-//! The memory tier: fixed-size chunks in arrival order, bounded in bytes for the whole node.
+//! The memory tier: a queue of fixed-size chunks with one byte limit for the whole node.
 //!
-//! The ring knows bytes only. What they mean (envelopes, partitions, offsets) is the log's business, which keeps the index
-//! and decides when the oldest chunk goes. An append larger than a chunk gets a chunk of its own size.
+//! The ring stores opaque bytes. The log indexes them and decides when to evict. An append larger
+//! than a chunk gets a chunk of its own size.
 
 use crate::arena::{Chunk, Slice, Tail};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Where bytes lie: chunk number and byte inside it. Ordered like arrival.
+/// A location in the ring. Positions sort in append order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Number of the chunk, counted from the first of this process.
@@ -33,10 +33,10 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// An empty ring of at most `bytes_max` bytes in chunks of `chunk_bytes`, whose first byte lies at `first_lsn`.
+    /// Creates an empty ring of at most `bytes_max` bytes that starts at `first_lsn`.
     ///
     /// # Panics
-    /// When it would hold fewer than two chunks: settings are checked before.
+    /// If fewer than two chunks fit. Settings validation prevents this.
     #[must_use]
     pub fn new(bytes_max: usize, chunk_bytes: usize, first_lsn: u64) -> Self {
         assert!(
@@ -66,13 +66,13 @@ impl Ring {
         self.allocated
     }
 
-    /// Next byte to be written, as position in this node's log.
+    /// Returns the LSN of the next byte to be written.
     #[must_use]
     pub fn head_lsn(&self) -> u64 {
         self.tail_lsn + self.tail.chunk().len() as u64
     }
 
-    /// Oldest byte still held.
+    /// Returns the LSN of the oldest byte in memory.
     #[must_use]
     pub fn memory_tail(&self) -> u64 {
         self.sealed.front().map_or(self.tail_lsn, |s| s.base_lsn)
@@ -88,7 +88,7 @@ impl Ring {
         size > self.tail.room() && self.allocated + size.max(self.chunk_bytes) > self.bytes_max
     }
 
-    /// Whether the next chunk takes the place of the oldest one.
+    /// Returns whether allocating another chunk would exceed the limit.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.allocated + self.chunk_bytes > self.bytes_max
@@ -125,10 +125,10 @@ impl Ring {
         Slice::new(self.chunk(position.chunk)?, start..start + size)
     }
 
-    /// Views of the bytes `[first, end)` by log position, in order.
+    /// Returns views of the LSN range `[first, end)`, in order.
     ///
     /// # Panics
-    /// When they are not all held: the caller knows what it has kept.
+    /// If part of the range is not in memory.
     #[must_use]
     pub fn range(&self, first: u64, end: u64) -> Vec<Slice> {
         assert!(
@@ -180,7 +180,7 @@ impl Ring {
         self.chunk(self.first_number + 1)
     }
 
-    /// The published bytes of a chunk.
+    /// Returns a chunk by number, if it is in memory.
     #[must_use]
     pub fn chunk(&self, number: u32) -> Option<&Arc<Chunk>> {
         let at = number.checked_sub(self.first_number)? as usize;
@@ -197,7 +197,8 @@ impl Ring {
         self.sealed.len()
     }
 
-    /// Takes the oldest sealed chunk out of the ring: its number and bytes. `None` when only the tail is left.
+    /// Takes the oldest sealed chunk out of the ring: its number and bytes. `None` when only the
+    /// tail is left.
     pub fn evict(&mut self) -> Option<(u32, Arc<Chunk>)> {
         let oldest = self.sealed.pop_front()?;
         let number = self.first_number;

@@ -1,13 +1,13 @@
-//! The route cache: topic name → the log's topic index, the slot of partition 0 and its leader.
+//! A cache from topic name to topic index, the slot of partition 0, and its leader.
 //!
-//! In: names with their XXH3-64 and the epoch of the slot table in use. Out: routes that were put under that
-//! epoch, never another's: the name is compared byte by byte, since hashes of names chosen by clients may
-//! collide. It is consulted inside the native append (key by key from Python it loses to a `dict`).
+//! Entries are valid for one slot table epoch. Names are compared in full, since clients could
+//! choose colliding hashes. The cache is meant for the native append path; from Python, a `dict` is
+//! faster.
 //!
-//! Sets of 16 ways, a power of two of them. A lookup reads one cache line of 16 tags and one of the route
-//! with its name; names above 47 bytes lie beside. Replacement is bit-PLRU (Malamy et al., US patent 5353425,
-//! 1994): a bit per way marks recent use, the first unmarked way is evicted, and marking the last one clears
-//! the others.
+//! It is 16-way set-associative. A lookup reads one cache line of tags and one with the route and
+//! name; names over 47 bytes are stored separately. Replacement is bit-PLRU (Malamy et al., US
+//! patent 5353425, 1994): one bit per way marks recent use, the first unmarked way is evicted, and
+//! marking the last one clears the others.
 
 use hashbrown::HashMap;
 
@@ -40,7 +40,7 @@ struct Way {
 #[repr(align(64))]
 struct Tags([u32; WAYS]);
 
-/// Which ways of a set hold a route, and which were used of late.
+/// Bitmaps of a set's occupied and recently used ways.
 #[derive(Clone, Copy, Default)]
 struct Marks {
     used: u16,
@@ -65,8 +65,8 @@ impl Default for RouteCache {
 }
 
 impl RouteCache {
-    /// A cache for at least `routes` routes: 16 times the next power of two. Memory is 68 bytes per route,
-    /// taken once.
+    /// A cache for at least `routes` routes: 16 times the next power of two. Memory is 68 bytes per
+    /// route, taken once.
     ///
     /// # Panics
     /// When `routes` is above 2^24.
@@ -86,8 +86,7 @@ impl RouteCache {
         }
     }
 
-    /// The route that was put for `name` under `table_epoch`, counted as hit or miss. `hash` is XXH3-64 of
-    /// the name.
+    /// Looks up `name` under `table_epoch` and counts a hit or miss. `hash` is the name's XXH3-64.
     #[inline]
     pub fn get(&mut self, name: &[u8], hash: u64, table_epoch: u64) -> Option<Route> {
         let set = self.set_of(hash);
@@ -104,8 +103,8 @@ impl RouteCache {
         None
     }
 
-    /// Keeps `route` for `name` under `table_epoch`, in place of what was there for that name. A full set
-    /// gives up a route that was not used of late.
+    /// Inserts or replaces the route for `name`. A full set evicts a route that was not recently
+    /// used.
     pub fn put(&mut self, name: &[u8], hash: u64, table_epoch: u64, route: Route) {
         let set = self.set_of(hash);
         let found = self.find(set, name, hash);
@@ -129,7 +128,7 @@ impl RouteCache {
         self.mark(set, way);
     }
 
-    /// Forgets the route of one name; true when there was one. Constant time.
+    /// Removes the route for `name` in constant time and returns whether it existed.
     pub fn remove(&mut self, name: &[u8], hash: u64) -> bool {
         let set = self.set_of(hash);
         let found = self.find(set, name, hash);
@@ -139,8 +138,8 @@ impl RouteCache {
         found.is_some()
     }
 
-    /// Forgets every route to `topic` and returns how many there were. Looks at the whole cache: where the
-    /// name is at hand, [`RouteCache::remove`] is the cheap way.
+    /// Removes all routes to `topic` and returns their number. This scans the whole cache, so
+    /// prefer [`RouteCache::remove`] if the name is known.
     pub fn invalidate(&mut self, topic: u32) -> usize {
         let before = self.len;
         for set in 0..self.marks.len() {
@@ -156,7 +155,7 @@ impl RouteCache {
         before - self.len
     }
 
-    /// Routes held, of whatever epoch.
+    /// Returns the number of cached routes, including stale ones.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -171,12 +170,12 @@ impl RouteCache {
         self.ways.len()
     }
 
-    /// Lookups that were answered, since the start.
+    /// Returns the total number of cache hits.
     pub fn hits(&self) -> u64 {
         self.hits
     }
 
-    /// Lookups that were not, since the start.
+    /// Returns the total number of cache misses.
     pub fn misses(&self) -> u64 {
         self.misses
     }
@@ -223,7 +222,7 @@ impl RouteCache {
         }
     }
 
-    /// A way of the set that holds nothing, emptied if there was none.
+    /// Returns a free way in the set, evicting a route if necessary.
     fn vacate(&mut self, set: usize) -> usize {
         let marks = self.marks[set];
         if marks.used != u16::MAX {

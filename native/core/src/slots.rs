@@ -1,10 +1,9 @@
-//! The slot table: which member leads and which members hold each of the 4096 slots.
+//! The slot table: the leader and replicas of each of the 4096 slots.
 //!
-//! In: what the replicated control state has committed. Out: an immutable snapshot that its user shares as an
-//! `Arc<SlotTable>` and swaps by reference; a lookup is one load and takes no lock. Invariants of every table
-//! that exists: members are distinct; each slot has 1 to `REPLICAS_COUNT_MAX` distinct replicas; a leader is
-//! one of its slot's replicas. The layout keeps leaders and epochs in arrays of their own, so the publish
-//! path touches 2 or 4 bytes per slot. Format and reasons: docs/design/routing.md.
+//! A table is an immutable snapshot of the committed cluster metadata, shared as an `Arc` and read
+//! without locks. Members are distinct, each slot has 1 to `REPLICAS_COUNT_MAX` distinct replicas,
+//! and a leader is one of them. Leaders and epochs have separate arrays, so the publish path
+//! touches only 2 or 4 bytes per slot.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,7 +14,7 @@ use crate::limits::{MEMBERS_COUNT_MAX, NODE_ID_BYTES_MAX, REPLICAS_COUNT_MAX, SL
 
 /// Version byte of the encoded form.
 pub const SLOT_TABLE_VERSION: u8 = 1;
-/// Stands for the leader of a slot that has none (between the two steps of a failover).
+/// Leader index of a leaderless slot, as during a failover.
 pub const NO_LEADER: u16 = u16::MAX;
 
 const HEADER_BYTES: usize = 16;
@@ -34,12 +33,12 @@ impl fmt::Display for SlotTableError {
 
 impl std::error::Error for SlotTableError {}
 
-/// What the table says about one slot; members are indexes into [`SlotTable::members`].
+/// One slot's assignment. Members are indexes into [`SlotTable::members`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotEntry {
     /// The member that orders the slot's writes, or [`NO_LEADER`].
     pub leader: u16,
-    /// Number of the slot's leadership; writes of a lower one are refused.
+    /// The leader epoch. Writes from lower epochs are rejected.
     pub epoch: u32,
     /// The members that hold the slot, in order of preference.
     pub replicas: Vec<u16>,
@@ -66,7 +65,8 @@ pub struct SlotTable {
 }
 
 impl SlotTable {
-    /// The table of a cluster of one: `member` leads every slot at `epoch`, which is the table's epoch too.
+    /// The table of a cluster of one: `member` leads every slot at `epoch`, which is the table's
+    /// epoch too.
     ///
     /// # Errors
     /// When the id is empty or longer than `NODE_ID_BYTES_MAX`.
@@ -98,7 +98,7 @@ impl SlotTable {
         Ok(table)
     }
 
-    /// One whose slots are yet to be set.
+    /// Creates a table whose slots are not yet assigned.
     fn of(members: Vec<Box<str>>, table_epoch: u64) -> Result<Self, SlotTableError> {
         check_members(&members)?;
         Ok(Self {
@@ -145,7 +145,7 @@ impl SlotTable {
         &replicas.members[..usize::from(replicas.count)]
     }
 
-    /// Everything the table says about `slot`.
+    /// Returns the full assignment of `slot`.
     ///
     /// # Panics
     /// When `slot` is not below `SLOTS_COUNT`.
@@ -158,7 +158,7 @@ impl SlotTable {
         }
     }
 
-    /// The slots of each entry that there is, in order of the first of them.
+    /// Groups slots with identical entries, ordered by each group's first slot.
     #[must_use]
     pub fn groups(&self) -> Vec<(SlotEntry, Vec<u16>)> {
         let mut groups: Vec<(SlotEntry, Vec<u16>)> = Vec::new();
@@ -166,7 +166,8 @@ impl SlotTable {
         let (mut before, mut at) = (None, 0);
         for (slot, replicas) in (0u16..).zip(&self.replicas) {
             let key = Some((self.leader(slot), self.epoch(slot), replicas));
-            // The loop waits meanwhile, and most slots have the entry of the one before.
+            // This blocks the event loop, so skip the lookup when a slot repeats the previous
+            // entry.
             if key != before {
                 (before, at) = (key, *known.entry(key).or_insert(groups.len()));
             }
@@ -178,7 +179,7 @@ impl SlotTable {
         groups
     }
 
-    /// The same table, without leaders of some slots.
+    /// Returns a copy in which the given slots have no leader.
     #[must_use]
     pub fn without_leaders(&self, slots: impl Iterator<Item = u16>) -> Self {
         let mut table = self.clone();
@@ -188,7 +189,7 @@ impl SlotTable {
         table
     }
 
-    /// Number of this snapshot; a later one is higher.
+    /// Returns the table's version, which increases with each change.
     #[inline]
     pub fn table_epoch(&self) -> u64 {
         self.table_epoch
@@ -232,10 +233,10 @@ impl SlotTable {
         out
     }
 
-    /// The table that [`SlotTable::encode`] wrote; all of `bytes` must be it.
+    /// Decodes the exact output of [`SlotTable::encode`].
     ///
     /// # Errors
-    /// When the version is unknown, the checksum or a length does not hold, or an invariant is broken.
+    /// An unknown version, a wrong checksum or length, or a violated invariant.
     pub fn decode(bytes: &[u8]) -> Result<Self, SlotTableError> {
         let split = bytes.len().checked_sub(CHECKSUM_BYTES).ok_or_else(cut_short)?;
         let (body, checksum) = bytes.split_at(split);
@@ -247,7 +248,7 @@ impl SlotTable {
             )));
         }
         if checksum != xxh3_64(body).to_le_bytes() {
-            return Err(SlotTableError("the slot table's checksum does not hold".into()));
+            return Err(SlotTableError("slot table checksum mismatch".into()));
         }
         let zero = reader.u8()?;
         let member_count = usize::from(reader.u16()?);
@@ -268,7 +269,7 @@ impl SlotTable {
         let mut entry = SlotEntry { leader: NO_LEADER, epoch: 0, replicas: Vec::new(), in_sync: 0 };
         let mut before: &[u8] = &[];
         for slot in 0..SLOTS_COUNT {
-            // Most slots have the entry of the one before.
+            // Most slots repeat the previous entry.
             if slot > 0 && reader.0.starts_with(before) {
                 reader.take(before.len())?;
                 table.repeat(slot);
@@ -291,7 +292,7 @@ impl SlotTable {
         Ok(table)
     }
 
-    /// Gives `slot` the entry of the one before.
+    /// Copies the previous slot's entry to `slot`.
     fn repeat(&mut self, slot: usize) {
         self.leaders[slot] = self.leaders[slot - 1];
         self.epochs[slot] = self.epochs[slot - 1];
@@ -318,7 +319,7 @@ impl SlotTable {
         }
         if entry.leader != NO_LEADER && !entry.replicas.contains(&entry.leader) {
             return Err(SlotTableError(format!(
-                "slot {slot} is led by {}, which does not hold it",
+                "slot {slot} is led by {}, which is not one of its replicas",
                 entry.leader
             )));
         }
@@ -372,13 +373,13 @@ fn check_members(members: &[Box<str>]) -> Result<(), SlotTableError> {
     Ok(())
 }
 
-/// Counts that the invariants keep far below 65,536.
+/// Converts a count that the table's invariants keep below 65,536.
 fn narrow(count: usize) -> u16 {
     u16::try_from(count).expect("bounded by the table's invariants")
 }
 
 fn cut_short() -> SlotTableError {
-    SlotTableError("the slot table is cut short".into())
+    SlotTableError("the slot table is truncated".into())
 }
 
 struct Reader<'a>(&'a [u8]);

@@ -1,12 +1,12 @@
-//! The pattern trie: topic patterns → subscriber ids.
+//! A trie that matches topic names against subscriber patterns.
 //!
-//! In: patterns (`*` stands for one token, `>` at the end for the rest, one token or more) with ids, and
-//! topic names. Out: the sorted ids whose patterns match a name. Invariants: a node exists only while an id
-//! lies at it or below it; a pattern is within the grammar of topic names (api.md, Topics), so within
-//! `TOPIC_TOKENS_MAX` tokens. Names of `$sys.` are outside that grammar and match nothing.
+//! In a pattern, `*` matches one token and a final `>` matches one or more. Patterns follow the
+//! topic name grammar, so they have at most `TOPIC_TOKENS_MAX` tokens and never match `$sys.`
+//! topics.
 //!
-//! Nodes lie in one vector and know their parent and token; all edges share one hash table, so a node costs
-//! no container of its own. A match visits each node at most once. docs/design/routing.md has the sketch.
+//! Nodes are stored in one vector and all edges share one hash table, so nodes need no child
+//! containers. A node exists only while its subtree has an id. A match visits each node at most
+//! once.
 
 use std::fmt;
 use std::hash::BuildHasher;
@@ -102,13 +102,13 @@ impl<T: Copy + Ord> TopicTrie<T> {
         }
     }
 
-    /// Adds `id` to `pattern`; false when it is there already.
+    /// Adds `id` to `pattern` and returns whether it was new.
     ///
     /// # Errors
-    /// When the pattern is outside the grammar; nothing is changed then.
+    /// The pattern is invalid. The trie is unchanged.
     ///
     /// # Panics
-    /// When there would be 2^32 nodes; whoever feeds the trie bounds the patterns.
+    /// At 2^32 nodes. The caller must limit the number of patterns.
     pub fn insert(&mut self, pattern: &[u8], id: T) -> Result<bool, InvalidPattern> {
         if !valid_pattern(pattern) {
             return Err(InvalidPattern);
@@ -127,7 +127,7 @@ impl<T: Copy + Ord> TopicTrie<T> {
         Ok(place.is_err())
     }
 
-    /// Takes `id` from `pattern`; false when it was not there. Nodes that lead nowhere go.
+    /// Removes `id` from `pattern`, prunes empty nodes, and returns whether it was present.
     pub fn remove(&mut self, pattern: &[u8], id: T) -> bool {
         let Some(at) = self.find(pattern) else { return false };
         let ids = &mut self.nodes[at as usize].ids;
@@ -141,7 +141,8 @@ impl<T: Copy + Ord> TopicTrie<T> {
         true
     }
 
-    /// The ids whose patterns match `topic`, ascending, each once; none for a name outside the grammar.
+    /// The ids whose patterns match `topic`, ascending, each once; none for a name outside the
+    /// grammar.
     pub fn matches(&self, topic: &[u8]) -> Vec<T> {
         let mut found = Vec::new();
         self.matches_into(topic, &mut found);
@@ -185,12 +186,12 @@ impl<T: Copy + Ord> TopicTrie<T> {
         }
     }
 
-    /// Pairs of pattern and id.
+    /// Returns the number of (pattern, id) pairs.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Returns whether the trie has no patterns.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -226,7 +227,7 @@ impl<T: Copy + Ord> TopicTrie<T> {
         at
     }
 
-    /// Frees `at` and what is above it as long as it holds no id and leads to none.
+    /// Frees `at` and its ancestors for as long as they have no ids or children.
     fn prune(&mut self, mut at: u32) {
         while at != ROOT {
             let node = &self.nodes[at as usize];
@@ -249,7 +250,7 @@ impl<T: Copy + Ord> TopicTrie<T> {
     }
 }
 
-/// No token is empty, so the root is nobody's child.
+/// Real tokens are never empty, so a child lookup cannot return the root.
 const ROOT_TOKEN: &[u8] = b"";
 
 impl<T> Node<T> {
@@ -283,7 +284,7 @@ fn is_literal(token: &[u8]) -> bool {
     !token.is_empty() && token.iter().all(|&byte| IS_LITERAL[usize::from(byte)])
 }
 
-/// The bytes of tokens.
+/// Lookup table of the bytes allowed in a token.
 const IS_LITERAL: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0u8;

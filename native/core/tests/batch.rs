@@ -1,4 +1,4 @@
-//! Batches as producers send them: what is written reads back, what is damaged is refused and never panics.
+//! Record batch tests: valid batches round-trip, and corrupt ones are rejected without a panic.
 use proptest::prelude::*;
 use sprawl_core::batch::{
     records, stamp, verify, BatchError, Builder, Codec, Header, Producer, Record, RecordRef, CONTENT_TYPES,
@@ -92,7 +92,7 @@ fn plain(values: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// A batch with these bytes as records and a right checksum, whatever the records are.
+/// Wraps arbitrary record bytes in a batch with a valid checksum.
 fn forged(attributes: i16, last_offset_delta: i32, count: i32, records: &[u8]) -> Vec<u8> {
     let mut batch = plain(&[b""]);
     batch.truncate(HEADER_LEN);
@@ -118,7 +118,8 @@ fn refused(bytes: &[u8]) -> BatchError {
     }
 }
 
-/// One record without key and headers, by hand: length, attributes, timestamp 0, offset, key -1, value, headers.
+/// One record without key and headers, by hand: length, attributes, timestamp 0, offset, key -1,
+/// value, headers.
 fn record(offset: u8, value: &[u8], headers: &[u8]) -> Vec<u8> {
     let mut body = vec![0, 0, offset * 2, 1, value.len() as u8 * 2];
     body.extend(value);
@@ -130,7 +131,7 @@ fn record(offset: u8, value: &[u8], headers: &[u8]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn what_is_pushed_verifies_and_reads_back_with_every_codec(owned in prop::collection::vec(owned(), 1..20), number in 0..5u8) {
+    fn batches_round_trip_with_every_codec(owned in prop::collection::vec(owned(), 1..20), number in 0..5u8) {
         let builder = build(&owned);
         let producer = Some(Producer { id: 7, epoch: 1, sequence: 3 });
         let mut out = b"before".to_vec();
@@ -155,7 +156,7 @@ proptest! {
     }
 
     #[test]
-    fn every_cut_is_incomplete_and_every_length_announced_is_written(owned in prop::collection::vec(owned(), 1..5), at: prop::sample::Index) {
+    fn encoded_len_is_exact_and_every_prefix_is_incomplete(owned in prop::collection::vec(owned(), 1..5), at: prop::sample::Index) {
         let builder = build(&owned);
         let mut out = Vec::new();
         builder.finish_into(&mut out, 0, 0, None);
@@ -180,7 +181,7 @@ proptest! {
     }
 
     #[test]
-    fn any_records_under_a_right_checksum_are_verified_or_refused(
+    fn any_records_under_a_right_checksum_are_verified_or_rejected(
         attributes in 0..5i16, count in 1..4i32, bytes in prop::collection::vec(any::<u8>(), 0..200),
     ) {
         let batch = forged(attributes, count - 1, count, &bytes);
@@ -206,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_parsed_or_refused(bytes: Vec<u8>) {
+    fn any_bytes_are_parsed_or_rejected(bytes: Vec<u8>) {
         let _ = Header::parse(&bytes);
         prop_assert!(!matches!(verify(&bytes), Ok(Some(_))));
     }
@@ -222,7 +223,7 @@ fn batches_back_to_back_are_verified_one_by_one() {
 }
 
 #[test]
-fn a_stamp_gives_the_place_and_keeps_the_checksum() {
+fn stamp_sets_offset_and_epoch_and_keeps_the_checksum() {
     let mut batch = plain(&[b"a", b"b"]);
     stamp(&mut batch, 1 << 40, 77);
     let verified = verify(&batch).unwrap().unwrap();
@@ -233,7 +234,7 @@ fn a_stamp_gives_the_place_and_keeps_the_checksum() {
 }
 
 #[test]
-fn a_length_outside_of_its_bounds_is_refused_before_anything_else_is_there() {
+fn invalid_length_is_rejected_before_the_rest_arrives() {
     for (counted, code) in [
         (-1, Code::InvalidBatch),
         (i32::MIN, Code::InvalidBatch),
@@ -251,7 +252,7 @@ fn a_length_outside_of_its_bounds_is_refused_before_anything_else_is_there() {
 }
 
 #[test]
-fn another_magic_is_refused_as_soon_as_it_is_seen() {
+fn another_magic_is_rejected_as_soon_as_it_is_seen() {
     let mut batch = plain(&[b"a"]);
     batch[16] = 1;
     assert_eq!(refused(&batch[..17]).at, 16);
@@ -266,7 +267,7 @@ fn a_wrong_checksum_has_its_own_code() {
 }
 
 #[test]
-fn flags_and_foreign_codecs_are_refused() {
+fn flags_and_foreign_codecs_are_rejected() {
     let records = record(0, b"a", &[]);
     for (attributes, code) in [
         (0x08, Code::InvalidBatch),
@@ -301,7 +302,7 @@ fn counts_and_deltas_must_agree() {
 }
 
 #[test]
-fn producer_numbers_go_together() {
+fn producer_fields_must_be_consistent() {
     for (id, epoch, sequence, is_taken) in [
         (-1i64, -1i16, -1i32, true),
         (5, 0, 0, true),
@@ -318,7 +319,7 @@ fn producer_numbers_go_together() {
 }
 
 #[test]
-fn reserved_headers_are_taken_when_well_formed_only() {
+fn malformed_reserved_headers_are_rejected() {
     let header = |name: u8, value: &[u8]| [&[2, 2, name, value.len() as u8 * 2][..], value].concat();
     for (headers, reason) in [
         (header(1, &[0, 0, 1]), "ttl of 3 bytes"),
@@ -357,7 +358,7 @@ fn reserved_headers_are_taken_when_well_formed_only() {
 }
 
 #[test]
-fn sizes_at_their_limit_pass_and_one_more_is_refused_by_builder_and_verifier_alike() {
+fn sizes_at_their_limit_pass_and_one_more_is_rejected_by_builder_and_verifier_alike() {
     let (key, value) = (vec![b'k'; KEY_BYTES_MAX + 1], vec![b'v'; PAYLOAD_BYTES_MAX + 1]);
     let most = Record { key: Some(&key[1..]), value: Some(&value[1..]), ..Record::default() };
     let mut builder = Builder::new();
@@ -398,7 +399,7 @@ fn sizes_at_their_limit_pass_and_one_more_is_refused_by_builder_and_verifier_ali
 }
 
 #[test]
-fn a_batch_holds_its_most_records_and_no_more() {
+fn record_count_limit_is_enforced() {
     let mut builder = Builder::new();
     for _ in 0..BATCH_RECORDS_MAX {
         builder.push(&Record::default()).unwrap();
@@ -413,7 +414,7 @@ fn a_batch_holds_its_most_records_and_no_more() {
 }
 
 #[test]
-fn the_builder_refuses_what_no_record_may_say() {
+fn builder_rejects_invalid_records() {
     let mut builder = Builder::new();
     builder.push(&Record { timestamp_ms: i64::MAX, ..Record::default() }).unwrap();
     for record in [
@@ -432,7 +433,7 @@ fn the_builder_refuses_what_no_record_may_say() {
 }
 
 #[test]
-fn a_filtered_batch_keeps_its_offsets_and_is_no_producers_batch() {
+fn filtered_batch_keeps_its_offsets_but_cannot_be_published() {
     let mut builder = Builder::new();
     builder.skip(3);
     builder.push(&Record { value: Some(b"a"), ..Record::default() }).unwrap();
@@ -447,7 +448,7 @@ fn a_filtered_batch_keeps_its_offsets_and_is_no_producers_batch() {
 }
 
 #[test]
-fn a_bomb_is_refused_by_what_comes_out() {
+fn decompression_bomb_is_rejected() {
     let zeros = vec![0; 8 << 20];
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     std::io::Write::write_all(&mut gzip, &zeros).unwrap();
@@ -457,7 +458,7 @@ fn a_bomb_is_refused_by_what_comes_out() {
         (1, gzip.finish().unwrap()),
         (3, lz4.finish().unwrap()),
         (4, zstd::encode_all(&zeros[..], 3).unwrap()),
-        // Claims 64 MiB and one byte: refused by the claim, before memory is taken.
+        // Declares 64 MiB plus one byte, and is rejected before allocating.
         (2, vec![0x81, 0x80, 0x80, 0x20, 0]),
     ];
     for (attributes, bytes) in bombs {

@@ -1,4 +1,5 @@
-//! The disk tier's formats under damage of any kind; `tests/unit/native/test_disk.py` holds them to their twin.
+//! Corruption tests of the disk formats. `tests/unit/native/test_disk.py` compares them with the
+//! reference model.
 use proptest::prelude::*;
 use sprawl_core::batch::{Builder, Record};
 use sprawl_core::disk::{build, cut, reshape, Event, Piece, Scan, Thin, PIECE_BYTES_MAX, PIECE_HEADER_LEN};
@@ -55,14 +56,15 @@ fn scanned(first_lsn: u64, values: &Values) -> (Vec<Event>, Vec<(u64, u64)>) {
     (events, whole)
 }
 
-/// The value that says of a range that it was cleaned.
+/// Returns the key and value of a cleaned-range marker.
 fn cleaned(start: u64, end: u64) -> (Vec<u8>, Vec<u8>) {
     let length = u32::try_from(end - start).unwrap();
     let value = [&[2, 0, 0, 0][..], &length.to_le_bytes(), &start.to_le_bytes()].concat();
     (start.to_be_bytes().to_vec(), value)
 }
 
-/// A log of two slots, without the envelopes that `goes` has a bit for; and where those lie that are left.
+/// Builds a two-slot log and prunes the envelopes whose bit is set in `goes`. Returns the values,
+/// end LSN and kept ranges.
 fn thinned(first_lsn: u64, sizes: &[usize], goes: u64) -> (Values, u64, Vec<(u64, u64)>) {
     let (plain, places) = log_of(first_lsn, sizes);
     let (mut log, mut kept) = (Vec::new(), Vec::new());
@@ -114,7 +116,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_was_cleaned_is_no_damage_and_hides_none(
+    fn cleaned_ranges_neither_report_nor_hide_corruption(
         sizes in sizes(), first_lsn in 0..1_u64 << 50, per_commit in 1..9_usize, goes: u64, lost: prop::sample::Index,
     ) {
         let (log, places) = log_of(first_lsn, &sizes);
@@ -137,7 +139,7 @@ proptest! {
         let is_expected = |event: &Event| matches!(event, Event::Whole { .. } | Event::Cleaned { .. });
         prop_assert!(events.iter().all(is_expected), "{:?}", events);
 
-        // One that says that more was cleaned hides nothing of what follows it.
+        // A cleaned-range marker with an overlong length must not hide the data after it.
         let mut longer = values.clone();
         longer.iter_mut().filter(|(_, value)| value[0] == 2).for_each(|(_, value)| value[6] ^= 0x80);
         longer.push(cleaned(end_lsn, end_lsn + 1));
@@ -150,7 +152,7 @@ proptest! {
         let start = u64::from_be_bytes(key.try_into().unwrap());
         let end = values.get(index).map_or(end_lsn, |(key, _)| u64::from_be_bytes(key[..].try_into().unwrap()));
         let (events, whole) = scanned(first_lsn, &values);
-        // Nothing says how long the log was when its last value is gone.
+        // The log's length is unknown if its last value is missing.
         if end < end_lsn {
             check_tiling(first_lsn, end_lsn, &events, &whole);
             let is_told = |event: &Event| match *event {
@@ -166,7 +168,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_shed_is_no_damage_and_hides_none(
+    fn pruned_ranges_neither_report_nor_hide_corruption(
         sizes in sizes(), first_lsn in 0..1_u64 << 50, goes: u64, hit: [prop::sample::Index; 2], is_in_table: bool, bit in 0..8_u8,
     ) {
         let (mut values, end_lsn, kept) = thinned(first_lsn, &sizes, goes);
@@ -189,7 +191,7 @@ proptest! {
         prop_assert!(Thin::parse(key, &value[..byte]).is_none());
         value[byte] ^= 1 << bit;
         prop_assert_eq!(Thin::parse(key, value).is_some(), byte >= table_end);
-        // Nothing says how long the log was when the head of its last value does not hold.
+        // The log's length is unknown if its last value has a corrupt header.
         values.push(cleaned(end_lsn, end_lsn + 1));
         let (events, whole) = scanned(first_lsn, &values);
         prop_assert!(events.iter().any(|event| matches!(event, Event::Damaged { .. })), "{:?}", events);
@@ -198,7 +200,7 @@ proptest! {
     }
 
     #[test]
-    fn a_log_is_cut_without_loss(sizes in sizes(), first_lsn in 0..1_u64 << 50, cuts: [prop::sample::Index; 3]) {
+    fn log_splits_into_fragments_without_loss(sizes in sizes(), first_lsn in 0..1_u64 << 50, cuts: [prop::sample::Index; 3]) {
         let (log, places) = log_of(first_lsn, &sizes);
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(log.len())).collect();
         cuts.sort_unstable();
@@ -220,7 +222,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_costs_nothing_beyond_the_next_beginning(
+    fn scan_resynchronizes_by_the_next_recorded_boundary(
         sizes in sizes(),
         per_commit in 1..30_usize,
         first_lsn in 0..1_u64 << 50,
@@ -266,7 +268,7 @@ proptest! {
         let mut values = values_of(0, &log, &places, per_commit);
         let mut gone = Vec::new();
         for lost in lost {
-            // The last one stays: what nothing follows is not missed.
+            // Keep the last value, since its loss cannot be detected.
             if values.len() > 1 {
                 let (key, value) = values.remove(lost.index(values.len() - 1));
                 let lsn = u64::from_be_bytes(key.try_into().unwrap());
@@ -347,11 +349,11 @@ fn acknowledged_envelopes_behind_a_wrong_length_are_not_a_torn_end() {
 }
 
 #[test]
-fn a_damaged_value_ends_cleaned_positions_whose_length_is_damaged() {
+fn corrupt_value_still_bounds_an_overlong_cleaned_range() {
     let (log, places) = log_of(0, &[100; 4]);
     let mut values = values_of(0, &log, &places, 1);
     let (start, end) = places[1];
-    // It says that all the rest was cleaned, and of the value behind it no bit of the head holds.
+    // The marker claims the rest of the log, and the next value's header is completely corrupt.
     values[1] = cleaned(start, log.len() as u64 + 1);
     values[2].1[..PIECE_HEADER_LEN].fill(0xff);
     let (events, whole) = scanned(0, &values);

@@ -1,10 +1,8 @@
-//! The log, its disk and the cloud under crashes: random publishes, ticks, commits, seals, moves and restarts against what
-//! was promised.
+//! Model-based crash test with random publishes, commits, seals, uploads and restarts.
 //!
-//! The disk is a vector of bytes that a commit extends whole or not at all; the oldest window moves to the cloud as segments,
-//! and what is known of it are the records of its manifests. Held together after each step: what readers of a topic at `disk`
-//! may see has been synced, an offset never has two records, each record counts in the one tier that has it, and
-//! after every restart each acknowledged record is there with its offset and bytes.
+//! The disk is a byte vector that commits extend atomically. After each step, visible records of a
+//! `disk` topic must be synced, no offset may have two records, and each record must count in
+//! exactly one tier. Every acknowledged record must survive every restart.
 
 use proptest::prelude::*;
 use sprawl_core::batch;
@@ -53,7 +51,7 @@ enum Op {
     Stop,
 }
 
-/// How far a move gets before the process dies; to the end, if it does not.
+/// The upload step after which the process crashes. `Dropped` completes without a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Built,
@@ -83,17 +81,17 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     proptest::collection::vec(op, 1..200)
 }
 
-/// What is on disk.
+/// The state that survives a restart.
 #[derive(Default)]
 struct Disk {
     log: Vec<u8>,
     /// First and end position of each sealed window, with its index values.
     windows: Vec<(u64, u64, disk::Window)>,
-    /// Where the log ended without order, and how often there.
+    /// Log end LSN and count of unclean shutdowns.
     unclean: Vec<(u64, u64)>,
-    /// Where the local log begins: what lies below was moved to the cloud. The bytes stay in `log`, for the model alone.
+    /// First local LSN. Earlier bytes were moved to the cloud and stay in `log` only for the model.
     cut: u64,
-    /// What outlived the windows that are gone: states by key, ends of internal partitions, sequences of slots.
+    /// Checkpoint of deleted windows: states by key, internal partition ends and slot sequences.
     states: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     lows: HashMap<(u64, u16), u64>,
     sequences: HashMap<u16, u64>,
@@ -101,7 +99,7 @@ struct Disk {
     cloud: HashMap<String, Vec<u8>>,
 }
 
-/// What the model knows of a topic in one tier.
+/// The expected totals of a topic in one tier.
 #[derive(Default)]
 struct Held {
     records: u64,
@@ -119,12 +117,12 @@ struct Acked {
 struct Node {
     log: Log,
     disk: Disk,
-    /// Publishes that asked for the disk, not yet answered.
+    /// Publishes at level `disk` that are not yet acknowledged.
     waiting: Vec<Acked>,
     acked: Vec<Acked>,
     /// Every record that ever had this offset, by topic and offset.
     given: HashMap<(usize, u64), Vec<u8>>,
-    /// How many seconds each of them lives, its own or its topic's when it was published, by topic id; 0 is for ever.
+    /// Each record's effective TTL in seconds, by topic id and offset. 0 means none.
     ttls_s: HashMap<(u64, u64), u64>,
     now_ns: i64,
     count: u32,
@@ -181,7 +179,7 @@ impl Node {
         value[..size.min(4)].copy_from_slice(&self.count.to_le_bytes()[..size.min(4)]);
         let index = self.log.topic(NAMES[topic].as_bytes()).unwrap();
         let record = NewRecord { value: &value, ttl_s, ..NewRecord::default() };
-        // Refused when the disk is behind: then nothing was stored.
+        // A publish rejected by backpressure stores nothing.
         let Ok(receipt) = self.log.publish(index, &record, &Options::default(), self.now_ns) else { return };
         let held = self.log.topics().get(index);
         self.ttls_s.insert((held.id, receipt.offset), ttl_s.map_or(held.config().ttl_s, u64::from));
@@ -225,7 +223,7 @@ impl Node {
         self.log.window_sealed(window.end_lsn);
     }
 
-    /// A record that nobody saw and the disk does not have leaves its offset free.
+    /// Frees the offsets of records that were never visible or synced.
     fn forget_unseen(&mut self) {
         let synced = records(&self.disk.log);
         for (topic, name) in NAMES.iter().enumerate() {
@@ -246,7 +244,7 @@ impl Node {
             while self.log.has_commit() {
                 self.commit();
             }
-            assert!(self.waiting.is_empty(), "an orderly stop answers everybody");
+            assert!(self.waiting.is_empty(), "a clean shutdown acknowledges all publishes");
         }
         let end = self.disk.log.len() as u64;
         if !is_clean {
@@ -285,7 +283,7 @@ impl Node {
         }
     }
 
-    /// What a start does: states, manifests of what is not local any more, then the index of what is.
+    /// Recovers states, then the manifests of uploaded windows, then the local indexes.
     fn restore(&mut self) {
         let mut states = self.disk.states.clone();
         for (_, _, window) in &self.disk.windows {
@@ -305,7 +303,7 @@ impl Node {
             let end_lsn = u64::from_be_bytes(*key.first_chunk().unwrap());
             if end_lsn <= self.disk.cut {
                 let manifest = Manifest::parse(state.as_deref().unwrap()).unwrap();
-                // Twice, and nothing counts twice.
+                // Restore twice to check idempotence.
                 let all = 0..manifest.partitions.len();
                 for index in all.clone().chain(all) {
                     let ranges: Vec<_> = manifest.spans(index).iter().map(cold_range).collect();
@@ -321,7 +319,7 @@ impl Node {
         }
     }
 
-    /// Moves the oldest window to the cloud once memory has let go of it.
+    /// Moves the oldest window to the cloud if it has been evicted.
     fn move_oldest(&mut self, until: Step) {
         let end_lsn = self.log.ring().head_lsn();
         while self.log.age_out(self.now_ns, end_lsn) {}
@@ -393,7 +391,7 @@ impl Node {
         self.disk.windows.remove(0);
     }
 
-    /// What of an index value outlives its window, and the engine told of its batches.
+    /// Checkpoints an index value of a deleted window and moves its batches to the cloud totals.
     fn let_go(&mut self, section: u8, value: &[u8], lifespans: &Lifespans, oldest_ns: i64) {
         match section {
             1 => {
@@ -414,7 +412,7 @@ impl Node {
         }
     }
 
-    /// Records of a batch that are not over.
+    /// Counts a batch's unexpired records.
     fn live(&self, envelope: &Envelope, batch: &[u8]) -> u64 {
         let mut scratch = Vec::new();
         let is_live = |offset: i64| {
@@ -461,7 +459,7 @@ impl Node {
             moved += on_disk.records;
             assert_eq!((counted.records, counted.bytes), (in_cloud.records, in_cloud.bytes));
             assert_eq!(part.bytes, counted.bytes + on_disk.bytes + in_memory.bytes);
-            // The oldest that is over may still give its time.
+            // The reported time may still be that of an expired record.
             let oldest_ns = [&in_cloud, &on_disk, &in_memory].iter().find_map(|held| held.oldest_ns);
             let found_ns = self.log.time_range(handle).map(|(oldest, _)| oldest);
             assert!(oldest_ns.is_none_or(|oldest_ns| found_ns.is_some_and(|found_ns| found_ns <= oldest_ns)));
@@ -474,7 +472,7 @@ impl Node {
         assert_eq!((self.log.cold_records(), self.log.moved_records()), (cold, moved));
     }
 
-    /// What the manifests of the windows that are gone find in the cloud is what lay in them.
+    /// Checks that the cloud segments hold exactly the records of the deleted windows.
     fn check_cloud(&self) {
         let mut found = HashMap::new();
         let mut states = self.disk.states.clone();
@@ -532,7 +530,7 @@ impl Node {
     }
 }
 
-/// How long the records of a window live.
+/// Loads a window's TTL index.
 fn lifespans_of(window: &disk::Window) -> Lifespans {
     let values = window.pairs.iter().filter(|pair| pair.key[8] == 5);
     Lifespans::open(&values.map(|pair| &*pair.value).collect::<Vec<_>>()).unwrap()
@@ -579,7 +577,7 @@ fn states_of(window: &disk::Window) -> impl Iterator<Item = (Vec<u8>, Option<Vec
     })
 }
 
-/// Each batch of a client: where its envelope begins, what it says, and its length.
+/// Calls `take` with the position, envelope and length of each client batch.
 fn for_each_batch(log: &[u8], mut take: impl FnMut(usize, &Envelope, usize)) {
     let mut at = 0;
     while at < log.len() {
@@ -612,7 +610,7 @@ proptest! {
     fn nothing_acknowledged_is_lost_and_no_offset_has_two_records(ops in ops()) {
         let mut node = Node::new();
         for op in ops {
-            // Whole seconds: the model knows exactly what is over.
+            // Whole seconds keep the model's expiry exact.
             node.now_ns += 1_000_000_000;
             match op {
                 Op::Publish { topic, size, level, ttl_s } => node.publish(topic, size, level, ttl_s),

@@ -1,4 +1,5 @@
-//! Placement: distinct, bounded, the same for any order of members, and stable under arrival and departure.
+//! Placement: distinct, bounded, the same for any order of members, and stable under arrival and
+//! departure.
 use proptest::collection::vec;
 use proptest::prelude::*;
 use sprawl_core::hashring::{HashRing, WEIGHT_MAX, WEIGHT_ORDINARY};
@@ -25,7 +26,7 @@ fn weighted() -> impl Strategy<Value = Members> {
     })
 }
 
-/// Copies in `after` at members that did not hold them in `before`.
+/// Counts the replicas that moved to a new member.
 fn moved(before: &[Vec<String>], after: &[Vec<String>]) -> usize {
     before.iter().zip(after).map(|(old, new)| new.iter().filter(|member| !old.contains(member)).count()).sum()
 }
@@ -34,7 +35,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn every_slot_has_distinct_members_and_no_member_too_much(
+    fn replicas_are_distinct_and_loads_are_bounded(
         members in weighted(), replicas in 1..6usize, epsilon in 0..500u32,
     ) {
         let placed = placement(&members, replicas, epsilon);
@@ -48,7 +49,7 @@ proptest! {
                 load[usize::from(*member)] += 1;
             }
         }
-        // No share is cut when nobody's weight asks for a slot twice: then the bound is plain.
+        // The simple limit applies when no share is capped at one replica per slot.
         let total: u64 = members.iter().map(|(_, weight)| u64::from(*weight)).sum();
         let each = each as u64;
         if members.iter().all(|(_, weight)| u64::from(*weight) * each <= total) {
@@ -60,7 +61,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_of_members_plays_no_part(
+    fn placement_is_independent_of_member_order(
         (members, shuffled) in
             weighted().prop_flat_map(|given| (Just(given.clone()), Just(given).prop_shuffle())),
         epsilon in 0..300u32,
@@ -69,8 +70,8 @@ proptest! {
         prop_assert_eq!(one, names(&shuffled, &placement(&shuffled, 3, epsilon)));
     }
 
-    /// The bound: of n members after an arrival (before a departure) no more than 1.5/n of all copies change
-    /// hands, where 1/n is what fairness needs.
+    /// With n members in the larger cluster, at most 1.5/n of the replicas move. The minimum is
+    /// 1/n.
     #[test]
     fn one_arrival_or_departure_moves_at_most_one_and_a_half_of_its_share(
         seed in any::<u64>(), count in 3..17usize, replicas in 1..4usize, epsilon in 100..400u32,
@@ -85,7 +86,7 @@ proptest! {
     }
 
     #[test]
-    fn leaderships_of_like_members_are_bounded_like_copies(
+    fn leader_counts_are_bounded_for_equal_weights(
         seed in any::<u64>(), count in 1..17usize, replicas in 1..4usize, epsilon in 0..400u32,
     ) {
         let mut led = vec![0usize; count];
@@ -98,7 +99,7 @@ proptest! {
 }
 
 #[test]
-fn members_too_light_for_their_bound_are_passed_over_by_exchanges() {
+fn swaps_balance_very_uneven_weights() {
     // Every slot needs the heavy member, so both light ones must share the rest exactly.
     let members: Members = vec![("a".into(), 400), ("b".into(), 1), ("c".into(), 1)];
     let mut load = [0; 3];
@@ -124,7 +125,7 @@ fn a_placement_is_the_same_on_every_machine() {
 const GOLDEN: u64 = 4_695_349_321_414_198_186;
 
 #[test]
-fn what_is_out_of_bounds_is_refused() {
+fn invalid_parameters_are_rejected() {
     let new = |members: &[(&str, u32)]| HashRing::new(members).map(|_| ()).map_err(|error| error.to_string());
     assert_eq!(new(&[]), Err("0 members instead of 1 to 1024".into()));
     assert_eq!(new(&[("a", 1), ("b", 1), ("a", 2)]), Err("member \"a\" is named twice".into()));

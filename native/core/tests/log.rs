@@ -1,7 +1,6 @@
-//! The log against an obvious model: lists of records per partition, held together by invariants after random operations.
+//! Compares the log with a list of records per partition under random operations.
 //!
-//! The model knows every record ever appended; what the log may drop, it may only drop from the front, and only where
-//! eviction, retention or deletion allow it.
+//! The log may drop records only from the front, and only through eviction, retention or deletion.
 
 use proptest::prelude::*;
 use sprawl_core::batch::{self, Builder, Record};
@@ -74,7 +73,7 @@ fn size() -> impl Strategy<Value = usize> {
 }
 
 fn after() -> impl Strategy<Value = i64> {
-    // Whole milliseconds, as receipts tell times: the model knows exactly when a lifetime ends.
+    // Whole milliseconds, as in receipts, keep the model's expiry exact.
     prop_oneof![4 => 0..1000i64, 1 => 0..20_000i64].prop_map(|ms| ms * 1_000_000)
 }
 
@@ -125,7 +124,7 @@ fn op() -> impl Strategy<Value = Op> {
 struct Kept {
     value: Vec<u8>,
     append_ms: i64,
-    /// Its own or, without one, the topic's when it was appended; 0 is none.
+    /// The effective TTL at append time, or 0 for none.
     ttl_s: i64,
 }
 
@@ -144,7 +143,7 @@ struct Topic {
     deleted_ns: Option<i64>,
     forgotten: bool,
     was_pinned: bool,
-    /// Whether the configuration was another one at the last check.
+    /// Whether the configuration changed since the last check.
     is_changed: bool,
     config: Config,
     parts: Vec<Part>,
@@ -165,7 +164,7 @@ struct Twin {
     serial: u64,
     largest: usize,
     has_been_pinned: bool,
-    /// When the log last did something, and what it had dropped for want of room by then.
+    /// The time of the log's last operation, and its evicted record count then.
     acted_ns: i64,
     evicted: u64,
 }
@@ -239,7 +238,7 @@ impl Twin {
         records.push(Kept { value, append_ms, ttl_s });
     }
 
-    /// A refusal for want of room is only right for `discard=new` at its bound.
+    /// Checks that a rejection is justified by the `discard=new` limit or a size limit.
     fn refused(&self, code: Code, topic: usize, size: usize) {
         let config = &self.topics[topic].config;
         match code {
@@ -265,7 +264,7 @@ impl Twin {
         expect: Option<bool>,
     ) {
         let at = self.target(topic);
-        // The same id always brings a value of the id, so that content is equal unless the size differs.
+        // Derive the value from the id, so that retries match unless the size differs.
         let serial = id.map_or(self.serial, |id| 1 << 40 | u64::from(id));
         self.serial += 1;
         let value = value_of(serial, size);
@@ -281,7 +280,8 @@ impl Twin {
         };
         let partitions = self.topics[at].config.partitions;
         let number = key.map(|k| partition_of_key(&k, partitions)).or(id_text.is_none().then_some(0));
-        // With neither key nor fixed partition, ask for partition 0: the model does not repeat the choice.
+        // With neither key nor fixed partition, ask for partition 0: the model does not repeat the
+        // choice.
         let options = Options {
             partition: if key.is_none() { Some(0) } else { None },
             expect: expect.map(|empty| {
@@ -406,7 +406,7 @@ impl Twin {
         let values: Vec<Vec<u8>> = (0..count as u64).map(|i| value_of(self.serial + i, 20)).collect();
         self.serial += count as u64;
         let id_text = id.map(|id| format!("twice-{id}"));
-        // The id stands before two messages: with two of them the whole publish is refused.
+        // The first two messages share an idempotency key, which rejects the whole publish.
         let record = |(i, value): (usize, &'_ Vec<u8>)| (i < 2, value.clone());
         let given: Vec<_> = values.iter().enumerate().map(record).collect();
         let records: Vec<NewRecord<'_>> = given
@@ -463,7 +463,8 @@ impl Twin {
                         topic.parts.resize_with(config.partitions as usize, Part::default);
                         topic.is_changed = put == Put::Updated;
                         topic.config = config;
-                        // What the old retention drops now, the new configuration does not have to explain.
+                        // Records dropped under the old retention need not satisfy the new
+                        // configuration.
                         topic.was_pinned = false;
                     }
                     Err(problem) => {
@@ -531,7 +532,7 @@ impl Twin {
         assert_eq!(self.log.resolve(handle, Start::Latest), self.log.part(handle).end);
         let part = self.log.part(handle);
         let records = &self.topics[at].parts[0].records;
-        // What is over may have left the index, or not yet.
+        // Expired records may or may not still be in the index.
         let first = (part.low..part.end).find(|o| {
             let kept = &records[*o as usize];
             kept.append_ms >= since_ms && (*o == found || !self.is_over(kept))
@@ -539,7 +540,7 @@ impl Twin {
         assert_eq!(found, first.unwrap_or(part.end));
     }
 
-    /// Whether a record is over.
+    /// Returns whether a record has expired.
     fn is_over(&self, kept: &Kept) -> bool {
         Self::is_over_at(kept, self.now_ns)
     }
@@ -548,7 +549,7 @@ impl Twin {
         kept.ttl_s > 0 && kept.append_ms * 1_000_000 + kept.ttl_s * SECOND <= now_ns
     }
 
-    /// Retention by count keeps the newest that can be read, whatever is over among them.
+    /// Checks that the count limit keeps the newest readable records, ignoring expired ones.
     fn check_newest(&self, topic: &Topic, part: &Part, low: u64) {
         let config = &topic.config;
         let has_others = config.retention_age_s > 0 || config.retention_bytes > 0;

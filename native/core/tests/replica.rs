@@ -1,9 +1,9 @@
-//! Slots on three nodes: random publishes, commits, lost and late messages, crashes and changes of leaders, against what was promised.
+//! Three-node replication under random publishes, message loss and delay, crashes and elections.
 //!
-//! A disk is a vector of bytes that a commit extends whole or not at all. Held after each step: below their high watermarks all replicas
-//! are equal, high watermarks only rise while a process lives, and what was answered is committed, or at `quorum` in the memory of a
-//! majority. When everything was delivered, all nodes have the same bytes and know the same of topics, offsets, keys and producers, and
-//! nothing that was answered is missing, but what was answered at `quorum` before most replicas of a slot had crashed.
+//! After each step, replicas must match below their high watermarks, which never fall within a
+//! process. Acknowledged records must be committed or, at `quorum`, in the memory of a majority.
+//! After healing, all nodes must have identical logs and state. No acknowledged record may be
+//! missing, unless it was at `quorum` and a majority crashed.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -37,9 +37,9 @@ const SECOND: i64 = 1_000_000_000;
 const NODES: usize = 3;
 const IDS: [&str; NODES] = ["a", "b", "c"];
 const NAMES: [&str; 3] = ["one", "two", "three"];
-/// Memory tiers: the last node is the first to have no room.
+/// Memory tier sizes. The last node fills up first.
 const MEMORY: [usize; NODES] = [32 * 1024, 32 * 1024, 16 * 1024];
-/// Bytes of a message, where nothing else is said.
+/// Default size limit of a replication message.
 const MESSAGE: usize = 4096;
 
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ enum Op {
         topic: usize,
         is_back: bool,
     },
-    /// Time passes, and a node counts out what is over.
+    /// Advance time and run expiry on one node.
     Expire {
         node: usize,
         seconds: i64,
@@ -86,7 +86,7 @@ enum Op {
         to: usize,
         channel: usize,
     },
-    /// Everything between two nodes is said, taken and answered.
+    /// Send and deliver pending messages in both directions.
     Exchange {
         one: usize,
         other: usize,
@@ -98,11 +98,11 @@ enum Op {
     Crash {
         node: usize,
     },
-    /// It begins anew with the log of another node.
+    /// Replace the node's log with a snapshot from the leader.
     Copy {
         node: usize,
     },
-    /// The slot's leader is given up; these nodes answer.
+    /// Elect a new leader for the slot, without one node if possible.
     Elect {
         slot: usize,
         without: usize,
@@ -140,7 +140,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     prop::collection::vec(op, 1..400)
 }
 
-/// Who leads a slot at which epoch.
+/// Epoch and leader by slot.
 type Table = BTreeMap<u16, (u32, Option<usize>)>;
 
 /// The slots of all partitions.
@@ -150,12 +150,12 @@ fn slots() -> impl Iterator<Item = u16> {
         .map(|(name, part)| slot_of(name.as_bytes(), *part))
 }
 
-/// A publish whose answer waits, or has left.
+/// A pending or acknowledged publish.
 #[derive(Clone, Debug)]
 struct Published {
     mark: u64,
     level: Level,
-    /// How much had happened before.
+    /// The logical time of the publish.
     count: u32,
     slot: u16,
     topic_id: u64,
@@ -164,14 +164,14 @@ struct Published {
     value: Vec<u8>,
 }
 
-/// What a log has without what was cut.
+/// The contents of a log after applying its truncations.
 #[derive(Default)]
 struct Image {
     /// All bytes below were read.
     lsn: u64,
     /// Envelopes by slot and sequence.
     streams: BTreeMap<u16, BTreeMap<u64, Vec<u8>>>,
-    /// Below these sequences, a slot has what all have.
+    /// Per slot, the sequence below which the log was checked against the other nodes.
     agreed: HashMap<u16, u64>,
 }
 
@@ -200,19 +200,19 @@ struct Node {
     log: Log,
     disk: Vec<u8>,
     image: Image,
-    /// What a start would find.
+    /// The contents that would survive a crash.
     synced: Image,
     windows: Vec<(u64, u64, disk::Window)>,
-    /// Where the log that all began with was damaged: starts skip offsets of partitions without a batch in a window.
+    /// Simulated corruption, which makes recovery skip offsets in partitions with no indexed batch.
     damaged_lsns: Vec<u64>,
-    /// Low offsets that it has written down, by topic id and partition.
+    /// Persisted start offsets, by topic id and partition.
     lows: BTreeMap<(u64, u16), u64>,
-    /// What it knows to be in the cloud alone.
+    /// Ranges that are only in the cloud.
     cold: Vec<ColdRange>,
     known: Table,
     waiting: Vec<Published>,
     committed: HashMap<u16, u64>,
-    /// How much had happened before it crashed last.
+    /// The logical time of the last crash.
     crashed: u32,
 }
 
@@ -220,14 +220,14 @@ struct World {
     nodes: Vec<Node>,
     table: Table,
     slots: (Table, Arc<SlotTable>),
-    /// What is on its way between two nodes: envelopes, and all else, which nothing holds up.
+    /// Messages in flight between two nodes, on separate data and control channels.
     links: HashMap<(usize, usize), [VecDeque<Vec<u8>>; 2]>,
     answered: Vec<Published>,
-    /// How many answers at `quorum` may have been lost.
+    /// Number of `quorum` acks that may have been lost.
     doubts: usize,
     /// Every envelope that was committed anywhere.
     committed: HashMap<(u16, u64), Vec<u8>>,
-    /// All messages that were taken, and all disks in the end.
+    /// Hash of all delivered messages and the final disks.
     trace: DefaultHasher,
     /// Next sequence of each producer in each topic.
     sequences: HashMap<(usize, i64), i32>,
@@ -252,7 +252,7 @@ fn empty(disk_lsn: u64, memory: usize, seed: u64) -> Log {
     log
 }
 
-/// What a node knows that nobody has told anything.
+/// The slot table of a newly started node.
 static FIRST: LazyLock<Arc<SlotTable>> = LazyLock::new(|| slot_table(&Table::new()));
 
 fn slot_table(table: &Table) -> Arc<SlotTable> {
@@ -328,7 +328,7 @@ impl Node {
         self.log.window_sealed(window.end_lsn);
     }
 
-    /// Has all of it on the disk, and as much as can be in windows; gives where these end.
+    /// Syncs the log, seals as much as possible, and returns the end LSN of the last window.
     fn settle(&mut self, now_ns: i64) -> u64 {
         self.log.end_tick(now_ns);
         while self.log.has_commit() {
@@ -342,7 +342,7 @@ impl Node {
         self.windows.last().map_or(0, |(_, end, _)| *end)
     }
 
-    /// What a start does: windows, then what is in none.
+    /// Recovers from the windows, then replays the unindexed tail.
     fn restart(&mut self, seed: u64, now_ns: i64, was_clean: bool) {
         let sealed = self.windows.last().map_or(0, |(_, end, _)| *end);
         self.log = empty(sealed, self.memory, seed);
@@ -387,7 +387,7 @@ impl Node {
                 log.restore_producer(first_lsn, &entry);
             }
         });
-        // Nobody has told it of any epoch yet.
+        // The node does not know any epoch yet.
         self.log.set_slots(Arc::clone(&FIRST), "");
         let slots: Vec<(u16, u32)> = slots().map(|slot| (slot, 0)).collect();
         self.log.replicate(&slots, &Duty::Rest, now_ns);
@@ -403,7 +403,7 @@ impl Node {
         }
     }
 
-    /// What memory has let go of and a follower needs, and the sequence behind it.
+    /// Returns evicted envelopes for a follower, and the sequence after them.
     fn stored(&mut self, want: &Want, bytes_max: usize) -> (Vec<u8>, u64) {
         self.look();
         let (mut bytes, mut next) = (Vec::new(), want.until);
@@ -417,7 +417,7 @@ impl Node {
         (bytes, next)
     }
 
-    /// Reads what came to the log, synced or not.
+    /// Updates the log images with newly appended and synced bytes.
     fn look(&mut self) {
         for image in [&mut self.image, &mut self.synced] {
             if image.lsn < self.disk.len() as u64 {
@@ -433,7 +433,7 @@ impl Node {
         }
     }
 
-    /// Whether it has a message, on its disk or also in memory.
+    /// Returns whether a log image contains a published record.
     fn has(image: &Image, published: &Published) -> bool {
         let holds = |bytes: &Vec<u8>| {
             let (envelope, _) = Envelope::parse(bytes).unwrap().unwrap();
@@ -487,7 +487,7 @@ impl World {
         world
     }
 
-    /// Nodes whose starts skip offsets.
+    /// Creates nodes that skip offsets on recovery.
     fn with_damage() -> Self {
         let mut world = Self::new();
         for node in &mut world.nodes {
@@ -496,7 +496,7 @@ impl World {
         world
     }
 
-    /// The table as all nodes will know it.
+    /// Returns the current slot table.
     fn slots(&mut self) -> (Table, Arc<SlotTable>) {
         if self.slots.0 != self.table {
             self.slots = (self.table.clone(), slot_table(&self.table));
@@ -512,7 +512,7 @@ impl World {
         }
     }
 
-    /// A follower says to a leader what it has.
+    /// Queues a follower's position report to a leader.
     fn ask(&mut self, from: usize, to: usize) {
         if let Some(message) = self.nodes[from].log.have(to as u16) {
             self.links.entry((from, to)).or_default()[1].push_back(message);
@@ -528,7 +528,7 @@ impl World {
             None => 0,
         };
         let is_here = |log: &Log, part| log.place(slot_of(name, part)) == Place::Here;
-        // The first, from this one on, that believes it leads.
+        // Use the first node from `at` that considers itself the leader.
         let mut leads = |at: &usize| {
             let Node { known, log, .. } = &mut self.nodes[*at];
             let number = number_of(log);
@@ -563,7 +563,7 @@ impl World {
         let options = Options { partition: Some(number), producer, ..Options::default() };
         let receipt = match node.log.publish(index, &record, &options, self.now_ns) {
             Ok(receipt) => receipt,
-            // A batch before it was cut: the client would begin a new epoch.
+            // An earlier batch was truncated. A real client would start a new epoch.
             Err(problem) if problem.code == Code::SequenceGap => return,
             Err(problem) if problem.code == Code::DiskBehind => return,
             Err(problem) => panic!("{problem:?}"),
@@ -605,7 +605,7 @@ impl World {
         }
     }
 
-    /// Whether a message was there, and taken.
+    /// Delivers the next message on a channel and returns whether there was one.
     fn deliver(&mut self, from: usize, to: usize, channel: usize) -> bool {
         let queue = &mut self.links.entry((from, to)).or_default()[channel];
         let Some(message) = queue.pop_front() else { return false };
@@ -642,14 +642,16 @@ impl World {
         self.start(at, false);
     }
 
-    /// A node begins anew with the log of who leads all slots, as it knows, if that can be had now.
+    /// Restarts a node from a snapshot of the leader of all slots. Returns `false` if none is
+    /// available.
     fn copy(&mut self, at: usize) -> bool {
         let leaders: BTreeSet<_> = self.nodes[at].known.values().map(|(_, leader)| *leader).collect();
         let Some(from) = leaders.first().copied().flatten().filter(|from| leaders.len() == 1 && *from != at)
         else {
             return false;
         };
-        // It takes nothing from now on, and what it had said comes before its question.
+        // The node stops accepting data, and its earlier messages arrive before the snapshot
+        // request.
         while self.deliver(at, from, 0) || self.deliver(at, from, 1) {}
         let (now_ns, lent) = (self.now_ns, &mut self.nodes[from]);
         let mut end = lent.settle(now_ns);
@@ -679,7 +681,7 @@ impl World {
             self.links.remove(&(other, at));
             self.nodes[other].log.lose_peer(at as u16);
         }
-        // Who starts goes on under no epoch of before.
+        // A restarted leader never resumes its old epoch.
         for (epoch, leader) in self.table.values_mut().filter(|(_, leader)| *leader == Some(at)) {
             (*epoch, *leader) = (*epoch + 1, None);
         }
@@ -707,7 +709,7 @@ impl World {
             stands.push(ask(without));
         }
         if !is_sure(&stands) {
-            // What most have on their disks by now stays.
+            // Only records synced on a majority must survive.
             self.nodes.iter_mut().for_each(Node::look);
             let is_synced = |published: &Published| {
                 self.nodes.iter().filter(|node| Node::has(&node.synced, published)).count() > 1
@@ -755,13 +757,13 @@ impl World {
             }
         }
         for published in &answered {
-            // Who crashed since may have had it in memory.
+            // A node that has since crashed may have had it in memory.
             let has = |node: &&Node| match published.level {
                 Level::Disk => Node::has(&node.synced, published),
                 _ => Node::has(&node.image, published) || node.crashed > published.count,
             };
             let count = self.nodes.iter().filter(has).count();
-            assert!(count >= 2, "{published:?} is answered and on {count} nodes");
+            assert!(count >= 2, "{published:?} is acknowledged but on {count} nodes");
         }
         self.answered.extend(answered);
     }
@@ -781,7 +783,7 @@ impl World {
         self.nodes.iter().enumerate().map(one).collect()
     }
 
-    /// Everything is delivered and synced, and every slot has a leader.
+    /// Elects missing leaders, then delivers and syncs until the cluster is idle.
     fn heal(&mut self) {
         for slot in self.table.keys().copied().collect::<Vec<_>>() {
             if self.table[&slot].1.is_none() {
@@ -795,7 +797,7 @@ impl World {
             self.lose(one, other);
         }
         for round in 0.. {
-            assert!(round < 200, "the nodes do not come to rest: {:?}", self.stuck());
+            assert!(round < 200, "the cluster does not converge: {:?}", self.stuck());
             let mut is_quiet = true;
             for node in 0..NODES {
                 self.nodes[node].log.end_tick(self.now_ns);
@@ -805,7 +807,7 @@ impl World {
                 }
                 self.nodes[node].seal();
                 for other in (0..NODES).filter(|other| *other != node) {
-                    self.ask(node, other); // what waits for the record of a topic
+                    self.ask(node, other); // retry batches that arrived before their topic record
                     self.talk(node, other, MESSAGE, true);
                 }
             }
@@ -834,7 +836,7 @@ impl World {
         let found = records(&self.nodes[0].image.streams);
         for one in &self.answered {
             let key = (one.topic_id, one.partition, one.offset);
-            assert_eq!(found.get(&key), Some(&one.value), "an answered record is lost");
+            assert_eq!(found.get(&key), Some(&one.value), "an acknowledged record is lost");
         }
         let known: Vec<_> = self.nodes.iter_mut().map(|node| known(node, self.now_ns)).collect();
         for other in 1..NODES {
@@ -844,7 +846,7 @@ impl World {
     }
 }
 
-/// What a log knows by its envelopes, as text.
+/// Describes the state derived from a node's log, for comparison.
 fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
     node.log.expire(now_ns);
     let mut known = BTreeSet::new();
@@ -861,7 +863,8 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
         ));
         for handle in topic.parts.as_slice().to_vec() {
             let part = node.log.part(handle);
-            // Where nothing was stored, who started has skipped offsets, and who has not is right as well.
+            // In an empty partition, only restarted nodes have skipped offsets. Both results are
+            // valid.
             let [end, visible] =
                 [part.end, part.visible].map(|at| if at == LOST_TAIL_OFFSETS { 0 } else { at });
             let (number, low) = (part.number, part.low);
@@ -892,7 +895,7 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
     known
 }
 
-/// Lives through all of it, heals, and gives a hash of all that was said and stored.
+/// Runs the operations, heals the cluster, and returns a hash of all messages and disks.
 fn live(ops: Vec<Op>) -> u64 {
     live_in(World::new(), ops)
 }
@@ -908,7 +911,7 @@ fn live_in(mut world: World, ops: Vec<Op>) -> u64 {
             Op::Configure { node, topic, ttl_s, is_wider } => {
                 world.configure(node, topic, |log, name, now_ns| {
                     let Some(index) = log.topic(name) else { return };
-                    // A few seconds, or longer than all of it takes.
+                    // Either a few seconds, or longer than the test.
                     let ttl_s = if ttl_s < 45 { ttl_s % 5 } else { ttl_s * 1_000 };
                     let mut config = Config { ttl_s, ..log.topics().get(index).config() };
                     if is_wider && topic == 0 {
@@ -952,7 +955,7 @@ fn live_in(mut world: World, ops: Vec<Op>) -> u64 {
         world.check();
     }
     world.heal();
-    world.now_ns += 10 * SECOND; // what lies on disk is over by whole seconds
+    world.now_ns += 10 * SECOND; // disk expiry works in whole seconds
     world.check_equal();
     for node in &world.nodes {
         node.disk.hash(&mut world.trace);
@@ -964,13 +967,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 8, max_shrink_time: 60_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn replicas_agree_and_nothing_answered_is_lost(ops in ops(), has_damage in any::<bool>()) {
+    fn replicas_converge_and_no_acknowledged_record_is_lost(ops in ops(), has_damage in any::<bool>()) {
         live_in(if has_damage { World::with_damage() } else { World::new() }, ops);
     }
 }
 
 #[test]
-fn the_same_seed_takes_the_same_way() {
+fn simulation_is_deterministic() {
     let way = |seed: u8| {
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]);
         let mut runner = TestRunner::new_with_rng(ProptestConfig::default(), rng);
@@ -978,12 +981,13 @@ fn the_same_seed_takes_the_same_way() {
     };
     let ways: Vec<u64> = (0..8).map(way).collect();
     assert_eq!(ways, (0..8).map(way).collect::<Vec<_>>());
-    assert!(ways.iter().any(|other| *other != ways[0]), "all seeds take one way");
+    assert!(ways.iter().any(|other| *other != ways[0]), "all seeds give the same trace");
 }
 
-/// A node that led had stored a message, and had found it again for who published it twice, when the others went on without it.
+/// A leader stores a message and deduplicates its retry, then loses leadership before either
+/// commits.
 #[test]
-fn nobody_is_answered_by_what_was_cut() {
+fn truncated_record_is_never_acknowledged() {
     let publish = |topic, key| Op::Publish { node: 0, topic, size: 1, key, producer: None };
     let elect = Op::Elect { slot: 0, without: 0 };
     live(vec![publish(0, Some(1)), Op::Tick { node: 0 }, publish(0, Some(1)), elect, publish(1, None)]);
@@ -996,9 +1000,10 @@ fn partitions(world: &mut World, node: usize) -> Vec<u32> {
     log.topics().get(index).parts.as_slice().to_vec()
 }
 
-/// A leader that is cut off adds partitions, and others lead when it is back: it has those that all have, also when it leads again.
+/// An isolated leader adds partitions and is replaced. They must be rolled back, even if it leads
+/// again later.
 #[test]
-fn partitions_go_with_the_record_that_made_them() {
+fn truncation_rolls_back_added_partitions() {
     let wide = Config { partitions: 3, ..Config::default() };
     let mut world = retaining(&Config::default());
     let slot = slot_of(b"one", 0);
@@ -1023,16 +1028,16 @@ fn partitions_go_with_the_record_that_made_them() {
     }
     world.elect(slot, 0);
     world.heal();
-    // Readers of the topic may still have them: no other topic gets them.
+    // Readers may still hold these handles, so no other topic may reuse them.
     let log = &mut world.nodes[0].log;
     log.put_topic(b"another", &wide, world.now_ns).unwrap();
     let names = made.iter().map(|handle| log.topics().get(log.part(*handle).topic).name_str());
     assert_eq!(names.collect::<Vec<_>>(), ["one"; 3]);
 }
 
-/// Earlier versions kept such partitions, and took messages for them that nobody else did.
+/// Older versions kept rolled-back partitions and accepted messages for them.
 #[test]
-fn a_start_finds_messages_of_partitions_that_nobody_has() {
+fn recovery_handles_messages_in_rolled_back_partitions() {
     let (home, other) = (slot_of(b"one", 0), slot_of(b"one", 1));
     let mut world = with_lone_message(home, other);
     world.elect(other, 0);
@@ -1041,7 +1046,7 @@ fn a_start_finds_messages_of_partitions_that_nobody_has() {
     world.check_equal();
     assert_eq!(partitions(&mut world, 0).len(), 1);
 
-    // Where that node leads again, the others take them once they have the partition.
+    // If that node leads again, followers accept the messages once the partition exists.
     let mut world = with_lone_message(home, other);
     for slot in [home, other] {
         let entry = world.table.get_mut(&slot).unwrap();
@@ -1071,9 +1076,9 @@ fn with_lone_message(home: u16, other: u16) -> World {
     world
 }
 
-/// The node with the least memory gets more than it has room for until it hears that the first of it is committed.
+/// The smallest follower runs out of memory until it learns that earlier data is committed.
 #[test]
-fn a_full_follower_goes_on() {
+fn full_follower_resumes_after_commit() {
     let publish = |at: usize| Op::Publish { node: 0, topic: at % 3, size: 1_000, key: None, producer: None };
     let passed = |at: usize| {
         [Op::Commit { node: 0 }, Op::Exchange { one: 0, other: 1 }, Op::Commit { node: 1 }, publish(at)]
@@ -1081,7 +1086,7 @@ fn a_full_follower_goes_on() {
     live((0..60).flat_map(|at| passed(at).into_iter().chain([Op::Exchange { one: 0, other: 1 }])).collect());
 }
 
-/// A leader takes what would fill more than all the memory of a follower, which has to take it, too.
+/// A follower must accept a batch that exceeds its whole memory tier.
 #[test]
 fn a_message_may_be_larger_than_the_memory_of_a_follower() {
     let mut world = World::new();
@@ -1096,9 +1101,9 @@ fn a_message_may_be_larger_than_the_memory_of_a_follower() {
     live_in(world, (0..9).flat_map(passed).collect());
 }
 
-/// What a peer says is checked before it counts: bytes that changed or are missing break nothing.
+/// Flipped or missing bytes in peer messages must not break any invariant.
 #[test]
-fn damaged_messages_are_refused_or_harmless() {
+fn damaged_messages_are_rejected_or_harmless() {
     let mut world = World::new();
     let mut count = 0;
     for round in 0..12 {
@@ -1128,9 +1133,10 @@ fn damaged_messages_are_refused_or_harmless() {
     assert!(count > 1_000, "only {count} were refused");
 }
 
-/// A record and a batch of a deleted topic lie in two slots, and its grace time is over when a new replica gets the first of them.
+/// A deleted topic's record and batch are in different slots, and its grace period ends before a
+/// new replica has both.
 #[test]
-fn a_deleted_topic_is_forgotten_once_all_of_it_came() {
+fn deleted_topic_is_purged_only_after_catch_up() {
     let mut world = World::new();
     let sync = |world: &mut World, node: usize| {
         world.nodes[node].log.end_tick(world.now_ns);
@@ -1153,7 +1159,7 @@ fn a_deleted_topic_is_forgotten_once_all_of_it_came() {
             sync(&mut world, node);
         }
         world.exchange(0, 2);
-        // One message, and the time to forget: what waited for the topic's record comes later.
+        // Sweep after each message, before the batch that waited for the topic record is resent.
         world.talk(0, 1, MESSAGE, true);
         while world.deliver(0, 1, 0) || world.deliver(0, 1, 1) {}
         let now_ns = world.now_ns;
@@ -1167,8 +1173,8 @@ fn a_deleted_topic_is_forgotten_once_all_of_it_came() {
     assert_eq!(world.nodes[1].log.topics().known(), 0);
 }
 
-/// Whoever leads has answered at `quorum` what one other node has in memory. It crashes, is back at once, and nobody asks the other one
-/// first: its word counts for less than that of the two that had nothing to lose.
+/// The leader acknowledges at `quorum`, crashes and restarts at once. The election must distrust
+/// its position and consult the follower that has the record in memory.
 #[test]
 fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     let mut world = World::new();
@@ -1183,7 +1189,7 @@ fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     };
     publish(&mut world, 0);
     world.check();
-    assert_eq!(levels(&world), [], "nobody else has it");
+    assert_eq!(levels(&world), [], "no follower has it");
     world.exchange(0, 1);
     world.check();
     assert_eq!(levels(&world), [Level::Quorum]);
@@ -1196,7 +1202,7 @@ fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     world.check_equal();
     assert!(world.nodes.iter().all(|node| node.log.doubtful().is_empty()));
 
-    // Two of three crash before anybody has synced the next one: that is more than the level names.
+    // Two of three nodes crash before the next record is synced, which exceeds the guarantee.
     publish(&mut world, 1);
     world.exchange(1, 0);
     world.check();
@@ -1208,10 +1214,10 @@ fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     world.check_equal();
 }
 
-/// While the third node is away nothing is committed before the second one has a copy: what is open comes behind that. What may have
-/// been answered by its word does not.
+/// With the third node down, nothing commits until the second has a snapshot, so uncommitted data
+/// is moved after it. Data that the second node may have acknowledged is not.
 #[test]
-fn a_copy_waits_for_nothing_that_only_the_leader_has() {
+fn snapshot_does_not_wait_for_leader_only_data() {
     let mut world = World::new();
     world.heal();
     let publish = |world: &mut World| {
@@ -1229,7 +1235,7 @@ fn a_copy_waits_for_nothing_that_only_the_leader_has() {
     world.exchange(1, 0);
     world.check();
     assert_eq!(world.answered.len(), 1);
-    // The second one has it in memory alone, and counts for the answer; so it does after the link was lost.
+    // The second node's in-memory ack counted toward the quorum, and still does after a reconnect.
     assert!(!world.copy(1));
     world.lose(0, 1);
     assert!(!world.copy(1));
@@ -1242,9 +1248,9 @@ fn a_copy_waits_for_nothing_that_only_the_leader_has() {
     assert_eq!(world.answered.len(), 1);
 }
 
-/// What another node took before, and has not synced yet, holds up no answer at `quorum`, in whatever slot it lies.
+/// Unsynced data on a follower, in any slot, must not delay a `quorum` ack.
 #[test]
-fn quorum_waits_for_no_disk() {
+fn quorum_ack_does_not_wait_for_fsync() {
     let mut world = World::new();
     world.heal();
     for (topic, level) in [(0, Level::Disk), (1, Level::Quorum)] {
@@ -1261,9 +1267,9 @@ fn quorum_waits_for_no_disk() {
     assert_eq!(world.answered.iter().map(|published| published.level).collect::<Vec<_>>(), [Level::Quorum]);
 }
 
-/// Batches with idempotency keys are cut between others that stay: windows name the ones that are left.
+/// Truncated keyed batches are interleaved with valid ones. Only the valid ones may be indexed.
 #[test]
-fn keys_of_what_was_cut_are_in_no_window() {
+fn truncated_keys_are_not_indexed() {
     let publish = |at: usize| Op::Publish {
         node: 0,
         topic: at % 2,
@@ -1279,9 +1285,9 @@ fn keys_of_what_was_cut_are_in_no_window() {
     );
 }
 
-/// The greatest numbers are valid bytes, and nothing could follow them.
+/// Maximum values parse correctly, but the next increment would overflow.
 #[test]
-fn numbers_without_a_next_one_are_refused() {
+fn values_near_overflow_are_rejected() {
     let mut world = World::new();
     world.publish(0, 0, 10, None, None);
     world.nodes[0].log.end_tick(world.now_ns);
@@ -1311,9 +1317,9 @@ fn numbers_without_a_next_one_are_refused() {
     assert!(heard.faults.is_empty(), "{:?}", heard.faults);
 }
 
-/// What the log itself keeps goes into windows, and to whoever asks for subscriptions, without a question: it is asked before.
+/// Internal records must be validated on receipt, because sealing and subscriptions trust them.
 #[test]
-fn states_that_do_not_hold_are_refused() {
+fn invalid_internal_records_are_rejected() {
     let mut world = World::new();
     world.publish(0, 0, 10, None, None);
     world.nodes[0].log.end_tick(world.now_ns);
@@ -1348,9 +1354,10 @@ fn states_that_do_not_hold_are_refused() {
     assert!(heard.faults.is_empty(), "{:?}", heard.faults);
 }
 
-/// A replica that started again skips offsets that its leader gives: it takes them, finds them again, and skips them when they are void.
+/// A restarted follower skips offsets that its leader then uses. It must accept and recover them,
+/// and skip them again after truncation.
 #[test]
-fn a_leader_may_use_what_a_start_has_skipped() {
+fn follower_accepts_offsets_skipped_by_recovery() {
     let ends = |world: &mut World, node: usize| {
         let log = &mut world.nodes[node].log;
         let index = log.topic(b"one").unwrap();
@@ -1388,15 +1395,15 @@ fn a_leader_may_use_what_a_start_has_skipped() {
     let mut world = begin();
     assert_eq!(ends(&mut world, 1), skipped);
     publish(&mut world);
-    assert_eq!(ends(&mut world, 1), (1, 0, 1, None), "nobody sees what is not committed");
+    assert_eq!(ends(&mut world, 1), (1, 0, 1, None), "uncommitted records are invisible");
     world.nodes[1].log.end_tick(world.now_ns);
     world.nodes[1].commit();
     crash(&mut world);
-    assert_eq!(ends(&mut world, 1), (1, 0, 1, None), "a start finds it behind the windows");
+    assert_eq!(ends(&mut world, 1), (1, 0, 1, None), "recovery replays it");
     pass(&mut world);
     assert_eq!(ends(&mut world, 1), (1, 1, 1, None));
 
-    // The leader ends before it has synced what it sent, and the others go on without it.
+    // The leader crashes before syncing what it sent.
     let mut world = begin();
     publish(&mut world);
     assert_eq!(ends(&mut world, 1), (1, 0, 1, None));
@@ -1405,7 +1412,7 @@ fn a_leader_may_use_what_a_start_has_skipped() {
     assert_eq!(entry.1.replace(0), None);
     world.heal();
     assert_eq!(ends(&mut world, 1), skipped);
-    // Who leads then gives none that may have been shown.
+    // The new leader must not reuse offsets that may have been visible.
     world.elect(slot_of(b"one", 0), 0);
     for node in 0..NODES {
         world.learn(node);
@@ -1415,9 +1422,9 @@ fn a_leader_may_use_what_a_start_has_skipped() {
     world.check_equal();
 }
 
-/// A replica that started again becomes the home: its subscriptions do not pass over offsets that another leader has yet to give.
+/// Subscriptions on a restarted replica must not skip offsets that the leader has yet to assign.
 #[test]
-fn subscriptions_wait_for_offsets_that_a_start_has_skipped() {
+fn subscriptions_wait_for_offsets_skipped_by_recovery() {
     let mut world = World::with_damage();
     world.nodes[0].log.put_topic(b"one", &Config::default(), world.now_ns).unwrap();
     world.heal();
@@ -1460,7 +1467,7 @@ fn subscriptions_wait_for_offsets_that_a_start_has_skipped() {
     assert_eq!(pull(&mut world.nodes[1].log, world.now_ns), [1; 3]);
 }
 
-/// A topic that keeps three messages, in a window of each node.
+/// Creates a cluster with one topic, whose two messages are sealed on every node.
 fn retaining(config: &Config) -> World {
     let mut world = World::new();
     world.nodes[0].log.put_topic(b"one", config, world.now_ns).unwrap();
@@ -1471,7 +1478,7 @@ fn retaining(config: &Config) -> World {
     world
 }
 
-/// Everything is delivered and synced, and nothing gets into a window.
+/// Delivers and syncs everything among the given nodes without sealing a window.
 fn pass(world: &mut World, names: &[usize]) {
     for _ in 0..3 {
         for node in names {
@@ -1484,9 +1491,9 @@ fn pass(world: &mut World, names: &[usize]) {
     }
 }
 
-/// A node stood still, and gets messages whose time was over before it had counted out others.
+/// A paused node receives messages that expired before its last expiry pass.
 #[test]
-fn messages_may_come_when_they_are_over() {
+fn follower_handles_messages_that_arrive_expired() {
     let config = Config { ttl_s: 2, retention_age_s: 3, retention_count: 1_000, ..Config::default() };
     for step in 1..8 {
         let mut world = retaining(&config);
@@ -1510,7 +1517,7 @@ fn messages_may_come_when_they_are_over() {
     }
 }
 
-/// Low offset, end, and how many can be read.
+/// Returns the start offset, visible end and readable count of topic `one`.
 fn span(world: &mut World, node: usize) -> (u64, u64, u64) {
     let log = &mut world.nodes[node].log;
     let index = log.topic(b"one").unwrap();
@@ -1518,13 +1525,14 @@ fn span(world: &mut World, node: usize) -> (u64, u64, u64) {
     (log.part(handle).low, log.part(handle).visible, log.readable(handle))
 }
 
-/// Low offsets are written down at once, and windows come later. A start finds what lies in between, and nothing that went is back.
-fn all_are_killed_with_low_offsets_above_windows(mut world: World, published: u32) {
+/// Start offsets are persisted before windows are sealed. Replay must not bring removed records
+/// back.
+fn check_crash_with_start_offsets_beyond_the_index(mut world: World, published: u32) {
     for _ in published..11 {
         world.publish(0, 0, 10, None, None);
         pass(&mut world, &[0, 1, 2]);
     }
-    // More is kept from now on, so that retention would not take the same again.
+    // Lift the limit, so that retention cannot hide the bug by removing them again.
     world.nodes[0].log.put_topic(b"one", &Config::default(), world.now_ns).unwrap();
     pass(&mut world, &[0, 1, 2]);
     for node in 0..NODES {
@@ -1544,23 +1552,23 @@ fn all_are_killed_with_low_offsets_above_windows(mut world: World, published: u3
 }
 
 #[test]
-fn a_low_offset_may_lie_above_all_windows() {
+fn start_offset_may_be_beyond_the_indexed_data() {
     let world = retaining(&Config { retention_count: 3, ..Config::default() });
-    all_are_killed_with_low_offsets_above_windows(world, 2);
+    check_crash_with_start_offsets_beyond_the_index(world, 2);
 }
 
 #[test]
-fn a_low_offset_may_be_of_a_topic_that_no_window_names() {
+fn start_offset_may_belong_to_an_unindexed_topic() {
     let mut world = World::new();
     let config = Config { retention_count: 3, ..Config::default() };
     world.nodes[0].log.put_topic(b"one", &config, world.now_ns).unwrap();
     pass(&mut world, &[0, 1, 2]);
-    all_are_killed_with_low_offsets_above_windows(world, 0);
+    check_crash_with_start_offsets_beyond_the_index(world, 0);
 }
 
-/// A replica retires what its leader says is committed, and is killed before it has synced the messages for whose sake that was.
+/// A follower applies retention for committed records, then crashes before syncing them.
 #[test]
-fn a_low_offset_may_lie_above_all_that_a_crash_leaves() {
+fn start_offset_may_be_beyond_the_recovered_log() {
     let mut world = retaining(&Config { retention_count: 3, ..Config::default() });
     for _ in 0..9 {
         world.publish(0, 0, 10, None, None);
@@ -1577,9 +1585,9 @@ fn a_low_offset_may_lie_above_all_that_a_crash_leaves() {
     assert_eq!(span(&mut world, 1), (8, 11, 3));
 }
 
-/// A leader moves its windows to the cloud, and another node had none that reach as far when it ended.
+/// The leader uploads data that a follower has not yet indexed when it crashes.
 #[test]
-fn what_the_cloud_has_may_lie_above_all_windows() {
+fn cloud_data_may_be_beyond_the_indexed_data() {
     let mut world = retaining(&Config::default());
     for _ in 0..9 {
         world.publish(0, 0, 10, None, None);
@@ -1608,9 +1616,9 @@ fn what_the_cloud_has_may_lie_above_all_windows() {
     assert_eq!((span(&mut world, 1), world.nodes[1].log.cold_records()), ((0, 12, 12), 8));
 }
 
-/// A leader that is cut off takes messages that nobody answers: those that were answered stay, by whatever retention goes.
+/// Uncommitted messages on an isolated leader must not push acknowledged ones out of retention.
 #[test]
-fn nothing_goes_for_the_sake_of_what_may_be_cut() {
+fn uncommitted_records_do_not_trigger_retention() {
     let sizes = Config { retention_bytes: 400, ..Config::default() };
     for config in [Config { retention_count: 3, ..Config::default() }, sizes] {
         let mut world = retaining(&config);
@@ -1640,7 +1648,7 @@ fn nothing_goes_for_the_sake_of_what_may_be_cut() {
 
 /// A message is published again after one of the two nodes that had it in memory has lost it.
 #[test]
-fn who_publishes_again_is_answered_by_what_is_there_now() {
+fn retry_waits_for_a_current_majority() {
     let publish = |key| Op::Publish { node: 0, topic: 0, size: 1, key, producer: None };
     live(vec![
         Op::Copy { node: 2 },
@@ -1667,7 +1675,7 @@ fn set_ahead(world: &mut World, node: usize) {
     log.advance(now_ns + DAY);
 }
 
-/// All look what is too old, each by its own time.
+/// Runs a full sweep on every node, each with its own clock.
 fn sweep(world: &mut World) {
     let now_ns = world.now_ns;
     for node in &mut world.nodes {
@@ -1676,11 +1684,11 @@ fn sweep(world: &mut World) {
 }
 
 #[test]
-fn a_leader_whose_clock_is_ahead_has_nobody_remove_anything() {
+fn fast_leader_clock_does_not_trigger_early_retention() {
     let mut world = retaining(&Config { retention_age_s: 43_200, ..Config::default() });
     set_ahead(&mut world, 0);
     for published in 1..=3 {
-        // The lifetimes of a topic are times of their own, and come first.
+        // The topic record arrives first, and its TTL history carries times too.
         world.configure(0, 1, |log, name, now_ns| {
             let config = Config { ttl_s: published, ..Config::default() };
             log.put_topic(name, &config, now_ns).unwrap();
@@ -1693,7 +1701,7 @@ fn a_leader_whose_clock_is_ahead_has_nobody_remove_anything() {
             assert_eq!(world.nodes[node].log.lapses.spans().len(), 1, "node {node}");
         }
     }
-    // Time in which they run counts again.
+    // Uptime counts toward retention again.
     world.now_ns += DAY + 43_201 * SECOND;
     sweep(&mut world);
     for node in 0..NODES {
@@ -1718,9 +1726,9 @@ fn a_follower_whose_clock_is_ahead_removes_nothing_early() {
     }
 }
 
-/// A node that was down keeps a deleted topic for longer, and may lead when it is asked for it.
+/// A node that was down keeps a deleted topic longer, and may be the leader that gets the undelete.
 #[test]
-fn a_deleted_topic_comes_back_only_while_all_replicas_know_it() {
+fn undelete_requires_that_no_replica_can_have_purged_the_topic() {
     for (waits_s, is_back) in [(999_999, true), (1_000_001, false)] {
         let mut world = World::new();
         world.publish(0, 0, 10, None, None);
@@ -1739,7 +1747,8 @@ fn a_deleted_topic_comes_back_only_while_all_replicas_know_it() {
     }
 }
 
-/// Sweeps, and gives what each node has of a partition: low offset, end, and how many can be read.
+/// Advances time, sweeps, and returns each node's start offset, end and readable count for a
+/// partition.
 fn swept(world: &mut World, seconds: i64, number: usize) -> Vec<(u64, u64, u64)> {
     world.now_ns += seconds * SECOND;
     sweep(world);
@@ -1753,9 +1762,9 @@ fn swept(world: &mut World, seconds: i64, number: usize) -> Vec<(u64, u64, u64)>
     spans
 }
 
-/// Two nodes lead the slots of a topic, and one of them takes a message before it hears of the lifetime that the other one has given.
+/// One partition leader accepts a message before learning of a TTL change made by another.
 #[test]
-fn a_message_may_be_taken_while_its_topic_gets_another_lifetime() {
+fn publish_may_race_with_a_ttl_change() {
     for (before, after) in [(100, 2), (2, 100), (0, 2)] {
         let mut world = World::new();
         let first = Config { partitions: 2, ttl_s: before, retention_age_s: 3_600, ..Config::default() };
@@ -1776,7 +1785,7 @@ fn a_message_may_be_taken_while_its_topic_gets_another_lifetime() {
         let end = swept(&mut world, 0, 1)[0].1;
         assert!(end > 0);
         assert_eq!(swept(&mut world, 101, 1), [(0, end, u64::from(before == 0) * end); NODES]);
-        // Retention goes over it, and then over nothing else.
+        // Retention must then advance past it equally on all nodes.
         world.publish(other, 2, 10, None, None);
         world.publish(other, 2, 10, None, None);
         pass(&mut world, &[0, 1, 2]);
@@ -1785,9 +1794,9 @@ fn a_message_may_be_taken_while_its_topic_gets_another_lifetime() {
     }
 }
 
-/// A node gets messages that were over by then, and after them the record that gave their topic its lifetime.
+/// A node receives expired messages before the topic record that sets their TTL.
 #[test]
-fn a_lifetime_may_be_heard_of_after_the_messages_that_have_it() {
+fn ttl_change_may_arrive_after_its_messages() {
     for (before, after) in [(0, 2), (2, 5), (100, 2)] {
         let mut world = World::new();
         let first = Config { partitions: 2, ttl_s: before, retention_age_s: 3_600, ..Config::default() };
@@ -1804,7 +1813,7 @@ fn a_lifetime_may_be_heard_of_after_the_messages_that_have_it() {
         }
         world.now_ns += 10 * SECOND;
         sweep(&mut world);
-        // The link is back: slots come in the order of their numbers, a little at a time.
+        // After reconnecting, slots arrive in numeric order and in small messages.
         world.lose(0, 2);
         while world.deliver(2, 0, 1) {}
         for _ in 0..20 {
@@ -1827,7 +1836,7 @@ fn a_lifetime_may_be_heard_of_after_the_messages_that_have_it() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_forgets_no_topic_that_only_it_has_deleted() {
+fn isolated_leader_does_not_purge_an_uncommitted_deletion() {
     let mut world = World::new();
     for _ in 0..3 {
         world.publish(0, 0, 10, None, None);
@@ -1866,14 +1875,14 @@ fn batches_on_disk(node: &Node) -> Vec<(u64, Vec<StoredBatch>, Lifespans)> {
     node.windows.iter().map(read).collect()
 }
 
-/// The first node gives a topic a configuration.
+/// Sets a topic's configuration on node 0.
 fn tell(world: &mut World, topic: usize, config: &Config) {
     world.configure(0, topic, |log, name, now_ns| {
         log.put_topic(name, config, now_ns).unwrap();
     });
 }
 
-/// What a node does now and then with messages on disk that are over.
+/// Advances start offsets past expired disk batches, as log maintenance does.
 fn clean(node: &mut Node) {
     for (_, batches, lifespans) in batches_on_disk(node) {
         for batch in &batches {
@@ -1883,7 +1892,7 @@ fn clean(node: &mut Node) {
     node.write_lows();
 }
 
-/// What it does with those that retention does not cover any more.
+/// Applies retention to disk batches, as log maintenance does.
 fn retire(node: &mut Node, now_ns: i64) {
     for due in node.log.overdue(100, now_ns) {
         for (_, mut batches, lifespans) in batches_on_disk(node) {
@@ -1899,9 +1908,9 @@ fn retire(node: &mut Node, now_ns: i64) {
     node.write_lows();
 }
 
-/// The leader has cleaned away what is over, another replica has not, and the topic gets another lifetime.
+/// The TTL changes after the leader has cleaned expired data but a follower has not.
 #[test]
-fn messages_that_are_over_stay_so_when_their_topic_gets_another_lifetime() {
+fn ttl_change_does_not_revive_expired_messages() {
     let mut world = retaining(&Config { ttl_s: 2, ..Config::default() });
     world.now_ns += 10 * SECOND;
     sweep(&mut world);
@@ -1918,8 +1927,9 @@ fn messages_that_are_over_stay_so_when_their_topic_gets_another_lifetime() {
     }
 }
 
-/// While the third node is away, the first partition of a topic gets many messages, the topic another configuration, and its second
-/// partition ten messages with keys: these come first when the node is back, so many seconds later.
+/// While node 2 is offline, fills partition 0, reconfigures the topic and sends ten keyed messages
+/// to partition 1. When the node returns after `away_s`, it receives those before the new
+/// configuration.
 fn configured_late(before: &Config, after: &Config, away_s: i64) -> World {
     let mut world = World::new();
     tell(&mut world, 2, before);
@@ -1930,7 +1940,7 @@ fn configured_late(before: &Config, after: &Config, away_s: i64) -> World {
             tell(&mut world, 2, after);
         }
         let is_late = step >= 60;
-        // Every other one goes to the same partition.
+        // Publishes alternate between partitions, so adjust the counter to pick one.
         world.count += u32::from(world.count % 2 == u32::from(is_late));
         world.publish(0, 2, if is_late { 10 } else { 1_500 }, is_late.then(|| step - 60), None);
         pass(&mut world, &[0, 1]);
@@ -1942,7 +1952,7 @@ fn configured_late(before: &Config, after: &Config, away_s: i64) -> World {
 }
 
 #[test]
-fn nobody_remembers_keys_for_much_longer_than_their_window() {
+fn replicas_remove_expired_idempotency_keys() {
     let mut world = World::new();
     tell(&mut world, 0, &Config { dedup_window_s: 5, ..Config::default() });
     world.heal();
@@ -1953,7 +1963,7 @@ fn nobody_remembers_keys_for_much_longer_than_their_window() {
     }
     world.heal();
     let counts = |world: &World| world.nodes.iter().map(|node| node.log.keys().len()).collect::<Vec<_>>();
-    // The third one has had all of it a moment ago.
+    // The third node has only just received everything.
     assert!(counts(&world)[..2].iter().all(|count| (5..20).contains(count)), "{:?}", counts(&world));
     world.now_ns += 100 * SECOND;
     sweep(&mut world);
@@ -1961,9 +1971,9 @@ fn nobody_remembers_keys_for_much_longer_than_their_window() {
 }
 
 #[test]
-fn keys_are_remembered_for_the_window_that_their_leader_knew() {
+fn followers_keep_keys_for_the_leaders_dedup_window() {
     let short = Config { partitions: 2, dedup_window_s: 5, ..Config::default() };
-    // It was away for longer than the window of before.
+    // The second case is offline for longer than the old window.
     for away_s in [0, 100] {
         let mut world = configured_late(&short, &Config { dedup_window_s: 1_000, ..short.clone() }, away_s);
         sweep(&mut world);
@@ -1978,15 +1988,15 @@ fn keys_are_remembered_for_the_window_that_their_leader_knew() {
 }
 
 #[test]
-fn retention_that_a_topic_had_before_takes_nothing() {
+fn stale_retention_config_removes_nothing() {
     let few = Config { partitions: 2, retention_count: 3, ..Config::default() };
     let mut world = configured_late(&few, &Config { retention_count: 0, ..few.clone() }, 0);
     let spans = swept(&mut world, 1, 1);
     assert!(spans[0].2 >= 10 && spans == [spans[0]; NODES], "{spans:?}");
 }
 
-/// Random lives in which topics get other lifetimes and retention all the time, and nodes hear of it late.
-fn told_late(seed: u64, has_retention: bool) {
+/// Runs a random history with frequent TTL and retention changes that replicas learn of late.
+fn simulate_late_config_changes(seed: u64, has_retention: bool) {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut random = move |below: usize| {
         state ^= state << 13;
@@ -2069,6 +2079,6 @@ fn told_late(seed: u64, has_retention: bool) {
 }
 
 #[test]
-fn replicas_count_alike_whatever_their_topics_are_told() {
-    (0..100).for_each(|seed| told_late(seed, seed % 2 == 0));
+fn replica_counts_agree_under_random_config_changes() {
+    (0..100).for_each(|seed| simulate_late_config_changes(seed, seed % 2 == 0));
 }

@@ -1,4 +1,4 @@
-//! The route cache against a plain map: it may forget, it may never answer wrongly.
+//! Compares the route cache with a map. It may miss, but must never return a wrong route.
 use std::collections::HashMap;
 
 use proptest::collection::vec;
@@ -37,7 +37,7 @@ fn name(index: usize) -> Vec<u8> {
     name
 }
 
-/// What a hash function with few results does: sets overflow and tags are shared.
+/// A weak hash that forces set overflows and tag collisions.
 fn poor_hash(name: &[u8]) -> u64 {
     xxh3_64(name) & 0x1_0000_0001
 }
@@ -88,12 +88,12 @@ fn run(steps: &[Step], capacity: usize, hash: fn(&[u8]) -> u64) -> Result<(), Te
 
 proptest! {
     #[test]
-    fn it_never_answers_what_was_not_put(steps in vec(step(), 1..300)) {
+    fn cache_never_returns_a_wrong_route(steps in vec(step(), 1..300)) {
         run(&steps, 32, xxh3_64)?;
     }
 
     #[test]
-    fn names_whose_hashes_collide_stay_apart(steps in vec(step(), 1..300)) {
+    fn colliding_names_keep_separate_routes(steps in vec(step(), 1..300)) {
         run(&steps, 32, poor_hash)?;
     }
 }
@@ -126,7 +126,7 @@ fn the_default_holds_ten_thousand_topics_with_few_misses() {
 }
 
 #[test]
-fn a_route_in_use_outlives_those_that_pass_by() {
+fn hot_route_survives_a_scan() {
     let mut cache = RouteCache::new(16);
     assert_eq!((cache.capacity(), cache.is_empty()), (16, true));
     cache.put(b"kept", 0, 1, route(1));

@@ -1,4 +1,5 @@
-//! The fuzz targets over their seeds (and the corpus of this checkout, if it has been fuzzed), as ordinary tests.
+//! The fuzz targets over their seeds (and the corpus of this checkout, if it has been fuzzed), as
+//! ordinary tests.
 use std::fs;
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Slot tables: what was said of each slot is what is read, and bytes that are not a table are refused.
+//! Slot table tests: entries round-trip, and invalid bytes are rejected.
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 use sprawl_core::limits::{MEMBERS_COUNT_MAX, NODE_ID_BYTES_MAX, REPLICAS_COUNT_MAX, SLOTS_COUNT};
@@ -36,7 +36,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn a_table_says_what_it_was_given_also_after_bytes((members, entries, table_epoch) in parts()) {
+    fn table_round_trips((members, entries, table_epoch) in parts()) {
         let table = SlotTable::new(members.clone(), &entries, table_epoch).unwrap();
         let again = SlotTable::decode(&table.encode()).unwrap();
         for (slot, entry) in (0..SLOTS).zip(&entries) {
@@ -53,7 +53,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_or_cut_table_is_refused(
+    fn corrupt_or_truncated_table_is_rejected(
         (members, entries, table_epoch) in parts(),
         at in any::<prop::sample::Index>(),
         flip in 1u8..,
@@ -114,7 +114,7 @@ fn each_broken_invariant_is_named() {
         (SlotEntry { replicas: vec![1, 1], ..good.clone() }, "slot 4095 names member 1 twice"),
         (
             SlotEntry { replicas: vec![0], in_sync: 1, ..good.clone() },
-            "slot 4095 is led by 1, which does not hold it",
+            "slot 4095 is led by 1, which is not one of its replicas",
         ),
         (SlotEntry { in_sync: 4, ..good.clone() }, "slot 4095 marks more than its 2 replicas in sync"),
     ];

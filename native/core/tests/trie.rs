@@ -5,7 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use sprawl_core::trie::{pattern_matches, valid_pattern, InvalidPattern, TopicTrie};
 
-/// The grammar's meaning written down once more, by recursion over tokens.
+/// A recursive reference implementation of pattern matching.
 fn means(pattern: &[&str], topic: &[&str]) -> bool {
     match (pattern, topic) {
         ([], []) | ([">"], [_, ..]) => true,
@@ -93,7 +93,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_either_a_pattern_or_refused(
+    fn any_bytes_are_either_a_pattern_or_rejected(
         bytes in vec(prop_oneof![any::<u8>(), Just(b'.'), Just(b'a')], 0..260),
     ) {
         let mut trie = TopicTrie::new();
@@ -120,7 +120,7 @@ fn the_grammar_of_patterns() {
 }
 
 #[test]
-fn the_rest_is_at_least_one_token() {
+fn trailing_wildcard_needs_at_least_one_token() {
     assert!(!pattern_matches(b"a.>", b"a"));
     assert!(pattern_matches(b"a.>", b"a.b") && pattern_matches(b"a.>", b"a.b.c"));
     assert!(!pattern_matches(b"a.*", b"a.b.c") && !pattern_matches(b"*", b"a.b"));

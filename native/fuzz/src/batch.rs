@@ -1,4 +1,5 @@
-//! Any bytes as a batch: as they are, and again with a right length, magic and checksum, so that the records are met.
+//! Fuzzes batch parsing, on raw input and with the length, magic and checksum fixed up so that
+//! records are reached.
 use sprawl_core::batch::{records, verify, Builder, Record, HEADER_LEN};
 
 /// Verifies `data` both ways; what verifies must read back, and encode again to the same records.
@@ -9,7 +10,7 @@ pub fn run(data: &[u8]) {
         let counted = (data.len() - 12) as i32;
         sealed[8..12].copy_from_slice(&counted.to_be_bytes());
         sealed[16] = 2;
-        // A flag refuses the batch at once: only the codec is left to chance.
+        // Any flag causes an early rejection, so fuzz only the codec bits.
         sealed[21] = 0;
         sealed[22] &= 0x07;
         let crc = crc32c::crc32c(&sealed[21..]);
@@ -41,7 +42,8 @@ fn check(data: &[u8]) {
             idempotency_key: record.idempotency_key,
             content_type: record.content_type.map(str::as_bytes),
         };
-        // The first timestamp may be further from the others than the header's base is: only that may refuse.
+        // Re-encoding uses the first timestamp as the base, which can overflow a delta or the size
+        // limit.
         if let Err(error) = builder.push_with(&again, record.headers) {
             assert!(
                 error.reason.contains("timestamp") || error.reason.contains("batch_bytes_max"),

@@ -1,4 +1,5 @@
-//! Any bytes in any pieces into a connection: no panic, exact books, whole answers, and the pieces do not matter.
+//! Fuzzes a connection: no panics, exact buffer accounting, and complete responses that do not
+//! depend on how the input is split.
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::slots::SlotTable;
@@ -7,16 +8,16 @@ use std::sync::Arc;
 const NOW: i64 = 1_700_000_000_000_000_000;
 const STEPS_MAX: usize = 1000;
 
-/// The first byte says in which pieces the others arrive; then they arrive once more in one piece.
+/// Feeds the input in chunks sized by its first byte, then all at once, and compares the responses.
 pub fn run(data: &[u8]) {
     let Some((&piece, bytes)) = data.split_first() else { return };
     let cut = serve(bytes.chunks(usize::from(piece % 64) + 1));
     let whole = serve(std::iter::once(bytes));
-    // A stream of lines answers in chunks as they come, and whether a body has to be asked for depends on its arrival.
+    // NDJSON response chunks and `100 Continue` depend on when the bytes arrive.
     let depends = bytes.windows(6).any(|w| w.eq_ignore_ascii_case(b"ndjson"))
         || bytes.windows(6).any(|w| w.eq_ignore_ascii_case(b"expect"));
     if !depends {
-        assert!(cut == whole, "answers depend on where the bytes were cut");
+        assert!(cut == whole, "responses depend on how the input was split");
     }
 }
 
@@ -46,9 +47,9 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                     is_open = false;
                     break;
                 }
-                // The client takes its answers; with them in the way, it would be full for ever.
+                // Drain the output as a client would, or the connection stays full forever.
                 Step::Full => all.append(&mut out),
-                Step::Split(_) => panic!("a node that leads all slots asks nobody"),
+                Step::Split(_) => panic!("a node that leads all slots never forwards"),
                 Step::Upgrade(_) => {
                     edge.take_rest(&mut connection);
                     is_open = false;
@@ -66,7 +67,7 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                     let mut pulls = 0;
                     while edge.pull(&mut waiting.reader, 1000, u64::MAX, NOW, &mut out).more {
                         pulls += 1;
-                        assert!(pulls < STEPS_MAX, "a stream that goes on for ever");
+                        assert!(pulls < STEPS_MAX, "the stream never ends");
                     }
                     is_open = false;
                     break;
@@ -76,7 +77,7 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
         }
         assert!(
             out.is_empty() || out.starts_with(b"HTTP/1.1 ") || is_chunk(&out),
-            "no answer begins like this"
+            "invalid start of a response"
         );
         all.extend(out);
         if !is_open {
@@ -92,7 +93,7 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     all
 }
 
-/// A piece of an answer that has begun before.
+/// Returns whether `out` continues a chunked response.
 fn is_chunk(out: &[u8]) -> bool {
     out[0].is_ascii_hexdigit()
 }

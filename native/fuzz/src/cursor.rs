@@ -1,8 +1,8 @@
-//! Any text as a cursor, a message id and a topic name: what is taken is written again letter for letter.
+//! Fuzzes cursor, id and topic name parsing. Accepted text must round-trip exactly.
 use sprawl_core::cursor;
 use sprawl_core::ids::{parse_topic_id, topic_id_text, valid_topic, MessageId};
 
-/// Parses `data` as each.
+/// Runs every parser on `data`.
 pub fn run(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
         if let Ok(entries) = cursor::decode(text) {

@@ -1,10 +1,11 @@
-//! Any bytes as values of the disk tier: nothing panics, what is found lies inside, and a scan tiles the log.
+//! Fuzzes the disk formats: no panics, lookups stay in bounds, and scan events cover the log
+//! without gaps.
 use sprawl_core::disk::{
     self, bloom_place, check_value, snapshot_entries, Bloom, Event, Header, Key, PartitionEntries, Piece,
     Scan, SlotEntries, Thin,
 };
 
-/// Reads `data` as each value, as log bytes, and as a log of values.
+/// Treats `data` as each kind of value, as log bytes, and as a series of fragments.
 pub fn run(data: &[u8]) {
     values(data);
     log_bytes(data);
@@ -74,7 +75,7 @@ fn log_bytes(data: &[u8]) {
     }
 }
 
-/// `data` as values of up to 200 log bytes each, whose headers hold but for what a byte of it says.
+/// Scans `data` as fragments of up to 200 bytes. The first byte of each can corrupt its header.
 fn scan(data: &[u8]) {
     let (mut scan, mut events) = (Scan::new(0, true), Vec::new());
     let (mut lsn, mut bytes) = (0_u64, 0_u64);

@@ -1,7 +1,7 @@
-//! Any bytes as an envelope: what checks out is written again byte for byte.
+//! Fuzzes envelope parsing. Valid envelopes must round-trip exactly.
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
 
-/// Checks `data`, and what it says once it is sealed properly.
+/// Checks `data` as given, and again with a correct length and checksum.
 pub fn run(data: &[u8]) {
     if let Ok(Some((envelope, length))) = Envelope::check(data) {
         again(&envelope, &data[ENVELOPE_LEN..length], &data[..length]);

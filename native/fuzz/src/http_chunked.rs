@@ -1,5 +1,4 @@
-//! Any bytes as a chunked body: the first byte says in which pieces they arrive, and the pieces must not
-//! matter.
+//! Fuzzes chunked decoding. The first byte sets the read size, which must not affect the result.
 
 use sprawl_core::http::chunked::Decoder;
 use sprawl_core::http::HttpError;
@@ -23,7 +22,7 @@ fn decode(bytes: &[u8], piece: usize) -> Result<Option<(Vec<u8>, usize)>, HttpEr
     Ok(None)
 }
 
-/// One input.
+/// Checks one fuzz input.
 pub fn run(bytes: &[u8]) {
     let Some((&piece, bytes)) = bytes.split_first() else { return };
     assert_eq!(decode(bytes, usize::from(piece) + 1), decode(bytes, bytes.len().max(1)));

@@ -1,11 +1,11 @@
-//! Any bytes as a request head: no panic, bounded patience, and nothing accepted that httparse reads
-//! differently.
+//! Fuzzes request head parsing: no panics, bounded buffering, and agreement with httparse on
+//! accepted input.
 
 use sprawl_core::http::head::{parse, Framing};
 use sprawl_core::http::{query, Known};
 use sprawl_core::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX};
 
-/// One input.
+/// Checks one fuzz input.
 pub fn run(bytes: &[u8]) {
     let head = match parse(bytes) {
         Ok(Some(head)) => head,

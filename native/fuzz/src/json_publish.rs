@@ -1,5 +1,5 @@
-//! Any bytes as a publish in JSON: no panic, bounds hold, and what is accepted is JSON to another reader,
-//! too.
+//! Fuzzes JSON publishes: no panics, limits are enforced, and serde_json can parse whatever is
+//! accepted.
 
 use std::ops::ControlFlow;
 
@@ -25,7 +25,7 @@ fn check(item: &Item<'_>) {
     }
 }
 
-/// One input.
+/// Checks one fuzz input.
 pub fn run(bytes: &[u8]) {
     match (parse_item(bytes, true), parse_item(bytes, false)) {
         (Ok(strict), Ok(lenient)) => {

@@ -1,4 +1,5 @@
-//! Any bytes as messages of other nodes, as they are and with sums that hold: nothing panics, and what a node takes it can start with.
+//! Fuzzes replication messages, with and without valid checksums. A node must not panic, and must
+//! be able to recover whatever it accepted.
 use sprawl_core::disk;
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
 use sprawl_core::ids::slot_of;
@@ -15,15 +16,15 @@ const STEP_LEN: usize = 3;
 /// The section of a window with the states of topics.
 const SNAPSHOT: u8 = 4;
 
-/// What the first byte of a step says, beside the peer (0 or 2) in its lowest bits.
+/// Flags in a step's first byte. Its low bits select the peer (0 or 2).
 const RESEALED: u8 = 1 << 7;
 const SYNCED: u8 = 1 << 6;
 const LOST: u8 = 1 << 5;
 const SEALED: u8 = 1 << 4;
 
-/// Steps: one byte of the above, the length of a message (two bytes, little-endian), the message.
+/// Runs a series of steps, each a flag byte, a little-endian u16 length and a message.
 ///
-/// The node is the second of three. The first leads the slots of topic `one` and of subscriptions, this node that of topic `two`.
+/// This node is the second of three and leads topic `two`. The first leads topic `one` and slot 0.
 pub fn run(data: &[u8]) {
     let mut log = start();
     let (mut rest, mut disk, mut committed) = (data, Vec::new(), BTreeMap::new());
@@ -63,10 +64,10 @@ pub fn run(data: &[u8]) {
         }
         assert!(log.ring().bytes_allocated() <= MEMORY);
     }
-    // Whoever publishes here is not touched by what others say.
+    // Peer messages must not prevent local publishes.
     let two = log.topic(b"two").expect("it was made at the start");
     log.publish(two, &NewRecord { value: b"v", ..NewRecord::default() }, &Options::default(), NOW)
-        .expect("nothing waits for others that they could hold up");
+        .expect("peers cannot block this publish");
     sync(&mut log, &mut disk);
     seal(&mut log);
     start_again(&disk);
@@ -137,7 +138,7 @@ fn start_again(disk: &[u8]) {
     log.replay(disk, false).expect("what a node has stored, it can read");
 }
 
-/// Gives the envelopes of a message with runs the sums that they need to be looked at.
+/// Fixes up the checksums of a message's envelopes so that they pass verification.
 fn reseal(message: &mut [u8]) {
     let mut at = 4;
     while let Some(length) = message.get(at + 20..at + 24) {

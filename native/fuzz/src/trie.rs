@@ -1,11 +1,11 @@
-//! Random insertions, removals and matches of the pattern trie, held against a list of patterns.
+//! Fuzzes trie insertions, removals and matches against a simple model.
 
 use std::collections::BTreeSet;
 
 use sprawl_core::trie::{pattern_matches, valid_pattern, TopicTrie};
 
 // Lines: an operation byte, an id byte, then a pattern or a name.
-/// One input.
+/// Checks one fuzz input.
 pub fn run(data: &[u8]) {
     let mut trie = TopicTrie::new();
     let mut model: BTreeSet<(&[u8], u8)> = BTreeSet::new();

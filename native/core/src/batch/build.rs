@@ -1,4 +1,5 @@
-//! Encodes records into a batch: bytes are appended to one buffer, the header is written at the end.
+//! Encodes records into a batch: bytes are appended to one buffer, the header is written at the
+//! end.
 use super::reserved::{
     check_idempotency_key, check_ttl, content_type_code, content_type_fault, content_type_text, is_reserved,
     CONTENT_TYPE, IDEMPOTENCY_KEY, TTL,
@@ -29,7 +30,7 @@ pub struct Record<'a> {
     pub content_type: Option<&'a [u8]>,
 }
 
-/// Numbers by which a producer's batches are deduplicated.
+/// The producer id, epoch and sequence by which a batch is deduplicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
     /// Random, 63 bits.
@@ -46,10 +47,10 @@ impl From<(i64, i16, i32)> for Producer {
     }
 }
 
-/// A batch in the making; reusable after [`Builder::clear`], which keeps its memory.
+/// Builds a batch. [`Builder::clear`] allows reuse without reallocating.
 ///
-/// Everything pushed was checked against the limits, so the batch that comes out passes [`super::verify`]. After an
-/// error of a push the builder is as it was before.
+/// Every record is checked against the limits, so the result passes [`super::verify`]. A failed
+/// push leaves the builder unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct Builder {
     records: Vec<u8>,
@@ -70,7 +71,7 @@ impl Builder {
         Self { records: Vec::with_capacity(bytes), ..Self::default() }
     }
 
-    /// Forgets the records and keeps the memory.
+    /// Removes all records and keeps the allocation.
     pub fn clear(&mut self) {
         self.records.clear();
         self.count = 0;
@@ -110,7 +111,8 @@ impl Builder {
         HEADER_LEN + self.records.len()
     }
 
-    /// Leaves a gap of `count` offsets before the next record (a batch filtered for a reader; producers' have none).
+    /// Skips `count` offsets before the next record. Only batches filtered for a reader have such
+    /// gaps.
     pub fn skip(&mut self, count: u32) {
         self.next_delta += count;
     }
@@ -120,15 +122,17 @@ impl Builder {
         self.next_delta
     }
 
-    /// Appends a record with the headers of its slice. Returns its offset delta.
+    /// Appends a record and returns its offset delta.
     #[inline]
     pub fn push(&mut self, record: &Record<'_>) -> Result<u32, BatchError> {
         self.push_with(record, record.headers.iter().copied())
     }
 
-    /// Appends a record with the headers of `headers` instead of its slice: nothing has to be collected before.
+    /// Like [`Builder::push`], but takes the headers from an iterator. A `None` value is Kafka's
+    /// null.
     ///
-    /// A value may be `None`, Kafka's null. `TooLarge` for a size above its limit or a full batch, `InvalidBatch` for a header or number that no record has.
+    /// Fails with `TooLarge` for an oversized field or a full batch, and `InvalidBatch` for an
+    /// invalid header or number.
     #[inline]
     pub fn push_with<'h, H, V>(&mut self, record: &Record<'_>, headers: H) -> Result<u32, BatchError>
     where
@@ -293,7 +297,8 @@ impl Builder {
         }
     }
 
-    /// Appends the whole uncompressed batch to `out`. The builder keeps its records; at least one was pushed.
+    /// Appends the whole uncompressed batch to `out`. The builder keeps its records; at least one
+    /// was pushed.
     pub fn finish_into(
         &self,
         out: &mut Vec<u8>,
@@ -307,8 +312,8 @@ impl Builder {
         out.extend_from_slice(&self.records);
     }
 
-    /// Writes the whole uncompressed batch over the first [`Builder::encoded_len`] bytes of `out` and returns that
-    /// length. `out` is at least so long.
+    /// Writes the whole uncompressed batch over the first [`Builder::encoded_len`] bytes of `out`
+    /// and returns that length. `out` is at least so long.
     pub fn finish_in_place(
         &self,
         out: &mut [u8],
@@ -323,8 +328,8 @@ impl Builder {
         length
     }
 
-    /// Appends the whole batch with compressed records to `out`. Returns the codec used: records that shrink by more
-    /// than a reader may inflate (`INFLATED_RATIO_MAX`), or do not shrink at all, are written as they are.
+    /// Appends the compressed batch to `out` and returns the codec used. Falls back to no
+    /// compression if the records do not shrink or the ratio exceeds `INFLATED_RATIO_MAX`.
     pub fn compress_into(
         &self,
         codec: Codec,
@@ -357,13 +362,13 @@ struct Sizes {
     body: usize,
 }
 
-/// Bytes of a length and what it announces.
+/// Returns the encoded size of `length` bytes with their varint length prefix.
 #[inline(always)]
 fn prefixed_len(length: usize) -> usize {
     varint_len(length as i64) + length
 }
 
-/// Count and bytes of the reserved headers, which are checked on the way.
+/// Validates a record's reserved headers and returns their count and encoded size.
 fn reserved_len(record: &Record<'_>) -> Result<(usize, usize), String> {
     let (mut count, mut bytes) = (0, 0);
     let mut add = |length: usize| {

@@ -1,7 +1,8 @@
-//! The five codecs of the records: none, gzip, snappy (raw and xerial blocks), lz4 frames, zstd.
+//! Compression codecs: none, gzip, snappy (raw or xerial), LZ4 frames and zstd.
 //!
-//! Inflating counts what comes out, as it comes out: never more than `INFLATED_BYTES_MAX`, never more than
-//! `INFLATED_RATIO_MAX` bytes for each compressed byte. Memory follows the output, not a length that the bytes claim.
+//! Decompressed output is limited to `INFLATED_BYTES_MAX`, and to `INFLATED_RATIO_MAX` times the
+//! input. The limits apply to the actual output, so a forged length cannot force a larger
+//! allocation.
 use std::io::{Read, Write};
 
 use super::BatchError;
@@ -14,7 +15,7 @@ const XERIAL_MAGIC: [u8; 8] = *b"\x82SNAPPY\0";
 const XERIAL_HEAD_LEN: usize = 16;
 /// Bytes of records in one xerial block.
 const XERIAL_BLOCK_LEN: usize = 32 * 1024;
-/// Largest zstd window: what may come out at most, so that the decoder's own memory has the same bound.
+/// Maximum zstd window, which gives the decoder's memory the same limit as its output.
 const ZSTD_WINDOW_LOG_MAX: u32 = INFLATED_BYTES_MAX.ilog2();
 const ZSTD_LEVEL: i32 = 3;
 
@@ -22,7 +23,7 @@ const ZSTD_LEVEL: i32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Codec {
-    /// As they are.
+    /// Uncompressed.
     None = 0,
     /// RFC 1952.
     Gzip = 1,
@@ -120,7 +121,7 @@ fn corrupt(codec: Codec, reason: impl std::fmt::Display) -> BatchError {
     BatchError::invalid(super::HEADER_LEN, format!("{} records: {reason}", codec.as_str()))
 }
 
-/// How much may come out of some compressed bytes.
+/// The decompressed size limit for one input.
 struct Bounds {
     bytes_max: usize,
     compressed: usize,
@@ -153,7 +154,8 @@ impl Bounds {
     }
 }
 
-/// One raw snappy block: its claimed length is checked before memory is taken, the decoder holds it to the claim.
+/// Decompresses one raw snappy block. Its declared length is checked before allocating and enforced
+/// by the decoder.
 fn inflate_snappy(source: &[u8], bounds: &Bounds, out: &mut Vec<u8>) -> Result<(), BatchError> {
     let claimed = snap::raw::decompress_len(source).map_err(|error| corrupt(Codec::Snappy, error))?;
     let start = out.len();

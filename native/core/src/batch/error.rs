@@ -1,14 +1,14 @@
-//! Why bytes are not a batch: what, where, and against which bound.
+//! The error type for invalid batches.
 use crate::problem::{Code, Problem};
 
-/// Bytes that can never become a batch we take, or a record that no batch may hold.
+/// An error for a malformed batch or a record that violates a limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchError {
     /// `InvalidBatch`, `BadChecksum`, `TooLarge`, or `UnsupportedMediaType` for a codec.
     pub code: Code,
     /// Byte position of the fault: in the batch, or in its inflated records when it is compressed.
     pub at: usize,
-    /// One clause that names the thing, the bound and the value.
+    /// Description of the failure, with the limit and the offending value.
     pub reason: String,
 }
 
@@ -23,19 +23,19 @@ impl BatchError {
         Self::new(Code::InvalidBatch, at, reason)
     }
 
-    /// A size above its maximum.
+    /// Creates an error for a value that exceeds the limit named `bound`.
     #[cold]
     pub(super) fn above(at: usize, thing: &str, value: usize, bound: &str, max: usize) -> Self {
         Self::new(Code::TooLarge, at, format!("{thing} of {value} exceeds {bound} {max}"))
     }
 
-    /// Bytes that end inside the named thing.
+    /// Creates an error for a truncated or malformed field.
     #[cold]
     pub(super) fn ends(at: usize, thing: &str) -> Self {
-        Self::invalid(at, format!("{thing} ends outside of its record or is no varint"))
+        Self::invalid(at, format!("{thing} ends outside of its record or is not a valid varint"))
     }
 
-    /// The same error, seen from `base` bytes further out.
+    /// Adds `base` to the error's byte position.
     #[cold]
     pub(super) fn moved(mut self, base: usize) -> Self {
         self.at += base;

@@ -39,7 +39,7 @@ pub struct Header {
     pub records_count: i32,
 }
 
-/// `N` bytes at a fixed place that the caller knows to exist.
+/// Copies `N` bytes starting at `at`. The caller must have checked the length.
 #[inline(always)]
 fn field<const N: usize>(head: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
     let mut out = [0; N];
@@ -48,10 +48,10 @@ fn field<const N: usize>(head: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
 }
 
 impl Header {
-    /// The header at the start of `bytes`, or `None` when fewer than 61 bytes are there and nothing is wrong yet.
+    /// Parses a batch header. Returns `None` if `bytes` is a valid prefix shorter than 61 bytes.
     ///
-    /// Length (negative, below a header, above `BATCH_BYTES_MAX`) and magic are checked as soon as their bytes are
-    /// there. The batch itself may be incomplete, its checksum is not looked at: see [`super::verify`].
+    /// The length and magic are validated as soon as they are available. The batch may be
+    /// incomplete, and its checksum is left to [`super::verify`].
     #[inline]
     pub fn parse(bytes: &[u8]) -> Result<Option<Header>, BatchError> {
         let Some(head) = bytes.first_chunk::<HEADER_LEN>() else {
@@ -79,19 +79,20 @@ impl Header {
         }))
     }
 
-    /// The codec of the records, or `UnsupportedMediaType` for a number that is none.
+    /// Returns the compression codec, or `UnsupportedMediaType` if it is unknown.
     pub fn codec(&self) -> Result<Codec, BatchError> {
         Codec::from_attributes(self.attributes)
     }
 
-    /// Whether `batch`, which holds at least [`Self::length`] bytes, has the checksum that its header states.
+    /// Whether `batch`, which holds at least [`Self::length`] bytes, has the checksum that its
+    /// header states.
     #[inline]
     pub fn has_valid_crc(&self, batch: &[u8]) -> bool {
         batch.get(CHECKED_FROM..self.length).is_some_and(|checked| crc32c::crc32c(checked) == self.crc)
     }
 
-    /// The header as bytes, with the checksum over itself and `records` (already compressed if the attributes say so).
-    /// `length` and `crc` of `self` are ignored.
+    /// The header as bytes, with the checksum over itself and `records` (already compressed if the
+    /// attributes say so). `length` and `crc` of `self` are ignored.
     #[inline]
     pub(super) fn encode(&self, records: &[u8]) -> [u8; HEADER_LEN] {
         debug_assert!(records.len() <= BATCH_BYTES_MAX);
@@ -137,9 +138,7 @@ fn checked_magic(magic: u8) -> Result<(), BatchError> {
     Err(BatchError::invalid(16, format!("message format (magic) {magic} is not {MAGIC}")))
 }
 
-/// Gives a batch its place: base offset and leader epoch, both outside the checksum.
-///
-/// `bytes` starts with a verified batch.
+/// Sets the base offset and leader epoch of a verified batch. The checksum covers neither.
 #[inline]
 pub fn stamp(bytes: &mut [u8], base_offset: i64, leader_epoch: i32) {
     bytes[0..8].copy_from_slice(&base_offset.to_be_bytes());

@@ -1,18 +1,18 @@
-//! Idempotency keys of a batch: which record has one, and what was published under it.
+//! Hashes of idempotency keys and record contents.
 //!
-//! In: a batch, or the parts of one record. Out: hashes, the same from a publish and from the bytes that it stored, so that
-//! what is known of a key can be built again from the log.
+//! A publish and its stored bytes hash identically, so deduplication state can be rebuilt from the
+//! log.
 use super::{records, BatchError};
 use xxhash_rust::xxh3::{xxh3_128, Xxh3};
 
 /// A record with an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keyed {
-    /// Place of the record in its batch, from 0.
+    /// Zero-based index of the record in its batch.
     pub delta: u32,
     /// Hash of the key.
     pub key: u128,
-    /// Hash of what is published under it.
+    /// Hash of the record's content.
     pub content: u64,
 }
 
@@ -22,7 +22,7 @@ pub fn key_hash(key: &[u8]) -> u128 {
     xxh3_128(key)
 }
 
-/// Hash of what makes a publish the same again: key, content type, value and headers in order.
+/// Hashes the fields that must match in a retry: key, content type, value, and headers in order.
 pub fn content_hash<'a>(
     key: Option<&[u8]>,
     content_type: Option<&[u8]>,

@@ -1,12 +1,11 @@
-//! RecordBatch v2: one or more records of one partition, encoded once and kept as they are.
+//! Apache Kafka's RecordBatch v2 format (magic 2, big-endian). See `docs/design/formats.md`.
 //!
-//! In: bytes as a producer sent them, or records to encode. Out: a verified batch, borrowed records, encoded bytes.
-//! The format is Apache Kafka's (message format, magic 2; big-endian), drawn in `docs/design/log-format.md`. Parsing is
-//! two-valued: `Ok(None)` means that more bytes are needed, an error that no further bytes could help.
+//! A batch holds records of one partition and is stored as encoded. Parsers return `Ok(None)` for
+//! incomplete input and an error for invalid input, and check lengths and counts before allocating.
 //!
-//! Invariants: lengths and counts are checked against `limits` before anything is allocated or walked; a batch that
-//! [`verify`] accepted is read by [`records`] without an error; what a [`Builder`] writes is accepted by [`verify`].
-//! Base offset and leader epoch lie outside the checksum, so [`stamp`] gives a batch its place without a second walk.
+//! [`records`] can read any batch that [`verify`] accepts, and [`verify`] accepts what a
+//! [`Builder`] writes. The checksum excludes the base offset and leader epoch, so [`stamp`] sets
+//! them without rehashing.
 
 mod build;
 mod codec;

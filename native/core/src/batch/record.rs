@@ -3,7 +3,7 @@ use super::reserved::{is_reserved, Reserved};
 use super::varint::Reader;
 use super::{BatchError, Codec, Header, HEADER_LEN};
 
-/// The parts of one record as they stand in the bytes.
+/// The raw fields of one encoded record.
 #[derive(Clone, Copy)]
 pub(super) struct Parts<'a> {
     pub(super) timestamp_delta: i64,
@@ -17,7 +17,7 @@ pub(super) struct Parts<'a> {
     pub(super) headers_at: usize,
 }
 
-/// The next record of `reader`, which stands at its length.
+/// Parses the next record. `reader` must be at its length prefix.
 #[inline(always)]
 pub(super) fn parts<'a>(reader: &mut Reader<'a>) -> Result<Parts<'a>, BatchError> {
     let start = reader.at;
@@ -44,7 +44,7 @@ pub(super) fn parts<'a>(reader: &mut Reader<'a>) -> Result<Parts<'a>, BatchError
     let count = part!(varint, "header count");
     let headers_at = body_at + inner.at;
     let headers = &body[inner.at..];
-    // Every header takes two bytes at least, so a count is checked before anything is done as often.
+    // Each header takes at least two bytes, which bounds the count before any loop uses it.
     let headers_count =
         usize::try_from(count).ok().filter(|&count| count <= headers.len() / 2).ok_or_else(|| {
             BatchError::invalid(
@@ -61,7 +61,7 @@ pub(super) fn parts<'a>(reader: &mut Reader<'a>) -> Result<Parts<'a>, BatchError
     Ok(Parts { timestamp_delta, offset_delta, key, value, headers_count, headers, headers_at })
 }
 
-/// The next header: name, value and the position of its name.
+/// Parses the next header's name and value.
 #[inline]
 pub(super) fn header<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
     let length = reader.varint()?;
@@ -96,7 +96,8 @@ pub(super) fn walk_headers<'a>(
     Ok(reserved)
 }
 
-/// The headers that the client set (reserved ones are skipped), in their order; a null value reads as empty.
+/// The headers that the client set (reserved ones are skipped), in their order; a null value reads
+/// as empty.
 #[derive(Clone, Copy, Debug)]
 pub struct Headers<'a> {
     reader: Reader<'a>,
@@ -104,7 +105,7 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// The next header as it stands in the bytes: a null value is told apart from an empty one.
+    /// Returns the next header, distinguishing a null value from an empty one.
     #[inline]
     pub fn next_nullable(&mut self) -> Option<(&'a [u8], Option<&'a [u8]>)> {
         while self.left > 0 {
@@ -166,11 +167,12 @@ impl Records<'_> {
     }
 }
 
-/// The records of the first batch in `bytes`, which must be complete; the next one starts at `header().length`.
+/// Iterates over the first batch in `bytes`, which must be complete. The next batch starts at
+/// `header().length`.
 ///
-/// Records of a compressed batch are inflated into `scratch` (cleared first) within the bounds of `limits`. Offsets
-/// may have gaps (a batch that was filtered for a reader) but ascend. The checksum is not looked at: use
-/// [`Header::has_valid_crc`] or [`super::verify`] on bytes that nobody has checked.
+/// Compressed records are decompressed into `scratch`, within the limits. Offsets must ascend but
+/// may have gaps. The checksum is not checked, so use [`Header::has_valid_crc`] or
+/// [`super::verify`] on untrusted input.
 pub fn records<'a>(bytes: &'a [u8], scratch: &'a mut Vec<u8>) -> Result<Records<'a>, BatchError> {
     let header = Header::parse(bytes)?.filter(|header| header.length <= bytes.len());
     let header = header
@@ -186,7 +188,8 @@ pub fn records<'a>(bytes: &'a [u8], scratch: &'a mut Vec<u8>) -> Result<Records<
     Ok(Records { header, reader: Reader::new(data), base_at, left: header.records_count, last_delta: -1 })
 }
 
-/// The least lifetime in seconds that a record of a batch has of its own; `None` when none has one, or the batch cannot be read.
+/// Returns the smallest per-record TTL in seconds, or `None` if there is none or the batch is
+/// unreadable.
 pub fn least_ttl_s(bytes: &[u8]) -> Option<u32> {
     let mut scratch = Vec::new();
     let records = records(bytes, &mut scratch).ok()?;

@@ -1,14 +1,16 @@
-//! Record headers with one-byte names: what the node keeps about a message beside its bytes.
+//! Reserved record headers, in which Sprawl stores message metadata.
 //!
-//! Names 0x01 to 0x1f are ours. A batch may carry the three documented ones, each at most once and well-formed.
+//! The one-byte names 0x01 to 0x1f are reserved. A record may have each of the three defined ones
+//! at most once.
 use super::BatchError;
 use crate::limits::{CONTENT_TYPE_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TTL_S_MAX};
 
-/// Name of the time to live: 4 bytes, big-endian seconds.
+/// Header name for the TTL. The value is seconds as a big-endian u32.
 pub const TTL: u8 = 0x01;
-/// Name of the idempotency key: UTF-8, 1 to 255 bytes.
+/// Header name for the idempotency key. The value is 1 to 255 bytes of UTF-8.
 pub const IDEMPOTENCY_KEY: u8 = 0x02;
-/// Name of the content type: one byte (a code of [`CONTENT_TYPES`]) or the ASCII text.
+/// Header name for the content type. The value is a one-byte code from [`CONTENT_TYPES`] or ASCII
+/// text.
 pub const CONTENT_TYPE: u8 = 0x03;
 
 /// Content types with a code; the code is the position plus one.
@@ -23,7 +25,7 @@ pub const CONTENT_TYPES: [&str; 8] = [
     "application/cloudevents+json",
 ];
 
-/// Whether a header name is ours.
+/// Returns whether a header name is reserved.
 #[inline(always)]
 pub fn is_reserved(name: &[u8]) -> bool {
     matches!(name, [0x01..=0x1f])
@@ -64,7 +66,7 @@ pub struct Reserved<'a> {
 }
 
 impl<'a> Reserved<'a> {
-    /// Takes one header whose name [`is_reserved`]; `at` is its position for the error.
+    /// Validates and stores one reserved header. `at` is its byte position, for errors.
     pub fn take(&mut self, name: u8, value: Option<&'a [u8]>, at: usize) -> Result<(), BatchError> {
         let malformed = |what: &str| BatchError::invalid(at, format!("reserved header 0x{name:02x}: {what}"));
         let value = value.ok_or_else(|| malformed("its value is null"))?;
@@ -81,7 +83,7 @@ impl<'a> Reserved<'a> {
             _ => return Err(malformed("clients may set 0x01, 0x02 and 0x03 only")),
         };
         if is_repeated {
-            Err(malformed("it stands twice in one record"))
+            Err(malformed("it appears twice in one record"))
         } else {
             Ok(())
         }
@@ -94,7 +96,7 @@ fn ttl_of(value: &[u8]) -> Result<u32, String> {
     check_ttl(u32::from_be_bytes(bytes))
 }
 
-/// The same time to live if it is within its bound.
+/// Returns `ttl_s` if it does not exceed `TTL_S_MAX`.
 pub(super) fn check_ttl(ttl_s: u32) -> Result<u32, String> {
     if u64::from(ttl_s) > TTL_S_MAX {
         return Err(format!("ttl of {ttl_s} seconds exceeds ttl_s_max {TTL_S_MAX}"));

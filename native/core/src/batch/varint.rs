@@ -3,7 +3,8 @@
 /// Bytes of the longest varint (64 bits).
 pub(crate) const VARINT_LEN_MAX: usize = 10;
 
-/// A position in bytes. `None` means "not inside these bytes, or not a varint"; the position is then unspecified.
+/// A cursor over bytes. Reads return `None` for truncated or invalid input, and the position is
+/// then unspecified.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a> {
     pub(crate) data: &'a [u8],
@@ -46,7 +47,7 @@ impl<'a> Reader<'a> {
         Some(((raw >> 1) as i64) ^ -((raw & 1) as i64))
     }
 
-    /// A length that may be -1 (null): the bytes it announces.
+    /// Reads length-prefixed bytes, where a length of -1 means null.
     #[inline(always)]
     #[allow(clippy::option_option, reason = "null is a value here, the outer None is the parser's")]
     pub(super) fn nullable(&mut self) -> Option<Option<&'a [u8]>> {
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_varint_of_eleven_groups_or_65_bits_is_refused() {
+    fn a_varint_of_eleven_groups_or_65_bits_is_rejected() {
         assert_eq!(Reader::new(&[0xff; 11]).varlong(), None);
         let mut bits = [0xff; 10];
         bits[9] = 0x02;

@@ -1,4 +1,4 @@
-//! What a producer's batch must be before it is appended: one walk, no allocation per record.
+//! Validates a producer's batch in one pass, without per-record allocation.
 use super::record::{parts, walk_headers, Parts};
 use super::reserved::Reserved;
 use super::varint::Reader;
@@ -13,14 +13,15 @@ const LOG_APPEND_TIME: i16 = 0x08;
 const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
 
-/// A batch that holds: every length, count, checksum and record of it.
+/// Summary of a batch that passed validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verified {
     /// Bytes consumed: the whole batch.
     pub length: usize,
     /// Its header.
     pub header: Header,
-    /// The smallest time to live of its records in seconds; `None` when no record has one of its own.
+    /// The smallest time to live of its records in seconds; `None` when no record has one of its
+    /// own.
     pub ttl_s_min: Option<u32>,
     /// Records with a time to live of their own; the others have the topic's.
     pub ttl_count: u32,
@@ -41,9 +42,10 @@ impl Verified {
 
 /// Verifies the first batch in `bytes`; `None` when more bytes are needed.
 ///
-/// In this order: length bounds, magic, checksum, attributes (codec only; no control, transactional or log-append-time
-/// batches), counts, producer numbers, then every record: inflated within its bounds by what comes out, offset deltas
-/// 0, 1, 2, …, sizes of key, value and headers, header names UTF-8, reserved headers well-formed.
+/// In this order: length bounds, magic, checksum, attributes (codec only; no control, transactional
+/// or log-append-time batches), counts, producer numbers, then every record: inflated within its
+/// bounds by what comes out, offset deltas 0, 1, 2, …, sizes of key, value and headers, header
+/// names UTF-8, reserved headers well-formed.
 pub fn verify(bytes: &[u8]) -> Result<Option<Verified>, BatchError> {
     verify_with(bytes, &mut Vec::new())
 }
@@ -86,7 +88,7 @@ fn check_fields(header: &Header) -> Result<(), BatchError> {
         if attributes & bit != 0 {
             return Err(BatchError::invalid(
                 21,
-                format!("attributes {attributes:#06x}: {name} batches are not taken"),
+                format!("attributes {attributes:#06x}: {name} batches are not supported"),
             ));
         }
     }
@@ -95,7 +97,7 @@ fn check_fields(header: &Header) -> Result<(), BatchError> {
     }
     let count = header.records_count;
     if count < 1 {
-        return Err(BatchError::invalid(57, format!("{count} records, there must be 1 at least")));
+        return Err(BatchError::invalid(57, format!("{count} records, at least 1 is required")));
     }
     if count as usize > BATCH_RECORDS_MAX {
         return Err(BatchError::above(
@@ -115,7 +117,7 @@ fn check_fields(header: &Header) -> Result<(), BatchError> {
     }
     let (id, epoch, sequence) = (header.producer_id, header.producer_epoch, header.base_sequence);
     if id < -1 || (id >= 0 && (epoch < 0 || sequence < 0)) {
-        let reason = format!("producer id {id}, epoch {epoch} and sequence {sequence} do not go together");
+        let reason = format!("producer id {id}, epoch {epoch} and sequence {sequence} are inconsistent");
         return Err(BatchError::invalid(43, reason));
     }
     Ok(())
@@ -187,7 +189,7 @@ fn check_headers<'a>(parts: &Parts<'a>) -> Result<Reserved<'a>, BatchError> {
     Ok(reserved)
 }
 
-/// A header's name is UTF-8 text of one byte at least.
+/// Checks that a header name is non-empty UTF-8.
 pub(super) fn check_header_name(name: &[u8], at: usize) -> Result<(), BatchError> {
     if name.is_empty() {
         return Err(BatchError::invalid(at, "header name is empty"));
@@ -197,7 +199,7 @@ pub(super) fn check_header_name(name: &[u8], at: usize) -> Result<(), BatchError
         .map_err(|error| BatchError::invalid(at, format!("header name is not UTF-8 ({error})")))
 }
 
-/// Count and bytes of one record's headers that are not reserved.
+/// Checks the count and total size of a record's user headers against the limits.
 pub(super) fn check_header_sizes(count: usize, bytes: usize, at: usize) -> Result<(), BatchError> {
     if count > RECORD_HEADERS_COUNT_MAX {
         return Err(BatchError::above(

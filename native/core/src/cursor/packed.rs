@@ -1,12 +1,14 @@
-//! The body of a version 2 cursor, which keeps the positions of many partitions small enough for an HTTP header.
+//! The body of a version 2 cursor, which keeps the positions of many partitions small enough for an
+//! HTTP header.
 //!
 //! Numbers are LEB128 unless a size is given. The body has three sections:
-//! 1. The entry count, then runs of consecutive partitions: topic id (8 bytes), first partition, length.
+//! 1. The entry count, then runs of consecutive partitions: topic id (8 bytes), first partition,
+//! length.
 //! 2. The epochs, in blocks.
 //! 3. The offsets, in blocks.
 //!
-//! A block holds up to `BLOCK_LEN` values: their minimum, a bit width (1 byte), and each value's distance from the
-//! minimum in that many bits, least significant bit first.
+//! A block holds up to `BLOCK_LEN` values: their minimum, a bit width (1 byte), and each value's
+//! distance from the minimum in that many bits, least significant bit first.
 
 use super::Entry;
 use crate::delivery::leb;

@@ -1,31 +1,32 @@
-//! Which partitions have batches in a window: a blocked Bloom filter (Putze, Sanders, Singler 2007).
+//! Blocked Bloom filter over the partitions in a window (Putze, Sanders, Singler 2007).
 //!
-//! One block of 64 bytes answers for a partition, so a lookup reads one value. Values hold 63 blocks: with their head
-//! they fit one page, and verifying one costs a fraction of a microsecond.
+//! Each partition maps to one 64-byte block, so a lookup reads one index value. A value holds 63
+//! blocks: with its header it fits one page, and verifying it takes under a microsecond.
 use super::index::{open_sized, Section};
 use super::Damage;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Bytes of a block.
 pub(super) const BLOCK_LEN: usize = 64;
-/// Bytes of the filter in one value.
+/// Maximum filter bytes in one index value.
 pub(super) const PIECE_BYTES_MAX: usize = 63 * BLOCK_LEN;
 const BITS_PER_PARTITION: usize = 10;
 const BITS_SET: u32 = 6;
-/// 2^64 divided by the golden ratio: spreads the bits of the hash that chose the block over those inside it.
+/// 2^64 divided by the golden ratio. Remixes the hash that chose the block to choose bits within
+/// it.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Bytes of the filter of so many partitions.
+/// Returns the filter size in bytes for the given number of partitions.
 pub(super) fn bytes_for(partitions: usize) -> usize {
     (partitions * BITS_PER_PARTITION).div_ceil(BLOCK_LEN * 8) * BLOCK_LEN
 }
 
-/// Where the block of a partition lies.
+/// The location of a partition's block in the filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Number of the value.
+    /// Ordinal of the index value that holds the block.
     pub number: u16,
-    /// First byte of the block in the filter's bytes of that value.
+    /// Byte offset of the block in that value's body.
     pub byte: u32,
 }
 
@@ -41,7 +42,7 @@ fn block(hash: u64, bloom_bytes: u32) -> usize {
     (((hash >> 32) * blocks) >> 32) as usize
 }
 
-/// The bits of a block, 0 to 511.
+/// Returns the bit positions (0 to 511) that a hash sets in its block.
 fn bits(hash: u64) -> impl Iterator<Item = usize> {
     let spread = hash.wrapping_mul(SPREAD);
     (1..=BITS_SET).map(move |at| (spread >> (64 - 9 * at)) as usize & 511)
@@ -56,7 +57,8 @@ pub(super) fn set(filter: &mut [u8], topic_id: u64, partition: u16) {
     }
 }
 
-/// Where a filter of `bloom_bytes` (from the window's header) has the block of a partition; `None` for an empty filter.
+/// Locates a partition's block in a filter of `bloom_bytes`, as given by the window header. Returns
+/// `None` for an empty filter.
 pub fn place(topic_id: u64, partition: u16, bloom_bytes: u32) -> Option<Place> {
     if (bloom_bytes as usize) < BLOCK_LEN {
         return None;
@@ -66,7 +68,7 @@ pub fn place(topic_id: u64, partition: u16, bloom_bytes: u32) -> Option<Place> {
     Some(Place { number, byte: (byte % PIECE_BYTES_MAX) as u32 })
 }
 
-/// One value of the filter whose checksum holds.
+/// One checksum-verified index value of the filter.
 pub struct Bloom<'a> {
     body: &'a [u8],
 }
@@ -76,13 +78,17 @@ impl<'a> Bloom<'a> {
     pub fn open(value: &'a [u8]) -> Result<Self, Damage> {
         let (count, body) = open_sized(value, Section::Bloom, BLOCK_LEN)?;
         if count * BLOCK_LEN > PIECE_BYTES_MAX {
-            return Err(Damage::new(format!("Bloom filter value has {count} blocks, more than its share")));
+            return Err(Damage::new(format!(
+                "Bloom filter value has {count} blocks, which exceeds the limit"
+            )));
         }
         Ok(Self { body })
     }
 
-    /// Whether the window may have batches of a partition; `false` is certain. The value is the one that
-    /// [`place`] names, or shorter than the filter says: damage.
+    /// Returns whether the window may contain batches of a partition. There are no false negatives.
+    ///
+    /// Call this on the value that [`place`] selects. A value too short to hold the block is
+    /// corrupt.
     pub fn admits(&self, topic_id: u64, partition: u16, bloom_bytes: u32) -> Result<bool, Damage> {
         let Some(place) = place(topic_id, partition, bloom_bytes) else { return Ok(false) };
         let start = place.byte as usize;

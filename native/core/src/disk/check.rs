@@ -3,7 +3,7 @@ use super::header::Header;
 use super::index::Key;
 use super::{bloom, dedup_index, entries, snapshot, Damage};
 
-/// Checks a value of the database `index` against its key: head, checksum, counts, and that the key names it.
+/// Checks an index value's framing, checksum and counts, and that it matches its key.
 pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Damage> {
     let belongs = match Key::parse(key)? {
         Key::Header { window } => Header::parse(value)?.first_lsn == window,
@@ -31,7 +31,7 @@ pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Damage> {
         Key::Producers { .. } => dedup_index::producer_entries(value).map(|_| true)?,
     };
     if !belongs {
-        return Err(Damage::new("index value lies under the key of another"));
+        return Err(Damage::new("index value does not match its key"));
     }
     Ok(())
 }

@@ -1,21 +1,21 @@
-//! Entries of the sections 6 and 7 of a window's block: by what a publish is known that comes a second time.
+//! The deduplication sections of a window index, used to recognize retried publishes.
 //!
-//! Section 6 has every idempotency key, by its hash, so that a message is found by it as well. Section 7 has the newest
-//! batches of each producer in each partition, in the order of the log, as many as the log itself remembers.
+//! Section 6 lists every idempotency key by hash and also serves message lookups by key. Section 7
+//! lists the latest [`PRODUCER_BATCHES_COUNT`] batches per producer and partition, in log order.
 use super::index::{open_sized, Section, BODY_BYTES_MAX};
 use super::{field, i64_at, u16_at, u32_at, u64_at, Damage};
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::Envelope;
 
-/// Batches of one producer that are remembered in a partition, as many as Kafka remembers.
+/// Number of recent batches tracked per producer and partition, the same as in Kafka.
 pub const PRODUCER_BATCHES_COUNT: usize = 5;
-/// Bytes of an entry of section 6.
+/// Size of an idempotency key entry.
 pub(super) const KEY_ENTRY_LEN: usize = 56;
-/// Entries of the longest value of section 6.
+/// Maximum idempotency key entries per index value.
 pub(super) const KEY_ENTRIES_MAX: usize = BODY_BYTES_MAX / KEY_ENTRY_LEN;
-/// Bytes of an entry of section 7.
+/// Size of a producer entry.
 pub(super) const PRODUCER_ENTRY_LEN: usize = 48;
-/// Entries of the longest value of section 7.
+/// Maximum producer entries per index value.
 pub(super) const PRODUCER_ENTRIES_MAX: usize = BODY_BYTES_MAX / PRODUCER_ENTRY_LEN;
 
 /// A record that was published under an idempotency key.
@@ -31,15 +31,15 @@ pub struct KeyEntry {
     pub offset: u64,
     /// Append time, ns since the Unix epoch.
     pub append_ns: i64,
-    /// Hash of what was published.
+    /// Hash of the record's content.
     pub content: u64,
 }
 
 impl KeyEntry {
-    /// The records of a batch that have keys.
+    /// Appends an entry to `out` for each record in the batch that has an idempotency key.
     pub(super) fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Damage> {
         let found = batch::keyed(bytes, &mut Vec::new())
-            .map_err(|error| Damage::new(format!("a batch with keys: {error}")))?;
+            .map_err(|error| Damage::new(format!("cannot read the idempotency keys of a batch: {error}")))?;
         let base = u64::from_be_bytes(field(bytes, 0));
         out.extend(found.into_iter().map(|record| Self {
             key: record.key,
@@ -53,7 +53,7 @@ impl KeyEntry {
     }
 
     pub(super) fn write(&self, out: &mut [u8]) {
-        // As in the key of a value, so that bytes sort as hashes do.
+        // Big-endian, as in index keys, so that byte order matches hash order.
         out[0..16].copy_from_slice(&self.key.to_be_bytes());
         out[16..24].copy_from_slice(&self.topic_id.to_le_bytes());
         out[24..32].copy_from_slice(&self.offset.to_le_bytes());
@@ -74,13 +74,14 @@ impl KeyEntry {
     }
 }
 
-/// The entries of one value of section 6 whose checksum holds, by key, topic, partition and offset.
+/// Verifies a value of section 6 and returns its entries, sorted by key, topic, partition and
+/// offset.
 pub fn key_entries(value: &[u8]) -> Result<impl Iterator<Item = KeyEntry> + '_, Damage> {
     let (_, body) = open_sized(value, Section::Keys, KEY_ENTRY_LEN)?;
     Ok(body.chunks_exact(KEY_ENTRY_LEN).map(KeyEntry::read))
 }
 
-/// A batch that its producer numbered.
+/// A batch that carries producer sequence numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerEntry {
     /// The producer's id.
@@ -91,9 +92,9 @@ pub struct ProducerEntry {
     pub base: u64,
     /// Append time, ns since the Unix epoch.
     pub append_ns: i64,
-    /// Position of the envelope, counted from the window's first.
+    /// LSN of the envelope, relative to the start of the window.
     pub lsn_rel: u32,
-    /// Number of the first record.
+    /// Producer sequence of the batch's first record.
     pub sequence: i32,
     /// Records in the batch.
     pub records: u32,
@@ -104,7 +105,8 @@ pub struct ProducerEntry {
 }
 
 impl ProducerEntry {
-    /// The numbers in the header of a batch, which `bytes` begins with; `None` when its producer gave none.
+    /// Reads the producer fields from the batch header in `bytes`. Returns `None` if there is no
+    /// producer id.
     pub(super) fn of(envelope: &Envelope, lsn_rel: u32, bytes: &[u8]) -> Option<Self> {
         let header: &[u8; HEADER_LEN] = bytes.first_chunk()?;
         let producer_id = i64::from_be_bytes(field(header, 43));
@@ -121,7 +123,7 @@ impl ProducerEntry {
         })
     }
 
-    /// Leaves of each producer in each partition the newest, in the order of the log.
+    /// Keeps only the latest batches per producer and partition, in log order.
     pub(super) fn keep_newest(entries: &mut Vec<Self>) {
         let place = |entry: &Self| (entry.topic_id, entry.partition, entry.producer_id);
         entries.sort_by_key(place);
@@ -161,7 +163,7 @@ impl ProducerEntry {
     }
 }
 
-/// The entries of one value of section 7 whose checksum holds, in the order of the log.
+/// Verifies a value of section 7 and returns its entries in log order.
 pub fn producer_entries(value: &[u8]) -> Result<impl Iterator<Item = ProducerEntry> + '_, Damage> {
     let (_, body) = open_sized(value, Section::Producers, PRODUCER_ENTRY_LEN)?;
     Ok(body.chunks_exact(PRODUCER_ENTRY_LEN).map(ProducerEntry::read))

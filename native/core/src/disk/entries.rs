@@ -1,26 +1,26 @@
-//! Entries of the sections 1, 2 and 5 of a window's block, looked up where they lie.
+//! In-place lookups in the partition (1), slot (2) and TTL (5) sections of a window index.
 //!
-//! The value to open is the one with the greatest key <= the wanted one (of the same section; the first of the section
-//! when there is none). What is wanted may begin in the next value: every lookup says whether to go on there.
+//! The caller opens the value with the greatest key <= the target, or the section's first value if
+//! there is none. Matches may start in the next value, so each lookup reports whether to continue.
 use super::index::{open_sized, Section, BODY_BYTES_MAX};
 use super::{i64_at, u16_at, u32_at, u64_at, Damage};
 use crate::batch;
 use crate::envelope::Envelope;
 
-/// Bytes of an entry of section 1.
+/// Size of a partition index entry.
 pub(super) const PARTITION_ENTRY_LEN: usize = 40;
-/// Bytes of an entry of section 2.
+/// Size of a slot index entry.
 pub(super) const SLOT_ENTRY_LEN: usize = 24;
-/// Bytes of an entry of section 5.
+/// Size of a TTL index entry.
 pub(super) const LIFETIME_ENTRY_LEN: usize = 48;
-/// Entries of the longest value of section 5.
+/// Maximum TTL entries per index value.
 pub(super) const LIFETIME_ENTRIES_MAX: usize = BODY_BYTES_MAX / LIFETIME_ENTRY_LEN;
-/// Entries of the longest value of section 1.
+/// Maximum partition entries per index value.
 pub(super) const PARTITION_ENTRIES_MAX: usize = BODY_BYTES_MAX / PARTITION_ENTRY_LEN;
-/// Entries of the longest value of section 2.
+/// Maximum slot entries per index value.
 pub(super) const SLOT_ENTRIES_MAX: usize = BODY_BYTES_MAX / SLOT_ENTRY_LEN;
 
-/// One batch, as section 1 has it.
+/// One batch in the partition index (section 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionEntry {
     /// The topic.
@@ -29,7 +29,7 @@ pub struct PartitionEntry {
     pub base: u64,
     /// Append time, ns since the Unix epoch.
     pub append_ns: i64,
-    /// Position of the envelope, counted from the window's first.
+    /// LSN of the envelope, relative to the start of the window.
     pub lsn_rel: u32,
     /// Bytes of envelope and batch.
     pub length: u32,
@@ -37,7 +37,7 @@ pub struct PartitionEntry {
     pub records: u32,
     /// The partition.
     pub partition: u16,
-    /// Its slot.
+    /// The partition's slot.
     pub slot: u16,
 }
 
@@ -72,7 +72,7 @@ impl PartitionEntry {
     }
 }
 
-/// One value of section 1 whose checksum holds.
+/// A checksum-verified value of the partition index.
 #[derive(Clone, Copy)]
 pub struct PartitionEntries<'a> {
     body: &'a [u8],
@@ -80,13 +80,13 @@ pub struct PartitionEntries<'a> {
 }
 
 impl<'a> PartitionEntries<'a> {
-    /// Verifies the value; it has one entry at least.
+    /// Verifies the value, which must have at least one entry.
     pub fn open(value: &'a [u8]) -> Result<Self, Damage> {
         let (count, body) = open_sized(value, Section::Partitions, PARTITION_ENTRY_LEN)?;
         Ok(Self { body, count })
     }
 
-    /// Entries inside.
+    /// Returns the number of entries.
     #[allow(clippy::len_without_is_empty)] // never empty
     pub fn len(&self) -> usize {
         self.count
@@ -97,10 +97,10 @@ impl<'a> PartitionEntries<'a> {
         PartitionEntry::read(&self.body[index * PARTITION_ENTRY_LEN..])
     }
 
-    /// The batches of a partition from the one that holds `offset` on, or that follows it.
+    /// Returns a partition's batches, starting with the first that contains or follows `offset`.
     ///
-    /// They end when their bytes would exceed `bytes_max`; one is given at least. The flag: the value ended before the
-    /// partition did, so more may follow in the next one.
+    /// Stops before exceeding `bytes_max`, but always includes the first match. The flag is true if
+    /// the search reached the end of this value, so the next value may hold more.
     pub fn find(
         &self,
         topic_id: u64,
@@ -116,7 +116,7 @@ impl<'a> PartitionEntries<'a> {
         self.take(start, topic_id, partition, bytes_max)
     }
 
-    /// The batches of a partition that were appended at `since_ns` or later; as [`Self::find`].
+    /// Like [`Self::find`], but starts at the first batch appended at or after `since_ns`.
     pub fn find_since(
         &self,
         topic_id: u64,
@@ -132,7 +132,8 @@ impl<'a> PartitionEntries<'a> {
         self.take(start, topic_id, partition, bytes_max)
     }
 
-    /// The last batch of every partition that has one here; the last of them may go on in the next value.
+    /// Returns the last batch of each partition in this value. The final partition may continue in
+    /// the next value.
     pub fn last_of_each(&self) -> Vec<PartitionEntry> {
         let mut out: Vec<PartitionEntry> = Vec::new();
         for at in 0..self.count {
@@ -170,12 +171,12 @@ impl<'a> PartitionEntries<'a> {
     }
 }
 
-/// One batch, as section 2 has it.
+/// One batch in the slot index (section 2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotEntry {
     /// Position in the slot's replication stream.
     pub sequence: u64,
-    /// Position of the envelope, counted from the window's first.
+    /// LSN of the envelope, relative to the start of the window.
     pub lsn_rel: u32,
     /// Epoch of the leader that appended it.
     pub epoch: u32,
@@ -192,7 +193,7 @@ impl SlotEntry {
     }
 }
 
-/// One value of section 2 whose checksum holds.
+/// A checksum-verified value of the slot index.
 #[derive(Clone, Copy)]
 pub struct SlotEntries<'a> {
     body: &'a [u8],
@@ -200,13 +201,13 @@ pub struct SlotEntries<'a> {
 }
 
 impl<'a> SlotEntries<'a> {
-    /// Verifies the value; it has one entry at least.
+    /// Verifies the value, which must have at least one entry.
     pub fn open(value: &'a [u8]) -> Result<Self, Damage> {
         let (count, body) = open_sized(value, Section::Slots, SLOT_ENTRY_LEN)?;
         Ok(Self { body, count })
     }
 
-    /// Entries inside.
+    /// Returns the number of entries.
     #[allow(clippy::len_without_is_empty)] // never empty
     pub fn len(&self) -> usize {
         self.count
@@ -223,7 +224,8 @@ impl<'a> SlotEntries<'a> {
         }
     }
 
-    /// At most `count_max` batches of a slot from `sequence` on, and whether more may follow in the next value.
+    /// Returns up to `count_max` batches of a slot starting at `sequence`, and whether the next
+    /// value may hold more.
     pub fn find(&self, slot: u16, sequence: u64, count_max: usize) -> (Vec<SlotEntry>, bool) {
         let start = partition_point(self.count, |at| {
             let entry = self.get(at);
@@ -235,7 +237,8 @@ impl<'a> SlotEntries<'a> {
         (out, is_more)
     }
 
-    /// The last batch of every slot that has one here; the last of them may go on in the next value.
+    /// Returns the last batch of each slot in this value. The final slot may continue in the next
+    /// value.
     pub fn last_of_each(&self) -> Vec<SlotEntry> {
         let mut out: Vec<SlotEntry> = Vec::new();
         for at in 0..self.count {
@@ -249,7 +252,7 @@ impl<'a> SlotEntries<'a> {
     }
 }
 
-/// Records that follow each other in one batch and live equally long, as section 5 has them.
+/// A run of consecutive records in one batch that share a TTL (section 5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LifetimeEntry {
     /// The topic.
@@ -258,28 +261,31 @@ pub struct LifetimeEntry {
     pub first: u64,
     /// Append time, ns since the Unix epoch.
     pub append_ns: i64,
-    /// When the first record of the batch is over, ns since the Unix epoch: none is before that.
+    /// Earliest expiry time of any record in the batch, ns since the Unix epoch.
     pub earliest_ns: i64,
-    /// How many they are.
+    /// Number of records in the run.
     pub records: u32,
-    /// The lifetime that they have, in seconds; 0: the topic's at their append, where another one of the batch ends first.
+    /// TTL in seconds. 0 means the topic's TTL at append time, which the envelope does not reveal
+    /// when another record in the batch expires first.
     pub ttl_s: u32,
     /// The partition.
     pub partition: u16,
 }
 
 impl LifetimeEntry {
-    /// First offset after them.
+    /// Returns the offset after the run.
     pub fn end(&self) -> u64 {
         self.first.saturating_add(u64::from(self.records))
     }
 
-    /// The records of a batch, adds as many entries as there are turns of the lifetime; none when nothing in it expires.
+    /// Appends one entry to `out` for each run of equal TTLs in a batch. Appends nothing if no
+    /// record expires.
     pub fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Damage> {
         if envelope.expiry_ns == 0 {
             return Ok(());
         }
-        let damaged = |error: batch::BatchError| Damage::new(format!("a batch with lifetimes: {error}"));
+        let damaged =
+            |error: batch::BatchError| Damage::new(format!("cannot read the TTLs of a batch: {error}"));
         let (start, mut scratch) = (out.len(), Vec::new());
         for record in batch::records(bytes, &mut scratch).map_err(damaged)? {
             let record = record.map_err(damaged)?;
@@ -327,13 +333,13 @@ impl LifetimeEntry {
     }
 }
 
-/// The entries of one value of section 5 whose checksum holds.
+/// Verifies a value of the TTL index and returns its entries.
 pub fn lifetime_entries(value: &[u8]) -> Result<Vec<LifetimeEntry>, Damage> {
     let (_, body) = open_sized(value, Section::Lifetimes, LIFETIME_ENTRY_LEN)?;
     Ok(body.chunks_exact(LIFETIME_ENTRY_LEN).map(LifetimeEntry::read).collect())
 }
 
-/// First index below `count` for which `is_before` no longer holds.
+/// Binary-searches `0..count` for the first index at which `is_before` is false.
 fn partition_point(count: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, count);
     while low < high {

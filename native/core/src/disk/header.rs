@@ -5,25 +5,25 @@ use crate::arena::Tail;
 use crate::limits::WINDOW_BYTES_MAX;
 use std::ops::Range;
 
-/// Bytes of a window header after the head.
+/// Size of the window header, excluding the value framing.
 const HEADER_BODY_LEN: usize = HEADER_PIECES_AT + 4 * SECTIONS_COUNT;
-/// Where it counts the values of each section.
+/// Byte offset of the per-section value counts.
 const HEADER_PIECES_AT: usize = 52;
-/// Sections of a block besides the header.
+/// Number of index sections, excluding the header.
 const SECTIONS_COUNT: usize = 7;
-/// The first version of a window header that knows of lifetimes.
+/// The first header version with a TTL section.
 const HEADER_VERSION_LIFETIMES: u8 = 2;
 
-/// What a window covers, and how many values its block has.
+/// Summary of a window: its LSN range, totals, and the size of each index section.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// Position of its first byte.
     pub first_lsn: u64,
     /// Position after its last byte.
     pub end_lsn: u64,
-    /// Whole batches inside.
+    /// Number of intact batches.
     pub batches: u64,
-    /// Records in them.
+    /// Number of records in those batches.
     pub records: u64,
     /// Oldest append time, ns since the Unix epoch; 0 without a batch.
     pub oldest_ns: i64,
@@ -31,9 +31,9 @@ pub struct Header {
     pub newest_ns: i64,
     /// Bytes of the Bloom filter.
     pub bloom_bytes: u32,
-    /// Values of the sections 1 to 7; a window of an older version has none of the last ones.
+    /// Number of values in each of sections 1 to 7. Sections that an older format lacks have 0.
     pub pieces: [u32; SECTIONS_COUNT],
-    /// Whether section 5 tells all lifetimes; a window of an older version has none.
+    /// Whether the window has a TTL index. False for older formats.
     pub has_lifetimes: bool,
 }
 
@@ -53,10 +53,10 @@ impl Header {
         })
     }
 
-    /// Bytes of its value.
+    /// Encoded size, including the value framing.
     pub(super) const VALUE_LEN: usize = HEAD_LEN + HEADER_BODY_LEN;
 
-    /// The header in `value`; every number is checked against its bounds.
+    /// Parses a header and checks that its fields are in range and consistent.
     pub fn parse(value: &[u8]) -> Result<Self, Damage> {
         let version = value.first().copied().unwrap_or_default();
         let sections = match version {
@@ -89,12 +89,12 @@ impl Header {
             && (header.batches == 0) == (header.bloom_bytes == 0)
             && header.pieces == header.expected_pieces();
         if !holds {
-            return Err(Damage::new(format!("window header does not agree with itself: {header:?}")));
+            return Err(Damage::new(format!("inconsistent window header: {header:?}")));
         }
         Ok(header)
     }
 
-    /// What the sections 1 to 3 must have; the others have what they have.
+    /// Returns the expected value counts. Only sections 1 to 3 can be derived; the rest are copied.
     pub(super) fn expected_pieces(&self) -> [u32; SECTIONS_COUNT] {
         let [_, _, _, rest @ ..] = self.pieces;
         let [snapshot, lifetimes, keys, producers] = rest;

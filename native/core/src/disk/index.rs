@@ -1,4 +1,4 @@
-//! Keys and values of the database `index`: what every piece has in front, and the header of a window.
+//! Keys of the `index` database, and the checksummed framing that all its values share.
 use super::{field, u32_at, u64_at, Damage, VERSION};
 use crate::arena::Tail;
 use crate::limits::DISK_VALUE_BYTES_MAX;
@@ -7,13 +7,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Bytes before the entries of an index value.
 pub(super) const HEAD_LEN: usize = 16;
-/// Bytes of entries in the longest value.
+/// Maximum size of a value's body.
 pub(super) const BODY_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX - HEAD_LEN;
-/// The version of a window header: since 2 it counts the values of section 5, since 3 those of 6 and 7. All other values have
-/// [`VERSION`].
+/// Format version of the window header. Version 2 added section 5, and version 3 added sections 6
+/// and 7. All other values use [`VERSION`].
 pub(super) const HEADER_VERSION: u8 = 3;
 
-/// Part of a window's block.
+/// A section of a window's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Section {
@@ -23,20 +23,20 @@ pub enum Section {
     Partitions = 1,
     /// Batches by slot and slot sequence.
     Slots = 2,
-    /// Which partitions have batches here.
+    /// Bloom filter over the window's partitions.
     Bloom = 3,
-    /// Topics made or changed inside the window.
+    /// The latest value of each internal-topic key written in the window.
     Snapshot = 4,
-    /// Lifetimes of records by partition and offset.
+    /// Record TTLs by partition and offset.
     Lifetimes = 5,
     /// Idempotency keys by their hashes.
     Keys = 6,
-    /// Batches that their producers numbered.
+    /// Batches that carry producer sequence numbers.
     Producers = 7,
 }
 
 impl Section {
-    /// The version that its values are written with.
+    /// Returns the format version used to write this section.
     fn version(self) -> u8 {
         if self == Section::Header {
             HEADER_VERSION
@@ -46,17 +46,17 @@ impl Section {
     }
 }
 
-/// A key of the database `index`. The window is named by its first log position.
+/// A key of the `index` database. A window is identified by its first LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     /// The header of a window.
     Header {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
     },
-    /// A piece in partition order; its first entry.
+    /// A value of the partition index, keyed by its first entry.
     Partitions {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
         /// Topic id of the first entry.
         topic_id: u64,
@@ -65,32 +65,32 @@ pub enum Key {
         /// Its base offset.
         base: u64,
     },
-    /// A piece in slot order; its first entry.
+    /// A value of the slot index, keyed by its first entry.
     Slots {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
         /// Slot of the first entry.
         slot: u16,
         /// Its slot sequence.
         sequence: u64,
     },
-    /// A piece of the Bloom filter.
+    /// A value of the Bloom filter.
     Bloom {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
-        /// Counted from 0.
+        /// Zero-based ordinal within the section.
         number: u16,
     },
-    /// A piece of the snapshot.
+    /// A value of the state snapshot.
     Snapshot {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
-        /// Counted from 0.
+        /// Zero-based ordinal within the section.
         number: u16,
     },
-    /// A piece of the lifetimes; its first entry.
+    /// A value of the TTL index, keyed by its first entry.
     Lifetimes {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
         /// Topic id of the first entry.
         topic_id: u64,
@@ -99,9 +99,9 @@ pub enum Key {
         /// Its first offset.
         first: u64,
     },
-    /// A piece of the idempotency keys; its first entry.
+    /// A value of the idempotency key index, keyed by its first entry.
     Keys {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
         /// Hash of the first key.
         key: u128,
@@ -112,17 +112,17 @@ pub enum Key {
         /// The offset.
         offset: u64,
     },
-    /// A piece of the producers' batches.
+    /// A value of the producer index.
     Producers {
-        /// The window.
+        /// First LSN of the window.
         window: u64,
-        /// Counted from 0.
+        /// Zero-based ordinal within the section.
         number: u16,
     },
 }
 
 impl Key {
-    /// Which section it belongs to.
+    /// Returns the section that the key belongs to.
     pub fn section(&self) -> Section {
         match self {
             Key::Header { .. } => Section::Header,
@@ -136,7 +136,7 @@ impl Key {
         }
     }
 
-    /// The bytes of the key: sections of a window sort one after the other.
+    /// Encodes the key so that it sorts by window, then by section.
     pub fn encode(&self) -> Vec<u8> {
         let (Key::Header { window }
         | Key::Partitions { window, .. }
@@ -174,7 +174,7 @@ impl Key {
         out
     }
 
-    /// The key that [`Key::encode`] wrote.
+    /// Parses a key written by [`Key::encode`].
     pub fn parse(key: &[u8]) -> Result<Self, Damage> {
         let big = |at| u64::from_be_bytes(field(key, at));
         let short = |at| u16::from_be_bytes(field(key, at));
@@ -199,24 +199,24 @@ impl Key {
             (11, Some(7)) => Ok(Key::Producers { window: big(0), number: short(9) }),
             (length, section) => {
                 let section = section.map_or_else(|| "none".into(), u8::to_string);
-                Err(Damage::new(format!("index key of {length} bytes with section {section} is none")))
+                Err(Damage::new(format!("invalid index key of {length} bytes with section {section}")))
             }
         }
     }
 }
 
-/// Count and entries of an index value whose head and checksum hold.
+/// Verifies an index value's framing and checksum, and returns its entry count and body.
 pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Damage> {
     let damage = |what: String| Damage::new(format!("index value of section {}: {what}", section as u8));
     let Some(head) = value.first_chunk::<HEAD_LEN>() else {
-        return Err(damage(format!("{} bytes are less than a head of {HEAD_LEN}", value.len())));
+        return Err(damage(format!("{} bytes are less than a header of {HEAD_LEN}", value.len())));
     };
     let newest = section.version();
     if !(VERSION..=newest).contains(&head[0]) {
         return Err(damage(format!("version {} is not {VERSION} to {newest}", head[0])));
     }
     if head[1] != section as u8 || head[2..4] != [0, 0] {
-        return Err(damage(format!("it says of itself section {}, then {:?}", head[1], &head[2..4])));
+        return Err(damage(format!("header has section {} and reserved bytes {:?}", head[1], &head[2..4])));
     }
     if value.len() > DISK_VALUE_BYTES_MAX {
         let length = value.len();
@@ -233,20 +233,20 @@ pub(super) fn open(value: &[u8], section: Section) -> Result<(usize, &[u8]), Dam
     Ok((count, body))
 }
 
-/// [`open`] of entries that all have `size` bytes.
+/// Like [`open`], and also checks that the body consists of entries of `size` bytes.
 pub(super) fn open_sized(value: &[u8], section: Section, size: usize) -> Result<(usize, &[u8]), Damage> {
     let (count, body) = open(value, section)?;
     if count == 0 || count.checked_mul(size) != Some(body.len()) {
         let (number, length) = (section as u8, body.len());
         let reason = format!(
-            "index value of section {number}: {count} entries of {size} bytes are not the {length} there"
+            "index value of section {number}: {count} entries of {size} bytes do not match the body of {length} bytes"
         );
         return Err(Damage::new(reason));
     }
     Ok((count, body))
 }
 
-/// Writes an index value of `body_len` bytes after its head to `tail` and says where it lies.
+/// Appends a framed index value to `tail` and returns its byte range. `fill` writes the body.
 pub(super) fn put(
     tail: &mut Tail,
     section: Section,

@@ -1,17 +1,19 @@
-//! A record of the journal: log bytes in front of the database, drawn in `docs/design/disk.md`.
+//! Record format of the write-ahead journal in front of LMDB. See `docs/design/formats.md`.
 //!
-//! A record begins only once the one before it is synced. So a head that holds says that the log before it was, also
-//! where nothing follows the head: an empty record behind the last one is the mark of its end.
+//! A record is written only after the previous one is fsynced. A valid header therefore proves that
+//! the log before it was durable, even if its own payload is missing. An empty record after the
+//! last one marks the end of the journal.
 use super::{u32_at, u64_at};
 use crate::limits::JOURNAL_RECORD_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Bytes before the log bytes of a record.
 pub const RECORD_HEADER_LEN: usize = 32;
-/// Records begin at multiples of it, so that none shares a page with another.
+/// Records are aligned to this size, so no two share a page.
 pub const PAGE_LEN: usize = 4096;
 
-/// The record that holds `parts`, the log from `lsn` on; without any it marks the end of the log before it.
+/// Encodes a record holding the log bytes `parts`, which start at `lsn`. With no bytes, it is an
+/// end marker.
 #[must_use]
 pub fn record(salt: u64, lsn: u64, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
@@ -30,23 +32,23 @@ pub fn record(salt: u64, lsn: u64, parts: &[&[u8]]) -> Vec<u8> {
     record
 }
 
-/// Checksum of salt, position and length, which stand in a head before it.
+/// Computes the header checksum over the salt, LSN and length.
 fn head_sum(head: &[u8]) -> u32 {
     xxh3_64(&head[8..28]) as u32
 }
 
-/// Where the log is that a record begins with which `bytes` begin, whole or not; `None` when none of this salt does.
-///
-/// An empty one is none. Nothing of it is verified.
+/// Returns the LSN of the record at the start of `bytes`, without verifying it or requiring it to
+/// be complete. Returns `None` for an end marker or a different salt.
 #[must_use]
 pub fn begun(salt: u64, bytes: &[u8]) -> Option<u64> {
     let head = bytes.get(..RECORD_HEADER_LEN)?;
     (u64_at(head, 8) == salt && u32_at(head, 24) != 0).then(|| u64_at(head, 16))
 }
 
-/// Position and log bytes of the record with which `bytes` begin.
+/// Returns the LSN and payload of the record at the start of `bytes`.
 ///
-/// Without bytes only its head holds: it is empty, was cut off, or is damaged. `None` when not even that does.
+/// The payload is empty if only the header is valid: the record is an end marker, torn or corrupt.
+/// Returns `None` if the header is invalid too.
 #[must_use]
 pub fn read(salt: u64, bytes: &[u8]) -> Option<(u64, &[u8])> {
     let head = bytes.get(..RECORD_HEADER_LEN).filter(|head| u64_at(head, 8) == salt)?;
@@ -54,7 +56,7 @@ pub fn read(salt: u64, bytes: &[u8]) -> Option<(u64, &[u8])> {
     whole(bytes).or_else(|| (head_sum(head) == u32_at(head, 28)).then_some(&[][..])).map(|log| (lsn, log))
 }
 
-/// The log bytes of a record whose checksum holds.
+/// Returns a record's payload if its checksum matches.
 fn whole(bytes: &[u8]) -> Option<&[u8]> {
     let length = u32_at(bytes, 24) as usize;
     if !(1..=JOURNAL_RECORD_BYTES_MAX).contains(&length) {
@@ -71,7 +73,7 @@ mod tests {
     const SALT: u64 = 0x0123_4567_89ab_cdef;
 
     #[test]
-    fn a_record_is_its_parts_at_a_position() {
+    fn record_round_trips_with_its_lsn() {
         let bytes = record(SALT, 7, &[b"ab", b"", b"cde"]);
         assert_eq!(bytes.len(), RECORD_HEADER_LEN + 5);
         assert_eq!(read(SALT, &bytes), Some((7, &b"abcde"[..])));
@@ -80,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_that_flips_leaves_its_head_or_nothing() {
+    fn bit_flip_invalidates_the_payload_or_the_whole_record() {
         let bytes = record(SALT, 7, &[b"some bytes of the log"]);
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_it_is_begun_and_its_head() {
+    fn torn_record_yields_only_its_header() {
         let bytes = record(SALT, 7, &[b"some bytes of the log"]);
         for length in 0..bytes.len() {
             let has_head = length >= RECORD_HEADER_LEN;
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_one_marks_an_end_and_begins_nothing() {
+    fn empty_record_is_an_end_marker() {
         let mark = record(SALT, 7, &[]);
         assert_eq!((mark.len(), begun(SALT, &mark)), (RECORD_HEADER_LEN, None));
         assert_eq!(read(SALT, &mark), Some((7, &[][..])));
@@ -114,8 +116,8 @@ mod tests {
     }
 
     #[test]
-    fn one_of_version_1_is_read_and_its_head_says_nothing() {
-        // Its length was 64 bits wide, where the checksum of the head is now.
+    fn version_1_record_is_readable_but_has_no_header_checksum() {
+        // Version 1 had a 64-bit length, whose upper half is now the header checksum.
         let mut old = record(SALT, 7, &[b"some bytes of the log"]);
         old[28..32].fill(0);
         let checksum = xxh3_64(&old[8..]);
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_another_salt_is_none() {
+    fn record_with_a_different_salt_is_ignored() {
         let bytes = record(SALT, 7, &[b"x"]);
         assert_eq!((read(SALT + 1, &bytes), begun(SALT + 1, &bytes)), (None, None));
     }

@@ -1,11 +1,12 @@
-//! How the log lies on disk: values of the databases `log` and `index`, drawn in `docs/design/disk.md`.
+//! On-disk formats of the LMDB databases `log` and `index`. See `docs/design/formats.md`.
 //!
-//! In: bytes of the log in arrival order, or values as they were read. Out: keys and values, lookups inside a value,
-//! and what a log holds after a crash. Nothing here reads or writes: the caller has the transactions.
+//! This module encodes log bytes into keys and values, searches within values, and scans a log
+//! after a crash. It does no I/O: the caller owns the transactions.
 //!
-//! Invariants: a value is at most `DISK_VALUE_BYTES_MAX` bytes, begins with its version and says itself whether it holds;
-//! lengths are checked against `limits` before memory is taken; damage is a value, never a panic. Keys are big-endian
-//! so that they sort as numbers do, all other numbers little-endian.
+//! Every value is at most `DISK_VALUE_BYTES_MAX` bytes, starts with its version and can be
+//! validated by itself. Lengths are checked before allocating, and corruption is returned as an
+//! error, never a panic. Keys are big-endian so that they sort numerically. Other numbers are
+//! little-endian.
 
 mod bloom;
 mod check;
@@ -45,13 +46,14 @@ use crate::problem::{Code, Problem};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The version of every value written but window headers; readers take the newest and the one before it.
+/// Format version of all values except window headers. Readers accept the current and the previous
+/// version.
 pub const VERSION: u8 = 1;
 
-/// Stored bytes that do not hold what they say.
+/// An error for stored bytes that fail validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// One clause that names the thing, the bound and the value.
+    /// Description of the failure, with the limit and the offending value.
     pub reason: String,
 }
 
@@ -76,21 +78,21 @@ impl From<Damage> for Problem {
     }
 }
 
-/// A key and its value, to be put as they are.
+/// A key and value ready to be written to LMDB.
 pub struct Pair {
     /// The key, big-endian.
     pub key: Vec<u8>,
-    /// The value: a view of memory that all values of one call share.
+    /// The value. All values from one call share an allocation.
     pub value: Slice,
 }
 
-/// Keys with the places of their values, once `chunk` is full.
+/// Pairs each key with the slice of `chunk` that holds its value.
 fn pairs(chunk: &Arc<Chunk>, placed: Vec<(Vec<u8>, Range<usize>)>) -> Vec<Pair> {
     let value = |range| Slice::new(chunk, range).expect("a value that was written");
     placed.into_iter().map(|(key, range)| Pair { key, value: value(range) }).collect()
 }
 
-/// `N` bytes at a place that the caller knows to exist.
+/// Copies `N` bytes starting at `at`. The caller must have checked the length.
 #[inline(always)]
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut out = [0; N];

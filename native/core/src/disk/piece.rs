@@ -1,32 +1,33 @@
-//! A piece of the log: one value of the database `log`, whose key is its log position.
+//! Log fragments: the values of the `log` database, each keyed by its first LSN.
 use super::stream::Stream;
 use super::{field, pairs, u32_at, u64_at, Damage, Pair, VERSION};
 use crate::arena::Tail;
 use crate::limits::DISK_VALUE_BYTES_MAX;
 use std::ops::Range;
 
-/// Bytes before the log bytes of a piece.
+/// Size of a fragment header.
 pub const PIECE_HEADER_LEN: usize = 16;
-/// Log bytes of the longest piece.
+/// Maximum log bytes per fragment.
 pub const PIECE_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX - PIECE_HEADER_LEN;
-/// What stands for "no envelope begins in this piece".
+/// Sentinel for "no envelope starts in this fragment".
 pub(super) const NONE: u32 = 0xff_ffff;
-/// Version of a value that is a header alone: the positions that it states were cleaned.
+/// Version byte of a header-only value, which marks an LSN range as removed by the log cleaner.
 pub(super) const CLEANED: u8 = 2;
 
-/// Log bytes of one value.
+/// The log bytes stored in one LMDB value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
     /// Position of the first byte.
     pub lsn: u64,
-    /// Where in `bytes` the first envelope that begins in this piece does so.
+    /// Offset in `bytes` of the first envelope that starts in this fragment.
     pub first: Option<u32>,
-    /// The log bytes, cut without regard to envelopes.
+    /// The log bytes. Fragment boundaries need not align with envelopes.
     pub bytes: &'a [u8],
 }
 
 impl<'a> Piece<'a> {
-    /// The piece under `key`, all of whose header holds; its log bytes are for their envelopes to verify.
+    /// Parses a fragment and validates its header. The log bytes are covered by envelope checksums
+    /// and are not checked here.
     pub fn parse(key: &[u8], value: &'a [u8]) -> Result<Self, Damage> {
         let Ok(key) = <[u8; 8]>::try_from(key) else {
             return Err(Damage::new(format!("key of a log value has {} bytes, not 8", key.len())));
@@ -43,14 +44,14 @@ impl<'a> Piece<'a> {
         let stated = u32_at(head, 4) as usize;
         if stated != bytes.len() || !(1..=PIECE_BYTES_MAX).contains(&stated) {
             let found = bytes.len();
-            return damage(format!("{stated} bytes are stated and {found} there, of 1 to {PIECE_BYTES_MAX}"));
+            return damage(format!("header length is {stated} and actual length is {found}; both must be equal and 1 to {PIECE_BYTES_MAX}"));
         }
         let own = u64_at(head, 8);
         if own != lsn {
-            return damage(format!("it says of itself that it belongs to {own}"));
+            return damage(format!("header has a different position, {own}"));
         }
         if lsn > i64::MAX as u64 {
-            return damage("positions are below 2^63".into());
+            return damage("position must be below 2^63".into());
         }
         let [a, b, c] = field(head, 1);
         let first = u32::from_le_bytes([a, b, c, 0]);
@@ -60,7 +61,7 @@ impl<'a> Piece<'a> {
         Ok(Self { lsn, first: (first != NONE).then_some(first), bytes })
     }
 
-    /// What of it lies from `lsn` on, where an envelope begins.
+    /// Returns the suffix starting at `lsn`, which must be an envelope boundary.
     #[must_use]
     pub fn from(self, lsn: u64) -> Self {
         assert!(self.lsn <= lsn && lsn < self.end(), "{lsn} is outside of the piece at {}", self.lsn);
@@ -73,8 +74,8 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// The log positions that the value under `key` says were cleaned: their batches were needed no more. `None`: it is a piece,
-/// or damaged.
+/// Returns the LSN range that a value marks as cleaned, or `None` if it is not a valid
+/// cleaned-range marker.
 #[must_use]
 pub fn cleaned(key: &[u8], value: &[u8]) -> Option<Range<u64>> {
     let lsn = u64::from_be_bytes(key.try_into().ok()?);
@@ -84,14 +85,15 @@ pub fn cleaned(key: &[u8], value: &[u8]) -> Option<Range<u64>> {
     (holds && lsn < end).then_some(lsn..end)
 }
 
-/// The values that hold the bytes of `parts`, the log from `lsn` on: whole envelopes, one at least.
+/// Splits log bytes starting at `lsn` into fragments. `parts` must hold one or more complete
+/// envelopes.
 ///
-/// The first piece begins with an envelope, and every piece says where its first one begins: from there reading goes on
-/// after damage. All values lie in one allocation.
+/// Each fragment records where its first envelope starts, so a scan can resynchronize after
+/// corruption. All values share one allocation.
 pub fn cut(lsn: u64, parts: &[&[u8]]) -> Result<Vec<Pair>, Damage> {
     let total: u64 = parts.iter().map(|part| part.len() as u64).sum();
     if total == 0 || lsn.checked_add(total).is_none_or(|end| end > i64::MAX as u64) {
-        return Err(Damage::new(format!("{total} bytes of the log from {lsn} on cannot be cut")));
+        return Err(Damage::new(format!("cannot split {total} log bytes at position {lsn} into fragments")));
     }
     let end = lsn + total;
     let count = total.div_ceil(PIECE_BYTES_MAX as u64) as usize;

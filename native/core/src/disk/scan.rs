@@ -1,12 +1,13 @@
-//! The log as it lies on disk after a crash, value by value: which envelopes are whole, and what is not.
+//! Recovery scan: classifies the on-disk log into valid, corrupt and torn ranges.
 //!
-//! In: values in the order of their keys. Out: events whose ranges tile the log. After damage reading goes on at the next
-//! envelope: where the damaged one says that it ends (its own length, or that of its batch) if a whole envelope begins
-//! there, else at the first beginning that a later value names. Bytes inside a batch are never searched for something
-//! that looks like an envelope: a client could have put it there.
+//! The caller feeds values in key order and receives events whose ranges cover the log without
+//! gaps. After corruption, the scan resumes where the envelope length or batch length points, if a
+//! valid envelope starts there. Otherwise it resumes at the first envelope boundary recorded by a
+//! later fragment. It never searches batch contents for an envelope, because a client could forge
+//! one.
 //!
-//! Bounds: an envelope and a following one are held at most, and a length that two later values contradict is not waited
-//! for, so every byte is hashed a few times at worst.
+//! At most two envelopes are buffered, and a length contradicted by two later fragments is rejected
+//! at once, so each byte is hashed only a few times.
 use super::piece::{self, Piece};
 use super::sparse::Thin;
 use super::window::verify_all;
@@ -15,7 +16,7 @@ use crate::envelope::{Envelope, ENVELOPE_BYTES_MAX, ENVELOPE_LEN};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// What the header of a damaged envelope says of its records. Nothing of it is verified.
+/// Unverified fields read from the header of a corrupt envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The topic.
@@ -28,71 +29,71 @@ pub struct Claim {
     pub records: u32,
 }
 
-/// What was found. Ranges are log positions, half-open.
+/// A scan result. Ranges are half-open LSN ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Whole, verified envelopes; the range ends between two.
+    /// Verified envelopes. The range ends on an envelope boundary.
     Whole {
         /// First position.
         start: u64,
         /// Position after the last.
         end: u64,
     },
-    /// No whole envelope: to be fenced.
+    /// A corrupt range that must be excluded from reads.
     Damaged {
         /// First position.
         start: u64,
-        /// Where a whole envelope begins again.
+        /// LSN of the next envelope.
         end: u64,
-        /// Why the first envelope does not hold.
+        /// Why validation failed.
         reason: String,
-        /// What it says it was.
+        /// The envelope's unverified header fields, if readable.
         claim: Option<Claim>,
     },
-    /// Bytes that no value holds; a `Damaged` that covers them follows.
+    /// Bytes missing from the database. A `Damaged` event that covers them follows.
     Hole {
         /// First position.
         start: u64,
         /// Where the next value begins.
         end: u64,
     },
-    /// What lay there was needed no more, and was cleaned.
+    /// A range that the log cleaner removed.
     Cleaned {
         /// First position.
         start: u64,
-        /// Where an envelope begins again.
+        /// LSN of the next envelope.
         end: u64,
     },
-    /// Whole, verified envelopes, and positions between them whose batches other nodes have.
+    /// Verified envelopes, with gaps where batches were pruned because other nodes store them.
     Thin {
         /// First position.
         start: u64,
-        /// Where an envelope begins again.
+        /// LSN of the next envelope.
         end: u64,
     },
-    /// A value that does not hold its form; what its bytes lose is told by the other events.
+    /// A malformed LMDB value. Other events report the log bytes lost with it.
     Value {
-        /// Position that its key names.
+        /// The LSN in the value's key.
         start: u64,
         /// Position after its bytes.
         end: u64,
-        /// What is wrong.
+        /// Why validation failed.
         reason: String,
     },
-    /// Bytes after the last whole envelope, at the end of the log: to be cut.
+    /// A torn write after the last valid envelope, which the caller should truncate.
     Torn {
         /// First position.
         start: u64,
         /// End of the log.
         end: u64,
-        /// Why they are no envelope.
+        /// Why validation failed.
         reason: String,
-        /// What it says it was.
+        /// The envelope's unverified header fields, if readable.
         claim: Option<Claim>,
     },
 }
 
-/// Bytes of the current value, as far as they matter: where it begins and names its first envelope.
+/// A buffered fragment's LSN range and the first envelope boundary that it records.
 struct Mark {
     lsn: u64,
     end: u64,
@@ -104,17 +105,17 @@ struct Lost {
     from: u64,
     reason: String,
     claim: Option<Claim>,
-    /// Where the damaged envelope says that it ends.
+    /// Candidate end LSNs, taken from the corrupt envelope's length fields.
     ends: Vec<u64>,
 }
 
-/// Reads a log from a position that begins an envelope.
+/// An incremental scanner that starts at an envelope boundary.
 pub struct Scan {
-    /// Where it begins.
+    /// LSN at which the scan started.
     begin: u64,
-    /// Position of the next byte to come.
+    /// LSN of the next expected byte.
     next: u64,
-    /// End of all values that were seen, good or not.
+    /// Highest end LSN of any value so far, valid or not.
     seen: u64,
     /// Position of `held[done]`.
     at: u64,
@@ -123,7 +124,8 @@ pub struct Scan {
     marks: VecDeque<Mark>,
     lost: Option<Lost>,
     run: u64,
-    /// What the last value says was cleaned. The next one tells whether that is so: it may begin earlier.
+    /// The cleaned range declared by the last value. It is unconfirmed until the next value, which
+    /// may start earlier.
     cleaned: Option<Range<u64>>,
     verify_batches: bool,
     batches: u64,
@@ -150,17 +152,17 @@ impl Scan {
         }
     }
 
-    /// Whole envelopes so far.
+    /// Returns the number of valid envelopes scanned.
     pub fn batches(&self) -> u64 {
         self.batches
     }
 
-    /// Records that they state.
+    /// Returns the number of records in the valid envelopes.
     pub fn records(&self) -> u64 {
         self.records
     }
 
-    /// The next value. `whole` is called for each whole envelope with its position and bytes.
+    /// Scans the next value. Calls `whole` with the LSN, header and bytes of each valid envelope.
     pub fn feed(
         &mut self,
         key: &[u8],
@@ -181,7 +183,7 @@ impl Scan {
         }
         let piece = match Piece::parse(key, value) {
             Ok(piece) if piece.lsn >= self.next => piece,
-            // The first one may begin before the scan does: windows end where a value goes on.
+            // The first fragment may start before the scan, because a window can end mid-fragment.
             Ok(piece) if self.next == self.begin && piece.end() > self.begin => piece.from(self.begin),
             refused => {
                 let reason = match refused {
@@ -213,7 +215,7 @@ impl Scan {
         self.tell_whole(events);
     }
 
-    /// The log ends here: what is left is torn.
+    /// Ends the scan and reports any trailing bytes as torn.
     pub fn finish(&mut self, events: &mut Vec<Event>, mut whole: impl FnMut(u64, &Envelope, &[u8])) {
         self.end_cleaned(None, events);
         self.walk(true, events, &mut whole);
@@ -228,7 +230,8 @@ impl Scan {
         }
     }
 
-    /// Reads up to a value that is cleaned or thin: whole envelopes end before it.
+    /// Finishes scanning up to a cleaned or sparse value at `start`. No envelope can span that
+    /// boundary.
     fn end_before(
         &mut self,
         start: u64,
@@ -245,7 +248,8 @@ impl Scan {
         }
     }
 
-    /// Verifies each run by itself. Damage reaches to the next whole envelope that a length names, or to the end of its run.
+    /// Verifies each run of a sparse fragment separately. A corrupt range extends to the valid
+    /// envelope that its length points to, or else to the end of the run.
     fn read_thin(
         &mut self,
         thin: &Thin<'_>,
@@ -282,7 +286,7 @@ impl Scan {
         self.run = thin.end;
     }
 
-    /// The envelope at the begin of some bytes, which have all of it, and its length.
+    /// Verifies the complete envelope at the start of `bytes` and returns it with its length.
     fn verified(&self, bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
         let checked = Envelope::check(bytes).map_err(|error| Damage::new(error.to_string()))?;
         let (envelope, length) = checked.ok_or_else(|| Damage::new("envelope is incomplete"))?;
@@ -292,13 +296,14 @@ impl Scan {
         Ok((envelope, length))
     }
 
-    /// Cleaned positions end where their value says, or before that where the next one has its key, damaged or not.
+    /// Emits the pending cleaned range, shortened if the next value's key falls inside it, even if
+    /// that value is corrupt.
     fn end_cleaned(&mut self, next: Option<u64>, events: &mut Vec<Event>) {
         let Some(Range { start, end: stated }) = self.cleaned.take() else { return };
         let end = next.filter(|next| (start + 1..stated).contains(next)).unwrap_or(stated);
         if end < stated {
             let reason =
-                format!("log value at {start} is of positions up to {stated}, and the next begins at {end}");
+                format!("log value at {start} covers positions up to {stated}, but the next begins at {end}");
             events.push(Event::Value { start, end, reason });
         }
         events.push(Event::Cleaned { start, end });
@@ -307,7 +312,7 @@ impl Scan {
         self.run = end;
     }
 
-    /// Goes over bytes that are not there.
+    /// Reports the missing bytes up to `to` as a hole and skips them.
     fn leap(&mut self, to: u64, events: &mut Vec<Event>) {
         self.tell_whole(events);
         events.push(Event::Hole { start: self.next, end: to });
@@ -317,7 +322,7 @@ impl Scan {
         self.forget(to);
     }
 
-    /// Drops what is held; reading goes on at `to`.
+    /// Discards the buffer and continues at `to`.
     fn forget(&mut self, to: u64) {
         self.held.clear();
         self.done = 0;
@@ -334,7 +339,7 @@ impl Scan {
         }
     }
 
-    /// Reads what is held as far as it goes; `is_end`: nothing follows it.
+    /// Scans as much of the buffer as possible. `is_end` means that no contiguous bytes follow.
     fn walk(&mut self, is_end: bool, events: &mut Vec<Event>, whole: &mut impl FnMut(u64, &Envelope, &[u8])) {
         loop {
             if self.lost.is_some() {
@@ -363,13 +368,13 @@ impl Scan {
         }
     }
 
-    /// The envelope at `lsn`, which is held, once it is whole.
+    /// Verifies the buffered envelope at `lsn`. Returns `None` if it is incomplete.
     fn whole_at(&self, lsn: u64) -> Result<Option<(Envelope, usize)>, Damage> {
         let bytes = &self.held[self.done + (lsn - self.at) as usize..];
         let parsed = Envelope::parse(bytes).map_err(|error| Damage::new(error.to_string()))?;
         let Some((_, length)) = parsed else { return Ok(None) };
         if self.is_contradicted(lsn, lsn + length as u64) {
-            let reason = format!("length of {length} bytes goes over the beginnings of later envelopes");
+            let reason = format!("length of {length} bytes overlaps later envelopes");
             return Err(Damage::new(reason));
         }
         if bytes.len() < length {
@@ -381,13 +386,14 @@ impl Scan {
         Envelope::check(bytes).map_err(|error| Damage::new(error.to_string()))
     }
 
-    /// Whether two values name beginnings inside an envelope from `start` to `end`: one of them may be damaged.
+    /// Returns whether two fragments record envelope boundaries inside `start..end`. One is not
+    /// enough, as it could itself be corrupt.
     fn is_contradicted(&self, start: u64, end: u64) -> bool {
         let inside = |mark: &&Mark| mark.first.is_some_and(|first| start < first && first < end);
         self.marks.iter().filter(inside).nth(1).is_some()
     }
 
-    /// What is held from `at` on begins no envelope.
+    /// Starts a corrupt range at the current position.
     #[cold]
     fn lose(&mut self, reason: String) {
         let bytes = &self.held[self.done..];
@@ -416,7 +422,8 @@ impl Scan {
         self.lost = Some(Lost { from: self.at, reason, claim, ends });
     }
 
-    /// Looks for the next whole envelope, or for a beginning that a value names. `false`: more bytes are needed.
+    /// Tries to resynchronize at a valid envelope or a recorded boundary. Returns `false` if more
+    /// bytes are needed.
     fn resume(&mut self, is_end: bool, events: &mut Vec<Event>) -> bool {
         let held_end = self.at + (self.held.len() - self.done) as u64;
         let lost = self.lost.as_ref().expect("called when something is lost");
@@ -442,7 +449,8 @@ impl Scan {
         }
         let is_waiting = !ends.is_empty() && found.is_none();
         if !is_waiting && found.is_none() {
-            // A hole leaves nothing of the damaged envelope, so the next value may begin with a whole one.
+            // A hole swallows the rest of the corrupt envelope, so the next fragment may start with
+            // a valid one.
             let is_after_hole = lost.from < self.at;
             let firsts = self.marks.iter().filter_map(|mark| mark.first);
             found = firsts.into_iter().find(|&first| first > from || (is_after_hole && first == from));
@@ -461,7 +469,7 @@ impl Scan {
         self.done += (found - self.at) as usize;
         self.at = found;
         self.run = found;
-        // What the values passed over say of their beginnings cannot be compared.
+        // The boundaries recorded by skipped fragments cannot be checked.
         while self.marks.front().is_some_and(|mark| mark.end <= found) {
             self.marks.pop_front();
         }
@@ -471,7 +479,8 @@ impl Scan {
         true
     }
 
-    /// A whole envelope begins at `lsn`: the value around it must say so if it is its first.
+    /// If the envelope at `lsn` is the first in its fragment, checks that the fragment header
+    /// agrees.
     fn meet(&mut self, lsn: u64, events: &mut Vec<Event>) {
         let Some(mark) = self.marks.front_mut() else { return };
         debug_assert!((mark.lsn..mark.end).contains(&lsn));
@@ -481,7 +490,8 @@ impl Scan {
         mark.is_met = true;
     }
 
-    /// Leaves the values behind that end at `lsn` or before.
+    /// Drops the fragments that end at or before `lsn`, reporting recorded boundaries that had no
+    /// envelope.
     fn pass(&mut self, lsn: u64, events: &mut Vec<Event>) {
         while let Some(mark) = self.marks.front().filter(|mark| mark.end <= lsn) {
             if !mark.is_met && mark.first.is_some() {

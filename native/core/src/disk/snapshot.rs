@@ -1,6 +1,7 @@
-//! States of topics and of manifests: the last one of each, as names and opaque bytes.
+//! State snapshots: the latest value of each key in the internal topics, as opaque bytes.
 //!
-//! An entry: key length u16, value length u32 (0xffffffff: forgotten), key, value. Entries are never cut.
+//! An entry is a u16 key length, a u32 value length (0xffffffff for a tombstone), the key and the
+//! value. An entry never spans two index values.
 use super::index::{open, put, Section, BODY_BYTES_MAX, HEAD_LEN};
 use super::{u16_at, u32_at, Damage};
 use crate::arena::{Slice, Tail};
@@ -12,7 +13,7 @@ use std::ops::Range;
 const ENTRY_HEAD_LEN: usize = 6;
 const FORGOTTEN: u32 = u32::MAX;
 
-/// A key and its last value; `None` when it was forgotten.
+/// A key and its latest value. `None` is a tombstone.
 pub type State<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// The last state of each key.
@@ -23,9 +24,9 @@ pub(super) struct States {
 }
 
 impl States {
-    /// Takes the records of a batch of `$sys.topics` or `$sys.manifest` in their order.
+    /// Applies the records of an internal-topic batch in order.
     pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Damage> {
-        let damage = |error: batch::BatchError| Damage::new(format!("batch of states: {error}"));
+        let damage = |error: batch::BatchError| Damage::new(format!("invalid internal batch: {error}"));
         let mut scratch = std::mem::take(&mut self.scratch);
         for record in batch::records(bytes, &mut scratch).map_err(damage)? {
             let record = record.map_err(damage)?;
@@ -35,7 +36,7 @@ impl States {
         Ok(())
     }
 
-    /// Takes the states of keys that have none here.
+    /// Merges in the keys from `others` that are not already present.
     pub(super) fn add_missing(&mut self, others: Self) {
         for (key, state) in others.states {
             self.states.entry(key).or_insert(state);
@@ -58,7 +59,7 @@ impl States {
         Ok(())
     }
 
-    /// How the entries are spread over values: entries and bytes of each.
+    /// Plans the split into index values and returns the entry count and body size of each.
     pub(super) fn values(&self) -> Vec<(usize, usize)> {
         let mut out: Vec<(usize, usize)> = Vec::new();
         for (key, value) in &self.states {
@@ -74,7 +75,7 @@ impl States {
         out
     }
 
-    /// Bytes of all values with their heads.
+    /// Returns the total size of the planned values, including framing.
     pub(super) fn bytes(values: &[(usize, usize)]) -> usize {
         values.iter().map(|(_, bytes)| HEAD_LEN + bytes).sum()
     }
@@ -100,7 +101,7 @@ impl States {
     }
 }
 
-/// The values that hold the last of each key's states, in the order of the keys.
+/// Encodes the latest state of each key into snapshot values, sorted by key.
 pub fn pack<'a>(states: impl IntoIterator<Item = State<'a>>) -> Result<Vec<Slice>, Damage> {
     let mut all = States::default();
     for (key, value) in states {
@@ -115,10 +116,10 @@ pub fn pack<'a>(states: impl IntoIterator<Item = State<'a>>) -> Result<Vec<Slice
         .collect())
 }
 
-/// The entries of a snapshot value whose checksum holds, by key.
+/// Verifies a snapshot value and returns its entries, sorted by key.
 pub fn entries(value: &[u8]) -> Result<Vec<State<'_>>, Damage> {
     let (count, mut rest) = open(value, Section::Snapshot)?;
-    let damage = || Damage::new(format!("snapshot value does not hold the {count} entries it states"));
+    let damage = || Damage::new(format!("snapshot value does not match its entry count of {count}"));
     if count == 0 || count > rest.len() / ENTRY_HEAD_LEN {
         return Err(damage());
     }

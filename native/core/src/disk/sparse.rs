@@ -1,8 +1,8 @@
-//! A thin piece of the log: one value for positions of which some were shed, since other nodes have their batches.
+//! Sparse fragments: log values from which batches were pruned because other nodes store them.
 //!
-//! In: values of the database `log`, slots to shed, batches that came back. Out: values that cover the same positions.
-//! Invariants: only whole batches of clients are shed; every envelope that stays or comes is verified, and has the same bytes
-//! under the same positions; a thin piece begins and ends between envelopes, and so does each of its runs.
+//! [`reshape`] prunes slots or restores batches while covering the same LSN range. Only complete
+//! client batches are pruned. Every kept or restored envelope is verified and keeps its bytes and
+//! LSN. A sparse fragment and each of its runs start and end on envelope boundaries.
 use super::piece::{self, Piece, PIECE_HEADER_LEN};
 use super::{u32_at, u64_at, Damage, VERSION};
 use crate::envelope::{Envelope, KIND_BATCH};
@@ -10,24 +10,25 @@ use crate::limits::{DISK_VALUE_BYTES_MAX, SLOTS_COUNT};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Version of such a value.
+/// Version byte of a sparse fragment.
 const THIN: u8 = 3;
-/// The header of any piece, then the checksum of that and of the table of runs.
+/// Offset of the run table. It follows the fragment header and a checksum over header and table.
 const TABLE_AT: usize = PIECE_HEADER_LEN + 8;
 const RUN_LEN: usize = 8;
-/// Longer runs get pieces of their own: what LMDB's last page of them leaves empty is little then.
+/// Longer runs are stored as ordinary fragments, where the unused part of the last LMDB page is
+/// negligible.
 const RUN_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX / 2;
 
 /// One bit for each slot; bit 0 of byte 0 is slot 0.
 pub type SlotBits = [u8; SLOTS_COUNT / 8];
 
-/// Whether a slot is among them.
+/// Returns whether the bit for `slot` is set.
 #[must_use]
 pub fn has_slot(slots: &SlotBits, slot: u16) -> bool {
     slots.get(usize::from(slot / 8)).is_some_and(|bits| bits >> (slot % 8) & 1 == 1)
 }
 
-/// Positions of one value: runs of whole envelopes, and what was shed between them.
+/// A sparse fragment: runs of complete envelopes separated by pruned gaps.
 #[derive(Clone, Copy, Debug)]
 pub struct Thin<'a> {
     /// First position.
@@ -39,7 +40,8 @@ pub struct Thin<'a> {
 }
 
 impl<'a> Thin<'a> {
-    /// The thin piece under `key`. `None`: it is another value, or its header or table does not hold.
+    /// Parses a sparse fragment. Returns `None` for another kind of value, or a corrupt header or
+    /// run table.
     #[must_use]
     pub fn parse(key: &[u8], value: &'a [u8]) -> Option<Self> {
         let lsn = u64::from_be_bytes(key.try_into().ok()?);
@@ -60,7 +62,7 @@ impl<'a> Thin<'a> {
         (free <= end - lsn && taken == bytes.len() as u64).then_some(Self { lsn, end, table, bytes })
     }
 
-    /// Where each run begins, and its bytes.
+    /// Returns the first LSN and the bytes of each run.
     pub fn runs(&self) -> impl Iterator<Item = (u64, &'a [u8])> + '_ {
         (0..self.table.len() / RUN_LEN).map(|at| {
             let (lsn, range) = self.run(at);
@@ -68,7 +70,8 @@ impl<'a> Thin<'a> {
         })
     }
 
-    /// Up to where it goes on as at `lsn`, and where in the value that byte is; `None`: it was shed.
+    /// Returns the end LSN of the run or gap containing `lsn`, and the offset of that byte in the
+    /// value (`None` in a gap).
     #[must_use]
     pub fn at(&self, lsn: u64) -> (u64, Option<usize>) {
         for (begin, range) in (0..self.table.len() / RUN_LEN).map(|at| self.run(at)) {
@@ -94,22 +97,23 @@ fn checksum(head: &[u8], table: &[u8]) -> u64 {
     xxh3_64_with_seed(table, xxh3_64_with_seed(&head[..PIECE_HEADER_LEN], 0))
 }
 
-/// Values that take the place of others.
+/// The replacement values produced by [`reshape`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Reshaped {
-    /// Positions with their values, ascending.
+    /// LSN and value pairs in ascending order.
     pub values: Vec<(u64, Vec<u8>)>,
-    /// How many more positions are shed than before; below 0: fewer.
+    /// Net bytes pruned. Negative if more were restored than pruned.
     pub shed_bytes: i64,
 }
 
-/// The same positions as `values` cover, without the batches of the slots `shed` inside of `range`, and with those in `fills`.
+/// Rewrites `values`, pruning the batches of the `shed` slots within `range` and restoring `fills`.
+/// Returns `None` if nothing would change.
 ///
-/// `range` begins and ends between envelopes; only the first and the last value reach beyond it. `fills` are envelopes by
-/// ascending position, each for a place that was shed. `None`: nothing would change.
+/// `range` must be aligned to envelopes, and only the first and last value may extend beyond it.
+/// `fills` are envelopes in LSN order.
 ///
 /// # Errors
-/// When a value or an envelope does not hold, or a fill has no such place.
+/// A value or envelope is corrupt, or a fill does not fall in a pruned gap.
 pub fn reshape(
     values: &[(&[u8], &[u8])],
     range: &Range<u64>,
@@ -128,7 +132,7 @@ pub fn reshape(
         }
     }
     if let Some((lsn, _)) = rest.first() {
-        return Err(Damage::new(format!("nothing was shed at {lsn}")));
+        return Err(Damage::new(format!("nothing was pruned at {lsn}")));
     }
     packer.end_run()?;
     packer.end_piece()?;
@@ -142,7 +146,8 @@ enum Span {
     Cleaned(Range<u64>),
 }
 
-/// What some values have inside of a range, and pieces for what they have beside it.
+/// The contents of some values within an LSN range, plus fragments for the bytes before and after
+/// it.
 #[derive(Default)]
 struct Outline {
     before: Option<(u64, Vec<u8>)>,
@@ -164,7 +169,7 @@ impl Outline {
                 outline.take_piece(&Piece::parse(key, value)?, range)
             };
             if covered.start != at || covered.is_empty() || covered.end > range.end {
-                return Err(Damage::new(format!("no log value goes on at {at} and ends by {}", range.end)));
+                return Err(Damage::new(format!("no log value starts at {at} and ends by {}", range.end)));
             }
             at = covered.end;
         }
@@ -174,7 +179,7 @@ impl Outline {
         Ok(outline)
     }
 
-    /// Gives the positions of it that lie in the range.
+    /// Adds a fragment and returns the part of its LSN range that overlaps `range`.
     fn take_piece(&mut self, piece: &Piece<'_>, range: &Range<u64>) -> Range<u64> {
         let inside = piece.lsn.max(range.start)..piece.end().min(range.end);
         if inside.is_empty() {
@@ -225,27 +230,28 @@ fn plain(lsn: u64, first: Option<u32>, bytes: &[u8]) -> (u64, Vec<u8>) {
     (lsn, value)
 }
 
-/// The envelope at the begin of `bytes`, which lie at `lsn`, and its length.
+/// Verifies the envelope at the start of `bytes` and returns it with its length. `lsn` is for
+/// errors.
 fn checked(lsn: u64, bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
     let found = Envelope::check(bytes).map_err(|error| Damage::new(format!("log at {lsn}: {error}")))?;
     found.ok_or_else(|| Damage::new(format!("log at {lsn}: an envelope is incomplete")))
 }
 
-/// Makes values of envelopes and of positions without any, which it is given in their order.
+/// Packs envelopes and gaps, supplied in LSN order, into values.
 #[derive(Default)]
 struct Packer {
     done: Reshaped,
-    /// What the thin piece covers that is being made, its table and its bytes.
+    /// LSN range, run table and bytes of the sparse fragment being built.
     covered: Range<u64>,
     table: Vec<u8>,
     bytes: Vec<u8>,
-    /// Envelopes side by side that are in no piece yet, and where they begin.
+    /// Adjacent envelopes not yet packed, starting at `run_lsn`.
     run: Vec<u8>,
     run_lsn: u64,
 }
 
 impl Packer {
-    /// Takes envelopes but for the batches of some slots; whether there were such.
+    /// Adds envelopes, omitting the batches of the `shed` slots. Returns whether any were omitted.
     fn sift(&mut self, lsn: u64, bytes: &[u8], shed: &SlotBits) -> Result<bool, Damage> {
         let (mut at, before) = (0, self.done.shed_bytes);
         while at < bytes.len() {
@@ -262,7 +268,7 @@ impl Packer {
         Ok(self.done.shed_bytes > before)
     }
 
-    /// Takes positions that were shed, with the first `fills` as far as these begin there; gives the others.
+    /// Adds a pruned gap and the leading `fills` that start in it. Returns the remaining fills.
     fn fill<'a, 'b>(
         &mut self,
         range: &Range<u64>,
@@ -273,7 +279,7 @@ impl Packer {
         for &(lsn, bytes) in here {
             let end = lsn + bytes.len() as u64;
             if lsn < at || end > range.end || checked(lsn, bytes)?.1 != bytes.len() {
-                return Err(Damage::new(format!("no batch of {} bytes was shed at {lsn}", bytes.len())));
+                return Err(Damage::new(format!("no batch of {} bytes was pruned at {lsn}", bytes.len())));
             }
             self.pass(at..lsn)?;
             self.keep(lsn, bytes);
@@ -345,7 +351,7 @@ impl Packer {
         Ok(())
     }
 
-    /// Pieces as a commit makes them.
+    /// Emits `bytes` as ordinary fragments.
     fn cut(&mut self, lsn: u64, bytes: &[u8]) -> Result<(), Damage> {
         for pair in piece::cut(lsn, &[bytes])? {
             self.done.values.push((u64::from_be_bytes(super::field(&pair.key, 0)), pair.value.to_vec()));

@@ -2,7 +2,7 @@
 use super::Damage;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 
-/// A place in the bytes of `parts`, which follow each other.
+/// A read cursor over the concatenation of `parts`.
 pub(super) struct Stream<'a> {
     parts: &'a [&'a [u8]],
     part: usize,
@@ -16,12 +16,12 @@ impl<'a> Stream<'a> {
         Self { parts, part: 0, byte: 0, left }
     }
 
-    /// Bytes that follow.
+    /// Returns the number of remaining bytes.
     pub(super) fn left(&self) -> u64 {
         self.left
     }
 
-    /// The bytes that follow inside of one part: some unless nothing follows.
+    /// Returns the rest of the current part. Empty only at the end of the stream.
     #[inline]
     pub(super) fn run(&mut self) -> &'a [u8] {
         while let Some(part) = self.parts.get(self.part) {
@@ -34,7 +34,8 @@ impl<'a> Stream<'a> {
         &[]
     }
 
-    /// The next `count` bytes; those that lie in several parts are put together in `scratch`. `None`: fewer follow.
+    /// Returns the next `count` bytes without advancing, or `None` if fewer remain. Bytes that span
+    /// parts are copied into `scratch`.
     #[inline]
     pub(super) fn peek<'b>(&mut self, count: usize, scratch: &'b mut Vec<u8>) -> Option<&'b [u8]>
     where
@@ -59,7 +60,7 @@ impl<'a> Stream<'a> {
         Some(scratch)
     }
 
-    /// Leaves `count` bytes behind, at most [`Stream::left`].
+    /// Skips `count` bytes, which must not exceed [`Stream::left`].
     #[inline]
     pub(super) fn advance(&mut self, count: u64) {
         debug_assert!(count <= self.left);
@@ -72,7 +73,8 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// The envelope that begins here and its length with the batch, all of which follows.
+    /// Parses the next envelope header and returns it with the total length. Fails if the batch is
+    /// incomplete.
     #[inline]
     pub(super) fn envelope(&mut self, lsn: u64, scratch: &mut Vec<u8>) -> Result<(Envelope, usize), Damage> {
         let left = self.left;

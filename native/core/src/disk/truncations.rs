@@ -1,16 +1,17 @@
-//! What a replica has cut back: envelopes that lie in its log and are void.
+//! Finds the envelopes that a replica has truncated.
 //!
-//! A cut voids what its slot has from a sequence on, as far as it lies before it. Source: `docs/design/replication.md`.
+//! The log is append-only, so truncation appends a marker. The marker invalidates the earlier
+//! envelopes of its slot whose sequence is at or above its own. See `docs/design/replication.md`.
 use super::stream::Stream;
 use super::Damage;
 use crate::envelope::KIND_CUT;
 use std::collections::HashMap;
 
-/// An envelope: its slot sequence, and where it begins and ends.
+/// An envelope's slot sequence and LSN range.
 type Stored = (u64, (u64, u64));
 
-/// The envelopes that a later cut voids, as ranges of positions, ascending. `parts` are whole envelopes from `first_lsn` on, but
-/// for the ranges in `skip`.
+/// Returns the ascending LSN ranges of envelopes invalidated by a later truncation marker. `parts`
+/// holds complete envelopes starting at `first_lsn`, except in the `skip` ranges.
 pub(crate) fn voided(
     first_lsn: u64,
     parts: &[&[u8]],
@@ -18,7 +19,7 @@ pub(crate) fn voided(
 ) -> Result<Vec<(u64, u64)>, Damage> {
     let (mut stream, mut scratch, mut at) = (Stream::new(parts), Vec::new(), first_lsn);
     let mut skip = skip.iter().peekable();
-    // Of each slot what is not void: sequence and range, ascending.
+    // The envelopes of each slot that are still valid, in sequence order.
     let mut slots: HashMap<u16, Vec<Stored>> = HashMap::new();
     let mut void = Vec::new();
     while stream.left() > 0 {

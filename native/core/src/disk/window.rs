@@ -1,4 +1,4 @@
-//! The block of a window: one walk over its log bytes, two sorts, one allocation for all values.
+//! Builds a window's index with one pass over its log bytes, two sorts and one output allocation.
 use super::dedup_index::{
     KeyEntry, ProducerEntry, KEY_ENTRIES_MAX, KEY_ENTRY_LEN, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN,
 };
@@ -17,36 +17,36 @@ use crate::envelope::{
 };
 use crate::limits::WINDOW_BYTES_MAX;
 
-/// Bytes of an envelope and of the head of its batch, which has the base offset and the producer's numbers.
+/// Size of the envelope and batch headers, which include the base offset and producer fields.
 const HEAD_BYTES: usize = ENVELOPE_LEN + HEADER_LEN;
-/// Batches that memory is taken for before they are seen.
+/// Maximum number of batches to preallocate for.
 const EXPECTED_MAX: usize = 1 << 20;
 
-/// A window's header and all values of its block, in the order of their keys.
+/// A window's header and all its index values in key order.
 pub struct Window {
-    /// What it covers.
+    /// Summary of the window.
     pub header: Header,
     /// The values, the header's first.
     pub pairs: Vec<Pair>,
 }
 
-/// Builds the block of the window that begins at `first_lsn` from its log bytes.
+/// Builds the index of the window that starts at `first_lsn`.
 ///
-/// `parts` are all of its bytes in order; it ends between envelopes. The ranges of positions in `skip` (ascending) are
-/// known damage: their bytes are there, but not read. `verify` checks envelopes and batches, for bytes that come from disk;
-/// those of the ring are taken as they are. Offsets of a partition and sequences of a slot must ascend. What a cut voids is left
-/// out.
+/// `parts` holds all the window's bytes and ends on an envelope boundary. `skip` lists ascending
+/// corrupt LSN ranges, whose bytes are present but not read. Set `verify` to check the checksums of
+/// bytes read from disk. Partition offsets and slot sequences must ascend. Truncated envelopes are
+/// omitted.
 pub fn build(first_lsn: u64, parts: &[&[u8]], verify: bool, skip: &[(u64, u64)]) -> Result<Window, Damage> {
     build_with(first_lsn, parts, verify, skip, None, false)
 }
 
-/// [`build`] of bytes of the ring, whose owner knows in which batches records have idempotency keys: `keyed` are their positions,
-/// counted from the window's first and ascending. Nobody looks for keys in the others.
+/// Like [`build`], for trusted bytes from the ring. `keyed` lists the ascending window-relative
+/// positions of batches with idempotency keys; only those are searched for keys.
 pub fn seal(first_lsn: u64, parts: &[&[u8]], keyed: &[u32]) -> Result<Window, Damage> {
     build_with(first_lsn, parts, false, &[], Some(keyed), false)
 }
 
-/// Where records lie that were published under an idempotency key, in log bytes that have no window yet; `keyed` as in [`seal`].
+/// Finds the records with idempotency key `key` in unindexed log bytes. `keyed` is as in [`seal`].
 pub fn find_key(parts: &[&[u8]], keyed: &[u32], key: &[u8]) -> Result<Vec<KeyEntry>, Damage> {
     let (mut stream, mut scratch, mut found) = (Stream::new(parts), Vec::new(), Vec::new());
     let (hash, mut at) = (batch::key_hash(key), 0);
@@ -84,7 +84,7 @@ fn build_with(
         if let Some(&&(start, end)) = gaps.peek() {
             if start < at || end <= start || end > end_lsn {
                 let reason =
-                    format!("damage from {start} to {end} is not ascending inside the window at {at}");
+                    format!("corrupt range {start} to {end} is out of order or outside the window (at {at})");
                 return Err(Damage::new(reason));
             }
             if start == at {
@@ -129,7 +129,7 @@ fn build_with(
         at += length as u64;
     }
     if let Some((start, end)) = gaps.next() {
-        return Err(Damage::new(format!("damage from {start} to {end} lies after the window")));
+        return Err(Damage::new(format!("corrupt range {start} to {end} is after the window")));
     }
     builder.finish(first_lsn, end_lsn)
 }
@@ -144,7 +144,8 @@ struct Builder {
     batches: Vec<PartitionEntry>,
     streams: Vec<SlotEntry>,
     states: States,
-    /// Of subscriptions, from other slots than 0. Earlier versions wrote some keys there and later in slot 0, which counts.
+    /// Subscription records from slots other than 0. Older versions wrote some keys there and later
+    /// in slot 0, which takes precedence.
     apart: States,
     lifetimes: Vec<LifetimeEntry>,
     keys: Vec<KeyEntry>,
@@ -153,7 +154,7 @@ struct Builder {
 }
 
 impl Builder {
-    /// Takes memory for about so many batches: as many as there would be if all were as long as the first.
+    /// Preallocates for `count` batches, which the caller estimates from the size of the first.
     fn expect(&mut self, count: usize) {
         self.batches.reserve(count);
         self.streams.reserve(count);
@@ -206,7 +207,7 @@ impl Builder {
     }
 
     fn finish(mut self, first_lsn: u64, end_lsn: u64) -> Result<Window, Damage> {
-        // Those of a partition are in the order of the log, which is that of the offsets.
+        // The stable sort keeps each partition in log order, which is offset order.
         self.lifetimes.sort_by_key(|entry| (entry.topic_id, entry.partition));
         self.keys.sort_unstable();
         ProducerEntry::keep_newest(&mut self.producers);
@@ -237,7 +238,7 @@ impl Builder {
         let numbers = header.pieces[2].max(header.pieces[3]).max(header.pieces[6]);
         if numbers > u32::from(u16::MAX) {
             return Err(Damage::new(format!(
-                "window with {numbers} values in one section, they have 16 bits"
+                "window with {numbers} values in one section exceeds the limit of 65535"
             )));
         }
         let fixed = self.batches.len() * (PARTITION_ENTRY_LEN + SLOT_ENTRY_LEN)
@@ -320,8 +321,8 @@ impl Builder {
         Ok(Window { header, pairs: pairs(tail.chunk(), placed) })
     }
 
-    /// Indexes of the batches by partition, in each in the order of the log, which is that of the offsets; and the
-    /// Bloom filter over the partitions.
+    /// Returns the batch indexes sorted by partition and offset, and the Bloom filter over the
+    /// partitions.
     fn by_partition(&self) -> Result<(Vec<u32>, Vec<u8>), Damage> {
         let place =
             |entry: &PartitionEntry| u128::from(entry.topic_id) << 64 | u128::from(entry.partition) << 48;
@@ -347,7 +348,7 @@ impl Builder {
         Ok((out, filter))
     }
 
-    /// Indexes of the batches by slot, in each in the order of the log, which is that of the sequences.
+    /// Returns the batch indexes sorted by slot and sequence.
     fn by_slot(&self) -> Result<Vec<u32>, Damage> {
         let keys = self.streams.iter().enumerate();
         let mut keys: Vec<u64> =
@@ -367,7 +368,7 @@ impl Builder {
     }
 }
 
-/// Checks that envelope and batch hold: the bytes are exactly one of each.
+/// Verifies the first envelope in `bytes` and its batch, and returns the envelope and total length.
 pub(crate) fn verify_all(bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
     let checked = Envelope::check(bytes).map_err(|error| Damage::new(error.to_string()))?;
     let Some((envelope, length)) = checked else { return Err(Damage::new("envelope is incomplete")) };
@@ -381,6 +382,6 @@ pub(crate) fn verify_all(bytes: &[u8]) -> Result<(Envelope, usize), Damage> {
         {
             Ok((envelope, length))
         }
-        _ => Err(Damage::new("the batch does not hold, though its envelope does")),
+        _ => Err(Damage::new("the envelope is valid but its batch is corrupt")),
     }
 }

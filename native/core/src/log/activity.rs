@@ -1,9 +1,8 @@
-//! Which topics the newest messages are of, and how much was appended to each slot.
+//! Write activity per topic and per slot.
 //!
-//! In: a log position up to which somebody has looked; each batch as it is stored. Out: topics with their records since then, slots
-//! with theirs since they were last taken. Invariants: topics cost nothing on the way of a message, and a bounded number of envelopes
-//! is looked at: of more than these the first stand for all. Slots cost one addition a batch, and are counted on each replica: who
-//! becomes leader knows already what there is to do.
+//! Topic activity adds no cost to publishing: it is extrapolated from a bounded sample of envelopes
+//! in the ring. Slot activity costs one addition per batch and is counted on every replica, so a
+//! new leader already knows its load.
 
 use super::topics::{name_hash, Topic};
 use super::{Log, Place};
@@ -13,7 +12,7 @@ use crate::limits::SLOTS_COUNT;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-/// What was appended.
+/// A count of appended records and bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     /// Records.
@@ -23,13 +22,13 @@ pub struct Work {
 }
 
 impl Work {
-    /// One figure to compare by: so many bytes are as much to do as a record.
+    /// Returns a single load score, in which `record_bytes` bytes weigh as much as one record.
     fn amount(self, record_bytes: u64) -> u64 {
         self.records + self.bytes / record_bytes
     }
 }
 
-/// What was appended to each slot since it was last taken.
+/// Appends per slot since the last [`Log::take_work`].
 pub(super) struct SlotWork(Box<[Work]>);
 
 impl Default for SlotWork {
@@ -46,21 +45,20 @@ impl SlotWork {
     }
 }
 
-/// What there was to do, as [`Log::take_work`] gives it.
+/// The load report returned by [`Log::take_work`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Taken {
     /// The busiest slots that this node leads, busiest first.
     pub led: Vec<(u16, Work)>,
-    /// The same for those that it follows.
+    /// The busiest slots that this node follows, busiest first.
     pub followed: Vec<(u16, Work)>,
-    /// All that it leads.
+    /// Total over all slots that this node leads.
     pub led_total: Work,
 }
 
 impl Log {
-    /// What was appended to each slot since the last call: up to `count_max` slots that this node leads, and as many others.
-    ///
-    /// `record_bytes` are as much to do as one record.
+    /// Returns and resets the per-slot append counts: up to `count_max` led slots and as many
+    /// followed slots. For ranking, `record_bytes` bytes weigh as much as one record.
     pub fn take_work(&mut self, count_max: usize, record_bytes: u64) -> Taken {
         let mut taken = Taken::default();
         for (slot, work) in (0u16..).zip(&mut self.work.0) {
@@ -83,10 +81,12 @@ impl Log {
         taken
     }
 
-    /// Names of the topics that got most records from log position `since` on, with how many, and where to go on.
+    /// Returns the busiest topics since LSN `since` with their record counts, and the LSN for the
+    /// next call.
     ///
-    /// The `watched` ones come first, however few they got, but for those that are gone or have another leader now; then `count_max` others.
-    /// At most `looks_max` batches are looked at. What memory has let go of since is not known any more.
+    /// The `watched` topics come first unless they are deleted or led elsewhere, followed by up to
+    /// `count_max` others. At most `looks_max` batches are sampled. Evicted batches are not
+    /// counted.
     #[must_use]
     pub fn busiest(
         &self,
@@ -148,7 +148,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn slots_with_most_to_do_are_named_first_and_start_again() {
+    fn take_work_ranks_slots_by_load_and_resets() {
         let mut log = log_of(256 * 1024);
         for (name, size) in [("a", 100), ("b", 9000), ("c", 100), ("c", 100), ("c", 100)] {
             put(&mut log, name, size, 0).unwrap();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_with_most_new_records_are_named_first() {
+    fn busiest_ranks_topics_by_new_records() {
         let mut log = log_of(256 * 1024);
         let (found, since) = log.busiest(0, 1000, 10, &[]);
         assert!(found.is_empty());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn of_too_many_batches_the_first_stand_for_all() {
+    fn busiest_extrapolates_from_a_sample() {
         let mut log = log_of(4 * 1024 * 1024);
         for at in 0..4000 {
             put(&mut log, ["a", "a", "a", "b"][at % 4], 1, 0).unwrap();

@@ -14,24 +14,24 @@ use hashbrown::HashSet;
 use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// One record as a client gives it.
+/// A record to publish.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NewRecord<'a> {
-    /// Orders and partitions.
+    /// Key that determines the partition and ordering.
     pub key: Option<&'a [u8]>,
     /// The payload.
     pub value: &'a [u8],
     /// Name and value, in order.
     pub headers: &'a [(&'a [u8], &'a [u8])],
-    /// Lifetime; `None` = the topic's.
+    /// TTL in seconds. `None` uses the topic's TTL.
     pub ttl_s: Option<u32>,
     /// Media type of the payload.
     pub content_type: Option<&'a [u8]>,
-    /// Store once within the window.
+    /// Deduplicates retries within the topic's deduplication window.
     pub idempotency_key: Option<&'a [u8]>,
 }
 
-/// A condition on the partition.
+/// A precondition for a conditional append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expect {
     /// The last offset must be this.
@@ -40,14 +40,14 @@ pub enum Expect {
     Empty,
 }
 
-/// How to append.
+/// Options for a publish.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// This partition and no other.
+    /// An explicit target partition.
     pub partition: Option<u32>,
-    /// The producer's numbers.
+    /// Producer id, epoch and sequence for deduplication.
     pub producer: Option<Producer>,
-    /// Append only if this holds.
+    /// Precondition that the partition must meet.
     pub expect: Option<Expect>,
     /// Keeps keyless records of one connection together.
     pub sticky: u64,
@@ -77,7 +77,8 @@ pub struct BatchReceipt {
     pub count: u32,
 }
 
-/// Bytes that a record adds to the ring at most: a batch of its own with the longest numbers.
+/// Returns an upper bound on the ring bytes a record needs, assuming its own batch and
+/// maximum-length varints.
 fn footprint(record: &NewRecord<'_>) -> usize {
     let numbers = 10;
     let headers: usize = record.headers.iter().map(|(n, v)| n.len() + v.len() + 2 * numbers).sum();
@@ -99,7 +100,7 @@ fn encoded<'a>(record: &NewRecord<'a>, timestamp_ms: i64) -> Record<'a> {
 }
 
 fn conflict(offset: impl std::fmt::Display) -> Problem {
-    let detail = format!("this idempotency key stored another message at offset {offset}");
+    let detail = format!("this idempotency key was already used for a different message at offset {offset}");
     Problem::new(Code::IdempotencyConflict, detail)
 }
 
@@ -112,7 +113,7 @@ impl Log {
     /// Appends one record. It becomes visible when the tick is sealed.
     ///
     /// # Errors
-    /// Any refusal of this record; nothing was stored by this call.
+    /// The record is rejected and nothing is stored.
     pub fn publish(
         &mut self,
         topic: u32,
@@ -123,7 +124,8 @@ impl Log {
         self.publish_one(topic, record, options, now_ns, false)
     }
 
-    /// `is_admitted`: room for it was found, together with that for others.
+    /// Appends one record. `is_admitted` skips the admission checks, which the caller has done for
+    /// a group of records.
     fn publish_one(
         &mut self,
         topic: u32,
@@ -181,10 +183,11 @@ impl Log {
         Ok(stored(offset, append_ms, false))
     }
 
-    /// Appends records to one partition, all or none: what could refuse one of them is looked at first.
+    /// Appends records to one partition atomically. All are validated before any is stored.
     ///
     /// # Errors
-    /// The first refusal; `invalid_member` when the records belong to different partitions. Nothing was stored.
+    /// The first validation failure, or `invalid_member` if the records map to different
+    /// partitions. Nothing is stored.
     pub fn publish_all(
         &mut self,
         topic: u32,
@@ -209,11 +212,11 @@ impl Log {
                     return Err(conflict(known.offset).at(format!("/messages/{at}")));
                 }
                 if *keyed.entry(key).or_insert(content) != content {
-                    let detail = "this idempotency key stands before another message of the same publish";
+                    let detail = "this idempotency key is used for a different message in the same publish";
                     return Err(Problem::new(Code::IdempotencyConflict, detail).at(format!("/messages/{at}")));
                 }
             }
-            // What encoding would refuse is refused before anything is stored.
+            // Catch encoding errors before anything is stored.
             trial.clear();
             trial
                 .push(&encoded(record, millis(now_ns)))
@@ -225,7 +228,7 @@ impl Log {
         self.check_place(handle)?;
         let new_keys = keyed.keys().filter(|key| self.keys.find(**key, handle, now_ns).is_none()).count();
         self.keys.reserve_many(new_keys, now_ns)?;
-        // One that is stored already is answered as it was, whatever came behind it.
+        // A retry gets its original receipts, regardless of what has been appended since.
         let is_repeat = new_keys == 0 && records.iter().all(|record| record.idempotency_key.is_some());
         if !is_repeat {
             self.admit(topic, handle, bytes, largest as u64, options.expect)?;
@@ -234,10 +237,10 @@ impl Log {
         records.iter().map(|record| self.publish_one(topic, record, &options, now_ns, true)).collect()
     }
 
-    /// Appends a batch that [`batch::verify`] accepted. It is visible at once.
+    /// Appends a batch that [`batch::verify`] accepted, without waiting for the end of the tick.
     ///
     /// # Errors
-    /// Any refusal of this batch; nothing was stored by this call.
+    /// The batch is rejected and nothing is stored.
     pub fn publish_batch(
         &mut self,
         topic: u32,
@@ -284,7 +287,7 @@ impl Log {
         }
         let base = self.parts[handle as usize].end;
         let topic_ttl = self.topics.get(topic).config.as_deref().map_or(0, |c| c.ttl_s);
-        // Records without a lifetime of their own have the topic's.
+        // Records without their own TTL use the topic's.
         let topics = (topic_ttl > 0 && verified.ttl_count < count).then_some(topic_ttl);
         let ttl = verified.ttl_s_min.map(u64::from).into_iter().chain(topics).min();
         let expiry_ns = ttl.map_or(0, |ttl| now_ns + seconds(ttl));
@@ -311,11 +314,11 @@ impl Log {
         Ok(BatchReceipt { first: Receipt { offset: base, append_ms, ..receipt.first }, ..receipt })
     }
 
-    /// Where the first record of a batch was stored, when all its records were stored before under their keys.
+    /// Returns the first record's deduplication entry if every record in the batch is a duplicate.
     ///
     /// # Errors
-    /// `idempotency_conflict` for a key that stored another message, that stands twice in the batch, or when only some
-    /// were stored: a batch is stored whole or not at all.
+    /// `idempotency_conflict` if a key was used for a different message, appears twice in the
+    /// batch, or only some records are duplicates. Batches are stored atomically.
     fn stored_keys(
         &self,
         handle: u32,
@@ -334,7 +337,7 @@ impl Log {
             if found.content != key.content {
                 let offset = found.offset;
                 return conflict(format!(
-                    "record {}: its key stored another message at offset {offset}",
+                    "record {}: its idempotency key was already used for a different message at offset {offset}",
                     key.delta
                 ));
             }
@@ -344,20 +347,20 @@ impl Log {
         if known > 0 && (known < keys.len() || keys.len() < count as usize) {
             let all = count;
             return conflict(format!(
-                "{known} of {all} records were stored before; publish the others alone"
+                "{known} of {all} records were stored before; publish the new records separately"
             ));
         }
         Ok(first)
     }
 
-    /// Node time, which never goes back inside the log.
+    /// Advances the log's clock to `now_ns` and returns it. The clock never moves backward.
     pub fn advance(&mut self, now_ns: i64) -> i64 {
         self.last_ns = self.last_ns.max(now_ns);
         self.last_ns
     }
 
-    /// Goes on from the time of an envelope that another node appended. What lies between was skipped: the wrong clock of one node has no
-    /// other one remove anything.
+    /// Advances the clock to a replicated envelope's append time. A large jump counts as downtime,
+    /// so one node's wrong clock cannot make another delete data.
     pub(super) fn catch_up(&mut self, append_ns: i64) {
         if let Some(noted_ns) = self.difference(self.last_ns, append_ns) {
             self.add_lapse(noted_ns, append_ns);
@@ -365,10 +368,11 @@ impl Log {
         self.advance(append_ns);
     }
 
-    /// Two nodes whose clocks differ clearly have a lapse of as much; this is where what is not noted of it begins.
+    /// Returns the start of the part of a clock skew that is not yet recorded as downtime, or
+    /// `None` if that part is below `CLOCK_STEP_S_MAX`.
     pub(super) fn difference(&self, start_ns: i64, end_ns: i64) -> Option<i64> {
         let noted_ns = self.lapses.spans().last().map_or(start_ns, |(_, end_ns)| start_ns.max(*end_ns));
-        // Often it grows with each batch, and all that is remembered is looked through for it.
+        // Skew often grows with every batch, and recording it visits every idempotency key.
         (end_ns.saturating_sub(noted_ns) >= seconds(CLOCK_STEP_S_MAX)).then_some(noted_ns)
     }
 
@@ -377,10 +381,11 @@ impl Log {
         Ok(bound.unwrap_or_else(|| self.free_part(topic, options.sticky)))
     }
 
-    /// The partition that a record belongs to, by its number, key, producer or idempotency key; `None` when any of several will do.
+    /// Returns the partition selected by the explicit number, key, producer or idempotency key, in
+    /// that order. `None` means any partition will do.
     ///
     /// # Errors
-    /// `invalid_parameter` for a partition that the topic does not have.
+    /// `invalid_parameter` if the partition does not exist.
     pub fn bound_part(
         &self,
         topic: u32,
@@ -411,7 +416,8 @@ impl Log {
         Ok(Some(parts[number as usize]))
     }
 
-    /// The partition for records that belong to none, the same for equal `sticky`: one that this node leads, if there is one.
+    /// Picks a partition for keyless records, preferring one that this node leads. Equal `sticky`
+    /// values pick the same partition.
     #[must_use]
     pub fn free_part(&self, topic: u32, sticky: u64) -> u32 {
         let parts = self.topics.get(topic).parts.as_slice();
@@ -476,7 +482,7 @@ impl Log {
         {
             let held = self.pinned_bytes;
             let detail =
-                format!("topics with discard=new hold {held} bytes, their bound is half of {memory_max}");
+                format!("topics with discard=new hold {held} bytes; the limit is half of {memory_max}");
             return Err(Problem::new(Code::StorageFull, detail));
         }
         Ok(())
@@ -538,27 +544,27 @@ impl Log {
             self.pinned_bytes += (after - before) as u64;
         }
         if producer.is_some() {
-            // Records with producer numbers never share a batch with others.
+            // A record with a producer sequence never shares its batch.
             self.seal_part(handle);
         }
         Ok((offset, append_ns))
     }
 
-    /// Makes everything appended so far visible.
+    /// Seals all pending batches into the ring.
     pub fn seal(&mut self, _now_ns: i64) {
         while let Some(last) = self.pending.last() {
             self.seal_part(last.part);
         }
     }
 
-    /// Ends the tick: seals, and gives the handles of watched partitions that changed.
+    /// Seals pending batches, ends the tick, and returns the watched partitions that changed.
     pub fn end_tick(&mut self, now_ns: i64) -> Vec<u32> {
         self.seal(now_ns);
         self.end_disk_tick();
         std::mem::take(&mut self.woken)
     }
 
-    /// Makes what was appended to one partition visible.
+    /// Seals a partition's pending batch, if it has one.
     pub(super) fn seal_part(&mut self, handle: u32) {
         let at = std::mem::replace(&mut self.parts[handle as usize].pending, NOT_PENDING);
         if at == NOT_PENDING {
@@ -599,7 +605,7 @@ impl Log {
     ) {
         let total = ENVELOPE_LEN + size;
         if let Some(topic) = self.unrecorded.filter(|topic| *topic == self.parts[handle as usize].topic) {
-            // Who follows takes no batch of a topic that it does not know.
+            // Followers reject batches of unknown topics, so log the topic record first.
             self.record_topic(topic, append_ns);
         }
         self.make_room(total);

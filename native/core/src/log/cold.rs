@@ -1,8 +1,8 @@
-//! What of the log lies in the cloud alone: how it comes to be there, and as a start finds it again.
+//! Accounting and retention for records that exist only in the cloud tier.
 //!
-//! In: batches of windows that left the disk, ranges of partitions that manifests name. Out: figures of the cloud tier.
-//! Invariants: a record that counts here counts in no other tier; the sums over the tiers do not change by a move; nothing
-//! below a low offset counts.
+//! Records arrive here when their window leaves the disk, or from manifests at startup. Each record
+//! counts in exactly one tier, a move leaves the totals unchanged, and records below the log start
+//! offset do not count.
 
 use super::lifetimes::Dated;
 use super::partition::{Cold, Tier};
@@ -12,7 +12,7 @@ use super::time::whole_second;
 use super::Log;
 use crate::problem::{Code, Problem};
 
-/// Records of one partition in one object of the cloud that are over together, as its manifest has them.
+/// A partition's records in one cloud segment that expire together, as listed in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ColdRange {
     /// Id of the topic.
@@ -25,46 +25,46 @@ pub struct ColdRange {
     pub end: u64,
     /// Records in it.
     pub records: u64,
-    /// Bytes of the log that they were made of.
+    /// Size of these records in the original log.
     pub bytes: u64,
-    /// Earliest append time of what its segment has of the partition, ns since the Unix epoch.
+    /// Earliest append time of the partition in this segment, ns since the Unix epoch.
     pub oldest_ns: i64,
-    /// Latest one there.
+    /// Latest append time of the partition in this segment.
     pub newest_ns: i64,
-    /// When they are over, ns since the Unix epoch; 0: never. A manifest of version 1 knows when the last of them is: until
-    /// then all count.
+    /// Expiry time, ns since the Unix epoch; 0 means never. A version 1 manifest has only the last
+    /// record's expiry, so all records count until then.
     pub last_expiry_ns: i64,
 }
 
 impl Log {
-    /// Records of live topics that can be read from the cloud alone.
+    /// Returns the number of readable records of live topics that are only in the cloud tier.
     #[must_use]
     pub fn cold_records(&self) -> u64 {
         self.cold_records
     }
 
-    /// Whether there is a cloud tier: something lay there, or it was said that there is one.
+    /// Returns whether a cloud tier is configured or has held data.
     #[must_use]
     pub fn has_cloud(&self) -> bool {
         self.has_cloud
     }
 
-    /// Whether there is a cloud tier, also while nothing lies there.
+    /// Sets whether a cloud tier is configured, even if it is empty.
     pub fn set_cloud(&mut self, is_on: bool) {
         self.has_cloud = is_on;
     }
 
-    /// Whether the cloud alone has offsets of a partition from its low one on.
+    /// Returns whether a partition has retained offsets that are only in the cloud tier.
     #[must_use]
     pub fn is_cold(&self, topic_id: u64, number: u16) -> bool {
         self.known_part(topic_id, number).is_some_and(|handle| self.part(handle).cold.is_some())
     }
 
-    /// These batches, all of one window that memory has let go of, are in the cloud alone from now on. `oldest_ns` is the
-    /// oldest append time of what stays on disk.
+    /// Moves batches of one evicted window from the disk totals to the cloud totals. `oldest_ns` is
+    /// the oldest append time remaining on disk.
     ///
     /// # Errors
-    /// `invalid_parameter` when memory still has one of them: nothing was counted.
+    /// `invalid_parameter` if a batch is still in memory. Nothing is changed.
     pub fn move_to_cloud(
         &mut self,
         batches: &[StoredBatch],
@@ -117,16 +117,18 @@ impl Log {
         self.doubt(handle, Tier::Disk);
     }
 
-    /// Widens what is known of a partition by all ranges that one segment has of it. Topics and low offsets are known by now,
-    /// batches on disk are not, and ranges ascend. Of unknown topics, and of what was seen before, nothing is kept.
-    /// `end_lsn`: the log position below which all of it was.
+    /// Recovers a partition's cloud totals from its ascending ranges in one segment.
+    ///
+    /// Call this after restoring topics and start offsets, and before disk batches. Unknown topics
+    /// and ranges already seen are ignored. `end_lsn` is an upper bound on the data's original
+    /// LSNs.
     pub fn restore_cold(&mut self, ranges: &[ColdRange], end_lsn: u64) {
         for range in ranges {
             self.restore_range(range, end_lsn);
         }
         let ([first, ..], Some(last)) = (ranges, ranges.last()) else { return };
         let Some(handle) = self.known_part(first.topic_id, first.partition) else { return };
-        // All of them name the time of the first record.
+        // Every range carries the append time of the first record, which may be gone.
         if (first.first + 1..last.end).contains(&self.part(handle).low) {
             self.doubt(handle, Tier::Cloud);
         }
@@ -164,12 +166,12 @@ impl Log {
         }
     }
 
-    /// Retention over what lies in the cloud alone: takes the oldest of these ranges, which follow the low offset, as far as
-    /// the topic says. `true` when all went and the next ones may, too.
+    /// Applies retention to cloud ranges that follow the log start offset. Returns `true` if all
+    /// were removed and the caller should continue with the next ones.
     pub fn retire_cold(&mut self, ranges: &[ColdRange]) -> bool {
         self.expire(self.last_ns);
         if self.is_late() {
-            return false; // nothing goes for the sake of what is over
+            return false; // expired records still inflate the totals
         }
         for range in ranges {
             let Some((handle, low)) = self.reaches_cold(range) else { continue };
@@ -193,7 +195,7 @@ impl Log {
         ranges.last().is_some_and(|last| self.is_cold(last.topic_id, last.partition))
     }
 
-    /// Raises the low offset over ranges in the cloud of which nothing can be read.
+    /// Advances the log start offset past unreadable cloud ranges.
     pub fn pass_over_cold(&mut self, ranges: &[ColdRange]) {
         self.expire(self.last_ns);
         for range in ranges {
@@ -203,15 +205,15 @@ impl Log {
         }
     }
 
-    /// The partition of a range, and its low offset, when the cloud alone has something of the range above that. What was
-    /// recorded and is still on disk counts there.
+    /// Returns the partition handle and start offset if the range has retained cloud-only offsets.
+    /// Uploaded data that is still on disk counts in the disk tier.
     fn reaches_cold(&self, range: &ColdRange) -> Option<(u32, u64)> {
         let handle = self.known_part(range.topic_id, range.partition)?;
         let part = self.part(handle);
         (range.end > part.low && range.first < part.cold_end()).then_some((handle, part.low))
     }
 
-    /// What of a range counts from an offset on.
+    /// Returns the unexpired records and bytes of a range from offset `from`.
     fn held_of(&self, handle: u32, range: &ColdRange, from: u64) -> Dated {
         let is_over = range.over_ns().is_some_and(|at_ns| at_ns <= self.lifetimes.moved_until_ns(handle));
         if is_over {
@@ -221,8 +223,8 @@ impl Log {
         }
     }
 
-    /// Raises the low offset up to `to`, inside or at the end of the oldest range in the cloud; gives how many records left
-    /// by that could still be read.
+    /// Advances the log start offset to `to`, within or at the end of the oldest cloud range.
+    /// Returns the number of readable records removed.
     fn pass_range(&mut self, handle: u32, range: &ColdRange, to: u64) -> u64 {
         let (low, over) = (self.part(handle).low, self.lifetimes.over(handle));
         let (before, after) = (self.held_of(handle, range, low), self.held_of(handle, range, to));
@@ -232,8 +234,8 @@ impl Log {
             return self.pass_cold(handle);
         }
         let (span, left) = (to - low, cold.end - to);
-        // A range of which a manifest of version 1 says too little may have fewer records, or more. No more are over than were
-        // counted, and no more are left than there are offsets.
+        // Counts from a version 1 manifest are estimates. Clamp them so that expired records do not
+        // exceed those counted, and remaining records do not exceed the remaining offsets.
         let live = (before.records - after.records)
             .max(span.saturating_sub(over))
             .max(cold.held.records.saturating_sub(left))
@@ -257,7 +259,8 @@ impl Log {
         live
     }
 
-    /// All of a partition that the cloud alone has goes; gives how many records of it could still be read.
+    /// Advances the log start offset past all cloud-only data. Returns the number of readable
+    /// records removed.
     pub(super) fn pass_cold(&mut self, handle: u32) -> u64 {
         let (low, end) = (self.part(handle).low, self.part(handle).cold_end());
         let live = self.drop_cold(handle);
@@ -269,7 +272,7 @@ impl Log {
         live
     }
 
-    /// Takes the cloud's part out of the figures of a partition; gives how many records of it could still be read.
+    /// Clears a partition's cloud totals and returns the number of readable records they held.
     pub(super) fn drop_cold(&mut self, handle: u32) -> u64 {
         let part = &mut self.parts[handle as usize];
         let Some(cold) = part.cold.take() else { return 0 };
@@ -280,7 +283,7 @@ impl Log {
         cold.held.records
     }
 
-    /// A date of records in the cloud has come.
+    /// Subtracts expired records from the cloud totals, unless generation `number` is stale.
     pub(super) fn expire_cold(&mut self, handle: u32, number: u64, dated: Dated) {
         let part = &mut self.parts[handle as usize];
         let Some(cold) = part.cold.as_mut().filter(|cold| cold.number == number) else { return };
@@ -298,12 +301,13 @@ impl Log {
 }
 
 impl ColdRange {
-    /// The end of the second in which its last record is over; `None`: never.
+    /// Returns the last record's expiry rounded up to a second, or `None` if it never expires.
     fn over_ns(&self) -> Option<i64> {
         (self.last_expiry_ns != 0).then(|| whole_second(self.last_expiry_ns))
     }
 
-    /// What it holds from an offset on, as if its records were spread evenly and of one size; a part of one counts as one.
+    /// Estimates the records and bytes from `offset` to the end, assuming a uniform distribution
+    /// and rounding up.
     fn from(&self, offset: u64) -> Dated {
         let (all, span) =
             (u128::from(self.end - self.first), self.end.saturating_sub(offset.max(self.first)));
@@ -312,8 +316,8 @@ impl ColdRange {
         Dated { records: share(self.records).min(span), bytes: share(self.bytes) }
     }
 
-    /// The offset up to which retention takes it, when it does not take all; `held` is what counts from `low` on. The newest
-    /// record of a partition stays whatever its size.
+    /// Returns the new start offset when retention removes only part of this range. `held` is the
+    /// range's size from `low`. The byte limit never removes a partition's newest record.
     fn cut(&self, low: u64, held: Dated, excess: &Excess, is_newest: bool) -> u64 {
         let start = low.max(self.first);
         let span = self.end - start;

@@ -7,11 +7,11 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 
-/// So many keys more than a publish brings are forgotten with it once their window is over: one that comes after a pause
-/// does not wait until all of them are.
+/// A publish removes this many more expired keys than it adds. The cap keeps the first publish
+/// after a pause from paying for all of them.
 const EXPIRED_MORE_COUNT: usize = 8;
 
-/// What a publish under an idempotency key stored.
+/// The deduplication entry for one idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remembered {
     /// Hash of the key.
@@ -20,37 +20,38 @@ pub struct Remembered {
     pub part: u32,
     /// Hash of key, headers and value.
     pub content: u64,
-    /// Where the record lies.
+    /// Offset of the stored record.
     pub offset: u64,
     /// Append time, ms since the Unix epoch.
     pub append_ms: i64,
-    /// When the key is forgotten, ns since the Unix epoch.
+    /// Expiry time of the entry, ns since the Unix epoch.
     pub until_ns: i64,
 }
 
-/// Tables that keys are spread over, one for each value of a byte.
+/// Number of hash table shards, one per byte value.
 const TABLES_COUNT: usize = 256;
 
-/// Idempotency keys of the node, each for its topic's window.
+/// The node's idempotency keys, each kept for its topic's deduplication window.
 pub struct Keys {
-    /// By the upper byte of the hash: a table that grows moves what it has, and nobody publishes meanwhile.
+    /// Sharded by one byte of the hash, because resizing a table blocks publishes.
     tables: Box<[HashTable<Remembered>]>,
     count: usize,
-    /// End of window, key and partition; topics differ in their windows, so insertion order is not enough.
+    /// Min-heap of (expiry, key, partition). Windows differ by topic, so insertion order is not
+    /// expiry order.
     by_end: BinaryHeap<Reverse<(i64, u128, u32)>>,
     count_max: usize,
-    /// Nobody else knows it: clients choose keys, and could choose many that lie in one place.
+    /// Secret seed that keeps clients from choosing colliding keys.
     seed: u64,
 }
 
-/// Where a key lies in its table. Both halves count, and what they are multiplied with is not known outside.
+/// Mixes both halves of a key with the secret seed into a table hash.
 #[allow(clippy::cast_possible_truncation)] // the halves of a product
 fn table_hash(seed: u64, key: u128) -> u64 {
     let product = u128::from(key as u64 ^ seed) * u128::from((key >> 64) as u64 ^ seed.rotate_left(32));
     product as u64 ^ (product >> 64) as u64
 }
 
-/// Which table has it, by other bits than those that a table goes by.
+/// Selects a shard, using hash bits that the table itself does not use.
 fn table_of(hash: u64) -> usize {
     usize::from(hash.to_be_bytes()[3])
 }
@@ -63,19 +64,19 @@ impl Keys {
         Self { tables, count: 0, by_end: BinaryHeap::new(), count_max, seed: RandomState::new().hash_one(0) }
     }
 
-    /// Keys remembered.
+    /// Returns the number of tracked keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether no key is remembered.
+    /// Returns whether no keys are tracked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// What was stored under this key in this partition, if it is still remembered.
+    /// Returns the unexpired entry for a key in one partition.
     #[must_use]
     pub fn find(&self, key: u128, part: u32, now_ns: i64) -> Option<Remembered> {
         let known = |e: &Remembered| e.key == key && e.part == part && e.until_ns > now_ns;
@@ -83,7 +84,7 @@ impl Keys {
         self.tables[table_of(hash)].find(hash, known).copied()
     }
 
-    /// What was stored under this key in any partition.
+    /// Returns an unexpired entry for a key in any partition.
     #[must_use]
     pub fn find_anywhere(&self, key: u128, now_ns: i64) -> Option<Remembered> {
         let known = |e: &Remembered| e.key == key && e.until_ns > now_ns;
@@ -91,33 +92,30 @@ impl Keys {
         self.tables[table_of(hash)].find(hash, known).copied()
     }
 
-    /// Makes sure that a new key can be remembered.
+    /// Ensures that there is capacity for one more key.
     ///
     /// # Errors
-    /// `too_many_requests` at the bound: the window is never shortened.
+    /// `too_many_requests` if the table is full. Unexpired keys are never evicted.
     pub fn reserve(&mut self, now_ns: i64) -> Result<(), Problem> {
         self.reserve_many(1, now_ns)
     }
 
-    /// [`Keys::reserve`] for several keys.
-    ///
-    /// # Errors
-    /// As there.
+    /// Like [`Keys::reserve`], for `count` keys.
     pub fn reserve_many(&mut self, count: usize, now_ns: i64) -> Result<(), Problem> {
         let room = self.count_max.saturating_sub(count);
         self.expire(now_ns, (count + EXPIRED_MORE_COUNT).max(self.count.saturating_sub(room)));
-        // Keys that another leader took may be more, and are no matter of a publish that has none.
+        // Replicated keys can exceed the limit. That must not block a publish without keys.
         if count == 0 || self.count + count <= self.count_max {
             return Ok(());
         }
         let bound = self.count_max;
         Err(Problem::new(
             Code::TooManyRequests,
-            format!("{bound} idempotency keys are remembered, dedup_keys_max is {bound}; retry after the window or publish without a key"),
+            format!("the idempotency key table is full (dedup_keys_max is {bound}); retry after the deduplication window or publish without a key"),
         ))
     }
 
-    /// Remembers a key for which [`Keys::reserve`] succeeded.
+    /// Inserts a key after a successful [`Keys::reserve`].
     pub fn insert(&mut self, entry: Remembered) {
         self.by_end.push(Reverse((entry.until_ns, entry.key, entry.part)));
         let seed = self.seed;
@@ -126,9 +124,10 @@ impl Keys {
         self.count += 1;
     }
 
-    /// Takes up a key as the log has it. Of two records of a partition with one key the later one counts.
+    /// Inserts a key read from the log. If a partition has the key twice, the later record wins.
     ///
-    /// The bound does not hold here: nothing that was promised is given up, and new keys are refused until there is room.
+    /// The limit is not enforced, so acknowledged keys are never lost. New keys are rejected until
+    /// there is capacity.
     pub fn restore(&mut self, entry: Remembered, now_ns: i64) {
         if entry.until_ns <= now_ns {
             return;
@@ -145,7 +144,7 @@ impl Keys {
         }
     }
 
-    /// Forgets a key whose record was taken back.
+    /// Removes the key of a truncated record.
     pub(super) fn remove(&mut self, key: u128, part: u32, offset: u64) {
         let same = |e: &Remembered| e.key == key && e.part == part && e.offset == offset;
         let hash = table_hash(self.seed, key);
@@ -155,7 +154,8 @@ impl Keys {
         }
     }
 
-    /// Remembers what is known at `start_ns` for as much longer as the time that is about to be skipped, up to `end_ns`.
+    /// Extends all keys that are live at `start_ns` by the length of the downtime
+    /// `start_ns..end_ns`.
     pub fn lengthen(&mut self, start_ns: i64, end_ns: i64) {
         self.retain(|entry| entry.until_ns > start_ns);
         for entry in self.tables.iter_mut().flatten() {
@@ -164,8 +164,8 @@ impl Keys {
         self.by_end = self.tables.iter().flatten().map(|e| Reverse((e.until_ns, e.key, e.part))).collect();
     }
 
-    /// Remembers the keys of some partitions for the windows that these have now, where a window that began with the key ends later than
-    /// what is known.
+    /// Extends the keys of the given partitions to their new deduplication windows. Never shortens
+    /// an entry.
     pub(super) fn extend(&mut self, windows_s: &HashMap<u32, u64>, until_ns: impl Fn(i64, u64) -> i64) {
         for entry in self.tables.iter_mut().flatten() {
             let Some(&window_s) = windows_s.get(&entry.part) else { continue };
@@ -177,7 +177,7 @@ impl Keys {
         }
     }
 
-    /// Forgets the keys of partitions that are gone.
+    /// Removes the keys of purged partitions.
     pub fn forget(&mut self, parts: &HashSet<u32>) {
         if !self.is_empty() {
             self.retain(|entry| !parts.contains(&entry.part));
@@ -190,12 +190,13 @@ impl Keys {
         self.count = self.tables.iter().map(HashTable::len).sum();
     }
 
-    /// Some keys are about to come that another node took: as many as are over go, and a few more. Nobody reserves room for those.
+    /// Removes slightly more than `count` expired keys ahead of replicated keys, which bypass
+    /// [`Keys::reserve`].
     pub(super) fn make_way(&mut self, count: usize, now_ns: i64) {
         self.expire(now_ns, count + EXPIRED_MORE_COUNT);
     }
 
-    /// Forgets keys whose window is over, at most `count_max`.
+    /// Removes up to `count_max` expired keys.
     pub(super) fn expire(&mut self, now_ns: i64, count_max: usize) {
         let mut count = 0;
         while let Some(&Reverse((until, key, part))) = self.by_end.peek() {
@@ -214,17 +215,17 @@ impl Keys {
     }
 }
 
-/// Producers remembered per partition; the one silent for longest goes.
+/// Maximum producers tracked per partition. The least recently used is evicted.
 pub const PRODUCERS_MAX: usize = 4096;
 
-/// Numbers that a producer gives to a batch.
+/// The producer id, epoch and sequence by which a batch is deduplicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
     /// Random 63 bits.
     pub id: i64,
-    /// Raised by a producer that takes over.
+    /// Incremented to fence earlier instances of the producer.
     pub epoch: i16,
-    /// Number of the batch's first record.
+    /// Producer sequence of the batch's first record.
     pub sequence: i32,
 }
 
@@ -242,18 +243,18 @@ struct State {
     next: i32,
     used: u64,
     window: VecDeque<Stored>,
-    /// A crash may have taken batches that followed: numbers above the next one are no gap.
+    /// A crash may have lost later batches, so a jump in the sequence is accepted.
     may_have_lost: bool,
 }
 
-/// What was known of a producer before a batch of it.
+/// A producer's state before a batch, kept for rollback.
 pub(super) struct Before {
     id: i64,
     state: Option<State>,
 }
 
 impl Before {
-    /// Nothing.
+    /// Returns the snapshot of a producer that has no state.
     pub(super) fn unknown(id: i64) -> Self {
         Self { id, state: None }
     }
@@ -266,7 +267,7 @@ pub struct Producers {
     uses: u64,
 }
 
-/// What to do with a numbered batch.
+/// The result of checking a batch's producer sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It is the next one: append it.
@@ -286,10 +287,10 @@ fn following(sequence: i32, count: i32) -> i32 {
 }
 
 impl Producers {
-    /// Judges a batch of `count` records by its numbers.
+    /// Checks the producer epoch and sequence of a batch of `count` records.
     ///
     /// # Errors
-    /// `sequence_gap`, `sequence_too_old` or `producer_fenced`, each with the value expected.
+    /// `sequence_gap`, `sequence_too_old` or `producer_fenced`, each with the expected value.
     pub fn check(&self, producer: Producer, count: i32) -> Result<Verdict, Problem> {
         let Some(state) = self.states.get(&producer.id) else { return Ok(Verdict::New) };
         if producer.epoch < state.epoch {
@@ -311,23 +312,23 @@ impl Producers {
         if let Some(batch) = known {
             return Ok(Verdict::Duplicate { base: batch.base, append_ms: batch.append_ms });
         }
-        // Distances on a counter of 31 bits tell "ahead" from "behind": less than half the circle is ahead.
+        // Serial number arithmetic on 31 bits: a distance under half the range means ahead.
         if producer.sequence.wrapping_sub(state.next) & i32::MAX < 1 << 30 {
             return if state.may_have_lost { Ok(Verdict::New) } else { gap(state.next) };
         }
         let detail = format!(
-            "sequence {} lies before the remembered window, next is {}",
+            "sequence {} is too old to deduplicate; the next expected sequence is {}",
             producer.sequence, state.next
         );
         Err(Problem::new(Code::SequenceTooOld, detail))
     }
 
-    /// What is known of a producer.
+    /// Returns a snapshot of a producer's state.
     pub(super) fn before(&self, id: i64) -> Before {
         Before { id, state: self.states.get(&id).cloned() }
     }
 
-    /// Knows of a producer what was known before.
+    /// Rolls a producer's state back to a snapshot.
     pub(super) fn put_back(&mut self, before: Before) {
         match before.state {
             Some(state) => drop(self.states.insert(before.id, state)),
@@ -335,7 +336,7 @@ impl Producers {
         }
     }
 
-    /// Remembers a batch that [`Producers::check`] called new and that was appended at `base`.
+    /// Records a batch that passed [`Producers::check`] and was appended at offset `base`.
     pub fn record(&mut self, producer: Producer, count: i32, base: u64, append_ms: i64) {
         if self.states.len() >= PRODUCERS_MAX && !self.states.contains_key(&producer.id) {
             let oldest = self.states.iter().min_by_key(|(_, s)| s.used).map(|(id, _)| *id);
@@ -363,7 +364,8 @@ impl Producers {
         state.window.push_back(Stored { sequence: producer.sequence, count, base, append_ms });
     }
 
-    /// Takes up a batch as the log has it, oldest first; what is not newer than the newest one known is passed over.
+    /// Records a batch during recovery, oldest first. Ignores batches that are not newer than the
+    /// latest one recorded.
     pub fn restore(
         &mut self,
         producer: Producer,
@@ -406,11 +408,11 @@ mod tests {
     }
 
     #[test]
-    fn a_producer_that_a_crash_took_batches_of_goes_on_where_it_is() {
+    fn producer_may_skip_sequences_once_after_a_crash() {
         let mut producers = Producers::default();
         producers.restore(numbered(0, 0), 10, 100, 5, false);
         producers.restore(numbered(0, 10), 5, 110, 6, true);
-        producers.restore(numbered(0, 0), 10, 100, 5, false); // named by two windows
+        producers.restore(numbered(0, 0), 10, 100, 5, false); // listed in two windows
         let known = Verdict::Duplicate { base: 110, append_ms: 6 };
         assert_eq!(producers.check(numbered(0, 10), 5), Ok(known));
         assert_eq!(producers.check(numbered(0, 40), 1), Ok(Verdict::New));
@@ -421,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_start_may_exceed_the_bound_and_keep_their_window() {
+    fn restored_keys_may_exceed_the_limit_and_keep_their_window() {
         let mut keys = Keys::new(1);
         let entry = |name: &[u8], offset, until_ns| Remembered {
             key: key_hash(name),
@@ -444,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn one_publish_forgets_some_of_what_is_over_and_as_much_as_needs_room() {
+    fn reserve_removes_expired_keys_incrementally() {
         let mut keys = Keys::new(1_000);
         let entry = |number: u64, until_ns| Remembered {
             key: key_hash(&number.to_le_bytes()),
@@ -457,7 +459,7 @@ mod tests {
         (0..1_000).for_each(|number| keys.insert(entry(number, 10)));
         keys.reserve(10).unwrap();
         assert_eq!(keys.len(), 1_000 - 1 - EXPIRED_MORE_COUNT);
-        // What is over is not known, also before it is forgotten, and may be published again.
+        // An expired key can be reused even before it is removed.
         for again in [entry(998, 20), entry(999, 20)] {
             assert_eq!(keys.find(again.key, 0, 10), None);
             keys.insert(again);
@@ -468,7 +470,7 @@ mod tests {
         keys.reserve_many(998, 10).unwrap();
         assert_eq!(keys.reserve_many(999, 10).unwrap_err().code, Code::TooManyRequests);
         assert_eq!((keys.len(), keys.find(entry(999, 20).key, 0, 19)), (2, Some(entry(999, 20))));
-        // Time that is skipped brings back nothing that was over.
+        // Downtime does not revive expired keys.
         keys.insert(entry(1, 15));
         keys.lengthen(15, 1_000);
         assert_eq!((keys.len(), keys.find(entry(1, 15).key, 0, 15)), (2, None));
@@ -481,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn ahead_and_behind_are_told_across_the_wrap() {
+    fn sequence_comparison_handles_wraparound() {
         let mut producers = Producers::default();
         producers.record(numbered(0, i32::MAX - 3), 2, 0, 0);
         assert_eq!(producers.check(numbered(0, 3), 1).unwrap_err().code, Code::SequenceGap);
@@ -503,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_expire_with_their_window_and_refuse_at_the_bound() {
+    fn full_key_table_rejects_until_keys_expire() {
         let mut keys = Keys::new(1);
         let key = key_hash(b"k");
         let entry = Remembered { key, part: 3, content: 1, offset: 4, append_ms: 0, until_ns: 100 };

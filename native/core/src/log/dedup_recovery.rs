@@ -1,9 +1,9 @@
-//! What the log knows of earlier publishes beyond this process: keys and producers as a start finds them on disk, and where
-//! batches with keys lie that no window names yet.
+//! Rebuilds [`super::dedup`] state at startup and tracks unindexed batches that have idempotency
+//! keys.
 //!
-//! In: entries of the sections 6 and 7 of windows, oldest window first. Out: the tables that [`super::dedup`] judges by.
-//! Invariants: a key is known for its topic's window of running time at least; a producer is never told of a gap where the
-//! log itself may have lost a batch. Source: `docs/design/disk.md`, `docs/design/time.md`.
+//! Recovery reads index sections 6 and 7, oldest window first. A key is kept for at least its
+//! topic's deduplication window, excluding downtime. A producer never gets `sequence_gap` where the
+//! log itself may have lost a batch.
 
 use super::dedup::{Producer, Remembered};
 use super::durable::Level;
@@ -13,47 +13,49 @@ use crate::arena::Slice;
 use crate::disk::{KeyEntry, ProducerEntry};
 use crate::limits::WINDOW_BYTES_MAX;
 
-/// Batches with keys that one look is given: nobody publishes while they are listed.
+/// Maximum batches per [`Log::unindexed`] call, which blocks publishes.
 const UNINDEXED_COUNT_MAX: usize = 4096;
 
-/// Log bytes that hold batches with idempotency keys that no window names.
+/// Log bytes containing batches whose idempotency keys are not yet in a window index.
 pub struct Unindexed {
-    /// Where the first of these batches begins.
+    /// LSN of the first such batch.
     pub first_lsn: u64,
-    /// The bytes, in order, from there on.
+    /// The log bytes starting at `first_lsn`.
     pub slices: Vec<Slice>,
-    /// Where each of these batches begins, counted from the first.
+    /// Positions of the batches with idempotency keys, relative to `first_lsn`.
     pub keyed: Vec<u32>,
 }
 
 impl Log {
-    /// The batch of `size` bytes at the head of the log has idempotency keys.
+    /// Records that the batch just appended, of `size` bytes, has idempotency keys.
     pub(super) fn note_keyed(&mut self, size: usize) {
         self.pass_keyed(self.let_go_lsn);
         self.keyed.push_back(self.ring.head_lsn() - size as u64);
     }
 
-    /// Forgets where batches with keys lie below a position: a window names them, or they are gone.
+    /// Stops tracking keyed batches below `lsn`, which are now indexed or evicted.
     pub(super) fn pass_keyed(&mut self, lsn: u64) {
         while self.keyed.front().is_some_and(|&at| at < lsn) {
             self.keyed.pop_front();
         }
     }
 
-    /// Where batches with idempotency keys begin in `[first_lsn, end_lsn)`, counted from the first.
+    /// Returns the positions, relative to `first_lsn`, of batches with idempotency keys in
+    /// `[first_lsn, end_lsn)`.
     pub(super) fn keyed_in(&self, first_lsn: u64, end_lsn: u64) -> Vec<u32> {
         let place = |lsn| self.keyed.partition_point(|&at| at < lsn);
         let inside = self.keyed.range(place(first_lsn)..place(end_lsn));
         inside.map(|at| (at - first_lsn) as u32).collect()
     }
 
-    /// What has to be looked through for a key beside the windows, the newest below a position; `None` when there is nothing.
+    /// Returns the newest unindexed batches with idempotency keys below `below_lsn`, or `None` if
+    /// there are none.
     pub fn unindexed(&mut self, below_lsn: u64) -> Option<Unindexed> {
         self.pass_keyed(self.let_go_lsn);
         let end = self.keyed.partition_point(|&at| at < below_lsn);
         let end_lsn = self.keyed.get(end).copied().unwrap_or_else(|| self.ring.head_lsn());
         let last_lsn = *self.keyed.get(end.checked_sub(1)?)?;
-        // Positions are counted in 32 bits.
+        // Relative positions must fit in 32 bits.
         let least_lsn = last_lsn.saturating_sub(WINDOW_BYTES_MAX);
         let start = self.keyed.partition_point(|&at| at < least_lsn);
         let found = self.keyed.range(start.max(end.saturating_sub(UNINDEXED_COUNT_MAX))..end);
@@ -62,7 +64,7 @@ impl Log {
         Some(Unindexed { first_lsn, slices: self.ring.range(first_lsn, end_lsn), keyed })
     }
 
-    /// Removal does not count a span of node time that is about to be skipped, and what is remembered is so for as much longer.
+    /// Records a downtime interval and extends all idempotency keys by its length.
     pub fn add_lapse(&mut self, start_ns: i64, end_ns: i64) {
         let start_ns = self.lapses.add(start_ns, end_ns);
         if start_ns < end_ns {
@@ -70,13 +72,14 @@ impl Log {
         }
     }
 
-    /// What was appended before this time no topic has to know any more when it comes again.
+    /// Returns the earliest append time that is still within any topic's deduplication window.
     #[must_use]
     pub fn remembered_since(&self, now_ns: i64) -> i64 {
         self.lapses.kept_since(now_ns, seconds(self.dedup_window_s_max))
     }
 
-    /// Takes up a key, after all lapses are known and before anything is published.
+    /// Restores an idempotency key. Call this after all downtime is recorded and before any
+    /// publish.
     pub fn restore_key(&mut self, entry: &KeyEntry, now_ns: i64) {
         let Some(part) = self.known_part(entry.topic_id, entry.partition) else { return };
         let window_s = self.topics.get(self.part(part).topic).config().dedup_window_s;
@@ -92,7 +95,8 @@ impl Log {
         self.keys.restore(known, now_ns);
     }
 
-    /// Takes up a batch that its producer numbered, from the window that begins at `first_lsn`; after [`Log::finish_restore`].
+    /// Restores producer state from the window starting at `first_lsn`. Call this after
+    /// [`Log::finish_restore`].
     pub fn restore_producer(&mut self, first_lsn: u64, entry: &ProducerEntry) {
         let Some(part) = self.known_part(entry.topic_id, entry.partition) else { return };
         let lsn = first_lsn + u64::from(entry.lsn_rel);

@@ -1,8 +1,7 @@
-//! Node time that passed while the node did not run: it counts for no retention and no lifetime, as far as removal goes.
+//! Downtime intervals, which do not count toward retention age or TTL when data is deleted.
 //!
-//! In: spans of node time, as starts and jumps of the clock make them. Out: from when on something is kept, until when.
-//! Invariants: spans ascend and do not meet; where two must become one, the time between them counts as a lapse, too, so
-//! what is forgotten of them keeps a record longer and never shorter. Source: docs/design/time.md.
+//! Restarts and clock jumps add intervals. They are sorted and disjoint. Merging two also counts
+//! the time between them as downtime, so lost precision can only keep a record longer.
 
 use crate::limits::LAPSES_COUNT_MAX;
 
@@ -17,8 +16,8 @@ impl Lapses {
         &self.0
     }
 
-    /// Takes note of a lapse; it is the newest. Gives where the part of it begins that was not noted before. Of too many, the two with
-    /// the least time between them become one.
+    /// Appends an interval and returns the start of its previously unrecorded part. At the limit,
+    /// merges the two closest intervals.
     pub fn add(&mut self, start_ns: i64, end_ns: i64) -> i64 {
         let start_ns = self.0.last().map_or(start_ns, |last| start_ns.max(last.1));
         if start_ns >= end_ns {
@@ -37,7 +36,7 @@ impl Lapses {
         start_ns
     }
 
-    /// What was appended before this time has been kept for longer than `age_ns`.
+    /// Returns the append time before which records are older than `age_ns`, excluding downtime.
     #[must_use]
     pub fn kept_since(&self, now_ns: i64, age_ns: i64) -> i64 {
         let mut since_ns = now_ns.saturating_sub(age_ns);
@@ -50,7 +49,7 @@ impl Lapses {
         since_ns
     }
 
-    /// When a lifetime may end that began at `since_ns` and would be over at `until_ns`.
+    /// Returns the deadline `until_ns`, extended by the downtime since `since_ns`.
     #[must_use]
     pub fn kept_until(&self, since_ns: i64, until_ns: i64) -> i64 {
         let mut until_ns = until_ns;
@@ -68,7 +67,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Spans of at most 9 that ascend, from lengths of running and of lapses.
+    /// Builds intervals from (uptime, downtime) lengths and returns them with the end time.
     fn lapses_of(lengths: &[(i64, i64)]) -> (Lapses, i64) {
         let (mut lapses, mut now_ns) = (Lapses::default(), 0);
         for (ran, lapsed) in lengths {
@@ -79,17 +78,17 @@ mod tests {
     }
 
     #[test]
-    fn time_without_lapses_is_all_running_time() {
+    fn deadlines_are_unchanged_without_downtime() {
         let none = Lapses::default();
         assert_eq!((none.kept_since(100, 30), none.kept_until(50, 70)), (70, 70));
     }
 
     #[test]
-    fn a_lapse_counts_only_for_what_was_there_before_it() {
+    fn downtime_extends_only_records_that_were_live() {
         let mut lapses = Lapses::default();
         lapses.add(100, 1_100);
         assert_eq!(lapses.kept_until(90, 110), 1_110);
-        assert_eq!(lapses.kept_until(80, 90), 90, "it was over before");
+        assert_eq!(lapses.kept_until(80, 90), 90, "it expired before the downtime");
         assert_eq!(lapses.kept_until(1_100, 1_120), 1_120);
         assert_eq!(lapses.kept_since(1_110, 20), 90);
         assert_eq!(lapses.kept_since(1_120, 20), 1_100);
@@ -97,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_noted_twice_counts_once() {
+    fn overlapping_downtime_counts_once() {
         let mut lapses = Lapses::default();
         assert_eq!(lapses.add(100, 200), 100);
         assert_eq!(lapses.add(110, 200), 200, "nothing of it is new");
@@ -106,9 +105,9 @@ mod tests {
     }
 
     proptest! {
-        /// Against a count nanosecond by nanosecond, with more lapses than are kept.
+        /// Compares with a nanosecond-by-nanosecond model, using more intervals than the limit.
         #[test]
-        fn nothing_is_given_up_before_its_running_time(
+        fn records_are_kept_for_their_full_uptime(
             lengths in prop::collection::vec((1_i64..20, 1_i64..50), 1..3 * LAPSES_COUNT_MAX),
             rest in 0_i64..50,
             since in 0.0..1.0,

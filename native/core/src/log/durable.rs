@@ -1,8 +1,9 @@
-//! What of the log is on disk: which bytes a committer takes next, and what becomes visible when they are synced.
+//! Durability tracking: hands log bytes to the commit thread and makes them visible after fsync.
 //!
-//! A *mark* is the number of a tick. An answer that promises `disk` carries the mark of the tick it was given in and may
-//! leave when [`Log::synced`] has said that mark. One that promises `quorum` has [`SPREAD`] in its mark, and waits for the memory
-//! of other nodes instead. Design: `docs/design/disk.md`, `docs/design/replication.md`.
+//! A *mark* is the tick number that a response waits for. A response at level `disk` can be sent
+//! once [`Log::synced`] reports its mark. A response at `quorum` has [`SPREAD`] set in its mark and
+//! waits for in-memory replication instead. See `docs/design/storage.md` and
+//! `docs/design/replication.md`.
 
 use super::internal_topics::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
 use super::parse::parsed;
@@ -14,17 +15,17 @@ use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
 use std::collections::VecDeque;
 
-/// A step of memory that lets go ends after so many batches and records with lifetimes, or after one batch: nobody publishes
-/// meanwhile.
+/// Maximum batches plus TTL records visited per eviction step, which blocks publishes. A step
+/// always handles at least one batch.
 const STEP_LOOKS_MAX: usize = 512;
 
-/// In the mark of an answer at `quorum`.
+/// Flag bit in the mark of a response at `quorum`.
 const SPREAD: u64 = 1 << 63;
 
-/// The mark for which an answer waits that needs both, of one tick; 0 needs nothing.
+/// Combines two marks of the same tick into the stricter one. 0 means no wait.
 #[must_use]
 pub fn both(one: u64, other: u64) -> u64 {
-    // What is committed a majority has in memory, too.
+    // Committed data is also in the memory of a majority.
     if one == 0 || other == 0 {
         one.max(other)
     } else {
@@ -32,19 +33,19 @@ pub fn both(one: u64, other: u64) -> u64 {
     }
 }
 
-/// What an acknowledgement survives, weakest first.
+/// Durability level of an acknowledgement, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Nothing beyond the life of the process.
+    /// Lost when the process exits.
     Memory,
-    /// The end of the processes of any minority of the replicas: a majority has it in memory.
+    /// In the memory of a majority, so it survives the crash of any minority of replicas.
     Quorum,
-    /// Power loss: fdatasync returned before the answer.
+    /// Survives power loss: fdatasync completed before the response.
     Disk,
 }
 
 impl Level {
-    /// Its name in requests and receipts.
+    /// Returns the level's name in requests and receipts.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -54,7 +55,8 @@ impl Level {
         }
     }
 
-    /// The same in slots that so many nodes hold, which never sync their logs where these are volatile.
+    /// Returns the name of the guarantee that this level provides with `copies` replicas.
+    /// `is_volatile` means that they never fsync.
     #[must_use]
     pub const fn name(self, copies: u8, is_volatile: bool) -> &'static str {
         match self {
@@ -66,7 +68,8 @@ impl Level {
     }
 }
 
-/// Log bytes for one commit: they begin at `first_lsn`, end between envelopes, and cover every tick up to `mark`.
+/// The log bytes of one group commit. They end on an envelope boundary and cover every tick up to
+/// `mark`.
 pub struct Taken {
     /// Position of the first byte.
     pub first_lsn: u64,
@@ -86,21 +89,22 @@ pub struct Window {
     pub end_lsn: u64,
     /// The bytes, in order.
     pub slices: Vec<Slice>,
-    /// Where batches with idempotency keys begin, counted from the first byte.
+    /// Positions of the batches with idempotency keys, relative to `first_lsn`.
     pub keyed: Vec<u32>,
 }
 
-/// Up to where the log may grow until somebody has looked again at how full the disk tier is.
+/// LSN limits on log growth, valid until disk usage is next measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// From this log position on, topics that do not discard the oldest are refused.
+    /// Publishes to `discard=new` topics are rejected from this LSN.
     pub new_lsn: u64,
-    /// From this one on, all are. It lies above the first while the oldest are dropped to make room.
+    /// All publishes are rejected from this LSN. It exceeds `new_lsn` while old data is being
+    /// dropped to free space.
     pub old_lsn: u64,
 }
 
 impl Room {
-    /// No bound.
+    /// No limit.
     pub const ENDLESS: Self = Self { new_lsn: u64::MAX, old_lsn: u64::MAX };
 }
 
@@ -109,7 +113,7 @@ struct Unsynced {
     shows: Shows,
 }
 
-/// What readers see once a batch has reached its level.
+/// The visibility update to apply when a batch reaches its durability level.
 #[derive(Clone, Copy)]
 pub(super) struct Shows {
     /// The partition.
@@ -120,13 +124,13 @@ pub(super) struct Shows {
     pub end: u64,
 }
 
-/// Where the disk tier stands behind the ring.
+/// Progress of the disk tier relative to the ring.
 pub(super) struct Disk {
     /// Number of the tick that is open.
     tick: u64,
-    /// Somebody waits for the open tick, or something was appended in it.
+    /// Whether the open tick has an append or a waiting response.
     is_used: bool,
-    /// Ended ticks that were not taken: number and end of the log then.
+    /// Number and end LSN of each finished tick that the commit thread has not taken.
     ended: VecDeque<(u64, u64)>,
     taken_lsn: u64,
     synced_lsn: u64,
@@ -136,28 +140,31 @@ pub(super) struct Disk {
     /// End of the last sealed window.
     sealed_lsn: u64,
     is_full: bool,
-    /// What the bound of the tier still takes.
+    /// Current limits on log growth.
     room: Room,
-    /// Ticks that are not synced: number, and records appended up to its end.
+    /// Number and cumulative record count of each unsynced tick.
     counted: VecDeque<(u64, u64)>,
     synced_records: u64,
-    /// Partitions whose low offset rose and is not written down.
+    /// Partitions whose start offset has changed and is not yet persisted.
     pub(super) lows: HashSet<u32>,
-    /// Ids of topics that were forgotten.
+    /// Ids of purged topics.
     pub(super) forgotten: Vec<u64>,
-    /// While a start reads the log: where the newest batch of each partition ends.
+    /// During recovery, the end LSN of each partition's newest batch.
     pub(super) newest_lsn: Vec<u64>,
-    /// While a start reads the log: a topic that has batches and no record.
+    /// During recovery, a topic that has batches but no topic record.
     pub(super) nameless: Option<u64>,
-    /// Where each partition that was restored went on. Below this an offset without a batch is a gap.
+    /// The offset at which each partition resumed after recovery. Missing offsets below it are
+    /// reported as gaps.
     pub(super) restored_ends: Box<[u64]>,
-    /// Where what is known of each of them ends: offsets from here to there were skipped. Empty when none were.
+    /// Each partition's end offset before recovery jumped to `restored_ends`. Empty if there was no
+    /// jump.
     pub(super) skipped_from: Box<[u64]>,
-    /// Partitions of which a low offset lies above all that windows have: where that ends, and the low offset.
+    /// Partitions whose persisted start offset is beyond their indexed data: (indexed end, start
+    /// offset).
     pub(super) ahead: HashMap<u32, (u64, u64)>,
-    /// Low offsets of partitions that no window and no state names: their topics come with what no window has.
+    /// Start offsets of partitions whose topic record is still in the unindexed log tail.
     pub(super) early_lows: Vec<(u64, u16, u64)>,
-    /// Below the first, a topic at `memory` may have lost what followed a batch; below the second, every topic.
+    /// LSNs below which a batch's successors may be lost: for `memory` topics, and for all topics.
     pub(super) lost_lsns: (u64, u64),
     /// Next offsets of `$sys.topics`, `$sys.manifest` and `$sys.subscriptions`, each by slot.
     internal_offsets: [Box<[u64]>; 3],
@@ -191,13 +198,14 @@ impl Disk {
         }
     }
 
-    /// Whether offsets from this one on were skipped at the start of a partition that ends there, and nothing has followed.
+    /// Returns whether recovery skipped offsets `from..end` of a partition and nothing has been
+    /// appended since.
     pub(super) fn has_skipped(&self, part: u32, from: u64, end: u64) -> bool {
         self.is_restored(part, end)
             && self.skipped_from.get(part as usize).is_some_and(|first| *first <= from)
     }
 
-    /// Whether nothing has followed in a partition that ends there since the start.
+    /// Returns whether `end` is still the offset at which the partition resumed after recovery.
     pub(super) fn is_restored(&self, part: u32, end: u64) -> bool {
         self.restored_ends.get(part as usize) == Some(&end)
     }
@@ -207,7 +215,8 @@ impl Disk {
         self.synced_lsn.min(self.sealed_lsn)
     }
 
-    /// Whether what begins here follows the windows of a partition, below the low offset that is all that was known of it since.
+    /// Returns whether `from` is between a partition's indexed data and its persisted start offset,
+    /// with nothing appended since recovery.
     pub(super) fn is_below_low(&self, part: u32, from: u64, end: u64) -> bool {
         self.is_restored(part, end)
             && self.ahead.get(&part).is_some_and(|(known_end, low)| (*known_end..*low).contains(&from))
@@ -228,7 +237,7 @@ impl Disk {
         self.internal_offsets[at].get_mut(usize::from(partition))
     }
 
-    /// While a start reads the log: batches of a partition end here.
+    /// Records during recovery that a partition has data up to `end_lsn`.
     pub(super) fn note_newest(&mut self, handle: u32, end_lsn: u64) {
         if self.newest_lsn.len() <= handle as usize {
             self.newest_lsn.resize(handle as usize + 1, 0);
@@ -242,17 +251,17 @@ impl Disk {
         self.tick
     }
 
-    /// Where the newest window ends.
+    /// Returns the end LSN of the newest sealed window.
     pub(super) fn sealed_lsn(&self) -> u64 {
         self.sealed_lsn
     }
 
-    /// Where what is on disk ends.
+    /// Returns the LSN up to which the log is fsynced.
     pub(super) fn synced_lsn(&self) -> u64 {
         self.synced_lsn
     }
 
-    /// All bytes up to here were read from disk.
+    /// Marks the log below `lsn` as replayed from disk, so that it is not committed again.
     pub(super) fn begin_at(&mut self, lsn: u64) {
         self.taken_lsn = lsn;
         self.is_used = false;
@@ -268,8 +277,9 @@ impl Disk {
 }
 
 impl Log {
-    /// Keeps the offset jump of a bucket restore from applying to topics created after `created_ns`. Call it before
-    /// [`Log::finish_restore`]. The restore marks positions within the log's first entry header as damaged.
+    /// Keeps the offset jump of a bucket restore from applying to topics created after
+    /// `created_ns`. Call it before [`Log::finish_restore`]. The restore marks positions within the
+    /// log's first entry header as damaged.
     pub fn exempt_from_restore_jump(&mut self, created_ns: i64) {
         let Some(disk) = &mut self.disk else { return };
         for topic in self.topics.behind(Some((created_ns, u64::MAX))) {
@@ -279,8 +289,9 @@ impl Log {
         }
     }
 
-    /// Returns how many offsets in `[from, to)` a partition jumped over at startup. Returns 0 unless the range reaches the
-    /// end of the jump, because a replica may since have received records for those offsets.
+    /// Returns how many offsets in `[from, to)` a partition jumped over at startup. Returns 0
+    /// unless the range reaches the end of the jump, because a replica may since have received
+    /// records for those offsets.
     #[must_use]
     pub fn jumped_offsets(&self, handle: u32, from: u64, to: u64) -> u64 {
         let Some(disk) = &self.disk else { return 0 };
@@ -307,9 +318,11 @@ impl Log {
         }
     }
 
-    /// A level as this node keeps it. One replica alone is no majority that would survive it, and before the cluster takes `quorum`
-    /// not every node may know what it asks of them: then it syncs. In a volatile log all that a majority shall have is written there
-    /// before the answer, and one replica alone promises nothing.
+    /// Maps a requested durability level to the one this node applies.
+    ///
+    /// `quorum` becomes `disk` with a single replica, or until the cluster has enabled `quorum`. In
+    /// a volatile log, levels above `memory` wait for a majority to write, and a single replica
+    /// offers only `memory`.
     #[must_use]
     pub fn level_here(&self, level: Level) -> Level {
         if self.is_volatile {
@@ -345,7 +358,7 @@ impl Log {
         }
     }
 
-    /// The mark that an answer for what was appended up to now waits for; 0 when nothing is to be waited for.
+    /// Returns the mark that covers everything appended so far, or 0 without a disk tier.
     pub fn mark(&mut self) -> u64 {
         match &mut self.disk {
             Some(disk) => {
@@ -356,7 +369,7 @@ impl Log {
         }
     }
 
-    /// The same for an answer at a level.
+    /// Returns the mark that a response at `level` must wait for, or 0 if it need not wait.
     pub fn mark_of(&mut self, level: Level) -> u64 {
         match (level, &mut self.replicas) {
             (Level::Memory, _) => 0,
@@ -369,27 +382,28 @@ impl Log {
         }
     }
 
-    /// Answers of ticks up to this one may leave: they are on disk, and committed where other nodes have to have them, too.
+    /// Returns the latest tick that is fsynced locally and committed in all replicated slots.
     #[must_use]
     pub fn synced_mark(&self) -> u64 {
         let synced = self.disk.as_ref().map_or(u64::MAX, |d| d.synced_mark);
         self.replicas.as_ref().map_or(synced, |replicas| synced.min(replicas.committed_tick()))
     }
 
-    /// The same for answers at `quorum`; it changes only while there are some.
+    /// Returns the latest `quorum` mark that a majority has in memory. It advances only while such
+    /// responses are waiting.
     #[must_use]
     pub fn spread_mark(&self) -> u64 {
         let ended = self.disk.as_ref().map_or(0, |disk| disk.tick - 1);
         SPREAD | self.replicas.as_ref().map_or(0, |replicas| ended.min(replicas.spread_tick()))
     }
 
-    /// Whether an answer with this mark may leave.
+    /// Returns whether a response waiting on `mark` can be sent.
     #[must_use]
     pub fn has_reached(&self, mark: u64) -> bool {
         mark <= if mark & SPREAD == 0 { self.synced_mark() } else { self.spread_mark() }
     }
 
-    /// Whether the disk has everything below a position; without one there is nothing to wait for.
+    /// Returns whether the log below `end_lsn` is fsynced. Always true without a disk tier.
     #[must_use]
     pub fn is_synced(&self, end_lsn: u64) -> bool {
         self.disk.as_ref().is_none_or(|disk| disk.synced_lsn >= end_lsn)
@@ -407,7 +421,7 @@ impl Log {
         self.disk.as_ref().map_or(0, |d| self.counters.records - d.synced_records)
     }
 
-    /// What the bound of the tier takes from now on.
+    /// Sets the LSN limits at which publishes are rejected for lack of disk space.
     pub fn set_room(&mut self, room: Room) {
         debug_assert!(room.new_lsn <= room.old_lsn, "{room:?}");
         if let Some(disk) = &mut self.disk {
@@ -431,13 +445,14 @@ impl Log {
         }
     }
 
-    /// Whether a committer would find something.
+    /// Returns whether [`Log::take_commit`] has work to return.
     #[must_use]
     pub fn has_commit(&self) -> bool {
         self.disk.as_ref().is_some_and(|d| !d.ended.is_empty())
     }
 
-    /// Takes the ended ticks that follow, about `bytes_max` of them and one at least; `None` when there is none.
+    /// Takes finished ticks for one group commit: up to `bytes_max` bytes, but at least one tick.
+    /// Returns `None` if there are none.
     pub fn take_commit(&mut self, bytes_max: u64) -> Option<Taken> {
         let disk = self.disk.as_mut()?;
         let first_lsn = disk.taken_lsn;
@@ -453,8 +468,8 @@ impl Log {
         Some(Taken { first_lsn, end_lsn, mark, slices: self.ring.range(first_lsn, end_lsn) })
     }
 
-    /// Everything up to `end_lsn`, and every tick up to `mark`, is on disk: shows it, and gives the partitions whose
-    /// readers have something to read.
+    /// Records an fsync up to `end_lsn` and tick `mark`. Makes the committed batches visible and
+    /// returns the partitions whose readers should wake.
     pub fn synced(&mut self, end_lsn: u64, mark: u64) -> Vec<u32> {
         let Some(disk) = &mut self.disk else { return Vec::new() };
         disk.synced_lsn = disk.synced_lsn.max(end_lsn);
@@ -474,14 +489,15 @@ impl Log {
         self.show(&shown)
     }
 
-    /// The disk takes nothing (`true`) or takes bytes again.
+    /// Sets whether writes are failing because the disk is full.
     pub fn set_disk_full(&mut self, is_full: bool) {
         if let Some(disk) = &mut self.disk {
             disk.is_full = is_full;
         }
     }
 
-    /// The bytes to seal into a window now, when there are `bytes_min` of them on disk.
+    /// Returns the next window to seal, once at least `bytes_min` unindexed bytes are synced and
+    /// committed.
     #[must_use]
     pub fn window(&self, bytes_min: u64) -> Option<Window> {
         let disk = self.disk.as_ref()?;
@@ -498,16 +514,16 @@ impl Log {
         })
     }
 
-    /// What lies below is synced, and committed where other nodes hold it, too; or it is void.
+    /// Returns the LSN below which every envelope is fsynced and either committed or truncated.
     #[must_use]
     pub fn settled_lsn(&self) -> u64 {
         let synced_lsn = self.disk.as_ref().map_or(0, |disk| disk.synced_lsn);
         self.replicas.as_ref().map_or(synced_lsn, |replicas| replicas.settled_lsn(synced_lsn))
     }
 
-    /// The window that ends here can be found on disk.
+    /// Records that the log is indexed on disk up to `end_lsn`, which allows its eviction.
     pub fn window_sealed(&mut self, end_lsn: u64) {
-        // Memory may let go of them from now on.
+        // Read the committed subscription records before they can be evicted.
         self.read_committed();
         if let Some(disk) = &mut self.disk {
             disk.sealed_lsn = disk.sealed_lsn.max(end_lsn);
@@ -518,18 +534,19 @@ impl Log {
         }
     }
 
-    /// Ends the chunk that is written to, so that what it has need not wait in memory for what comes. In a full ring older
-    /// chunks go first, and it must not take more room by being asked for.
+    /// Seals the active chunk so that it can be evicted before it fills. Does nothing if the ring
+    /// is full, since a new chunk would exceed the limit.
     pub fn end_chunk(&mut self) {
         if self.disk.is_some() && !self.ring.is_full() {
             self.ring.seal();
         }
     }
 
-    /// Lets go of the chunks below `end_lsn` in which everything was appended before a time, as far as the disk has them: one
-    /// step of it. `true`: the next one is due at once.
+    /// Runs one step of evicting indexed chunks that end by `end_lsn` and predate `before_ns`.
+    /// Returns `true` if the caller should run another step.
     ///
-    /// All steps have the `end_lsn` of the first, where the log ended then: no chunk ends for what came since.
+    /// Pass the same `end_lsn`, the log end at the first step, to every step, so that newer appends
+    /// do not seal chunks early.
     pub fn age_out(&mut self, before_ns: i64, end_lsn: u64) -> bool {
         if self.disk.is_none() {
             return false;
@@ -537,7 +554,7 @@ impl Log {
         if self.appended_ns < before_ns && self.ring.head_lsn() <= end_lsn {
             self.end_chunk();
         }
-        // What stands first in the next chunk is not older than anything in this one.
+        // The first envelope of the next chunk is at least as new as anything in this one.
         let newest_ns = match self.ring.second_chunk().filter(|chunk| !chunk.is_empty()) {
             Some(next) => parsed(next.bytes()).0.append_ns,
             None => self.appended_ns,
@@ -546,7 +563,8 @@ impl Log {
         is_below && newest_ns < before_ns && self.evict_oldest(STEP_LOOKS_MAX)
     }
 
-    /// Refuses what the disk tier, here or on the other replicas, could not take in time.
+    /// Rejects a publish if the disk is full or the write or replication backlog is too large, and
+    /// counts the rejection.
     pub(super) fn admit_to_disk(&mut self, topic: u32, handle: u32, size: usize) -> Result<(), Problem> {
         let refused = self.fits_disk(topic, handle, size);
         match refused.as_ref().map_err(|problem| problem.code) {
@@ -565,7 +583,7 @@ impl Log {
         let head = self.ring.head_lsn() + size as u64;
         let bound = self.setup.memory_bytes_max as u64;
         if disk.is_full && self.level_of(topic) != Level::Memory {
-            let detail = "the disk is full: nothing is taken at level disk until there is room; reads go on";
+            let detail = "the disk is full: publishes at level disk are rejected until space is freed; reads still work";
             return Err(Problem::new(Code::StorageFull, detail));
         }
         let unsynced = head - disk.synced_lsn;
@@ -574,20 +592,22 @@ impl Log {
         }
         if disk.is_full {
             let detail =
-                format!("the disk is full and {unsynced} bytes wait for it, their bound is half of {bound}");
+                format!("the disk is full and {unsynced} bytes are waiting to be written; the limit is half of {bound}");
             return Err(Problem::new(Code::StorageFull, detail));
         }
-        let detail =
-            format!("the disk is behind: {unsynced} bytes wait for it, their bound is half of {bound}");
+        let detail = format!(
+            "the disk is behind: {unsynced} bytes are waiting to be written; the limit is half of {bound}"
+        );
         Err(Problem::new(Code::DiskBehind, detail))
     }
-    /// Whether a topic refuses publishes for want of room, and does not drop its oldest messages.
+    /// Returns whether the topic rejects publishes when storage is full, instead of dropping its
+    /// oldest messages.
     pub(super) fn discards_new(&self, topic: u32) -> bool {
         let has_disk = self.disk.is_some() && !self.is_volatile;
         self.topics.get(topic).config.as_deref().map_or(has_disk, |c| c.discards_new(has_disk))
     }
 
-    /// Refuses what finds no room below the bound of the tier, once the log has come to it.
+    /// Applies a topic's discard policy once the log has reached the tier's size limit.
     #[cold]
     fn fits_bound(&self, topic: u32, room: Room) -> Result<(), Problem> {
         let discards_new = self.discards_new(topic);
@@ -598,12 +618,12 @@ impl Log {
         }
         if !discards_new && room.new_lsn < room.old_lsn {
             let detail = format!(
-                "the {tier} tier is at its bound: the oldest messages are being dropped to make room"
+                "the {tier} tier is at its size limit: the oldest messages are being dropped to make room"
             );
             return Err(Problem::new(Code::DiskBehind, detail));
         }
         let detail = format!(
-            "the {tier} tier has come to 95 % of its bound: nothing is taken until there is room; reads go on"
+            "the {tier} tier has reached 95 % of its size limit: publishes are rejected until space is freed; reads still work"
         );
         Err(Problem::new(Code::StorageFull, detail))
     }

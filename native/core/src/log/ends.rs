@@ -1,7 +1,7 @@
-//! Where the stream of each slot ends, and under which epochs it was written.
+//! The next sequence and the leader epoch history of each slot.
 //!
-//! In: each envelope of the log as it is appended, found by a start, or cut back. Out: the next slot sequence, and the epoch of any
-//! earlier one. Invariant: epochs of a slot ascend with its sequences.
+//! Updated on append, recovery and truncation. Within a slot, epochs never decrease as sequences
+//! grow.
 
 use crate::limits::SLOTS_COUNT;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ struct End {
     epoch: u32,
 }
 
-/// The ends of all streams.
+/// Log end and epoch history for all slots.
 pub(super) struct Ends {
     ends: Box<[End]>,
     /// First sequence of each epoch of a slot.
@@ -31,19 +31,19 @@ impl Ends {
         self.ends[usize::from(slot)].next
     }
 
-    /// The epoch of its newest envelope; 0 when there is none, or none is known.
+    /// Returns the epoch of a slot's newest envelope, or 0 if there is none or it is unknown.
     pub fn epoch(&self, slot: u16) -> u32 {
         self.ends[usize::from(slot)].epoch
     }
 
-    /// Gives the next sequence to an envelope of this epoch.
+    /// Assigns the slot's next sequence to an envelope of `epoch`.
     pub fn give(&mut self, slot: u16, epoch: u32) -> u64 {
         let sequence = self.ends[usize::from(slot)].next;
         self.put(slot, epoch, sequence);
         sequence
     }
 
-    /// An envelope with this epoch and sequence is the newest of its slot.
+    /// Records a slot's newest envelope.
     pub fn put(&mut self, slot: u16, epoch: u32, sequence: u64) {
         let end = &mut self.ends[usize::from(slot)];
         end.next = sequence + 1;
@@ -53,10 +53,11 @@ impl Ends {
         }
     }
 
-    /// A start found this envelope, or knows that there was one; an epoch of 0 is not known.
+    /// Records an envelope during recovery, in any order. Epoch 0 means unknown.
     pub fn restore(&mut self, slot: u16, epoch: u32, sequence: u64) {
         let end = &mut self.ends[usize::from(slot)];
-        // A start finds nearly all in their order: then the epoch is there, and began before.
+        // Most envelopes arrive in order, in which case the start of their epoch is already
+        // recorded.
         let is_newest = epoch == end.epoch && sequence >= end.next;
         end.next = end.next.max(sequence + 1);
         if epoch > 0 && !is_newest {
@@ -66,7 +67,7 @@ impl Ends {
         }
     }
 
-    /// Nothing is left of a slot from this sequence on.
+    /// Truncates a slot's history so that `from` is its next sequence.
     pub fn cut(&mut self, slot: u16, from: u64) {
         while let Some((key, _)) = self.newest(slot).filter(|(_, first)| *first >= from) {
             self.epochs.remove(&key);
@@ -93,7 +94,7 @@ impl Ends {
         self.epochs.get(&(slot, epoch)).copied()
     }
 
-    /// The sequence behind all envelopes of this epoch and the ones before it.
+    /// Returns the sequence after the last envelope whose epoch is at most `epoch`.
     pub fn behind(&self, slot: u16, epoch: u32) -> u64 {
         let Some(next) = epoch.checked_add(1) else { return self.next(slot) };
         let mut later = self.epochs.range((slot, next)..=(slot, u32::MAX));
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sequence_has_the_epoch_it_was_written_under_until_it_is_cut() {
+    fn epoch_history_follows_appends_and_truncations() {
         let mut ends = Ends::default();
         for epoch in [1, 1, 3, 3, 4] {
             ends.give(7, epoch);

@@ -1,4 +1,4 @@
-//! What goes, and when: the oldest chunk at the bound of the memory tier, and what a topic's retention no longer covers.
+//! Removes data from memory: eviction at the size limit, retention, and purging of deleted topics.
 
 use super::durable::Disk;
 use super::parse::{base_offset, parsed};
@@ -11,22 +11,22 @@ use crate::ring::Position;
 use hashbrown::HashMap;
 use std::sync::Arc;
 
-/// Partitions whose retention one call looks at, or those of one topic.
+/// Partitions checked per sweep call. A call always finishes its current topic.
 const SWEPT_PARTS_MAX: usize = 4096;
-/// Idempotency keys that one call forgets: where nothing is published nobody else does.
+/// Expired idempotency keys removed per sweep call. On an idle node nothing else removes them.
 const KEYS_EXPIRED_MAX: usize = 4096;
 
-/// Replicas know a deleted topic for so many seconds longer than it can be brought back: their clocks differ, and word that it is back
-/// takes its time.
+/// Extra seconds that replicas keep a deleted topic after its grace period, to allow for clock skew
+/// and replication delay of an undelete.
 const FORGET_LATE_S: u64 = 2 * CLOCK_STEP_S_MAX;
 
 impl Log {
-    /// Drops the oldest chunks until `size` bytes fit.
+    /// Evicts the oldest chunks until `size` bytes fit.
     ///
-    /// Every chunk is looked at once: what may not be dropped moves to the head, packed, and is not looked at again. Its
-    /// bound is half of the tier, so that at worst one chunk is allocated above the bound.
+    /// Each chunk is visited once, and pinned batches are copied to the head. Pinned data is
+    /// limited to half of the tier, so the ring exceeds its limit by at most one chunk.
     pub(super) fn make_room(&mut self, size: usize) {
-        // As much goes as comes, so that nobody who publishes waits for a whole chunk to go.
+        // Evict as much as is appended, so that no single publish pays for a whole chunk.
         let end_lsn = self.let_go_lsn + size as u64;
         while self.ring.is_full() && self.let_go_lsn < end_lsn && self.evict_oldest(1) {}
         for _ in 0..self.ring.sealed_count() {
@@ -34,14 +34,13 @@ impl Log {
                 break;
             }
             if !self.evict_oldest(usize::MAX) {
-                break; // what admits publishes bounds how much is kept
+                break; // admission control limits the unevictable data
             }
         }
     }
 
-    /// Lets go of the oldest batches in the ring: of one, and of what follows it in its chunk until `looks_max` batches and
-    /// records with lifetimes were looked at. The chunk leaves with its last batch. `false` when it must stay because the disk
-    /// does not have it.
+    /// Evicts at least one batch from the oldest chunk, stopping after `looks_max` batches plus TTL
+    /// records. Frees the chunk after its last batch. Returns `false` if no chunk is evictable yet.
     pub(super) fn evict_oldest(&mut self, looks_max: usize) -> bool {
         let is_kept = |disk: &Disk| self.ring.oldest_end_lsn().is_none_or(|end| end > disk.evictable_lsn());
         if self.disk.as_ref().is_some_and(is_kept) {
@@ -75,15 +74,15 @@ impl Log {
         let index = &self.parts[handle as usize].index;
         let at = index.find(base);
         if index.get(at) != Some(Entry { base, position }) {
-            return; // retired before
+            return; // already removed
         }
         if self.disk.is_some() {
-            // The disk has it: memory lets go of it, its offset stays readable.
+            // The batch stays readable from disk.
             self.move_out(handle, envelope, bytes.len(), &bytes[ENVELOPE_LEN..]);
             return;
         }
         if self.is_pinned(topic) {
-            // It may not be dropped: it moves to the head of the ring with the same bytes.
+            // Pinned batches are copied to the head of the ring.
             self.pass_keyed(self.let_go_lsn);
             let has_keys = self.keyed.front() == Some(&self.let_go_lsn);
             let position = self.ring.append(bytes.len(), |out| out.copy_from_slice(bytes));
@@ -93,22 +92,23 @@ impl Log {
             self.parts[handle as usize].index.relocate(base, position);
             return;
         }
-        // Batches with lower offsets lie further on only where they moved while the topic had discard=new.
+        // Lower offsets can be later in the ring only if they were moved while the topic was
+        // pinned.
         for _ in 0..=at {
             self.counters.evicted_records += self.drop_oldest(handle).0;
         }
     }
 
-    /// Takes the oldest batch out of a partition; gives how many of its records could be read, and its bytes.
+    /// Removes a partition's oldest batch and returns its readable record count and size.
     fn drop_oldest(&mut self, handle: u32) -> (u64, u64) {
         let part = self.part(handle);
-        let entry = part.index.get(0).expect("the caller found it there");
+        let entry = part.index.get(0).expect("the caller checked that the batch exists");
         let (envelope, total, bytes) = self.stored_at(entry.position);
         let rest = self.rest(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(part.low..u64::MAX));
         (self.pop_oldest(handle, envelope.records_count, total, rest), total as u64)
     }
 
-    /// Takes what memory has of a partition below an offset out of it, for the second time.
+    /// Removes replayed records below offset `to`, which retention had removed before the restart.
     pub(super) fn retire_again(&mut self, handle: u32, to: u64) {
         let is_below = |entry: &Entry| entry.base + u64::from(self.envelope_at(*entry).0.records_count) <= to;
         let count = (0..).map_while(|at| self.part(handle).index.get(at)).take_while(is_below).count();
@@ -129,8 +129,8 @@ impl Log {
         }
     }
 
-    /// Notifies subscriptions if the log start offset has risen above `previous_low`. A removed record may have been
-    /// blocking later records of its key.
+    /// Notifies subscriptions if the log start offset has risen above `previous_low`. A removed
+    /// record may have been blocking later records of its key.
     pub(super) fn notify_if_trimmed(&mut self, handle: u32, previous_low: u64) {
         let part = &self.parts[handle as usize];
         if previous_low < part.low && part.low < part.visible {
@@ -141,7 +141,7 @@ impl Log {
         }
     }
 
-    /// Applies retention by bytes and count to a partition of which readers see more than before.
+    /// Applies the byte and count limits to a partition with newly visible records.
     pub(super) fn retire_shown(&mut self, handle: u32) {
         let config = self.topics.get(self.part(handle).topic).config.as_deref();
         if config.is_some_and(|config| config.retention_bytes > 0 || config.retention_count > 0) {
@@ -151,7 +151,7 @@ impl Log {
 
     pub(super) fn retire_part(&mut self, handle: u32, now_ns: i64) {
         if self.part(handle).moved.records > 0 || self.part(handle).in_cloud().records > 0 {
-            return; // the oldest lies on disk or in the cloud: `Log::overdue` has it looked up there
+            return; // the oldest data is evicted, so `Log::overdue` handles it
         }
         let pinned = self.is_pinned(self.part(handle).topic);
         loop {
@@ -179,7 +179,8 @@ impl Log {
         }
     }
 
-    /// Drops the oldest batches of a deleted topic, partition after partition, until it holds at most `bytes_max`.
+    /// Drops the oldest batches of a deleted topic, partition after partition, until it holds at
+    /// most `bytes_max`.
     pub(super) fn trim(&mut self, topic: u32, bytes_max: u64) {
         let mut held = self.held_bytes(topic);
         for handle in self.topics.get(topic).parts.as_slice().to_vec() {
@@ -196,12 +197,12 @@ impl Log {
         (envelope, total)
     }
 
-    /// Once a second: lifetimes, retention by age, and deleted topics whose grace time is over. `true` when there was more to
-    /// look at than one call does: the next one goes on there, and is due at once.
+    /// Runs periodic maintenance: TTL expiry, retention, and purging of deleted topics. Call it
+    /// once a second, and again at once if it returns `true`.
     pub fn sweep(&mut self, now_ns: i64) -> bool {
         let now_ns = self.advance(now_ns);
         if let Some(disk) = self.disk.as_mut().filter(|_| self.replicas.is_none()) {
-            // Windows have all of a log that no other node holds.
+            // An unreplicated log is fully indexed after recovery, so nothing will be replayed.
             disk.ahead = HashMap::new();
             disk.early_lows = Vec::new();
         }
@@ -246,13 +247,14 @@ impl Log {
         false
     }
 
-    /// Whether another replica may have forgotten a deleted topic: lapses are of each node alone.
+    /// Returns whether another replica may have purged a deleted topic. Ignores downtime, which is
+    /// local to each node.
     pub(super) fn may_be_forgotten(&self, topic: u32) -> bool {
         let age_ns = self.last_ns.saturating_sub(self.topics.get(topic).deleted_ns);
         self.replicas.is_some() && age_ns > seconds(self.setup.delete_grace_s)
     }
 
-    /// Forgets deleted topics. Their entries and partitions are there for new ones.
+    /// Purges deleted topics and frees their table entries and partition handles.
     fn forget(&mut self, topics: &[u32]) {
         let mut freed = Vec::new();
         for &topic in topics {

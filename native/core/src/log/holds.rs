@@ -1,19 +1,20 @@
-//! What retention may not take: in each partition all from an offset on, for whoever holds it until it is settled.
+//! Retention holds, which keep retention from removing records that subscriptions have not settled.
 //!
-//! In: floors of subscriptions that hold retention. Out: the lowest of a partition. Invariants: each holder has one floor in each
-//! of its partitions, and takes it back; while a new topic was not told to all who may hold it, nothing goes.
+//! Each holding subscription registers one floor offset per partition and must release it.
+//! Retention stops at the lowest floor. It is suspended while a new topic has not yet been
+//! announced to subscriptions.
 
 use super::Log;
 use std::collections::BTreeMap;
 
-/// Everything that is held.
+/// All retention holds of a log.
 #[derive(Default)]
 pub(super) struct Holds {
-    /// By topic id, partition and floor: how many have it.
+    /// Reference count per (topic id, partition, floor).
     floors: BTreeMap<(u64, u16, u64), u32>,
-    /// Those who hold partitions, also while they have none.
+    /// Number of holding subscriptions, including those with no partitions.
     holders: usize,
-    /// Who holds what is yet to be said: nothing goes.
+    /// Whether the holds are not yet loaded, which suspends retention.
     is_unknown: bool,
 }
 
@@ -24,7 +25,7 @@ impl Holds {
 
     fn take(&mut self, topic_id: u64, number: u16, floor: u64) {
         let place = (topic_id, number, floor);
-        let count = self.floors.get_mut(&place).expect("who lets go of a partition held it");
+        let count = self.floors.get_mut(&place).expect("a released hold was registered");
         *count -= 1;
         if *count == 0 {
             self.floors.remove(&place);
@@ -33,26 +34,29 @@ impl Holds {
 }
 
 impl Log {
-    /// Whether it is yet to be said who holds what, so that retention takes nothing at all.
+    /// Suspends (`true`) retention until the holds are loaded, or resumes it (`false`).
     pub fn await_holders(&mut self, awaits: bool) {
         self.holds.is_unknown = awaits;
     }
 
-    /// Whether somebody holds partitions, or may.
+    /// Returns whether any subscription holds retention, or the holds are not yet loaded.
     pub(super) fn has_holders(&self) -> bool {
         self.holds.holders > 0 || self.holds.is_unknown
     }
 
-    /// One more (`true`) or less may hold partitions.
+    /// Registers (`true`) or unregisters (`false`) a subscription that holds retention.
     pub fn count_holder(&mut self, is_new: bool) {
         let holders = &mut self.holds.holders;
         *holders = if is_new { *holders + 1 } else { *holders - 1 };
     }
 
-    /// A holder that had the floor `before` in a partition has the floor `after` now; `None`: it does not hold it. Of a topic that
-    /// is forgotten nothing is held.
+    /// Moves a partition's retention hold from offset `before` to `after`. `None` means no hold.
+    /// Ignored for purged topics.
     pub fn hold(&mut self, topic_id: u64, number: u16, before: Option<u64>, after: Option<u64>) {
-        debug_assert!(self.holds.holders > 0, "nobody holds topic id {topic_id:#x} partition {number}");
+        debug_assert!(
+            self.holds.holders > 0,
+            "no retention hold on topic id {topic_id:#x} partition {number}"
+        );
         if self.topics.find_id(topic_id).is_none() {
             return;
         }
@@ -64,7 +68,7 @@ impl Log {
         }
     }
 
-    /// The offset from which on retention takes nothing of a partition; [`u64::MAX`]: nobody holds it.
+    /// Returns the first offset that retention must keep, or [`u64::MAX`] if there is no hold.
     pub(super) fn held_from(&self, handle: u32) -> u64 {
         if self.holds.is_unknown {
             return 0;
@@ -73,7 +77,7 @@ impl Log {
             return u64::MAX;
         }
         if !self.born.is_empty() {
-            // Who holds a new topic is known at the end of the tick.
+            // Holds on a new topic are registered at the end of the tick.
             return 0;
         }
         let part = self.part(handle);
@@ -82,7 +86,7 @@ impl Log {
         held.map_or(u64::MAX, |((_, _, floor), _)| *floor)
     }
 
-    /// Topics are about to be forgotten: nobody holds them any more.
+    /// Removes all holds on a topic that is being purged.
     pub(super) fn drop_holds(&mut self, topic_id: u64) {
         let floors = &mut self.holds.floors;
         while let Some((&place, _)) = floors.range((topic_id, 0, 0)..=(topic_id, u16::MAX, u64::MAX)).next() {

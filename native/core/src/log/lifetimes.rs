@@ -1,8 +1,8 @@
-//! Lifetimes of records: what can no longer be read is not counted, and a batch of which nothing is left goes.
+//! TTL expiry: removes expired records from the totals and drops fully expired batches.
 //!
-//! In: batches as they are stored and dropped, and node time. Out: how many records of a partition are over. Invariants:
-//! a record's lifetime is its own, else the topic's at the time of its append; nothing is over before append time plus
-//! lifetime; a partition without lifetimes has no entry here. The low offset stays: what expired is no gap.
+//! A record uses its own TTL, or else the topic's TTL at append time, and never expires early.
+//! Partitions without TTLs have no state here. Expiry does not move the log start offset and is not
+//! reported as a gap.
 
 use super::parse::{base_offset, parsed};
 use super::partition::Tier;
@@ -17,14 +17,15 @@ use crate::ring::Position;
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A pass over memory looks at so many records, or at this part of as many as there are batches when that is more: a pass may
-/// go through the whole index of a partition, and must be worth it.
+/// An in-memory expiry pass visits this many records, or the scheduled batches divided by
+/// `PASS_SHARE` if that is more. This amortizes a possible scan of a partition's whole index.
 const PASS_RECORDS_MIN: usize = 1024;
 const PASS_SHARE: usize = 256;
-/// A pass over what memory has let go of looks at so many dates; the next one goes on behind them.
+/// Maximum expiry entries per pass over disk and cloud data.
 const PASS_DATES_MAX: usize = 4096;
 
-/// When a record's lifetime is over, ns since the Unix epoch; 0 is never. An own lifetime of 0 is none.
+/// Returns a record's expiry time, ns since the Unix epoch, or 0 for never. An own TTL of 0 counts
+/// as unset.
 #[must_use]
 pub fn expiry_ns(own_ttl_s: Option<u32>, topic_ttl_s: u64, append_ns: i64) -> i64 {
     match own_ttl_s.filter(|ttl| *ttl > 0).map_or(topic_ttl_s, u64::from) {
@@ -33,7 +34,8 @@ pub fn expiry_ns(own_ttl_s: Option<u32>, topic_ttl_s: u64, append_ns: i64) -> i6
     }
 }
 
-/// The lifetime in seconds of the records of a batch that have none of their own; 0 is none. `of_topic` gives that of its topic.
+/// Returns the default TTL in seconds for a batch's records, or 0 for none. Calls `of_topic` if the
+/// envelope does not determine it.
 pub fn given_ttl_s(envelope: &Envelope, batch: &[u8], of_topic: impl FnOnce() -> u64) -> u64 {
     if envelope.expiry_ns == 0 {
         return 0;
@@ -41,7 +43,7 @@ pub fn given_ttl_s(envelope: &Envelope, batch: &[u8], of_topic: impl FnOnce() ->
     envelope.given_ttl_s(batch::least_ttl_s(batch)).unwrap_or_else(of_topic)
 }
 
-/// The lifetimes of a topic, from which append time on: those that its record names, else its present one, if it has any.
+/// Returns a topic's TTL history: `recorded`, or the current TTL alone if no history is recorded.
 fn lifetimes_of(recorded: &[(i64, u64)], ttl_s: u64) -> Vec<(i64, u64)> {
     if recorded.is_empty() && ttl_s > 0 {
         return vec![(i64::MIN, ttl_s)];
@@ -49,48 +51,48 @@ fn lifetimes_of(recorded: &[(i64, u64)], ttl_s: u64) -> Vec<(i64, u64)> {
     recorded.to_vec()
 }
 
-/// Records and bytes of which nothing is left at some second.
+/// Records and bytes that expire in the same second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Dated {
     pub records: u64,
     pub bytes: u64,
 }
 
-/// What is known of the lifetimes in one log.
+/// The expiry schedule and TTL histories of a log.
 #[derive(Default)]
 pub(super) struct Lifetimes {
-    /// Every held batch of which something will expire: when next, its partition's handle, its base offset.
+    /// In-memory batches with pending expiries: (next expiry, partition handle, base offset).
     pub(super) due: BTreeSet<(i64, u32, u64)>,
-    /// Records from the low offset of a partition on that are over, by handle.
+    /// Per partition, the number of retained offsets that have no readable record.
     over: HashMap<u32, u64>,
-    /// What left memory: when how much of which partition is over, in whole seconds. The number is 0 for what lies on disk,
-    /// else that of its [`super::partition::Cold`].
+    /// Expiry schedule of evicted data, keyed by (second, partition, generation). The generation is
+    /// 0 on disk, or else the number of the [`super::partition::Cold`].
     dates: BTreeMap<(i64, u32, u64), Dated>,
-    /// Lifetimes of a topic whose batches saw more than one, by topic: from which append time on, seconds. Its record has them,
-    /// too.
+    /// TTL history per topic, as (effective from, seconds). It is also stored in the topic record.
     changes: HashMap<u32, Vec<(i64, u64)>>,
-    /// Time up to which `over` was counted in memory.
+    /// Time up to which in-memory expiry has been applied.
     pub(super) until_ns: i64,
-    /// How far it was counted on disk and in the cloud: all before this second, and in it the partitions below this handle.
+    /// Expiry progress on disk and in the cloud: all earlier seconds, and partitions below this
+    /// handle in this second.
     moved_until: (i64, u32),
-    /// Partitions that were counted there up to the end of this second, ahead of the others.
+    /// A second, and the partitions whose evicted data was expired through it ahead of the others.
     ahead: (i64, HashSet<u32>),
 }
 
 impl Lifetimes {
-    /// Offsets of a partition from its low one on that have no record to be read.
+    /// Returns the number of retained offsets in a partition that have no readable record.
     pub(super) fn over(&self, handle: u32) -> u64 {
         self.over.get(&handle).copied().unwrap_or_default()
     }
 
-    /// So many offsets more have none.
+    /// Adds to a partition's count of unreadable offsets.
     pub(super) fn add_over(&mut self, handle: u32, count: u64) {
         if count > 0 {
             *self.over.entry(handle).or_default() += count;
         }
     }
 
-    /// So many offsets from the low one on have none.
+    /// Sets a partition's count of unreadable offsets.
     pub(super) fn set_over(&mut self, handle: u32, count: u64) {
         if count > 0 {
             self.over.insert(handle, count);
@@ -99,17 +101,17 @@ impl Lifetimes {
         }
     }
 
-    /// So much of a partition is over at this second.
+    /// Schedules evicted records and bytes to expire at `at_ns`.
     pub(super) fn add_date(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Dated) {
         let sum = self.dates.entry((at_ns, handle, cold)).or_default();
         sum.records += dated.records;
         sum.bytes += dated.bytes;
     }
 
-    /// So much on disk, or in the cloud, went or moved before its date.
+    /// Cancels the scheduled expiry of records and bytes that were removed or changed tier.
     pub(super) fn take_date(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Dated) {
         let key = (at_ns, handle, cold);
-        // Of a window whose index was built again after damage, less is taken back than was counted, or more.
+        // The amounts may not match if the window's index was rebuilt after corruption.
         let Some(sum) = self.dates.get_mut(&key) else { return };
         sum.records = sum.records.saturating_sub(dated.records);
         sum.bytes = sum.bytes.saturating_sub(dated.bytes);
@@ -118,7 +120,7 @@ impl Lifetimes {
         }
     }
 
-    /// Forgets topics, and the partitions that they had, when their batches are gone.
+    /// Removes the state of purged topics and their partitions.
     pub(super) fn forget(&mut self, topics: &[u32], handles: &HashSet<u32>) {
         for topic in topics {
             self.changes.remove(topic);
@@ -127,14 +129,15 @@ impl Lifetimes {
         self.ahead.1.retain(|handle| !handles.contains(handle));
     }
 
-    /// What of a partition is over in the second that runs: some of it may be over by now.
+    /// Returns a partition's evicted data that expires in the current second, and so may have
+    /// expired already.
     pub(super) fn of_this_second(&self, handle: u32, cold: u64, now_ns: i64) -> Dated {
         let of = |cold| self.dates.get(&(whole_second(now_ns), handle, cold)).copied().unwrap_or_default();
         let (disk, cloud) = (of(0), if cold == 0 { Dated::default() } else { of(cold) });
         Dated { records: disk.records + cloud.records, bytes: disk.bytes + cloud.bytes }
     }
 
-    /// The second up to which a partition was counted on disk and in the cloud.
+    /// Returns the second through which a partition's disk and cloud expiry has been applied.
     pub(super) fn moved_until_ns(&self, handle: u32) -> i64 {
         let (second_ns, end) = self.moved_until;
         let until_ns = if handle < end { second_ns } else { second_ns - SECOND_NS };
@@ -146,28 +149,28 @@ impl Lifetimes {
         }
     }
 
-    /// Whether the last pass has left something on disk or in the cloud that was over at its time.
+    /// Returns whether expiry of disk and cloud data lags behind `now_ns`.
     pub(super) fn is_late(&self, now_ns: i64) -> bool {
         self.moved_until.0 <= now_ns
     }
 
-    /// Whether something in memory is over and not counted out yet.
+    /// Returns whether in-memory records have expired but are still counted.
     pub(super) fn is_behind(&self, now_ns: i64) -> bool {
         self.due.first().is_some_and(|(at_ns, ..)| *at_ns <= now_ns)
     }
 }
 
-/// What is left of a batch.
+/// The unexpired part of a batch.
 #[derive(Clone, Copy)]
 pub(super) struct Rest {
-    /// Records that are not over, in the offsets asked for.
+    /// Unexpired records within the requested offsets.
     pub live: u64,
-    /// When the next record of the whole batch is over; 0 is never.
+    /// Next expiry time in the whole batch, or 0 for never.
     pub next_ns: i64,
 }
 
 impl Log {
-    /// The lifetime that a topic gave to records appended at this time, in seconds; 0 is none.
+    /// Returns the topic's TTL in seconds that applied at `append_ns`, or 0 for none.
     #[must_use]
     pub fn topic_ttl_s(&self, topic: u32, append_ns: i64) -> u64 {
         let changes = self.lifetimes.changes.get(&topic);
@@ -178,16 +181,16 @@ impl Log {
         )
     }
 
-    /// The lifetimes that a topic gave to records that name none: from which append time on, seconds. Ascending; none, when
-    /// they live for ever.
+    /// Returns a topic's TTL history as ascending (effective from, seconds) pairs. Empty if it has
+    /// no TTL.
     #[must_use]
     pub fn topic_lifetimes(&self, topic: u32) -> Vec<(i64, u64)> {
         let ttl_s = self.topics.get(topic).config.as_deref().map_or(0, |c| c.ttl_s);
         lifetimes_of(&self.recorded_lifetimes(topic), ttl_s)
     }
 
-    /// What memory has of a topic and was looked at, since some of it was over: partition, base offset, and what was left of it.
-    /// Asked for where a record is about to tell other lifetimes.
+    /// If `record` changes a topic's TTL history, returns its partly expired in-memory batches as
+    /// (partition, base offset, unexpired part).
     pub(super) fn looked_at(&self, topic: u32, record: &TopicRecord) -> Vec<(u32, u64, Rest)> {
         let mut found = Vec::new();
         if self.topic_lifetimes(topic) == lifetimes_of(&record.lifetimes, record.config.ttl_s) {
@@ -204,11 +207,12 @@ impl Log {
         found
     }
 
-    /// Counts these again: messages of a leader that knew the lifetimes of their topic may come before the record that names them.
+    /// Recomputes the expiry of batches after a TTL change. Replicated batches can arrive before
+    /// the topic record that sets their TTL.
     pub(super) fn look_again(&mut self, looked_at: Vec<(u32, u64, Rest)>) {
         for (handle, base, before) in looked_at {
             let index = &self.part(handle).index;
-            let entry = index.get(index.find(base)).expect("a topic's record takes no batch away");
+            let entry = index.get(index.find(base)).expect("applying a topic record removes no batch");
             let now = self.rest_at(handle, entry.position);
             if before.next_ns != 0 {
                 self.lifetimes.due.remove(&(before.next_ns, handle, base));
@@ -231,7 +235,7 @@ impl Log {
         }
     }
 
-    /// What is left of a batch in memory.
+    /// Returns the unexpired part of the in-memory batch at `position`.
     fn rest_at(&self, handle: u32, position: Position) -> Rest {
         let (envelope, total, bytes) = self.stored_at(position);
         self.rest(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(self.part(handle).low..u64::MAX))
@@ -244,15 +248,16 @@ impl Log {
         part.end - part.low - self.lifetimes.over.get(&handle).copied().unwrap_or_default()
     }
 
-    /// What the record of a topic says of its lifetimes: nothing, when all that is kept has the present one.
+    /// Returns the TTL history to store in the topic record. Empty if all retained records use the
+    /// current TTL.
     pub(super) fn recorded_lifetimes(&self, topic: u32) -> Vec<(i64, u64)> {
         self.lifetimes.changes.get(&topic).cloned().unwrap_or_default()
     }
 
-    /// Takes up what the newest record of a topic says of its lifetimes.
+    /// Loads the TTL history from a topic's newest record.
     pub(super) fn restore_lifetimes(&mut self, topic: u32, lifetimes: &[(i64, u64)]) {
         if let Some((since_ns, _)) = lifetimes.last() {
-            // What is appended from now on comes after the change, also where the clock went back.
+            // New appends must sort after the change, even if the clock moved backward.
             self.last_ns = self.last_ns.max(*since_ns);
             self.lifetimes.changes.insert(topic, lifetimes.to_vec());
         } else {
@@ -260,10 +265,11 @@ impl Log {
         }
     }
 
-    /// Forgets the lifetimes of which a topic keeps nothing, and says whether it may have one more.
+    /// Trims unused entries from a topic's TTL history and checks that one more fits.
     ///
     /// # Errors
-    /// `topic_conflict` at the bound: without one of them messages would come back that are over, or go before they are.
+    /// `topic_conflict` if the history is full. Dropping an entry would revive expired messages or
+    /// expire others early.
     pub(super) fn admit_ttl(&mut self, topic: u32) -> Result<(), Problem> {
         self.seal(self.last_ns);
         let oldest_ns = self.kept_since(topic).unwrap_or(i64::MAX);
@@ -274,18 +280,20 @@ impl Log {
             return Ok(());
         }
         let detail = format!(
-            "topic keeps messages of {} lifetimes, the bound is topic_lifetimes_max {TOPIC_LIFETIMES_MAX}: give messages a \
+            "topic retains messages from {} TTL settings and the limit is topic_lifetimes_max {TOPIC_LIFETIMES_MAX}: give messages a \
              ttl_s of their own, or use a new topic",
             changes.len()
         );
         Err(Problem::new(Code::TopicConflict, detail).at("/ttl_s"))
     }
 
-    /// No message that a topic keeps was appended before this time; `None` when it keeps none.
+    /// Returns a lower bound on the append times of a topic's retained messages, or `None` if it
+    /// has none.
     fn kept_since(&self, topic: u32) -> Option<i64> {
-        // A low offset that is not written down yet would fall again with a crash.
+        // A start offset that is not yet persisted would move back after a crash.
         let is_unwritten = |handle: &u32| self.disk.as_ref().is_some_and(|disk| disk.lows.contains(handle));
-        // Also what is over was appended under some lifetime, and lies on disk until its window goes.
+        // Expired records also need their TTL entry, since they stay on disk until their window is
+        // deleted.
         let oldest = |handle: &u32| match self.part(*handle) {
             part if part.low < part.memory_low() || is_unwritten(handle) => Some(i64::MIN),
             _ => self.time_range(*handle).map(|(oldest, _)| oldest),
@@ -293,9 +301,9 @@ impl Log {
         self.topics.get(topic).parts.as_slice().iter().filter_map(oldest).min()
     }
 
-    /// Takes note of a topic's new lifetime, which was admitted: it holds for what is appended from now on.
+    /// Records a TTL change for future appends. [`Log::admit_ttl`] must have succeeded.
     pub(super) fn change_ttl(&mut self, topic: u32, old_ttl_s: u64, new_ttl_s: u64) {
-        // One nanosecond later than all that is stored, so that append times tell on which side of the change they are.
+        // Advance by 1 ns so that append times show which side of the change a record is on.
         self.last_ns += 1;
         let since_ns = self.last_ns;
         if self.kept_since(topic).is_none() {
@@ -307,9 +315,11 @@ impl Log {
         changes.push((since_ns, new_ttl_s));
     }
 
-    /// Records that a topic gains partitions now, as an entry in its TTL history that repeats the current TTL.
+    /// Records that a topic gains partitions now, as an entry in its TTL history that repeats the
+    /// current TTL.
     ///
-    /// The history is persisted and replicated with the topic, and versions that do not know such entries read them correctly.
+    /// The history is persisted and replicated with the topic, and versions that do not know such
+    /// entries read them correctly.
     pub(super) fn record_growth(&mut self, topic: u32, ttl_s: u64, now_ns: i64) {
         self.seal(now_ns);
         self.last_ns = self.last_ns.max(now_ns) + 1;
@@ -323,20 +333,21 @@ impl Log {
         }
     }
 
-    /// Returns the append times at which a topic first and last gained partitions, in ascending order.
+    /// Returns the append times at which a topic first and last gained partitions, in ascending
+    /// order.
     pub(crate) fn growth_times(&self, topic: u32) -> impl DoubleEndedIterator<Item = i64> + '_ {
         let changes = self.lifetimes.changes.get(&topic).map_or(&[][..], Vec::as_slice);
         changes.windows(2).filter(|pair| pair[0].1 == pair[1].1).map(|pair| pair[1].0)
     }
 
-    /// Takes note of a batch that was stored.
+    /// Schedules a batch's next expiry, unless `expiry_ns` is 0.
     pub(super) fn schedule(&mut self, handle: u32, base: u64, expiry_ns: i64) {
         if expiry_ns != 0 {
             self.lifetimes.due.insert((expiry_ns, handle, base));
         }
     }
 
-    /// What is left of a batch, `live` counted over `offsets`.
+    /// Returns a batch's next expiry and its number of unexpired records within `offsets`.
     pub(super) fn rest(
         &self,
         handle: u32,
@@ -385,11 +396,11 @@ impl Log {
         }
     }
 
-    /// Takes the oldest batch of a partition out of the index and gives how many of its records could still be read. The
-    /// low offset rises behind it.
+    /// Removes a partition's oldest in-memory batch and advances the start offset past it. Returns
+    /// the number of readable records removed.
     pub(super) fn pop_oldest(&mut self, handle: u32, count: u32, total: usize, rest: Rest) -> u64 {
         let part = &mut self.parts[handle as usize];
-        let base = part.index.pop().expect("the caller found it there").base;
+        let base = part.index.pop().expect("the caller checked that the batch exists").base;
         let end = base + u64::from(count);
         let span = end.saturating_sub(part.low);
         part.low = part.low.max(end);
@@ -402,13 +413,14 @@ impl Log {
         rest.live
     }
 
-    /// Offset after the first `count` records that can be read of the oldest batch in memory, which has more.
+    /// Returns the offset after the first `count` readable records of the oldest in-memory batch,
+    /// which must have more.
     pub(super) fn offset_behind(&self, handle: u32, count: u64) -> u64 {
         let part = self.part(handle);
         if !self.lifetimes.over.contains_key(&handle) {
             return part.low + count;
         }
-        let entry = part.index.get(0).expect("the caller found it there");
+        let entry = part.index.get(0).expect("the caller checked that the batch exists");
         let (envelope, total, bytes) = self.stored_at(entry.position);
         let (mut left, mut to) = (count, part.low);
         self.each_expiry(handle, &envelope, &bytes[ENVELOPE_LEN..total], |offset, expiry_ns| {
@@ -420,7 +432,8 @@ impl Log {
         to
     }
 
-    /// Raises the low offset inside the oldest batch and gives how many records left by that could still be read.
+    /// Advances the start offset within the oldest batch. Returns the number of readable records
+    /// removed.
     pub(super) fn raise_low(&mut self, handle: u32, to: u64) -> u64 {
         let part = self.part(handle);
         let offsets = part.low..to;
@@ -441,11 +454,13 @@ impl Log {
         live
     }
 
-    /// Of `span` offsets that fell below the low offset, `live` had records that could be read.
+    /// Updates the totals after the start offset advanced by `span` offsets, of which `live` were
+    /// readable.
     pub(super) fn account(&mut self, handle: u32, span: u64, live: u64) {
         let over = self.lifetimes.over(handle);
         if over > 0 {
-            // Where a record's own lifetime ends first, the others of its batch go by the lifetime of their topic, which may be heard of late.
+            // Clamp the count: records in a mixed-TTL batch depend on the topic's TTL, which a
+            // replica may learn late.
             let left = self.part(handle).end - self.part(handle).low;
             self.lifetimes.set_over(handle, over.saturating_sub(span.saturating_sub(live)).min(left));
         }
@@ -454,12 +469,12 @@ impl Log {
         }
     }
 
-    /// Counts out what is over by now; batches of which nothing is left leave the index, and the bound of `discard=new`
-    /// with it.
+    /// Runs one bounded expiry pass. Fully expired batches leave the index and stop counting toward
+    /// the `discard=new` limit.
     pub fn expire(&mut self, now_ns: i64) {
         let now_ns = self.advance(now_ns);
         self.expire_moved(now_ns);
-        // Less than a second ahead of what lies on disk: there a batch counts as it did here.
+        // Stay within a second of disk expiry, so that a batch counts the same after eviction.
         let now_ns = now_ns.min(self.lifetimes.moved_until.0 - 1);
         let is_due = |pending: &super::Pending| pending.expiry_ns != 0 && pending.expiry_ns <= now_ns;
         if self.pending.iter().any(is_due) {
@@ -486,7 +501,8 @@ impl Log {
         }
     }
 
-    /// A batch came after a time to which memory was counted out, and some of it was over by then: that counts at once, as all else.
+    /// Applies expiry to a batch that arrived after the expiry pass had already passed its expiry
+    /// time.
     pub(super) fn expire_late(&mut self, handle: u32, base: u64, expiry_ns: i64) {
         if expiry_ns == 0 || expiry_ns > self.lifetimes.until_ns {
             return;
@@ -498,13 +514,14 @@ impl Log {
         }
     }
 
-    /// How far one pass over what is over in memory goes. What is over at the same time goes together.
+    /// Returns the time that one bounded in-memory pass can reach. Records with equal expiry stay
+    /// in one pass.
     fn pass_until(&self, now_ns: i64) -> i64 {
         let records_max = PASS_RECORDS_MIN.max(self.lifetimes.due.len() / PASS_SHARE);
         let (mut records, mut until_ns) = (0, 0);
         for &(at_ns, handle, base) in self.lifetimes.due.iter().take_while(|(at_ns, ..)| *at_ns <= now_ns) {
             let index = &self.part(handle).index;
-            let entry = index.get(index.find(base)).expect("a batch that leaves takes its date along");
+            let entry = index.get(index.find(base)).expect("scheduled batches are in the index");
             records += self.envelope_at(entry).0.records_count as usize;
             if records > records_max && until_ns != 0 && at_ns > until_ns {
                 return until_ns;
@@ -514,19 +531,20 @@ impl Log {
         now_ns
     }
 
-    /// Whether [`Log::expire`] has left something on disk or in the cloud for its next pass: until then retention takes nothing.
+    /// Returns whether [`Log::expire`] has a backlog of disk or cloud data. Retention pauses until
+    /// it is cleared.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.lifetimes.is_late(self.last_ns)
     }
 
-    /// Counts out what is over by now of what lies on disk or in the cloud, as far as one pass goes.
+    /// Runs one bounded expiry pass over disk and cloud data.
     pub(super) fn expire_moved(&mut self, now_ns: i64) {
         let until_ns = now_ns.div_euclid(SECOND_NS) * SECOND_NS;
         let mut looked = 0;
         while let Some(first) = self.lifetimes.dates.first_entry().filter(|first| first.key().0 <= until_ns) {
             let (second_ns, handle, cold) = *first.key();
-            // What ends in one second of a partition is over together.
+            // Never split one partition's second across passes.
             let counted = (second_ns, handle + 1);
             if looked >= PASS_DATES_MAX && counted > self.lifetimes.moved_until {
                 return;
@@ -539,8 +557,8 @@ impl Log {
         self.lifetimes.moved_until = self.lifetimes.moved_until.max((until_ns + SECOND_NS, 0));
     }
 
-    /// Memory has counted out what is over of a partition within a second, and its batches may be on disk alone by now: there
-    /// this second ends for all of the partition.
+    /// Expires a partition's evicted data through the second that in-memory expiry has reached, so
+    /// that the tiers agree about batches that have since been evicted.
     pub(super) fn end_second(&mut self, handle: u32) {
         let second_ns = whole_second(self.lifetimes.until_ns);
         if self.disk.is_none() || self.lifetimes.moved_until_ns(handle) >= second_ns {
@@ -559,7 +577,7 @@ impl Log {
         self.lifetimes.ahead.1.insert(handle);
     }
 
-    /// The date of records on disk, or in the cloud, has come.
+    /// Applies one scheduled expiry to the disk or cloud totals.
     fn expire_dated(&mut self, handle: u32, cold: u64, dated: Dated) {
         if cold != 0 {
             self.expire_cold(handle, cold, dated);
@@ -570,7 +588,7 @@ impl Log {
         self.doubt(handle, Tier::Disk);
     }
 
-    /// So many more records of a partition are over.
+    /// Counts `count` more records of a partition as expired.
     pub(super) fn count_out(&mut self, handle: u32, count: u64) {
         self.lifetimes.add_over(handle, count);
         self.counters.expired_records += count;
@@ -579,13 +597,15 @@ impl Log {
         }
     }
 
-    /// Counts the records of a batch whose lifetime ended since `since_ns`. `true` when none is left.
+    /// Counts a batch's records that have expired since `since_ns`. Returns `true` if no live
+    /// record remains.
     fn expire_batch(&mut self, handle: u32, base: u64, since_ns: i64) -> bool {
         let part = self.part(handle);
         let entry = part.index.get(part.index.find(base)).filter(|entry| entry.base == base);
         let (envelope, total, bytes) =
-            self.stored_at(entry.expect("a batch that leaves takes its date along").position);
-        // Its leader may not have heard yet that the topic has a shorter lifetime: what was over before its date counts with it.
+            self.stored_at(entry.expect("scheduled batches are in the index").position);
+        // The leader may not have known of a shorter topic TTL, so the first pass also counts
+        // earlier expiries.
         let is_first = since_ns == envelope.expiry_ns;
         let (mut over, mut live, mut next_ns) = (0, 0, 0);
         self.each_expiry(handle, &envelope, &bytes[ENVELOPE_LEN..total], |offset, expiry_ns| {
@@ -603,7 +623,7 @@ impl Log {
         live == 0
     }
 
-    /// Takes batches of which nothing can be read, of ascending base offsets, out of a partition's index.
+    /// Removes fully expired batches, given by ascending base offset, from a partition's index.
     pub(super) fn drop_empty(&mut self, handle: u32, bases: &[u64]) {
         let part = self.part(handle);
         let entries = bases.iter().filter_map(|base| part.index.get(part.index.find(*base)));

@@ -1,9 +1,10 @@
-//! One node's log: topics, partitions, and the batches that the memory tier holds of them.
+//! A node's log: topics, partitions, and their batches in the memory tier.
 //!
-//! In: records and batches with the time they arrived. Out: receipts, views of stored batches, and the partitions that
-//! readers wait for. Invariants: offsets of a partition ascend and are never reused; what arrives singly for one
-//! partition within a tick shares a batch; nothing is visible before its batch is sealed; at the bound the oldest
-//! bytes go first, and a topic with `discard=new` refuses instead. Formats: `docs/design/log-format.md`.
+//! The log accepts records and batches, assigns offsets, serves reads and reports which waiting
+//! readers to wake. Offsets in a partition ascend and are never reused. Single records for one
+//! partition within a tick share a batch, and nothing is visible until its batch is sealed. At the
+//! memory limit the oldest bytes are evicted first; a topic with `discard=new` rejects publishes
+//! instead. See `docs/design/storage.md`.
 
 mod cold;
 pub mod dedup;
@@ -60,28 +61,29 @@ use std::sync::Arc;
 use topics::{name_hash, Config, Parts, Topic, Topics};
 use visibility::Shown;
 
-/// Bounds and identity of a log; see `sprawl/limits.py` and the settings for the values.
+/// Limits and startup parameters of a log. The values come from the settings and
+/// `sprawl/limits.py`.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Bytes of the memory tier.
+    /// Capacity of the memory tier.
     pub memory_bytes_max: usize,
-    /// Bytes of one chunk of it.
+    /// Size of one memory chunk.
     pub chunk_bytes: usize,
-    /// Idempotency keys remembered.
+    /// Maximum number of tracked idempotency keys.
     pub dedup_keys_max: usize,
-    /// Topics of the node, deleted ones included until their grace time is over.
+    /// Maximum number of topics, including deleted topics within their grace period.
     pub topics_max: usize,
-    /// Random bits: topic ids come from it.
+    /// Random seed for topic ids.
     pub seed: u64,
     /// Whether a publish to an unknown topic creates it.
     pub auto_create: bool,
-    /// Seconds for which a deleted topic can be brought back.
+    /// Grace period during which a deleted topic can be restored.
     pub delete_grace_s: u64,
-    /// With a disk tier: the log position from which this process goes on.
+    /// The LSN at which appends resume. `None` if there is no disk tier.
     pub disk_lsn: Option<u64>,
 }
 
-/// What the log counts. All only grow.
+/// Cumulative counters of the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counters {
     /// Records appended.
@@ -90,23 +92,23 @@ pub struct Counters {
     pub value_bytes: u64,
     /// Batches appended.
     pub batches: u64,
-    /// Publishes answered as duplicates.
+    /// Publishes recognized as duplicates.
     pub duplicates: u64,
-    /// Records that a start found on disk, or the leader of their slot sent.
+    /// Records recovered at startup or replicated from a leader.
     pub restored_records: u64,
-    /// Records dropped at the bound of the memory tier.
+    /// Records dropped because storage was full.
     pub evicted_records: u64,
-    /// Records dropped by a topic's retention, or with their topic when its grace time was over.
+    /// Records removed by retention or purged with a deleted topic.
     pub retired_records: u64,
-    /// Records whose lifetime was over before they were dropped.
+    /// Records whose TTL expired before they were removed.
     pub expired_records: u64,
-    /// Records that were cut back, because the leader of their slot does not have them.
+    /// Records truncated because the slot's leader does not have them.
     pub cut_records: u64,
-    /// Slots that got a leader which may lack what was answered at `quorum`.
+    /// Slots that elected a leader which may lack records acknowledged at `quorum`.
     pub doubtful_slots: u64,
-    /// Publishes refused because too much waits for the disk.
+    /// Publishes rejected because of a write backlog.
     pub behind: u64,
-    /// Publishes refused because the disk has no room.
+    /// Publishes rejected because the disk is full.
     pub without_room: u64,
 }
 
@@ -133,50 +135,56 @@ impl Pending {
 /// The log of one node.
 pub struct Log {
     ring: Ring,
-    /// Position up to which memory has let go of everything; inside the oldest chunk while that goes batch by batch.
+    /// All batches below this LSN are evicted. It points into the oldest chunk during incremental
+    /// eviction.
     let_go_lsn: u64,
     disk: Option<Disk>,
     topics: Topics,
     parts: Vec<Partition>,
-    /// Handles of partitions whose topics are forgotten.
+    /// Reusable partition handles from purged topics.
     free_parts: Vec<u32>,
-    /// Handles of partitions whose making is void. Readers of their topic may have them, so only that can get them again.
+    /// Handles of partitions whose creation was rolled back. Readers may still hold them, so only
+    /// the same topic can reuse them.
     void_parts: Vec<u32>,
     pending: Vec<Pending>,
     spare: Vec<Builder>,
     slots: Arc<SlotTable>,
-    /// This node in the table's members; [`NO_MEMBER`] when it is none.
+    /// This node's index in the slot table, or [`NO_MEMBER`].
     here: u16,
     leads_all: bool,
-    /// How often the table changed.
+    /// Number of routing changes.
     slots_changes: u64,
-    /// By slot whether this node has its subscriptions and groups; `None`: it has all.
+    /// Per slot, whether this node serves its subscriptions and groups. `None` means all slots.
     delivering: Option<Box<[bool]>>,
-    /// Whether they lie in the slots of their names; else all are the home's, as in earlier versions.
+    /// Whether subscriptions are placed by the slot of their name. Otherwise the coordinator serves
+    /// them all, as in older versions.
     pub delivers_by_name: bool,
-    /// When somebody asked first for a slot without a leader since the table came; 0: nobody has.
+    /// Time of the first request for a leaderless slot since the last routing change, or 0.
     vacant_ns: i64,
     routes: RouteCache,
     ends: ends::Ends,
     work: activity::SlotWork,
-    /// Slots that other nodes hold, too; `None` while there are none.
+    /// Replication state. `None` until a slot is replicated.
     replicas: Option<Box<replica::Replicas>>,
-    /// Whether the cluster takes `quorum`: all nodes know what it asks of them, and none that does not is taken in any more.
+    /// Whether the `quorum` level is enabled: all members support it, and nodes that do not can no
+    /// longer join.
     pub takes_quorum: bool,
-    /// Whether somebody has asked for it before.
+    /// Whether a client requested `quorum` before it was enabled.
     pub misses_quorum: bool,
-    /// Whether the log is written and never synced: the end of a process takes nothing of it, that of its machine takes all.
+    /// Whether the log is written without fsync. It then survives a process crash but not a machine
+    /// failure.
     pub is_volatile: bool,
-    /// A topic that is about to be recorded: its id, and its record before the change.
+    /// The id and previous record of a topic whose change is about to be logged, kept for rollback.
     changed_topic: Option<Box<(u64, Option<TopicRecord>)>>,
-    /// A topic that was made and is not recorded yet.
+    /// A newly created topic whose record is not yet in the log.
     unrecorded: Option<u32>,
     keys: Keys,
-    /// Where batches with idempotency keys begin that no window names, ascending.
+    /// Ascending LSNs of unindexed batches that contain idempotency keys.
     keyed: VecDeque<u64>,
-    /// The longest time in seconds for which a topic had keys remembered since the start.
+    /// The longest deduplication window of any topic since startup.
     dedup_window_s_max: u64,
-    /// Windows of partitions that became longer since the last look, by the word of another leader.
+    /// Deduplication windows, by partition, that replicated topic records have extended since the
+    /// last sweep.
     longer_windows: HashMap<u32, u64>,
     woken: Vec<u32>,
     shown: Shown,
@@ -185,21 +193,22 @@ pub struct Log {
     born: Vec<u32>,
     /// Bytes, envelopes included, that live topics with `discard=new` hold or are about to seal.
     pinned_bytes: u64,
-    /// Records of deleted topics that could be read if the topics were brought back.
+    /// Records in deleted topics that an undelete would make readable.
     hidden_records: u64,
-    /// Records of live topics that can be read from disk alone.
+    /// Readable records of live topics that are only on disk.
     moved_records: u64,
-    /// Records of live topics that can be read from the cloud alone.
+    /// Readable records of live topics that are only in the cloud tier.
     cold_records: u64,
     has_cloud: bool,
     holds: holds::Holds,
-    /// Where the next look for what retention no longer covers begins: index into `retained`, partition.
+    /// Where the next [`Log::overdue`] call resumes: an index into `retained` and a partition
+    /// number.
     overdue_from: (usize, usize),
-    /// Index into `retained` where a sweep goes on.
+    /// Index into `retained` at which the next sweep resumes.
     retire_from: usize,
     lifetimes: lifetimes::Lifetimes,
     oldest: oldest::Oldest,
-    /// Node time in which nothing ran: removal does not count it.
+    /// Downtime intervals, which do not count toward data removal.
     pub lapses: downtime::Lapses,
     last_ns: i64,
     /// Time of the newest append.
@@ -267,7 +276,8 @@ impl Log {
         }
     }
 
-    /// Routes by another table from now on; `node_id` is this node. What was appended before has the epochs of the old one.
+    /// Installs a new slot table. `node_id` identifies this node. Pending batches are first sealed
+    /// under the old epochs.
     pub fn set_slots(&mut self, slots: Arc<SlotTable>, node_id: &str) {
         self.seal(self.last_ns);
         self.here = slots.member(node_id).unwrap_or(NO_MEMBER);
@@ -277,7 +287,8 @@ impl Log {
         self.slots_changes += 1;
     }
 
-    /// This node has the subscriptions and groups of these slots. Requests about those of others that it leads wait, as for a leader.
+    /// Sets the slots whose subscriptions and groups this node serves. Subscription requests for
+    /// its other led slots wait as if there were no leader.
     pub fn set_delivering(&mut self, slots: &[u16]) {
         let mut delivering = vec![false; limits::SLOTS_COUNT].into_boxed_slice();
         for slot in slots {
@@ -288,25 +299,26 @@ impl Log {
         self.slots_changes += 1;
     }
 
-    /// Whether this node has the subscriptions and groups of a slot.
+    /// Returns whether this node serves the subscriptions and groups of a slot.
     #[must_use]
     pub fn delivers(&self, slot: u16) -> bool {
         self.delivering.as_ref().is_none_or(|delivering| delivering[usize::from(slot)])
     }
 
-    /// Whether every request is served here, and at once.
+    /// Returns whether this node can serve every request without forwarding or waiting.
     #[must_use]
     pub fn serves_all(&self) -> bool {
         self.leads_all && self.delivering.is_none()
     }
 
-    /// How often the table changed by which this node routes.
+    /// Returns the number of routing changes since startup.
     #[must_use]
     pub fn slots_changes(&self) -> u64 {
         self.slots_changes
     }
 
-    /// Whether a slot without a leader is expected to have one soon: who leads next is found in a moment, or not for long.
+    /// Returns whether a request should wait for a leader election. This is true for
+    /// `LEADER_WAIT_NS` from the first call after a routing change.
     pub fn expects_leader(&mut self, now_ns: i64) -> bool {
         if self.vacant_ns == 0 {
             self.vacant_ns = now_ns;
@@ -320,7 +332,7 @@ impl Log {
         &self.slots
     }
 
-    /// Whether no request is for another node.
+    /// Returns whether this node leads every slot.
     #[must_use]
     pub fn leads_all(&self) -> bool {
         self.leads_all
@@ -332,7 +344,7 @@ impl Log {
         self.here
     }
 
-    /// Who serves a slot.
+    /// Returns which node leads a slot.
     #[must_use]
     pub fn place(&self, slot: u16) -> Place {
         match self.slots.leader(slot) {
@@ -348,7 +360,8 @@ impl Log {
         self.leads_all || self.place(self.part(handle).slot) == Place::Here
     }
 
-    /// Whether this node leads all partitions of a topic, or the one that it would begin with.
+    /// Returns whether this node leads every partition of a topic, or partition 0 if the topic does
+    /// not exist.
     pub fn leads_topic(&mut self, name: &[u8]) -> bool {
         self.leads_all
             || match self.topic(name) {
@@ -357,19 +370,20 @@ impl Log {
             }
     }
 
-    /// Refuses a record for a partition that another node leads.
+    /// Fails with `no_leader` unless this node leads the partition.
     fn check_place(&self, handle: u32) -> Result<(), Problem> {
         if self.leads(handle) {
             return Ok(());
         }
         let part = self.part(handle);
         let topic = self.topics.get(part.topic).name_str();
-        let detail = format!("another node leads partition {} of topic {topic}, ask again", part.number);
+        let detail =
+            format!("another node leads partition {} of topic {topic}; retry the request", part.number);
         Err(Problem::new(Code::NoLeader, detail))
     }
 
-    /// Refuses to make, change or delete a topic where another node does that: it may have one of this name of which this node has
-    /// not heard.
+    /// Checks that this node may create, change or delete a topic. Only the leader of partition 0
+    /// may, since other nodes can have stale metadata.
     ///
     /// # Errors
     /// `no_leader`.
@@ -379,11 +393,13 @@ impl Log {
             return self.check_leads(slot);
         }
         let name = String::from_utf8_lossy(name);
-        let detail = format!("another node leads partition 0 of topic {name} and makes it, ask again");
+        let detail = format!(
+            "another node leads partition 0 of topic {name} and manages the topic; retry the request"
+        );
         Err(Problem::new(Code::NoLeader, detail))
     }
 
-    /// The slot of partition 0 of the topic with this id; it need not be known here.
+    /// Returns the slot of a topic's partition 0, even if this node does not know the topic.
     #[must_use]
     pub fn slot_of_id(&self, topic_id: u64) -> u16 {
         match self.topics.find_id(topic_id) {
@@ -409,11 +425,12 @@ impl Log {
         Some(topic)
     }
 
-    /// Index of the topic a publish goes to, created with defaults when that is allowed; then [`Log::settle_topic`] follows
-    /// the publish.
+    /// Returns the index of the topic to publish to, auto-creating it if allowed. After publishing
+    /// to a new topic, call [`Log::settle_topic`].
     ///
     /// # Errors
-    /// `invalid_topic`, `topic_not_found` (creation off), `too_many_requests` (bound on topics).
+    /// `invalid_topic`, `topic_not_found` (auto-creation is off), `too_many_requests` (topic
+    /// limit).
     pub fn topic_to_publish(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
         match self.publishable(name)? {
             Some(topic) => Ok(topic),
@@ -445,7 +462,7 @@ impl Log {
         if self.topics.known() >= bound {
             return Err(Problem::new(
                 Code::TooManyRequests,
-                format!("the node holds topics_max {bound} topics"),
+                format!("the node has reached its limit of topics_max {bound} topics"),
             ));
         }
         let id = loop {
@@ -483,10 +500,10 @@ impl Log {
                 };
                 let void = self.void_parts.iter().position(is_own).map(|at| self.void_parts.swap_remove(at));
                 if let Some(handle) = void.or_else(|| self.free_parts.pop()) {
-                    // Readers of the topic that is gone may still count here until they leave.
+                    // Readers of the purged topic may still be counted until they unregister.
                     let watchers = self.parts[handle as usize].watchers;
                     self.parts[handle as usize] = Partition { watchers, ..part };
-                    // What a start found was the other's.
+                    // The recovered end offset belonged to the handle's previous partition.
                     let disk = self.disk.as_mut();
                     if let Some(end) = disk.and_then(|disk| disk.restored_ends.get_mut(handle as usize)) {
                         *end = 0;
@@ -500,7 +517,7 @@ impl Log {
             .collect()
     }
 
-    /// A topic has so many partitions from now on, if it had fewer.
+    /// Grows a topic to at least `count` partitions.
     fn widen(&mut self, index: u32, count: u32) {
         let topic = self.topics.get(index);
         let have = u32::try_from(topic.parts.as_slice().len()).expect("partitions_max is below 2^32");
@@ -511,7 +528,8 @@ impl Log {
         }
     }
 
-    /// What made the last partitions of a topic may be void: then they go, as far as nothing is in them.
+    /// Removes empty trailing partitions beyond the configured count, after their creation was
+    /// rolled back.
     fn narrow(&mut self, index: u32) {
         let topic = self.topics.get(index);
         let (parts, wanted) = (topic.parts.as_slice(), topic.config().partitions as usize);
@@ -525,7 +543,7 @@ impl Log {
         self.topics.get_mut(index).parts = left;
     }
 
-    /// Forgets a hidden topic for good; gives all partitions that it had.
+    /// Purges a deleted topic and returns all its partition handles.
     fn forget_topic(&mut self, index: u32) -> Vec<u32> {
         let is_own = |handle: &u32| self.part(*handle).topic == index;
         let (mut parts, others): (Vec<u32>, _) = self.void_parts.iter().copied().partition(is_own);
@@ -535,7 +553,8 @@ impl Log {
     }
 
     pub(crate) fn next_random(&mut self) -> u64 {
-        // SplitMix64 (Steele, Lea, Flood 2014) from a seed of the system's randomness: unique, not secret.
+        // SplitMix64 (Steele, Lea, Flood 2014) from a seed of the system's randomness: unique, not
+        // secret.
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -543,11 +562,11 @@ impl Log {
         z ^ (z >> 31)
     }
 
-    /// Creates a topic or changes its configuration. `Created`, `Updated` or `Same`.
+    /// Creates a topic or changes its configuration.
     ///
     /// # Errors
-    /// `invalid_topic`, `invalid_member`; `topic_conflict` when the change cannot be applied (fewer partitions, too
-    /// many lifetimes).
+    /// `invalid_topic`, `invalid_member`, or `topic_conflict` if the change cannot be applied
+    /// (fewer partitions, too many TTL changes).
     pub fn put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<Put, Problem> {
         ids::valid_topic(name)?;
         topics::check_config(config)?;
@@ -578,7 +597,7 @@ impl Log {
             if config.discard_new && self.pinned_bytes + held > bound {
                 let pinned = self.pinned_bytes;
                 let detail = format!(
-                    "topic holds {held} bytes and topics with discard=new hold {pinned}, their bound is {bound}, half of the memory tier"
+                    "topic holds {held} bytes and topics with discard=new hold {pinned}; the limit is {bound}, half of the memory tier"
                 );
                 return Err(Problem::new(Code::TopicConflict, detail).at("/discard"));
             }
@@ -603,8 +622,9 @@ impl Log {
         Ok(Put::Updated)
     }
 
-    /// Ends the making of the newest topic by a publish: recorded when something was stored, before that;
-    /// else it goes again as if it had not been made (`false`), since what a refused publish created does not stay.
+    /// Completes auto-creation after a publish. Logs the topic record if the topic is in use.
+    /// Otherwise removes the topic and returns `false`, so a rejected publish leaves nothing
+    /// behind.
     pub fn settle_topic(&mut self, index: u32, now_ns: i64) -> bool {
         let handles = self.topics.get(index).parts.as_slice().to_vec();
         let is_used = |h: &u32| {
@@ -621,7 +641,7 @@ impl Log {
         false
     }
 
-    /// A topic of which nothing was stored is as if it had not been made.
+    /// Rolls back the creation of an empty topic.
     fn unmake_topic(&mut self, index: u32) {
         let name = self.topics.get(index).name.clone();
         self.routes.remove(&name, name_hash(&name));
@@ -633,8 +653,8 @@ impl Log {
         self.retained.retain(|at| *at != index);
     }
 
-    /// Takes a topic out of sight. Its messages can be brought back within the grace time while memory holds them, and as
-    /// many as there is room for if they may not be dropped then.
+    /// Soft-deletes a topic, or returns `false` if it does not exist. Messages that are still
+    /// stored can be restored within the grace period; for `discard=new`, only as many as fit.
     pub fn delete_topic(&mut self, name: &[u8], now_ns: i64) -> bool {
         let now_ns = self.advance(now_ns);
         self.seal(now_ns);
@@ -651,7 +671,7 @@ impl Log {
         true
     }
 
-    /// A topic's records are those of a deleted one from now on.
+    /// Moves a topic's records from the live totals to the deleted total.
     fn count_hidden(&mut self, index: u32) {
         self.hidden_records += self.readable_of(index);
         let (moved, cold) = self.moved_of(index);
@@ -659,7 +679,7 @@ impl Log {
         self.cold_records -= cold;
     }
 
-    /// They are no longer.
+    /// Moves a topic's records from the deleted total back to the live totals.
     fn count_shown(&mut self, index: u32) {
         self.hidden_records -= self.readable_of(index);
         let (moved, cold) = self.moved_of(index);
@@ -667,13 +687,14 @@ impl Log {
         self.cold_records += cold;
     }
 
-    /// Whether a topic's batches may not be dropped for want of room.
+    /// Returns whether a topic's batches are exempt from eviction when memory is full.
     fn is_pinned(&self, topic: u32) -> bool {
         let topic = self.topics.get(topic);
         self.disk.is_none() && topic.deleted_ns == 0 && topic.config.as_deref().is_some_and(|c| c.discard_new)
     }
 
-    /// Bound of [`Log::pinned_bytes`]: the other half is for what comes and goes.
+    /// Returns the limit on [`Log::pinned_bytes`]. The other half of memory is left for evictable
+    /// data.
     fn pinned_bytes_max(&self) -> u64 {
         self.setup.memory_bytes_max as u64 / 2
     }
@@ -686,7 +707,7 @@ impl Log {
         self.topics.get(topic).parts.as_slice().iter().map(|p| self.readable(*p)).sum()
     }
 
-    /// Records of a topic on disk alone and in the cloud alone.
+    /// Returns a topic's disk-only and cloud-only record counts.
     fn moved_of(&self, topic: u32) -> (u64, u64) {
         let parts = || self.topics.get(topic).parts.as_slice().iter().map(|p| &self.parts[*p as usize]);
         (parts().map(|p| p.moved.records).sum(), parts().map(|p| p.in_cloud().records).sum())
@@ -701,18 +722,19 @@ impl Log {
         }
     }
 
-    /// Topics created, widened or undeleted since the last call: readers look at them.
+    /// Returns the topics created, grown or undeleted since the last call, so that readers can pick
+    /// them up.
     pub fn take_born(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.born)
     }
 
-    /// Partitions that show readers more than they did, for those who look again from time to time.
+    /// Returns the feed of partitions with newly visible records, for consumers that poll.
     #[must_use]
     pub fn shown(&self) -> &Shown {
         &self.shown
     }
 
-    /// Partitions to which something was appended in this tick that nobody sees yet.
+    /// Returns the partitions that have an unsealed batch in this tick.
     pub fn unsealed(&self) -> impl Iterator<Item = u32> + '_ {
         self.pending.iter().map(|pending| pending.part)
     }
@@ -723,7 +745,7 @@ impl Log {
         &self.topics
     }
 
-    /// Topics that are deleted and may be brought back.
+    /// Returns the deleted topics that are not yet purged.
     #[must_use]
     pub fn hidden(&self) -> &[u32] {
         &self.hidden
@@ -741,7 +763,7 @@ impl Log {
         self.slots.epoch(self.part(handle).slot)
     }
 
-    /// One reader more (`true`) or less waits for new records of a partition.
+    /// Registers (`true`) or unregisters (`false`) a reader waiting for new records in a partition.
     pub fn watch(&mut self, handle: u32, waits: bool) {
         let watchers = &mut self.parts[handle as usize].watchers;
         *watchers = if waits { *watchers + 1 } else { watchers.saturating_sub(1) };
@@ -753,19 +775,20 @@ impl Log {
         !self.pending.is_empty() || !self.woken.is_empty() || self.disk.as_ref().is_some_and(Disk::is_used)
     }
 
-    /// The newest node time the log was told, ns since the Unix epoch.
+    /// Returns the latest node time that the log has seen, ns since the Unix epoch.
     #[must_use]
     pub fn now_ns(&self) -> i64 {
         self.last_ns
     }
 
-    /// What was counted.
+    /// Returns a copy of the counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// Bytes that topics with `discard=new` hold: at half of the memory tier they refuse.
+    /// Returns the bytes held by `discard=new` topics. They reject publishes at half of the memory
+    /// tier.
     #[must_use]
     pub fn pinned_bytes(&self) -> u64 {
         self.pinned_bytes
@@ -777,7 +800,7 @@ impl Log {
         &self.ring
     }
 
-    /// The route cache, for its figures.
+    /// Returns the route cache, for its statistics.
     #[must_use]
     pub fn routes(&self) -> &RouteCache {
         &self.routes
@@ -790,21 +813,22 @@ impl Log {
     }
 }
 
-/// Who serves a slot.
+/// The leader of a slot, relative to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// This node.
     Here,
-    /// Another one, an index into the members of the slot table.
+    /// Another node, by its index in the slot table.
     Member(u16),
     /// It has no leader.
     Nobody,
 }
 
-/// Stands for this node in a table that does not name it; no member has this index, and it is not [`NO_LEADER`].
+/// This node's index when the slot table does not list it. Distinct from every member and from
+/// [`NO_LEADER`].
 const NO_MEMBER: u16 = NO_LEADER - 1;
 
-/// What became of a configuration.
+/// The outcome of [`Log::put_topic`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Put {
     /// The topic is new.

@@ -1,8 +1,8 @@
-//! When the oldest record was appended that can be read of what memory has let go of.
+//! Tracks the append time of each partition's oldest readable record on disk and in the cloud.
 //!
-//! In: partitions whose oldest record on disk, or in the cloud, went or is over, and what was found behind it. Out: where to
-//! look, the oldest times first. Invariants: the time that a partition shows is never later than that of its oldest record, and
-//! is that time unless the partition is in doubt; each is in doubt once a tier; no look goes over what an earlier one passed.
+//! When that record is removed or expires, the reported time becomes stale and the partition is
+//! queued, once per tier, for a lookup. A stale time is too early, never too late. Lookups run
+//! oldest first and never rescan offsets.
 
 use super::partition::Tier;
 use super::stored::{Lifespans, StoredBatch};
@@ -11,17 +11,17 @@ use super::{Batch, Log};
 use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeSet;
 
-/// Partitions of one tier whose time may be too early.
+/// The partitions of one tier whose oldest-record time is stale.
 #[derive(Default)]
 struct Doubts {
-    /// By the time that they show.
+    /// Ordered by their reported time.
     by_time: BTreeSet<(i64, u32)>,
     handles: HashSet<u32>,
-    /// Offsets below which nothing of a partition can be read, where a look found them.
+    /// Per partition, the offset below which earlier lookups found nothing readable.
     passed: HashMap<u32, u64>,
 }
 
-/// Those of a log.
+/// The stale partitions of both tiers.
 #[derive(Default)]
 pub(super) struct Oldest {
     disk: Doubts,
@@ -36,7 +36,7 @@ impl Oldest {
         }
     }
 
-    /// Forgets partitions whose topics are gone.
+    /// Removes the partitions of purged topics.
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
         for doubts in [&mut self.disk, &mut self.cloud] {
             doubts.by_time.retain(|(_, handle)| !handles.contains(handle));
@@ -46,7 +46,7 @@ impl Oldest {
     }
 }
 
-/// Where the oldest record of a partition is to be looked for in a tier: offsets `[from, end)`.
+/// A request to find a partition's oldest readable record in offsets `[from, end)` of a tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InDoubt {
     /// Id of the topic.
@@ -60,7 +60,7 @@ pub struct InDoubt {
 }
 
 impl Log {
-    /// The oldest record of a partition in a tier may be another by now.
+    /// Marks a partition's oldest-record time in a tier as stale.
     pub(super) fn doubt(&mut self, handle: u32, tier: Tier) {
         let part = self.part(handle);
         let held = if tier == Tier::Disk { part.moved } else { part.in_cloud() };
@@ -70,14 +70,15 @@ impl Log {
         }
     }
 
-    /// The same, where a look could not be had.
+    /// Requeues a partition whose oldest-record lookup did not finish.
     pub fn doubt_again(&mut self, topic_id: u64, partition: u16, tier: Tier) {
         if let Some(handle) = self.known_part(topic_id, partition) {
             self.doubt(handle, tier);
         }
     }
 
-    /// Partitions in doubt that show the oldest times, at most `count_max`. They are so no longer: each is to be looked at.
+    /// Dequeues up to `count_max` partitions with a stale oldest-record time, oldest first. The
+    /// caller must look up each one.
     pub fn take_doubts(&mut self, tier: Tier, count_max: usize) -> Vec<InDoubt> {
         let mut found = Vec::new();
         for _ in 0..count_max {
@@ -103,13 +104,14 @@ impl Log {
         }
     }
 
-    /// Looks for the oldest record on disk among batches that follow what was passed; `false`: it is behind them.
+    /// Searches the next disk batches for the oldest readable record and updates its time. Returns
+    /// `false` if the search must continue.
     pub fn find_on_disk(&mut self, batches: &[StoredBatch], lifespans: &Lifespans) -> bool {
         for batch in batches {
             let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return true };
             let offsets = self.in_doubt(handle, Tier::Disk);
             if batch.base >= offsets.end {
-                return true; // memory has it
+                return true; // the rest is in memory
             }
             if batch.end() <= offsets.start {
                 continue;
@@ -123,8 +125,8 @@ impl Log {
         false
     }
 
-    /// Looks for the oldest record in the cloud among batches that follow what was passed, and reach up to `end`; `false`: it is
-    /// behind them.
+    /// Searches the next cloud batches, which reach offset `end`, for the oldest readable record.
+    /// Returns `false` if the search must continue.
     pub fn find_in_cloud<'a>(
         &mut self,
         topic_id: u64,
@@ -134,11 +136,11 @@ impl Log {
     ) -> bool {
         let Some(handle) = self.known_part(topic_id, partition) else { return true };
         let offsets = self.in_doubt(handle, Tier::Cloud);
-        // As these records are counted.
+        // Use the same cutoff as the record counts.
         let until_ns = self.lifetimes.moved_until_ns(handle);
         for batch in batches {
             if batch.base >= offsets.end {
-                return true; // all went meanwhile
+                return true; // the rest has been removed
             }
             let mut is_there = false;
             self.each_expiry(handle, &batch.envelope, batch.bytes, |offset, expiry_ns| {

@@ -2,7 +2,7 @@
 
 use crate::envelope::Envelope;
 
-/// The envelope at the start of bytes of the ring, and its length with the batch.
+/// Returns the envelope at the start of `bytes` and its length including the batch.
 pub(super) fn parsed(bytes: &[u8]) -> (Envelope, usize) {
     Envelope::parse(bytes).ok().flatten().expect("the ring holds whole envelopes")
 }

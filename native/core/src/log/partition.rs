@@ -1,4 +1,4 @@
-//! One partition: its offsets and the index of the batches that the ring holds of it.
+//! Per-partition state: offsets, tier totals and the index of in-memory batches.
 
 use crate::ring::Position;
 use std::collections::VecDeque;
@@ -12,16 +12,16 @@ pub struct Entry {
     pub position: Position,
 }
 
-/// Batches of one partition by ascending base offset. One entry lies inline: a million topics with a message each
-/// must not pay for a million deques.
+/// A partition's in-memory batches by base offset. A single entry is stored inline, so a million
+/// one-message topics do not allocate a million deques.
 #[derive(Default)]
 pub enum Index {
-    /// Nothing held.
+    /// No batches.
     #[default]
     Empty,
     /// One batch.
     One(Entry),
-    /// Two or more (or once two or more).
+    /// Used once there have been two or more batches.
     Many(Box<VecDeque<Entry>>),
 }
 
@@ -102,7 +102,7 @@ impl Index {
         }
     }
 
-    /// Drops the batches with these base offsets, which ascend and are all there.
+    /// Removes batches by base offset. `bases` must be ascending and all present.
     pub fn remove(&mut self, bases: &[u64]) {
         match self {
             Self::Empty => {}
@@ -137,7 +137,7 @@ impl Index {
         after.saturating_sub(1)
     }
 
-    /// Tells where the batch with this base offset now lies.
+    /// Updates the ring position of the batch with this base offset.
     pub fn relocate(&mut self, base: u64, position: Position) {
         let at = self.find(base);
         let entry = match self {
@@ -154,30 +154,31 @@ impl Index {
 /// No pending batch in this tick.
 pub const NOT_PENDING: u32 = u32::MAX;
 
-/// A tier that has what memory let go of.
+/// A tier that stores data evicted from memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {
-    /// On disk alone.
+    /// Only on disk.
     Disk,
-    /// In the cloud alone.
+    /// Only in the cloud.
     Cloud,
 }
 
-/// What of a partition lies on disk alone, or in the cloud alone.
+/// Totals of a partition's data that is only on disk, or only in the cloud.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
     /// Records that can be read.
     pub records: u64,
     /// Bytes of the batches that have such records, envelopes included.
     pub bytes: u64,
-    /// Append time of the oldest batch that has such records, ns since the Unix epoch; earlier while it is in doubt.
+    /// Append time of the oldest readable batch, ns since the Unix epoch. A lower bound while
+    /// stale.
     pub oldest_ns: i64,
     /// Append time of the newest batch.
     pub newest_ns: i64,
 }
 
 impl Moved {
-    /// Adds what lies in this tier alone from now on, with its earliest and its latest append time.
+    /// Adds data to the totals. `times` holds its earliest and latest append time.
     pub(super) fn add(&mut self, records: u64, bytes: u64, times: (i64, i64)) {
         if self.records == 0 {
             self.oldest_ns = times.0;
@@ -187,25 +188,26 @@ impl Moved {
         self.newest_ns = self.newest_ns.max(times.1);
     }
 
-    /// No record that can be read was appended before this time.
+    /// Raises the oldest append time to at least `ns`.
     pub(super) fn begins(&mut self, ns: i64) {
         self.oldest_ns = self.oldest_ns.max(ns);
     }
 }
 
-/// What of a partition lies in the cloud alone: all of it up to an offset.
+/// The prefix of a partition that exists only in the cloud tier.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cold {
-    /// How much it is.
+    /// Record and byte totals.
     pub held: Moved,
-    /// Offset after the last record there; above the low offset.
+    /// Offset after the last cloud-only record. Always above the log start offset.
     pub end: u64,
-    /// One more than the offset at which it began. What lay there before has another number, and its dates mean nothing.
+    /// Generation number: the first offset plus one. Expiries scheduled for earlier generations are
+    /// ignored.
     pub(super) number: u64,
 }
 
 impl Cold {
-    /// Nothing yet, from this offset on.
+    /// Creates an empty prefix starting at offset `first`.
     pub(super) fn new(first: u64) -> Self {
         Self { number: first + 1, ..Self::default() }
     }
@@ -217,13 +219,13 @@ pub struct Partition {
     pub topic: u32,
     /// Number inside the topic.
     pub number: u16,
-    /// Its slot.
+    /// The partition's slot.
     pub slot: u16,
     /// Batch being built in this tick, or [`NOT_PENDING`].
     pub pending: u32,
-    /// Readers that want to be told of new records.
+    /// Number of readers waiting for new records.
     pub watchers: u32,
-    /// First offset that may still be read.
+    /// Log start offset: the first offset that may still be read.
     pub low: u64,
     /// Next offset to assign.
     pub end: u64,
@@ -237,29 +239,29 @@ pub struct Partition {
     pub newest_ns: i64,
     /// Its records that are only on disk.
     pub moved: Moved,
-    /// What of that is in the cloud alone; most partitions have nothing there.
+    /// Its records that are only in the cloud. Boxed because most partitions have none.
     pub cold: Option<Box<Cold>>,
     /// Its batches in the ring.
     pub index: Index,
-    /// Producers with sequences, made at first need.
+    /// Producer sequence state, allocated on first use.
     pub producers: Option<Box<super::dedup::Producers>>,
 }
 
 impl Partition {
-    /// Offset after what is in the cloud alone; 0 when nothing is.
+    /// Returns the offset after the cloud-only data, or 0 if there is none.
     #[must_use]
     pub fn cold_end(&self) -> u64 {
         self.cold.as_ref().map_or(0, |cold| cold.end)
     }
 
-    /// What is in the cloud alone.
+    /// Returns the totals of the cloud-only data.
     #[must_use]
     pub fn in_cloud(&self) -> Moved {
         self.cold.as_ref().map_or_else(Moved::default, |cold| cold.held)
     }
 
-    /// First offset that memory holds; what lies below it is on disk or in the cloud, if it is retained. What nobody sees yet
-    /// is in neither.
+    /// Returns the first offset served from memory. Retained offsets below it are on disk or in the
+    /// cloud. Records that are not yet visible always count as in memory.
     #[must_use]
     pub fn memory_low(&self) -> u64 {
         let first = self.index.get(0).map_or(self.visible, |e| e.base.min(self.visible));

@@ -12,7 +12,7 @@ use crate::envelope::{Envelope, ENVELOPE_LEN};
 pub enum Start {
     /// The oldest record that is retained.
     Earliest,
-    /// What comes next.
+    /// The next record to be appended.
     Latest,
     /// This offset.
     Offset(u64),
@@ -47,7 +47,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// One record by value.
+/// An owned copy of a record.
 pub struct Found {
     /// Payload.
     pub value: Vec<u8>,
@@ -59,14 +59,14 @@ pub struct Found {
     pub content_type: Option<String>,
     /// The producer's time, ms since the Unix epoch.
     pub timestamp_ms: i64,
-    /// Its own lifetime, or 0.
+    /// The record's own TTL in seconds, or 0.
     pub ttl_s: u32,
     /// Append time, ns since the Unix epoch.
     pub append_ns: i64,
 }
 
 impl Log {
-    /// One record, or `None` when it is not there or its lifetime is over.
+    /// Returns the in-memory record at `offset`, or `None` if it is absent or expired.
     #[must_use]
     pub fn find(&self, handle: u32, offset: u64, now_ns: i64) -> Option<Found> {
         if offset < self.part(handle).low {
@@ -76,7 +76,7 @@ impl Log {
         self.found_in(self.part(handle).topic, &batch, offset, now_ns)
     }
 
-    /// The record at `offset` in a batch of a topic; `None` when it is not there or its lifetime is over.
+    /// Returns the record at `offset` in `batch`, or `None` if it is absent or expired.
     #[must_use]
     pub fn found_in(&self, topic: u32, batch: &Batch<'_>, offset: u64, now_ns: i64) -> Option<Found> {
         let mut scratch = Vec::new();
@@ -100,7 +100,7 @@ impl Log {
         })
     }
 
-    /// Records that can be read: appended less dropped, expired and those of deleted topics. As of [`Log::expire`].
+    /// Returns the number of readable records in live topics, as of the last [`Log::expire`].
     #[must_use]
     pub fn records_held(&self) -> u64 {
         let Counters {
@@ -116,7 +116,8 @@ impl Log {
         records + restored_records - gone - self.hidden_records
     }
 
-    /// First offset of a read. What was appended in this tick is sealed first, so everybody reads their own writes.
+    /// Resolves a start position to an offset. Seals the pending batch first, so clients read their
+    /// own writes.
     pub fn resolve(&mut self, handle: u32, start: Start) -> u64 {
         self.seal_part(handle);
         let part = self.part(handle);
@@ -128,11 +129,11 @@ impl Log {
         }
     }
 
-    /// Where those go on who want only what comes next.
+    /// Returns the start offset for a reader that wants only new records.
     #[must_use]
     pub fn latest(&self, handle: u32) -> u64 {
         let part = self.part(handle);
-        // What is not committed may be cut, and others get its offsets.
+        // Uncommitted records may be truncated and their offsets reassigned.
         if self.is_replicated(part.slot) {
             part.visible
         } else {
@@ -140,19 +141,19 @@ impl Log {
         }
     }
 
-    /// Makes what was appended to a partition in this tick visible.
+    /// Seals a partition's pending batch, if it has one.
     pub fn settle(&mut self, handle: u32) {
         self.seal_part(handle);
     }
 
-    /// Whether a topic is gone for readers that knew it by this id.
+    /// Returns whether the topic `id` was deleted or its table index now belongs to another topic.
     #[must_use]
     pub fn is_deleted(&self, topic: u32, id: u64) -> bool {
         let entry = self.topics.get(topic);
         entry.deleted_ns != 0 || entry.id != id
     }
 
-    /// `ns` when the first record since then may have left memory, else 0.
+    /// Returns `ns` if a seek to that time must search evicted data, or 0 if memory suffices.
     #[must_use]
     pub fn time_on_disk(&self, handle: u32, ns: i64) -> i64 {
         let part = self.part(handle);
@@ -182,7 +183,8 @@ impl Log {
         part.index.get(low).map_or_else(|| self.latest(handle), |e| e.base.max(part.low))
     }
 
-    /// Stored batches of a partition from the one that holds `offset` on, oldest first. The first may begin below it.
+    /// Iterates over visible in-memory batches, starting with the one that contains or follows
+    /// `offset`.
     pub fn batches(&self, handle: u32, offset: u64) -> impl Iterator<Item = Batch<'_>> + '_ {
         let part = self.part(handle);
         let first = part.index.find(offset);
@@ -197,7 +199,7 @@ impl Log {
         Batch { envelope, base: entry.base, bytes: &bytes[ENVELOPE_LEN..total], entry: Some(entry) }
     }
 
-    /// A view of a batch's bytes in memory that outlives the log's hold on them.
+    /// Returns a zero-copy view of an in-memory batch that stays valid after eviction.
     #[must_use]
     pub fn lease(&self, batch: &Batch<'_>) -> Option<Slice> {
         let whole = self.ring.slice(batch.entry?.position, ENVELOPE_LEN + batch.bytes.len())?;
@@ -212,8 +214,8 @@ impl Log {
         Some((self.envelope_at(index.get(0)?).0.append_ns, self.envelope_at(last).0.append_ns))
     }
 
-    /// Append times of the first and of the last batch in the ring, ns since the Unix epoch: a look at one chunk, however many
-    /// partitions there are. `None` when it is empty.
+    /// Returns the append times of the first and last batch in the ring in constant time, or `None`
+    /// if it is empty.
     #[must_use]
     pub fn ring_times(&self) -> Option<(i64, i64)> {
         let first = self.ring.first_chunk().filter(|chunk| !chunk.is_empty())?;

@@ -1,4 +1,4 @@
-//! Topics on disk: their configurations as records of `$sys.topics`, and the log as a start finds it again.
+//! Writes metadata records to the internal topics, and rebuilds topics and partitions at startup.
 
 use super::durable::Level;
 use super::internal_topics::internal_id;
@@ -11,9 +11,9 @@ use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_MANIFEST, KIND_SUBSCRIPTIONS,
 use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT, TOPIC_STATE_BYTES_MAX};
 use crate::problem::{Code, Problem};
 
-/// Bytes of the longest batch of states.
+/// Maximum size of an internal-topic batch.
 const STATES_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes that a state takes beside its key and value in a batch of several, at most; the batch's own among them.
+/// Upper bound on the encoding overhead per record, including its share of the batch header.
 const STATE_HEAD_MAX: usize = 64;
 
 /// A record of an internal topic.
@@ -30,7 +30,7 @@ fn state<'a>(key: &'a [u8], value: Option<&'a [u8]>, now_ns: i64) -> Record<'a> 
 }
 
 impl Log {
-    /// What `$sys.topics` says of a topic now.
+    /// Builds a record from a topic's current state.
     pub(super) fn topic_record(&self, index: u32) -> TopicRecord {
         let topic = self.topics.get(index);
         TopicRecord {
@@ -43,14 +43,14 @@ impl Log {
         }
     }
 
-    /// Key and value of a topic's present record in `$sys.topics`; `None` when it is not known.
+    /// Returns the encoded key and value of a topic's current record, or `None` for an unknown id.
     #[must_use]
     pub fn topic_state(&self, id: u64) -> Option<([u8; 8], Vec<u8>)> {
         let index = self.topics.find_id(id)?;
         Some((id.to_be_bytes(), self.topic_record(index).encode()))
     }
 
-    /// Appends what is now known of a topic to `$sys.topics`; nothing without a disk tier.
+    /// Appends a topic's current state to `$sys.topics`. Does nothing without a disk tier.
     pub(super) fn record_topic(&mut self, index: u32, now_ns: i64) {
         self.unrecorded = self.unrecorded.filter(|at| *at != index);
         if self.disk.is_none() {
@@ -71,32 +71,33 @@ impl Log {
         self.append_states(KIND_TOPICS, slot, &builder, now_ns);
     }
 
-    /// Appends records of `$sys.manifest` to a slot as one batch; gives the log position after them. Nothing refuses them
-    /// for want of room: they are what makes room.
+    /// Appends records to a slot's `$sys.manifest` as one batch and returns the end LSN. They
+    /// bypass the disk limit, because they allow space to be freed.
     ///
     /// # Errors
-    /// `invalid_parameter` without a disk tier, for no record, for a key or value that the index of a window cannot hold,
-    /// for a key of the length that those of topics have, and for more than 1 MiB.
+    /// `no_leader` if this node does not lead the slot. `invalid_parameter` without a disk tier, or
+    /// for no records, an oversized key or value, an 8-byte key, or a batch over 1 MiB.
     pub fn record_manifests(
         &mut self,
         slot: u16,
         records: &[(&[u8], Option<&[u8]>)],
         now_ns: i64,
     ) -> Result<u64, Problem> {
-        // A slot that is given to another node has all that it should have.
+        // A slot whose leadership is being transferred must take no more writes.
         if usize::from(slot) < SLOTS_COUNT && self.place(slot) != Place::Here {
             return Err(Problem::new(
                 Code::NoLeader,
-                "this node does not lead the slot at the moment, ask again",
+                "this node does not lead the slot at the moment; retry the request",
             ));
         }
         self.record_states(KIND_MANIFEST, slot, records, now_ns)
     }
 
-    /// The same for records of `$sys.subscriptions`, in as few batches as take them.
+    /// Appends records to a slot's `$sys.subscriptions` in as few batches as possible and returns
+    /// the end LSN.
     ///
     /// # Errors
-    /// As [`Log::record_manifests`], but for their number.
+    /// As for [`Log::record_manifests`], except that the total size is unlimited.
     pub fn record_subscriptions(
         &mut self,
         slot: u16,
@@ -130,7 +131,7 @@ impl Log {
         let refused = |detail: String| Err(Problem::new(Code::InvalidParameter, detail));
         if self.disk.is_none() || usize::from(slot) >= SLOTS_COUNT || records.is_empty() {
             let count = records.len();
-            return refused(format!("{count} records of kind {kind} for slot {slot} have no place"));
+            return refused(format!("cannot append {count} records of kind {kind} to slot {slot}: requires a disk tier, a valid slot and at least one record"));
         }
         self.check_leads(slot)?;
         let now_ns = self.advance(now_ns);
@@ -162,7 +163,7 @@ impl Log {
         self.make_room(ENVELOPE_LEN + size);
         let epoch = self.slots.epoch(slot);
         let sequence = self.ends.give(slot, epoch);
-        let topic_id = internal_id(kind).expect("a kind of states");
+        let topic_id = internal_id(kind).expect("an internal envelope kind");
         let envelope = Envelope {
             kind,
             slot,
@@ -190,7 +191,7 @@ impl Log {
         }
     }
 
-    /// A topic is about to change: what its record says may have to come back.
+    /// Saves a topic's record before a change, so that truncation can roll the change back.
     pub(super) fn note_change(&mut self, index: u32) {
         if self.replicas.is_some() {
             let record = self.topic_record(index);
@@ -198,7 +199,7 @@ impl Log {
         }
     }
 
-    /// Takes up a topic's record while the log runs: another node leads its slot.
+    /// Applies a replicated or rolled-back topic record to the running log.
     pub(super) fn adopt_topic(&mut self, record: &TopicRecord) {
         let known = self.topics.find_id(record.id);
         let was_live = known.is_some_and(|index| self.topics.get(index).deleted_ns == 0);
@@ -210,18 +211,19 @@ impl Log {
         let looked_at = known.map(|index| self.looked_at(index, record)).unwrap_or_default();
         let window_s = record.config.dedup_window_s;
         if let Some(index) = known.filter(|it| self.topics.get(*it).config().dedup_window_s < window_s) {
-            // Batches of other slots may have come before their topic's record: their leader remembers them for the new window.
+            // Batches in other slots may have arrived before this record. Their leader used the new
+            // window.
             self.longer_windows
                 .extend(self.topics.get(index).parts.as_slice().iter().map(|part| (*part, window_s)));
         }
         self.restore_topic(record);
         self.look_again(looked_at);
-        let index = self.topics.find_id(record.id).expect("it was just taken up");
+        let index = self.topics.find_id(record.id).expect("the topic was just applied");
         self.born.push(index);
         self.wake_all(index);
     }
 
-    /// Takes a topic in as a start found it; the newest record of an id counts.
+    /// Creates or updates a topic from a stored record. The last record applied for an id wins.
     pub fn restore_topic(&mut self, record: &TopicRecord) {
         self.dedup_window_s_max = self.dedup_window_s_max.max(record.config.dedup_window_s);
         if let Some(index) = self.topics.find_id(record.id) {
@@ -238,7 +240,7 @@ impl Log {
                     self.topics.unhide(index);
                     self.hidden.retain(|&at| at != index);
                 }
-                // It was back in between.
+                // The topic may have been undeleted and deleted again.
                 (_, deleted) => self.topics.get_mut(index).deleted_ns = deleted,
             }
         } else {
@@ -268,9 +270,9 @@ impl Log {
         }
     }
 
-    /// Widens what is known of a partition by a batch that lies on disk. Of unknown topics nothing is kept. Where nothing
-    /// was cut away (then a low offset was restored) partitions begin at offset 0, also where the bytes of their first
-    /// batch are damaged.
+    /// Adds an on-disk batch to its partition's offsets and totals. Batches of unknown topics are
+    /// skipped. Unless a start offset was restored, a partition starts at 0 even if its first batch
+    /// is corrupt.
     pub fn restore_batch(&mut self, batch: &StoredBatch, lifespans: &Lifespans) {
         self.last_ns = self.last_ns.max(batch.append_ns);
         let Some(disk) = &mut self.disk else { return };
@@ -288,7 +290,7 @@ impl Log {
         disk.note_newest(handle, batch.end_lsn);
         let part = &mut self.parts[handle as usize];
         part.newest_ns = part.newest_ns.max(batch.append_ns);
-        // What lies below the low offset, or was found in the cloud, too.
+        // Skip offsets below the start offset or already restored from the cloud.
         let start = batch.base.max(part.end);
         if end <= start {
             if let Some((known_end, _)) = disk.ahead.get_mut(&handle) {
@@ -296,7 +298,7 @@ impl Log {
             }
             return;
         }
-        // Offsets that no batch has: cut away when their records were over, lost, or damaged.
+        // The gap holds offsets that expired and were cleaned, were lost, or are corrupt.
         let (gap, live) = (start - part.end, end - start);
         part.end = end;
         part.visible = part.end;
@@ -305,18 +307,18 @@ impl Log {
         if self.topics.get(self.part(handle).topic).deleted_ns != 0 {
             self.hidden_records += live;
         }
-        // Nothing was counted out yet: what is over by now is at the first look at the time.
+        // Expiry has not run yet. The first pass will subtract expired records.
         let weight = self.weigh(handle, batch, lifespans, start);
         debug_assert_eq!(weight.records, live);
         self.gain(handle, &weight, batch.append_ns);
     }
 
-    /// The next sequence of a slot is above this one, which was written under this epoch; 0: nobody knows.
+    /// Records that a slot has used `sequence` in `epoch`. Epoch 0 means unknown.
     pub fn restore_sequence(&mut self, slot: u16, sequence: u64, epoch: u32) {
         self.ends.restore(slot, epoch, sequence);
     }
 
-    /// Nothing below this offset of a partition is retained.
+    /// Restores a partition's persisted log start offset.
     pub fn restore_low(&mut self, topic_id: u64, number: u16, low: u64) {
         if let Some(next) = self.disk.as_mut().and_then(|disk| disk.internal_offset(topic_id, number)) {
             *next = (*next).max(low);
@@ -337,12 +339,13 @@ impl Log {
         part.visible = part.end;
     }
 
-    /// Ends the reading of a start; gives the id of a topic that has batches and no record, if there is one.
+    /// Finishes recovery. Returns the id of a topic that has batches but no record, if there is
+    /// one.
     ///
-    /// `unclean`: where the log ended each time a process did not end in order, and how often there. What topics at
-    /// `memory` had shown then may be lost, so their partitions go on well above their newest batch. `damaged_lsns`: where
-    /// bytes ended that hold no whole batch. They may have been of any partition that has no later batch. A replica
-    /// takes what its leader gives of the offsets skipped here (`replica/adopt.rs`).
+    /// `unclean` lists (log end LSN, count) for unclean shutdowns. `memory` topics may have lost
+    /// visible records then, so their offsets jump ahead. `damaged_lsns` lists the ends of corrupt
+    /// ranges, which could belong to any partition without a later batch. A follower still accepts
+    /// skipped offsets from its leader (`replica/apply.rs`).
     pub fn finish_restore(&mut self, unclean: &[(u64, u64)], damaged_lsns: &[u64]) -> Option<u64> {
         let disk = self.disk.as_mut()?;
         let nameless = disk.nameless.take();
@@ -377,17 +380,17 @@ impl Log {
         nameless
     }
 
-    /// Why no batch on disk has the offsets `[from, to)` of a partition, and where the range ends; `None` when it was
-    /// never restored: what expired in memory is no gap.
+    /// Returns the end and the reason of a gap at missing offsets `[from, to)`. Returns `None` for
+    /// offsets assigned since startup, because expiry is not a gap.
     #[must_use]
     pub fn hole(&self, handle: u32, from: u64, to: u64) -> Option<(u64, &'static str)> {
         let restored_end = self.disk.as_ref()?.restored_ends.get(handle as usize).copied()?;
         let to = to.min(restored_end);
-        // A topic at `memory` was promised nothing, so what it has lost is put down to the crash.
+        // A `memory` topic has no durability guarantee, so attribute its loss to the crash.
         let is_memory = self.level_of(self.part(handle).topic) == Level::Memory;
         (from < to).then_some((to, if is_memory { "lost_tail" } else { "damaged" }))
     }
 }
 
-/// How far above the end of the log a partition goes on whose shown records a crash may have taken.
+/// Number of offsets a partition skips after a crash that may have lost visible records.
 pub const LOST_TAIL_OFFSETS: u64 = 1 << 24;

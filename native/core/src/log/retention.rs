@@ -1,9 +1,8 @@
-//! What is kept of what memory has let go: how much it is, what retention no longer covers of it, what may be cut away.
+//! Retention policy: finds data that exceeds a topic's limits and stored batches that can be
+//! deleted.
 //!
-//! In: batches as memory lets go of them, and what a look at the disk or the cloud found. Out: figures of each tier, low
-//! offsets to be written down, and which stored batches nobody needs any more. Invariants: a readable record counts in one
-//! tier; the low offset never falls; a batch is not needed once all of it lies below the low offset, or its topic is
-//! forgotten.
+//! A readable record counts in exactly one tier, and retention never lowers the log start offset. A
+//! batch is unneeded once it is entirely below the start offset or its topic is purged.
 
 use super::internal_topics::{CONFIGS_ID, MANIFESTS_ID};
 use super::lifetimes::{expiry_ns, given_ttl_s};
@@ -14,36 +13,36 @@ use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::problem::{Code, Problem};
 
-/// A partition of which retention no longer covers the oldest that memory has let go of.
+/// A partition whose oldest data on disk or in the cloud exceeds its retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overdue {
     /// Id of the topic.
     pub topic_id: u64,
     /// Partition number.
     pub partition: u16,
-    /// First offset that may still be read.
+    /// Log start offset: the first offset that may still be read.
     pub low: u64,
-    /// Offset from which memory holds the partition.
+    /// First offset that is in memory.
     pub end: u64,
-    /// Batches appended before this time go, ns since the Unix epoch.
+    /// Remove batches appended before this time, ns since the Unix epoch.
     pub before_ns: i64,
-    /// So many bytes go, whole batches of them.
+    /// Bytes to remove, in whole batches.
     pub bytes: u64,
-    /// So many records go.
+    /// Number of readable records to remove, oldest first.
     pub records: u64,
-    /// Offset after what is in the cloud alone: the oldest; 0 when nothing is.
+    /// Offset after the cloud-only data, or 0 if there is none.
     pub cold_end: u64,
 }
 
-/// What of a partition is too much for its topic.
+/// The amount by which a partition exceeds its retention limits.
 pub(super) struct Excess {
-    /// Batches appended before this time.
+    /// Remove batches appended before this time, ns since the Unix epoch.
     pub before_ns: i64,
-    /// So many bytes, whole batches of them.
+    /// Bytes to remove, in whole batches.
     pub bytes: u64,
-    /// So many records that can be read, the oldest.
+    /// Number of readable records to remove, oldest first.
     pub records: u64,
-    /// Whatever it is, nothing goes from this offset on: somebody has not settled it, or nobody sees it yet.
+    /// Records from this offset must be kept, because they are held or not yet visible.
     pub end: u64,
 }
 
@@ -54,13 +53,13 @@ impl Default for Excess {
 }
 
 impl Excess {
-    /// Whether nothing can be too much, whatever the age of the oldest.
+    /// Returns whether there is no age cutoff and no byte or record excess.
     pub fn is_none(&self) -> bool {
         self.before_ns == i64::MIN && self.bytes == 0 && self.records == 0
     }
 
-    /// Whether the oldest batch goes whole: by its append time, by the records of it that can be read, or by bytes, unless
-    /// nothing newer is there.
+    /// Returns whether to remove the whole oldest batch, which has `live` readable records. The
+    /// byte limit never removes the newest batch.
     pub fn takes(&self, append_ns: i64, live: u64, is_newest: bool) -> bool {
         append_ns < self.before_ns
             || (self.records > 0 && live <= self.records)
@@ -69,25 +68,26 @@ impl Excess {
 }
 
 impl Log {
-    /// Records of live topics that can be read from disk alone.
+    /// Returns the number of readable records of live topics that are only on disk.
     #[must_use]
     pub fn moved_records(&self) -> u64 {
         self.moved_records
     }
 
-    /// The partition of a topic that is not forgotten.
+    /// Returns a partition's handle, unless its topic is unknown or purged.
     #[must_use]
     pub fn known_part(&self, topic_id: u64, number: u16) -> Option<u32> {
         let topic = self.topics.find_id(topic_id)?;
         self.topics.get(topic).parts.as_slice().get(number as usize).copied()
     }
 
-    /// Partitions of which the oldest that memory has let go of is to go, at most `count_max`. A call goes on where the one
-    /// before it stopped: what is to go and cannot yet, as a part of a range in the cloud, keeps nobody else waiting.
+    /// Returns up to `count_max` partitions whose evicted data exceeds retention. Each call resumes
+    /// after the previous one, so a partition that cannot be trimmed yet does not starve the
+    /// others.
     pub fn overdue(&mut self, count_max: usize, now_ns: i64) -> Vec<Overdue> {
         self.expire(now_ns);
         if self.is_late() {
-            return Vec::new(); // nothing goes for the sake of what is over
+            return Vec::new(); // expired records still inflate the totals
         }
         let (mut found, count) = (Vec::new(), self.retained.len());
         let (first, first_part) = self.overdue_from;
@@ -131,7 +131,8 @@ impl Log {
         })
     }
 
-    /// Records of a partition that readers see, at most: what may still be lost, or cut, has no part in retention.
+    /// Returns an upper bound on a partition's visible records. Retention ignores records that
+    /// could still be lost or truncated.
     pub(super) fn shown_records(&self, handle: u32) -> u64 {
         let part = self.part(handle);
         let has_hidden = part.hidden_bytes > 0 || part.pending != NOT_PENDING;
@@ -139,16 +140,18 @@ impl Log {
         self.readable(handle).saturating_sub(hidden)
     }
 
-    /// What of a partition its topic's retention no longer covers. What may be over by now and is not counted out yet holds
-    /// retention by count and bytes back: no older record goes for its sake. Nor does one for the sake of what readers do not see
-    /// yet: that may be cut, and the older one was answered.
+    /// Computes how far a partition exceeds its retention limits.
+    ///
+    /// The count and byte limits exclude records that may have just expired and records that are
+    /// not yet visible. The latter could be truncated, so they must not displace acknowledged
+    /// records.
     pub(super) fn excess(&self, handle: u32, now_ns: i64) -> Excess {
         let part = self.part(handle);
         let topic = self.topics.get(part.topic);
         let Some(config) = topic.config.as_deref().filter(|_| topic.deleted_ns == 0) else {
             return Excess::default();
         };
-        // While more of the topic's own slot is to come, this may not be its retention any more.
+        // The retention settings may be stale while the topic's metadata slot is catching up.
         let end = if self.knows_config(part.topic) { self.held_from(handle).min(part.visible) } else { 0 };
         if end <= part.low {
             return Excess::default();
@@ -173,19 +176,20 @@ impl Log {
         excess
     }
 
-    /// Takes note that a low offset is to be written down.
+    /// Marks a partition's start offset as needing to be persisted.
     pub(super) fn note_low(&mut self, handle: u32) {
         if let Some(disk) = &mut self.disk {
             disk.lows.insert(handle);
         }
-        // Retention goes on in memory when nothing older can be read, so the cloud may have been passed.
+        // Retention continues in memory when nothing older is readable, so it may have passed the
+        // cloud data.
         let part = self.part(handle);
         if part.cold.as_ref().is_some_and(|cold| cold.end <= part.low) {
             self.drop_cold(handle);
         }
     }
 
-    /// Low offsets that rose since they were last taken, at most `count_max`: topic id, partition, offset.
+    /// Takes up to `count_max` changed start offsets to persist, as (topic id, partition, offset).
     pub fn take_lows(&mut self, count_max: usize) -> Vec<(u64, u16, u64)> {
         let Some(disk) = &mut self.disk else { return Vec::new() };
         let taken: Vec<u32> = disk.lows.iter().copied().take(count_max).collect();
@@ -199,7 +203,8 @@ impl Log {
         taken.into_iter().map(low_of).collect()
     }
 
-    /// A topic is about to be forgotten: what was written down of it may go.
+    /// Clears the holds and tier totals of a topic being purged, and queues its persisted state for
+    /// deletion.
     pub(super) fn note_forgotten(&mut self, topic: u32) {
         let (id, handles) = (self.topics.get(topic).id, self.topics.get(topic).parts.as_slice().to_vec());
         self.drop_holds(id);
@@ -212,26 +217,28 @@ impl Log {
         disk.forgotten.push(id);
     }
 
-    /// Ids of topics that were forgotten since the last call.
+    /// Returns the ids of topics purged since the last call.
     pub fn take_forgotten(&mut self) -> Vec<u64> {
         self.disk.as_mut().map_or_else(Vec::new, |disk| std::mem::take(&mut disk.forgotten))
     }
 
-    /// Whether a stored batch that ends at this offset is needed, as far as offsets tell.
+    /// Returns whether a batch ending at offset `end` extends past the start offset of a known
+    /// partition.
     #[must_use]
     pub fn is_needed(&self, topic_id: u64, number: u16, end: u64) -> bool {
         self.known_part(topic_id, number).is_some_and(|handle| end > self.part(handle).low)
     }
 
-    /// Whether batches of a topic stay for as long as their window: later records of the log's own topics count on the earlier
-    /// ones until it goes. Those of `$sys.subscriptions` became states when it was sealed.
+    /// Returns whether a topic's batches must be kept as long as their window. Later topic and
+    /// manifest records depend on earlier ones; subscription records are snapshotted when the
+    /// window is sealed.
     #[must_use]
     pub fn stays(topic_id: u64) -> bool {
         matches!(topic_id, CONFIGS_ID | MANIFESTS_ID)
     }
 
-    /// Whether a stored batch may be dropped for want of room: nobody needs it, or its topic discards the oldest and
-    /// memory does not have it.
+    /// Returns whether a stored batch can be dropped to free space: it is unneeded, or it is
+    /// evicted and its topic has `discard=old`.
     #[must_use]
     pub fn may_discard(&self, topic_id: u64, number: u16, end: u64) -> bool {
         let Some(handle) = self.known_part(topic_id, number) else { return true };
@@ -239,13 +246,13 @@ impl Log {
         end <= part.low || (end <= part.memory_low() && !self.discards_new(part.topic))
     }
 
-    /// When the last record of a stored envelope has lived for its lifetime of running time, as far as lapses are known
-    /// now, ns since the Unix epoch; `None`: never.
+    /// Returns when all records of a stored envelope can be deleted: the last expiry plus known
+    /// downtime, in ns since the Unix epoch. `None` means never.
     ///
     /// # Errors
-    /// `log_damaged` when the bytes are not a whole envelope with its batch.
+    /// `log_damaged` if `bytes` is not a complete, valid envelope.
     pub fn last_expiry(&self, bytes: &[u8]) -> Result<Option<i64>, Problem> {
-        let damaged = || Problem::new(Code::LogDamaged, "a batch of the log is damaged");
+        let damaged = || Problem::new(Code::LogDamaged, "a log batch is corrupt");
         let (envelope, total) = Envelope::check(bytes).map_err(|_| damaged())?.ok_or_else(damaged)?;
         let Some(handle) = self.known_part(envelope.topic_id, envelope.partition) else {
             return Ok(Some(i64::MIN));
@@ -261,7 +268,8 @@ impl Log {
         for record in batch::records(&bytes[ENVELOPE_LEN..total], &mut scratch).map_err(|_| damaged())? {
             match expiry_ns(record.map_err(|_| damaged())?.ttl_s, given_s, envelope.append_ns) {
                 0 => return Ok(None),
-                // As it is counted: not before the first of its batch, and with its second.
+                // Match the disk accounting: no earlier than the batch's first expiry, rounded up
+                // to a second.
                 at => last = last.max(whole_second(at.max(envelope.expiry_ns))),
             }
         }

@@ -1,9 +1,7 @@
-//! What lies on disk alone counts batch by batch: records that can be read, until when, and bytes.
+//! Accounting and retention for batches that are only on disk.
 //!
-//! In: batches as an index names them, and the lifetimes of their records. Out: figures of the tier, and how far retention
-//! raises the low offset. Invariants: what a batch adds when memory lets go of it or a start finds it, it takes away when it
-//! is over, moves or goes, so nothing here is estimated; a date is a whole second, and the records of all batches on
-//! disk that end in it are over together.
+//! The totals are exact: a batch subtracts on expiry, upload or removal what it added on eviction
+//! or recovery. Expiry times on disk are rounded up to whole seconds.
 
 use super::lifetimes::{expiry_ns, Dated};
 use super::parse::base_offset;
@@ -14,11 +12,11 @@ use crate::disk::{lifetime_entries, Damage, LifetimeEntry, PartitionEntries, Par
 use crate::envelope::Envelope;
 use std::ops::Range;
 
-/// A step over stored batches ends after so many of them and of their lifetimes, or after one batch: nobody publishes
-/// meanwhile.
+/// Maximum batches plus TTL runs per step, which blocks publishes. A step always handles at least
+/// one batch.
 const STEP_LOOKS_MAX: usize = 1024;
 
-/// A batch on disk, as the index of its window has it.
+/// An on-disk batch, as described by its window's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredBatch {
     /// Id of the topic.
@@ -38,7 +36,7 @@ pub struct StoredBatch {
 }
 
 impl StoredBatch {
-    /// A batch by its entry in the index of a window that begins at `first_lsn`.
+    /// Converts an index entry of the window that starts at `first_lsn`.
     #[must_use]
     pub fn of_entry(first_lsn: u64, entry: &PartitionEntry) -> Self {
         Self {
@@ -59,18 +57,18 @@ impl StoredBatch {
     }
 }
 
-/// Lifetimes of stored records by partition and offset. Those that are not named live for ever.
+/// TTLs of on-disk records by partition and offset. Records that are not listed never expire.
 #[derive(Default)]
 pub struct Lifespans {
     pub(super) runs: Vec<LifetimeEntry>,
 }
 
 impl Lifespans {
-    /// Reads index values of section 5; of a window that is too old to have these, the ones of section 1: its records
-    /// live as long as their topic says.
+    /// Reads TTL index values (section 5). For an older window without them, reads section 1 and
+    /// uses the topic's TTL.
     ///
     /// # Errors
-    /// When a value does not hold.
+    /// A value is corrupt.
     pub fn open(values: &[&[u8]]) -> Result<Self, Damage> {
         let mut runs = Vec::new();
         for value in values {
@@ -92,12 +90,12 @@ impl Lifespans {
                 runs.extend(lifetime_entries(value)?);
             }
         }
-        // Values of several windows come one window after the other.
+        // The input is sorted only within each window.
         runs.sort_by_key(|run| (run.topic_id, run.partition, run.first));
         Ok(Self { runs })
     }
 
-    /// The first of these batches, as many as one step takes; one at least.
+    /// Returns the leading batches that fit one step's work limit, and at least one.
     #[must_use]
     pub fn step(&self, batches: impl Iterator<Item = StoredBatch>) -> Vec<StoredBatch> {
         let mut looks = 0;
@@ -109,14 +107,14 @@ impl Lifespans {
         batches.take_while(fits).collect()
     }
 
-    /// Those of one batch that memory has.
+    /// Reads the TTLs of one in-memory batch.
     pub(super) fn of_batch(envelope: &Envelope, batch: &[u8]) -> Self {
         let mut runs = Vec::new();
         LifetimeEntry::push_all(envelope, batch, &mut runs).expect("stored batches were verified");
         Self { runs }
     }
 
-    /// The entries that reach into these offsets of a partition.
+    /// Returns the runs that overlap `offsets` in a partition.
     fn of(
         &self,
         topic_id: u64,
@@ -134,21 +132,21 @@ impl Lifespans {
     }
 }
 
-/// What a stored batch counts for from an offset on.
+/// A stored batch's contribution to the tier totals.
 #[derive(Default)]
 pub(super) struct Weight {
     /// Records that can be read.
     pub records: u64,
-    /// Its bytes, as long as it has such records.
+    /// The batch size, or 0 if it has no readable records.
     pub bytes: u64,
-    /// When how many of them are over, in whole seconds, by offset.
+    /// (Expiry second, record count) pairs in offset order.
     pub dates: Vec<(i64, u64)>,
-    /// When none of them is left; 0 is never.
+    /// Expiry time of the last record, or 0 for never.
     pub last_ns: i64,
 }
 
 impl Log {
-    /// What a batch that memory has let go of counts for from the offset `from` on.
+    /// Computes an evicted batch's contribution to the totals, starting at offset `from`.
     pub(super) fn weigh(&self, handle: u32, batch: &StoredBatch, lifespans: &Lifespans, from: u64) -> Weight {
         let offsets = from.max(batch.base)..batch.end();
         let mut weight = Weight { records: offsets.end.saturating_sub(offsets.start), ..Weight::default() };
@@ -172,17 +170,17 @@ impl Log {
         weight
     }
 
-    /// When stored records that live equally long are over; `i64::MAX` is never.
+    /// Returns the expiry time of a TTL run, or `i64::MAX` for never.
     fn run_expiry_ns(&self, handle: u32, run: &LifetimeEntry) -> i64 {
         let topic_ttl_s = self.topic_ttl_s(self.part(handle).topic, run.append_ns);
         match expiry_ns(Some(run.ttl_s), topic_ttl_s, run.append_ns) {
             0 => i64::MAX,
-            // A lifetime of the topic that was shortened since counts from the next start on, for whole batches.
+            // A topic TTL that was shortened later applies to whole batches after the next restart.
             at_ns => whole_second(at_ns.max(run.earliest_ns)),
         }
     }
 
-    /// What [`Log::last_expiry`] says of a batch, by its index alone.
+    /// Like [`Log::last_expiry`], but uses only the index.
     #[must_use]
     pub fn stored_expiry(&self, batch: &StoredBatch, lifespans: &Lifespans) -> Option<i64> {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return Some(i64::MIN) };
@@ -195,7 +193,7 @@ impl Log {
         ends.then(|| self.lapses.kept_until(batch.append_ns, last_ns))
     }
 
-    /// Counts a batch on disk.
+    /// Adds a batch to the disk totals and schedules its expiry.
     pub(super) fn gain(&mut self, handle: u32, weight: &Weight, append_ns: i64) {
         if weight.records == 0 {
             return;
@@ -215,7 +213,7 @@ impl Log {
         }
     }
 
-    /// Takes back what [`Log::gain`] counted, as far as it is not over.
+    /// Reverses [`Log::gain`] for the unexpired part of a batch.
     pub(super) fn lose(&mut self, handle: u32, weight: &Weight) {
         for &(at_ns, records) in &weight.dates {
             self.lifetimes.take_date(at_ns, handle, 0, Dated { records, bytes: 0 });
@@ -226,7 +224,7 @@ impl Log {
         self.take_moved(handle, Dated { records: weight.records, bytes: weight.bytes });
     }
 
-    /// Takes so much out of the figures of a partition on disk, as far as it is there; gives how much that was.
+    /// Subtracts up to `gone` from a partition's disk totals and returns the amount subtracted.
     pub(super) fn take_moved(&mut self, handle: u32, gone: Dated) -> Dated {
         let part = &mut self.parts[handle as usize];
         let records = gone.records.min(part.moved.records);
@@ -240,7 +238,7 @@ impl Log {
         Dated { records, bytes }
     }
 
-    /// Counts a batch that leaves memory for the disk alone, and takes it out of the index.
+    /// Moves an evicted batch from the in-memory index to the disk totals.
     pub(super) fn move_out(&mut self, handle: u32, envelope: &Envelope, total: usize, batch: &[u8]) {
         let (low, base) = (self.part(handle).low, base_offset(batch));
         let rest = self.rest(handle, envelope, batch, &(low..u64::MAX));
@@ -262,7 +260,7 @@ impl Log {
         let lifespans = Lifespans::of_batch(envelope, batch);
         let mut weight = self.weigh(handle, &stored, &lifespans, low);
         if weight.records > rest.live {
-            // Some were over in this second, and memory has said so.
+            // In-memory expiry has already counted some records in this second.
             self.end_second(handle);
             weight = self.weigh(handle, &stored, &lifespans, low);
         }
@@ -270,12 +268,12 @@ impl Log {
         self.gain(handle, &weight, envelope.append_ns);
     }
 
-    /// Retention over what lies on disk alone: takes the oldest of these batches, which follow the low offset, as far as the
-    /// topic says. `true` when all went and the next ones may, too.
+    /// Applies retention to disk batches that follow the log start offset. Returns `true` if all
+    /// were removed and the caller should continue with the next ones.
     pub fn retire_stored(&mut self, batches: &[StoredBatch], lifespans: &Lifespans) -> bool {
         self.expire(self.last_ns);
         if self.is_late() {
-            return false; // nothing goes for the sake of what is over
+            return false; // expired records still inflate the totals
         }
         for batch in batches {
             let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return false };
@@ -291,7 +289,7 @@ impl Log {
                 self.parts[handle as usize].moved.begins(batch.append_ns);
                 return false;
             }
-            // What no index names has its part in what is too much, and goes first.
+            // Offsets missing from the index count toward the excess, so remove them first.
             self.counters.retired_records += self.pass(handle, batch, lifespans, batch.base);
             let excess = self.excess(handle, self.last_ns);
             let part = self.part(handle);
@@ -315,7 +313,8 @@ impl Log {
         true
     }
 
-    /// Offset after the first `count` records that can be read of a batch that has more.
+    /// Returns the offset after the first `count` readable records of a batch, which must have
+    /// more.
     fn stored_offset_behind(
         &self,
         handle: u32,
@@ -337,8 +336,8 @@ impl Log {
         to.min(offsets.end)
     }
 
-    /// Raises the low offset over a batch for want of room, or because nothing in its window is needed. `oldest_ns` is the
-    /// time of what stays.
+    /// Advances the start offset past a batch regardless of retention, so that its window can be
+    /// deleted. `oldest_ns` is the oldest remaining append time.
     pub fn discard_stored(&mut self, batch: &StoredBatch, lifespans: &Lifespans, oldest_ns: i64) {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return };
         if batch.end() <= self.part(handle).low {
@@ -353,19 +352,19 @@ impl Log {
         self.doubt(handle, Tier::Disk);
     }
 
-    /// While a window goes batch by batch: the oldest one that is left of its partition.
+    /// Records a partition's oldest remaining batch between the steps of deleting a window.
     pub fn note_oldest(&mut self, batch: &StoredBatch) {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return };
         let part = &mut self.parts[handle as usize];
         if batch.end() > part.low.max(part.cold_end()) {
-            // Those of its partition that went said when the next window begins.
+            // Earlier steps set the time to the start of the next window.
             part.moved.oldest_ns = part.moved.oldest_ns.min(batch.append_ns);
             self.doubt(handle, Tier::Disk);
         }
     }
 
-    /// Whether a batch on disk alone may go: its records are over, all of them, and none of them by a lapse, which hides
-    /// and does not remove.
+    /// Returns whether a disk-only batch can be deleted because it is unneeded or fully expired.
+    /// Expiry during downtime hides records but does not allow deletion.
     #[must_use]
     pub fn is_over(&self, batch: &StoredBatch, lifespans: &Lifespans) -> bool {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return true };
@@ -382,7 +381,7 @@ impl Log {
                     .all(has_lived))
     }
 
-    /// Raises the low offset over a batch that is over, if it is the oldest of its partition.
+    /// Advances the start offset past a fully expired batch if it is the partition's oldest.
     pub fn pass_over(&mut self, batch: &StoredBatch, lifespans: &Lifespans) {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return };
         let low = self.part(handle).low;
@@ -397,8 +396,8 @@ impl Log {
         }
     }
 
-    /// Raises the low offset up to `to`, inside or at the end of the oldest batch on disk; gives how many records left by
-    /// that could still be read. What the cloud alone has goes first.
+    /// Advances the start offset to `to`, within or at the end of the oldest disk batch, dropping
+    /// cloud-only data first. Returns the number of readable records removed.
     fn pass(&mut self, handle: u32, batch: &StoredBatch, lifespans: &Lifespans, to: u64) -> u64 {
         let cooled = self.pass_cold(handle);
         let low = self.part(handle).low;
@@ -410,7 +409,8 @@ impl Log {
         let rest = self.weigh(handle, batch, lifespans, to);
         self.gain(handle, &rest, batch.append_ns);
         let (span, live) = (to - low, weight.records - rest.records);
-        // Batches that were counted and that an index built again after damage does not name go as well.
+        // Also subtract batches that were counted but are missing from an index rebuilt after
+        // corruption.
         let unnamed = span.saturating_sub(self.lifetimes.over(handle)).saturating_sub(live);
         self.take_moved(handle, Dated { records: unnamed, bytes: 0 });
         let live = live + unnamed;
@@ -421,7 +421,8 @@ impl Log {
         cooled + live
     }
 
-    /// All that memory has let go of goes with its topic; gives how many records could still be read.
+    /// Drops a partition's disk and cloud data from the totals when its topic is purged. Returns
+    /// the number of readable records removed.
     pub(super) fn pass_all(&mut self, handle: u32) -> u64 {
         let cooled = self.pass_cold(handle);
         let part = &mut self.parts[handle as usize];

@@ -1,4 +1,4 @@
-//! Disasters of the log, one by one; random operations are in `tests/log.rs`.
+//! Edge cases of the log. Randomized tests are in `tests/log.rs`.
 
 use super::*;
 use crate::batch::Record;
@@ -44,7 +44,7 @@ fn handle(log: &Log, name: &str) -> u32 {
 }
 
 #[test]
-fn deleting_a_topic_with_discard_new_gives_its_room_back() {
+fn deleting_a_discard_new_topic_frees_its_quota() {
     let mut log = log();
     log.put_topic(b"kept", &pinned(), 0).unwrap();
     while put(&mut log, "kept", 4000, 0).is_ok() {}
@@ -68,7 +68,7 @@ fn records_of_the_open_tick_count_towards_the_bound_of_discard_new() {
 }
 
 #[test]
-fn at_the_bound_as_much_goes_as_comes() {
+fn full_ring_evicts_one_batch_per_append() {
     let mut log = log();
     let mut publish = || {
         put(&mut log, "t", 100, 0).unwrap();
@@ -82,8 +82,8 @@ fn at_the_bound_as_much_goes_as_comes() {
 }
 
 #[test]
-fn a_pass_over_pinned_chunks_ends() {
-    // One byte and just above a chunk in turns: the worst packing there is.
+fn eviction_terminates_with_pinned_chunks() {
+    // Alternating one byte with just over a chunk gives the worst packing.
     let mut log = log();
     log.put_topic(b"kept", &pinned(), 0).unwrap();
     let mut sizes = [1, 16_300].into_iter().cycle();
@@ -136,7 +136,7 @@ fn batches_that_moved_while_pinned_are_dropped_in_order_of_offsets() {
 }
 
 #[test]
-fn a_batch_that_moved_behind_its_successor_goes_with_it() {
+fn relocated_batch_is_evicted_with_its_successor() {
     let mut log = log();
     let at = |log: &Log| handle(log, "t");
     log.put_topic(b"t", &pinned(), 0).unwrap();
@@ -161,7 +161,7 @@ fn a_batch_that_moved_behind_its_successor_goes_with_it() {
 }
 
 #[test]
-fn retention_goes_on_after_a_topic_was_brought_back() {
+fn retention_resumes_after_undelete() {
     let mut log = log();
     log.put_topic(b"t", &Config { retention_age_s: 5, ..Config::default() }, 0).unwrap();
     put(&mut log, "t", 10, 0).unwrap();
@@ -174,7 +174,7 @@ fn retention_goes_on_after_a_topic_was_brought_back() {
 }
 
 #[test]
-fn a_topic_past_its_grace_time_is_out_of_the_books() {
+fn deleted_topic_is_purged_after_its_grace_period() {
     let mut log = log();
     put(&mut log, "t", 10, 0).unwrap();
     let at = handle(&log, "t");
@@ -186,10 +186,10 @@ fn a_topic_past_its_grace_time_is_out_of_the_books() {
 }
 
 #[test]
-fn an_atomic_publish_that_finds_no_room_stores_none() {
+fn atomic_publish_stores_nothing_under_backpressure() {
     let value = [b'x'; 150];
     let record = NewRecord { value: &value, ..NewRecord::default() };
-    // What was published before in the same tick is sealed by one of the messages, each time by another one.
+    // Vary which message of the atomic publish seals the earlier records of the tick.
     for before in 1..300 {
         let setup = Setup { disk_lsn: Some(0), ..log().setup };
         let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
@@ -206,7 +206,7 @@ fn an_atomic_publish_that_finds_no_room_stores_none() {
 }
 
 #[test]
-fn an_atomic_publish_refused_for_its_second_message_stores_none() {
+fn an_atomic_publish_rejected_for_its_second_message_stores_none() {
     let mut log = log();
     let topic = log.topic_to_publish(b"t", 0).unwrap();
     let name: &[(&[u8], &[u8])] = &[(&[1], b"reserved")];
@@ -246,7 +246,7 @@ fn records_are_invisible_until_sealed_and_then_whole() {
 }
 
 #[test]
-fn numbered_records_never_share_a_batch_and_repeat_their_receipt() {
+fn sequenced_records_get_their_own_batch_and_are_deduplicated() {
     let mut log = log();
     let topic = log.topic_to_publish(b"t", 0).unwrap();
     let record = NewRecord { value: b"v", ..NewRecord::default() };
@@ -268,7 +268,7 @@ fn numbered_records_never_share_a_batch_and_repeat_their_receipt() {
 }
 
 #[test]
-fn a_refused_first_record_leaves_no_batch_behind() {
+fn a_rejected_first_record_leaves_no_batch_behind() {
     let mut log = log();
     let topic = log.topic_to_publish(b"t", 0).unwrap();
     let bad = NewRecord { headers: &[(&[2], b"")], ..NewRecord::default() };
@@ -278,7 +278,7 @@ fn a_refused_first_record_leaves_no_batch_behind() {
 }
 
 #[test]
-fn the_bounds_of_topics_and_keys_refuse_by_name() {
+fn topic_and_key_limits_are_enforced() {
     let mut log = log();
     for name in ["a", "b", "c", "d", "e"] {
         put(&mut log, name, 1, 0).unwrap();
@@ -377,7 +377,7 @@ fn keys_inside_a_batch_are_stored_once() {
         assert_eq!(publish(other), Err(Code::IdempotencyConflict), "{other:?}");
     }
     assert_eq!(publish(&[("c", "3"), ("", "4")]).unwrap().first.offset, 2);
-    // The table holds four keys here: three are known.
+    // The table has room for four keys and holds three.
     assert_eq!(publish(&[("d", "5"), ("e", "6")]), Err(Code::TooManyRequests));
     assert_eq!(publish(&[("", "7")]).unwrap().first.offset, 4);
     let single = NewRecord { value: b"1", idempotency_key: Some(b"a"), ..NewRecord::default() };
@@ -393,7 +393,7 @@ fn put_for(log: &mut Log, name: &str, ttl_s: Option<u32>, now_ns: i64) {
 }
 
 #[test]
-fn what_is_over_is_counted_no_more() {
+fn expired_records_leave_the_totals() {
     let mut log = log();
     put_for(&mut log, "t", None, 0);
     put_for(&mut log, "t", Some(2), SECOND);
@@ -411,11 +411,11 @@ fn what_is_over_is_counted_no_more() {
     assert_eq!(counts(3 * SECOND), (2, all, 0, None, 2));
     assert_eq!(counts(11 * SECOND), (1, Some((0, 0)), 0, None, 1));
     assert_eq!(log.counters().expired_records, 3);
-    assert_eq!((log.part(t).low, log.part(short).low), (0, 0), "what is over is no gap");
+    assert_eq!((log.part(t).low, log.part(short).low), (0, 0), "expiry is not a gap");
 }
 
 #[test]
-fn records_of_one_batch_are_over_one_by_one() {
+fn records_in_a_batch_expire_individually() {
     let mut log = log();
     let topic = log.topic_to_publish(b"t", 0).unwrap();
     for ttl_s in [Some(3), None, Some(1), Some(5), Some(1)] {
@@ -435,9 +435,9 @@ fn records_of_one_batch_are_over_one_by_one() {
 }
 
 #[test]
-fn what_is_over_in_masses_is_counted_out_pass_by_pass() {
+fn mass_expiry_runs_in_bounded_passes() {
     let mut log = log_of(1 << 20);
-    // They are over in another order than they came.
+    // Expiry order differs from append order.
     for at in 0..3000 {
         put_for(&mut log, "t", Some(if at % 2 == 0 { 2 } else { 1 }), at);
     }
@@ -450,7 +450,7 @@ fn what_is_over_in_masses_is_counted_out_pass_by_pass() {
 }
 
 #[test]
-fn a_topic_with_discard_new_has_its_room_back_when_its_records_are_over() {
+fn expiry_frees_the_discard_new_quota() {
     let mut log = log();
     log.put_topic(b"kept", &Config { ttl_s: 5, ..pinned() }, 0).unwrap();
     while put(&mut log, "kept", 4000, SECOND).is_ok() {
@@ -465,7 +465,7 @@ fn a_topic_with_discard_new_has_its_room_back_when_its_records_are_over() {
 }
 
 #[test]
-fn a_lifetime_of_the_topic_is_the_one_at_the_append() {
+fn records_use_the_topic_ttl_at_append_time() {
     let mut log = log();
     let ttl = |ttl_s| Config { ttl_s, ..Config::default() };
     put_for(&mut log, "t", None, 0); // offset 0: none
@@ -488,7 +488,7 @@ fn a_lifetime_of_the_topic_is_the_one_at_the_append() {
 }
 
 #[test]
-fn a_start_knows_the_lifetimes_that_a_topic_had() {
+fn recovery_restores_the_ttl_history() {
     let setup = Setup { disk_lsn: Some(0), ..log().setup };
     let empty = || Log::new(setup.clone(), Arc::new(SlotTable::single("n", 1).unwrap()));
     let mut log = empty();
@@ -505,16 +505,16 @@ fn a_start_knows_the_lifetimes_that_a_topic_had() {
     started.restore_topic(&TopicRecord::decode(&key, &state).unwrap());
     let topic = started.topic(b"t").unwrap();
     assert_eq!(started.topic_lifetimes(topic), lifetimes);
-    // The clock went back, and what comes now is still later than the last change.
+    // New appends sort after the last change even though the clock moved backward.
     assert!(started.advance(0) >= lifetimes[2].0);
-    // A newer record without lifetimes: nothing is left of those before.
+    // A newer record with an empty TTL history clears the old history.
     let record = TopicRecord::decode(&key, &state).unwrap();
     started.restore_topic(&TopicRecord { lifetimes: Vec::new(), ..record });
     assert_eq!(started.topic_lifetimes(topic), []);
 }
 
 #[test]
-fn a_topic_that_keeps_messages_of_too_many_lifetimes_gets_no_other() {
+fn ttl_change_is_rejected_when_the_history_is_full() {
     let mut log = log();
     put_for(&mut log, "t", None, 0);
     let ttl = |ttl_s| Config { ttl_s, ..Config::default() };
@@ -526,7 +526,7 @@ fn a_topic_that_keeps_messages_of_too_many_lifetimes_gets_no_other() {
     assert_eq!((refused.code, &*refused.location), (Code::TopicConflict, "/ttl_s"));
     let topic = log.topic(b"t").unwrap();
     assert_eq!((log.topics().get(topic).config(), log.topic_ttl_s(topic, 0)), (ttl(last_ttl_s), 0));
-    // Whatever else there is to change, and the lifetime again once the messages are gone.
+    // Other settings can still change, and so can the TTL once the messages are removed.
     log.put_topic(b"t", &Config { retention_age_s: 1, ..ttl(last_ttl_s) }, 0).unwrap();
     log.sweep(3 * SECOND);
     log.put_topic(b"t", &ttl(5), 3 * SECOND).unwrap();
@@ -548,7 +548,7 @@ fn the_sum_over_topics_is_the_total_also_when_one_is_deleted() {
 }
 
 #[test]
-fn retention_of_a_topic_with_discard_new_drops_the_oldest_and_refuses_nothing() {
+fn retention_of_a_topic_with_discard_new_drops_the_oldest_and_rejects_nothing() {
     for config in [Config { retention_count: 3, ..pinned() }, Config { retention_bytes: 13_000, ..pinned() }]
     {
         let mut log = log();
@@ -573,7 +573,7 @@ fn retention_by_count_keeps_the_newest_that_can_be_read() {
     let at = handle(&log, "t");
     let offsets =
         |log: &Log, now_ns| (0..20).filter(|o| log.find(at, *o, now_ns).is_some()).collect::<Vec<_>>();
-    // Two are over, which no sweep has counted yet.
+    // Two records have expired, but no sweep has counted them.
     for _ in 0..2 {
         put_for(&mut log, "t", None, SECOND);
     }
@@ -598,7 +598,7 @@ fn retention_by_count_keeps_the_newest_that_can_be_read() {
 }
 
 #[test]
-fn room_for_topics_comes_back_when_their_grace_time_is_over() {
+fn purging_frees_topic_capacity() {
     let mut log = log();
     let mut now_ns = 0;
     for round in 0..3 {
@@ -622,7 +622,7 @@ fn room_for_topics_comes_back_when_their_grace_time_is_over() {
 }
 
 #[test]
-fn a_topic_in_the_place_of_a_forgotten_one_has_nothing_of_it() {
+fn reused_topic_entry_inherits_no_state() {
     let mut log = log();
     let config = Config { ttl_s: 30, dedup_window_s: 1000, ..Config::default() };
     log.put_topic(b"old", &config, 0).unwrap();
@@ -656,14 +656,16 @@ fn a_topic_in_the_place_of_a_forgotten_one_has_nothing_of_it() {
         (1, true),
         "no lifetime is left over"
     );
-    // The old topic's batch leaves the ring while the new one's index has a batch with the same offset.
+    // The old topic's batch leaves the ring while the new one's index has a batch with the same
+    // offset.
     while log.ring().memory_tail() == 0 {
         put(&mut log, "other", 15_000, 100 * SECOND).unwrap();
         log.end_tick(100 * SECOND);
     }
 }
 
-/// A log that a start found: one topic at `memory`, one at `disk`, each with offsets 0 to 9 in a batch that ends at 100.
+/// Returns a recovered log with a `memory` and a `disk` topic. Each has offsets 0 to 9 in a batch
+/// ending at LSN 100.
 fn restored(unclean: &[(u64, u64)], damaged_lsns: &[u64]) -> Log {
     let setup = Setup { disk_lsn: Some(1000), ..log().setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
@@ -681,33 +683,33 @@ fn restored(unclean: &[(u64, u64)], damaged_lsns: &[u64]) -> Log {
 }
 
 #[test]
-fn a_start_goes_on_above_what_was_shown_and_may_be_lost() {
+fn recovery_skips_offsets_that_may_have_been_visible() {
     let ends = |log: &Log| [log.part(handle(log, "m")).end, log.part(handle(log, "d")).end];
     let jump = LOST_TAIL_OFFSETS;
     assert_eq!(ends(&restored(&[], &[])), [10, 10]);
-    // Where the log ended before the newest batch, that one came later.
+    // A crash or corruption before the newest batch causes no jump.
     assert_eq!(ends(&restored(&[(99, 1)], &[99])), [10, 10]);
     assert_eq!(ends(&restored(&[(100, 1)], &[])), [10 + jump, 10]);
     assert_eq!(ends(&restored(&[(99, 5), (100, 2), (300, 1)], &[])), [10 + 3 * jump, 10]);
-    // Damaged bytes may have been of any partition without a later batch, at any level.
+    // Corrupt bytes could belong to any partition without a later batch, at any level.
     assert_eq!(ends(&restored(&[], &[300])), [10 + jump, 10 + jump]);
     assert_eq!(ends(&restored(&[(400, 1)], &[300])), [10 + 2 * jump, 10 + jump]);
 }
 
 #[test]
-fn offsets_without_a_batch_are_gaps_as_far_as_the_start_knew_them() {
+fn missing_offsets_are_gaps_only_below_the_recovered_end() {
     let log = restored(&[(400, 1)], &[300]);
     let (memory, disk) = (handle(&log, "m"), handle(&log, "d"));
     let end = 10 + 2 * LOST_TAIL_OFFSETS;
     assert_eq!(log.hole(memory, 10, u64::MAX), Some((end, "lost_tail")));
     assert_eq!(log.hole(memory, 10, 12), Some((12, "lost_tail")));
     assert_eq!(log.hole(memory, 10, 10), None);
-    assert_eq!(log.hole(memory, end, end + 5), None, "what expired in memory is no gap");
+    assert_eq!(log.hole(memory, end, end + 5), None, "expiry is not a gap");
     assert_eq!(log.hole(disk, 10, u64::MAX), Some((10 + LOST_TAIL_OFFSETS, "damaged")));
 }
 
 #[test]
-fn a_log_that_dropped_nothing_begins_at_its_first_offset_also_where_that_is_damaged() {
+fn start_offset_stays_zero_if_the_first_batch_is_corrupt() {
     let setup = Setup { disk_lsn: Some(1000), ..log().setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     let (name, config) = (b"t"[..].into(), Config::default());
@@ -728,7 +730,7 @@ fn a_log_that_dropped_nothing_begins_at_its_first_offset_also_where_that_is_dama
 }
 
 #[test]
-fn a_topic_is_recorded_with_what_is_stored_in_it_and_one_that_goes_again_is_not() {
+fn auto_created_topic_is_logged_only_if_the_publish_succeeds() {
     let setup = Setup { disk_lsn: Some(0), ..log().setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     let topic = log.topic_to_publish(b"t", 0).unwrap();
@@ -755,7 +757,7 @@ fn a_topic_is_recorded_with_what_is_stored_in_it_and_one_that_goes_again_is_not(
 }
 
 #[test]
-fn what_the_disk_refuses_is_counted_by_its_reason() {
+fn disk_rejections_are_counted_by_reason() {
     let setup = Setup { disk_lsn: Some(0), ..log().setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     log.put_topic(b"t", &Config::default(), 0).unwrap();
@@ -772,7 +774,7 @@ fn what_the_disk_refuses_is_counted_by_its_reason() {
 }
 
 #[test]
-fn the_bound_of_the_disk_is_held_within_one_batch() {
+fn disk_limit_is_exceeded_by_at_most_one_batch() {
     let setup = Setup { disk_lsn: Some(0), memory_bytes_max: 1 << 20, ..log().setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     log.put_topic(b"new", &Config::default(), 0).unwrap();

@@ -2,7 +2,7 @@
 
 pub(super) const SECOND_NS: i64 = 1_000_000_000;
 
-/// The end of the second in which a time lies.
+/// Rounds a time in nanoseconds up to a whole second.
 pub(crate) fn whole_second(ns: i64) -> i64 {
     ns.saturating_add(SECOND_NS - 1).div_euclid(SECOND_NS).saturating_mul(SECOND_NS)
 }

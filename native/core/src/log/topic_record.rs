@@ -4,17 +4,17 @@ use super::durable::Level;
 use super::topics::Config;
 use crate::limits::{TOPIC_LIFETIMES_MAX, TTL_S_MAX};
 
-/// Bytes of the key of a topic's record; those of other states have other lengths.
+/// Key length of a topic record. Other internal records must use different lengths.
 pub(super) const TOPIC_KEY_LEN: usize = 8;
-/// Version of a topic's record. One of version 1 names no lifetimes: its topic had the present one at all times.
+/// Format version. Version 1 has no TTL history, so its current TTL applies to all records.
 const VERSION: u8 = 2;
-/// Bytes of it before the number of lifetimes, which version 1 does not have.
+/// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
 const LIFETIME_LEN: usize = 8 + 8;
-/// Where earlier versions keep a number that nothing goes by: replicas belong to slots. They want one of 1 to 7 there.
+/// Filler for the unused replica count field. Older versions require a value from 1 to 7.
 const REPLICAS: u32 = 3;
 
-/// A topic as its record in `$sys.topics` has it. The record's key is the topic's id, 8 bytes big-endian.
+/// A topic's record in `$sys.topics`. The record key is the topic id as 8 big-endian bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicRecord {
     /// Its id.
@@ -23,17 +23,17 @@ pub struct TopicRecord {
     pub name: Box<[u8]>,
     /// Its configuration.
     pub config: Config,
-    /// When it was made, ns since the Unix epoch.
+    /// Creation time, ns since the Unix epoch.
     pub created_ns: i64,
     /// When it was deleted, or 0.
     pub deleted_ns: i64,
-    /// The lifetimes that it gave to what is kept of it: from which append time on, seconds (0: none). Ascending, at most
-    /// `TOPIC_LIFETIMES_MAX`; empty when it is the present one alone.
+    /// TTL history as ascending (effective from, seconds) pairs, where 0 seconds means no TTL. At
+    /// most `TOPIC_LIFETIMES_MAX` entries; empty if only the current TTL applies.
     pub lifetimes: Vec<(i64, u64)>,
 }
 
 impl TopicRecord {
-    /// The record's value; drawn in `docs/design/disk.md`.
+    /// Encodes the record value. See `docs/design/formats.md`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let config = &self.config;
@@ -70,13 +70,14 @@ impl TopicRecord {
         out
     }
 
-    /// Whether a key in the snapshot of a window is that of a topic; else it is one of another internal topic.
+    /// Returns whether a snapshot key belongs to a topic record rather than to another internal
+    /// topic.
     #[must_use]
     pub fn has_key(key: &[u8]) -> bool {
         key.len() == TOPIC_KEY_LEN
     }
 
-    /// Reads key and value; `None` when they are not of a version this node knows, or out of bounds.
+    /// Decodes a record. Returns `None` for an unknown version or invalid fields.
     #[must_use]
     pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let id = u64::from_be_bytes(key.try_into().ok()?);
@@ -123,7 +124,7 @@ impl TopicRecord {
     }
 }
 
-/// Lifetimes of a topic; `None` when there are too many, they do not ascend, or one is too long.
+/// Decodes a TTL history. Returns `None` if it is too long, unsorted or has an out-of-range TTL.
 fn decode_lifetimes(bytes: &[u8]) -> Option<Vec<(i64, u64)>> {
     let read = |entry: &[u8]| {
         let (since_ns, ttl_s) = entry.split_first_chunk()?;
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_record_comes_back() {
+    fn topic_record_round_trips_and_rejects_invalid_bytes() {
         let config = Config {
             partitions: 7,
             level: Some(Level::Memory),
@@ -157,7 +158,7 @@ mod tests {
         for at in 0..=RECORD_LEN + 2 + 3 * LIFETIME_LEN {
             assert_eq!(TopicRecord::decode(&key, &bytes[..at]), None);
         }
-        // A newer version, more lifetimes than there are bytes, and times that do not ascend.
+        // An unknown version, an overlong TTL history, and unsorted times.
         for (at, byte) in [(0, VERSION + 1), (RECORD_LEN + 1, 1), (RECORD_LEN + 2 + LIFETIME_LEN, 7)] {
             let mut other = bytes.clone();
             other[at] = byte;

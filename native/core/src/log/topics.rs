@@ -9,24 +9,25 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What a user sets for a topic. Zero means "not limited" in all but the window.
+/// Topic configuration. Zero means unlimited for the TTL and the retention limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Partitions, 1 to 1,024.
     pub partitions: u32,
-    /// The level asked for by name; `None` = the node's default.
+    /// Durability level. `None` uses the node's default.
     pub level: Option<Level>,
-    /// Lifetime of messages that name none, in seconds.
+    /// Default message TTL in seconds.
     pub ttl_s: u64,
-    /// Messages older than this (append time) go, in seconds.
+    /// Maximum message age in seconds, measured from append time.
     pub retention_age_s: u64,
     /// Bytes kept per partition.
     pub retention_bytes: u64,
     /// Messages kept per partition.
     pub retention_count: u64,
-    /// At the bound of the last tier refuse publishes instead of dropping the oldest.
+    /// Reject publishes when the last tier is full.
     pub discard_new: bool,
-    /// Drop the oldest there, asked for by name: with a disk tier the default is to refuse.
+    /// Drop the oldest messages when the last tier is full. With a disk tier, the default is to
+    /// reject.
     pub discard_old: bool,
     /// How long idempotency keys are remembered, in seconds.
     pub dedup_window_s: u64,
@@ -52,13 +53,14 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether publishes are refused for want of room instead of dropping the oldest.
+    /// Returns whether the topic rejects publishes when storage is full, instead of dropping its
+    /// oldest messages.
     #[must_use]
     pub fn discards_new(&self, has_disk: bool) -> bool {
         self.discard_new || (has_disk && !self.discard_old)
     }
 
-    /// Whether old messages go before the ring drops them.
+    /// Returns whether an age, byte or count limit is set.
     #[must_use]
     pub fn has_retention(&self) -> bool {
         self.retention_age_s > 0 || self.retention_bytes > 0 || self.retention_count > 0
@@ -92,9 +94,9 @@ pub struct Topic {
     pub id: u64,
     /// Its partitions.
     pub parts: Parts,
-    /// What differs from the defaults.
+    /// The configuration, or `None` if it is the default.
     pub config: Option<Box<Config>>,
-    /// When it was made, ns since the Unix epoch.
+    /// Creation time, ns since the Unix epoch.
     pub created_ns: i64,
     /// When it was deleted, or 0.
     pub deleted_ns: i64,
@@ -120,11 +122,11 @@ impl Topic {
     }
 }
 
-/// When a topic was made, and its id: its place in a list, the same on every node and after every start.
+/// A topic's creation time and id: a sort key that is stable across nodes and restarts.
 pub type Creation = (i64, u64);
 
-/// All topics. An index is stable while its topic is known, then the next new topic has it: whoever keeps one keeps the
-/// topic's id with it.
+/// The topic table. An index is reused after its topic is purged, so callers that keep an index
+/// must also keep the topic id.
 #[derive(Default)]
 pub struct Topics {
     entries: Vec<Topic>,
@@ -149,7 +151,7 @@ impl Topics {
         self.live
     }
 
-    /// Topics that are known: live, or deleted and not yet forgotten.
+    /// Returns the number of topics, including deleted topics that are not yet purged.
     #[must_use]
     pub fn known(&self) -> usize {
         self.entries.len() - self.free.len()
@@ -162,7 +164,7 @@ impl Topics {
         self.free.last().copied().unwrap_or_else(end)
     }
 
-    /// Entries, deleted and free ones included: the bound of indexes.
+    /// Returns the table size, including deleted and free entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -197,17 +199,17 @@ impl Topics {
         self.by_id.find(id, |&at| self.entries[at as usize].id == id).copied()
     }
 
-    /// The time for a topic that is made now: later than all others have, so that it tells their order.
+    /// Returns a creation time for a new topic that is later than that of every known topic.
     #[must_use]
     pub fn creation_ns(&self, now_ns: i64) -> i64 {
         self.by_creation.last().map_or(now_ns, |(newest_ns, _)| now_ns.max(newest_ns.saturating_add(1)))
     }
 
-    /// Topics in the order of their creation behind a place, deleted ones included.
+    /// Iterates over topics in creation order, starting after `after` and including deleted topics.
     pub fn behind(&self, after: Option<Creation>) -> impl Iterator<Item = &Topic> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let found = self.by_creation.range((start, Bound::Unbounded));
-        found.map(|(_, id)| self.get(self.find_id(*id).expect("a topic has its place while it is known")))
+        found.map(|(_, id)| self.get(self.find_id(*id).expect("the creation index lists only known topics")))
     }
 
     /// Adds a live topic; its name and id must be new.
@@ -231,7 +233,8 @@ impl Topics {
         at
     }
 
-    /// Takes the name away from a topic; its id and partitions stay until [`Topics::forget`].
+    /// Marks a topic as deleted and frees its name. Its id and partitions remain until
+    /// [`Topics::forget`].
     pub fn hide(&mut self, index: u32, now_ns: i64) {
         let hash = name_hash(&self.entries[index as usize].name);
         if let Ok(slot) = self.by_name.find_entry(hash, |&at| at == index) {
@@ -264,8 +267,8 @@ impl Topics {
         self.restored.iter()
     }
 
-    /// Makes a hidden topic live. Recovery applies records in id order, so until it ends another topic may still
-    /// have the same name.
+    /// Makes a hidden topic live. Recovery applies records in id order, so until it ends another
+    /// topic may still have the same name.
     pub fn unhide(&mut self, index: u32) {
         let hash = name_hash(&self.entries[index as usize].name);
         self.entries[index as usize].deleted_ns = 0;
@@ -274,7 +277,7 @@ impl Topics {
         self.live += 1;
     }
 
-    /// Forgets a hidden topic for good and gives its partitions, which nobody has any more. Its entry is free.
+    /// Purges a deleted topic, frees its entry and returns its partition handles.
     pub fn forget(&mut self, index: u32) -> Parts {
         let Topic { id, created_ns, .. } = self.entries[index as usize];
         if let Ok(slot) = self.by_id.find_entry(id, |&at| at == index) {
@@ -291,10 +294,10 @@ impl Topics {
     }
 }
 
-/// Checks a configuration against its bounds.
+/// Validates a topic configuration.
 ///
 /// # Errors
-/// `invalid_member` that names the member, the bound and the value.
+/// `invalid_member`, with the field, its limit and its value.
 pub fn check_config(config: &Config) -> Result<(), Problem> {
     let bad = |detail: String, at: &str| Err(Problem::new(Code::InvalidMember, detail).at(at));
     if config.partitions == 0 || config.partitions > PARTITIONS_MAX {
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_are_listed_in_the_order_of_their_creation_whatever_that_of_a_start() {
+    fn topics_are_listed_in_creation_order_regardless_of_insertion_order() {
         let mut topics = Topics::default();
         for (name, id, created_ns) in [("c", 1, 30), ("a", 2, 10), ("d", 3, 40), ("b", 4, 20)] {
             topics.insert(Topic { created_ns, ..topic(name, id) });
@@ -361,7 +364,7 @@ mod tests {
         };
         assert_eq!((names(&topics, None), names(&topics, Some((20, 4)))), ("abcd".into(), "cd".into()));
         assert_eq!((topics.creation_ns(40), topics.creation_ns(50)), (41, 50));
-        // A place is one also when its topic is gone, and the next topic with its entry has another.
+        // A list position stays valid after its topic is purged and the entry is reused.
         let index = topics.find_id(4).unwrap();
         topics.hide(index, 60);
         topics.forget(index);
@@ -370,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn configurations_outside_their_bounds_are_named() {
+    fn invalid_config_error_names_the_field_and_limit() {
         let config = Config { partitions: 2000, ..Config::default() };
         let problem = check_config(&config).unwrap_err();
         assert_eq!(problem.location, "/partitions");

@@ -1,7 +1,8 @@
 //! Restores deleted topics within their grace period.
 //!
-//! A topic whose name was reused can be restored under the name that [`ids::restored_name`] builds. Both names hash to
-//! the same slots and all tiers address data by topic id, so one topic record does it and no message moves.
+//! A topic whose name was reused can be restored under the name that [`ids::restored_name`] builds.
+//! Both names hash to the same slots and all tiers address data by topic id, so one topic record
+//! does it and no message moves.
 
 use super::Log;
 use crate::ids;
@@ -9,16 +10,19 @@ use crate::limits::TOPIC_BYTES_MAX;
 use crate::problem::{Code, Problem};
 
 impl Log {
-    /// Restores the most recently deleted topic of this name. Returns `false` if there is none or the name is in use.
+    /// Restores the most recently deleted topic of this name. Returns `false` if there is none or
+    /// the name is in use.
     pub fn undelete_topic(&mut self, name: &[u8]) -> bool {
         self.undelete(name, None, false).is_ok()
     }
 
-    /// Restores the deleted topic `topic_id`, by default the one of this name that was deleted last, and returns its
-    /// index. With `may_rename`, a topic whose name is in use gets another name.
+    /// Restores the deleted topic `topic_id`, by default the one of this name that was deleted
+    /// last, and returns its index. With `may_rename`, a topic whose name is in use gets another
+    /// name.
     ///
     /// # Errors
-    /// `topic_not_found` if no such topic is within its grace period, `topic_conflict` if the name is in use.
+    /// `topic_not_found` if no such topic is within its grace period, `topic_conflict` if the name
+    /// is in use.
     pub fn undelete(&mut self, name: &[u8], topic_id: Option<u64>, may_rename: bool) -> Result<u32, Problem> {
         let index = self.find_deleted(name, topic_id)?;
         let name = self.choose_name(name, self.topics.get(index).id, may_rename)?;

@@ -1,12 +1,12 @@
-//! Which partitions show more than they did, in the order in which that happened.
+//! An ordered feed of partitions that have newly visible records or were undeleted.
 //!
-//! In: partitions that show new records, or are back. Out: those since a position that a reader kept. Invariant: a reader that
-//! is too far behind is told so, and looks at all that it has; so what is kept here is bounded, and nobody registers.
+//! Consumers keep their own position and do not register. The feed is bounded, so a consumer that
+//! falls too far behind must rescan all its partitions.
 
 use crate::limits::SHOWN_PARTITIONS_MAX;
 use std::collections::VecDeque;
 
-/// The newest changes. A partition is named as often as it changed.
+/// The most recent visibility changes, with one entry per change.
 #[derive(Default)]
 pub struct Shown {
     parts: VecDeque<u32>,
@@ -22,13 +22,14 @@ impl Shown {
         self.end += 1;
     }
 
-    /// Position behind the newest change.
+    /// Returns the position after the newest change.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// The changes from a position on; `None` when some of them are not known any more.
+    /// Returns the partitions changed since `position`, or `None` if some changes were already
+    /// dropped.
     #[must_use]
     pub fn since(&self, position: u64) -> Option<impl ExactSizeIterator<Item = u32> + '_> {
         let count = usize::try_from(self.end - position).ok().filter(|count| *count <= self.parts.len())?;
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_too_far_behind_is_told() {
+    fn lagging_consumer_detects_dropped_changes() {
         let mut shown = Shown::default();
         (0..SHOWN_PARTITIONS_MAX as u32).for_each(|part| shown.push(part));
         assert_eq!(shown.since(0).map(|parts| parts.len()), Some(SHOWN_PARTITIONS_MAX));

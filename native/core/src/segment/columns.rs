@@ -9,7 +9,7 @@ use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use crate::batch::{Header, RecordRef};
 use crate::envelope::Envelope;
 
-/// Values of a column that may be null: a level for each row, a value for each that is not.
+/// A nullable column: a Parquet definition level per row, and a value per non-null row.
 struct Nullable<T> {
     levels: Vec<i16>,
     values: Vec<T>,
@@ -40,17 +40,17 @@ struct Span {
     length: u32,
 }
 
-/// What one batch says of all its records.
+/// Fields shared by all records of a batch.
 pub(super) struct Shared<'a> {
     /// Index of the topic in the list that [`Rows::write`] is given.
     pub(super) topic: u32,
     pub(super) envelope: &'a Envelope,
     pub(super) header: &'a Header,
-    /// Lifetime of the topic's records that have none of their own, in seconds; 0 is none.
+    /// Default TTL in seconds, or 0 for none.
     pub(super) topic_ttl_s: u64,
 }
 
-/// Rows in the making; [`Rows::write`] empties it and keeps most of its memory.
+/// A buffer for one row group. [`Rows::write`] empties it and keeps most of its allocations.
 #[derive(Default)]
 pub(super) struct Rows {
     blob: Vec<u8>,
@@ -70,20 +70,20 @@ pub(super) struct Rows {
     producer_ids: Nullable<i64>,
     producer_epochs: Nullable<i32>,
     producer_sequences: Nullable<i32>,
-    /// 0 begins a row, 1 goes on with it.
+    /// Parquet repetition levels: 0 starts a row and 1 continues it.
     header_repeats: Vec<i16>,
-    /// Levels of names (0: a row without headers) and of values (0: the same, 1: null).
+    /// Definition level 0 means a row without headers. For values, level 1 means null.
     header_names: Nullable<Span>,
     header_values: Nullable<Span>,
 }
 
 impl Rows {
-    /// Rows taken since the last write.
+    /// Returns the number of buffered rows.
     pub(super) fn len(&self) -> usize {
         self.offsets.len()
     }
 
-    /// Bytes of keys, values and texts taken since the last write.
+    /// Returns the buffered bytes of keys, values and strings.
     pub(super) fn bytes(&self) -> usize {
         self.blob.len()
     }
@@ -98,7 +98,7 @@ impl Rows {
         bytes.map(|bytes| self.span(bytes))
     }
 
-    /// Takes the record at `index` of its batch.
+    /// Buffers the record at `index` in its batch.
     pub(super) fn push(&mut self, shared: &Shared<'_>, index: i32, record: &RecordRef<'_>) {
         let &Shared { topic, envelope, header, topic_ttl_s } = shared;
         self.topics.push(topic);
@@ -145,7 +145,7 @@ impl Rows {
         }
     }
 
-    /// Writes all rows as one row group of `file` and forgets them; `topics` are name and id as text.
+    /// Writes the buffer as one row group and clears it. `topics` holds (name, id text) pairs.
     pub(super) fn write<W: Write + Send>(
         &mut self,
         file: &mut SerializedFileWriter<W>,
@@ -187,7 +187,7 @@ impl Rows {
     }
 
     fn clear(&mut self, blob: Bytes) {
-        // Nothing else holds the bytes any more, so that their memory serves the next group.
+        // No other references remain, so the next group can reuse the allocation.
         self.blob = blob.try_into_mut().map(Vec::from).unwrap_or_default();
         self.blob.clear();
         self.topics.clear();

@@ -1,23 +1,22 @@
-//! Which records of a partition in a segment are over when: what figures and retention need of them.
+//! Run-length encoding of record expiry times in a segment, for accounting and retention.
 //!
-//! In: records as a segment is built of them, in the order of their offsets. Out: runs of records with adjacent offsets that
-//! are over in the same second, because the log counts by whole seconds. A range that is one such run has none written down:
-//! when its last record is over says all.
+//! A run is a range of consecutive offsets that expire in the same second. A partition with a
+//! single run stores nothing, because its last expiry time is enough.
 
 use crate::batch::varint::{Reader, Small, VARINT_LEN_MAX};
 
 const SECOND_NS: i64 = 1_000_000_000;
 
-/// Records with adjacent offsets that are over together.
+/// Records with consecutive offsets that expire in the same second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
     /// Offset of the first.
     pub first: u64,
-    /// How many they are.
+    /// Number of records in the run.
     pub records: u32,
-    /// Bytes of the log that go with them: of each batch whose last record to be over is among them.
+    /// Total log size of the batches whose last-expiring record is in this run.
     pub log_bytes: u64,
-    /// The end of the second in which they are over, ns since the Unix epoch; 0: never.
+    /// Expiry time rounded up to a second, ns since the Unix epoch; 0 means never.
     pub over_ns: i64,
 }
 
@@ -32,7 +31,7 @@ impl Run {
     }
 }
 
-/// Adds a run behind the others, or to the last one when it goes on.
+/// Appends a run, merging it into the last one if they are adjacent and expire together.
 pub(super) fn push(runs: &mut Vec<Run>, run: Run) {
     match runs.last_mut() {
         Some(last) if last.over_ns == run.over_ns && last.end() == run.first => {
@@ -43,7 +42,7 @@ pub(super) fn push(runs: &mut Vec<Run>, run: Run) {
     }
 }
 
-/// Runs of one range as bytes, drawn in `docs/design/cloud.md`.
+/// Encodes the runs of one partition range. See `docs/design/formats.md`.
 pub(super) struct Encoder {
     pub bytes: Vec<u8>,
     end: u64,
@@ -51,7 +50,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// For a range that begins at this offset.
+    /// Creates an encoder for a range starting at offset `first`.
     pub fn new(first: u64) -> Self {
         Self { bytes: Vec::new(), end: first, over_s: 0 }
     }
@@ -72,7 +71,7 @@ impl Encoder {
     }
 }
 
-/// The runs of a range as bytes; empty when they are one.
+/// Encodes runs. The result is empty for a single run.
 pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
     let [first, _, ..] = runs else { return Vec::new() };
     let mut out = Encoder::new(first.first);
@@ -82,7 +81,7 @@ pub(super) fn encode(runs: &[Run]) -> Vec<u8> {
     out.bytes
 }
 
-/// The runs of the range that begins at offset `first`; `None` when the bytes are none.
+/// Decodes the runs of a range starting at offset `first`. Returns `None` for malformed input.
 pub(super) fn decode(bytes: &[u8], first: u64) -> Option<Vec<Run>> {
     let (mut reader, mut runs) = (Reader::new(bytes), Vec::new());
     let (mut end, mut over_s) = (first, 0_i64);
@@ -108,7 +107,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_come_back(
+        fn runs_round_trip(
             first in 0..1_u64 << 60,
             plan in prop::collection::vec((0..3_u64, 1..i32::MAX as u32, any::<u32>(), 0..1_i64 << 33), 2..40),
         ) {

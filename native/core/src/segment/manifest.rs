@@ -1,20 +1,20 @@
-//! What is said of one segment: where it is, what it holds, how to find a record in it.
+//! Segment manifests: the object key, checksums and index of one Parquet file.
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::lifetimes::{self, Run};
 use super::SegmentError;
 
-/// The version written. One of version 1 has no lifetimes: of a range it says alone when the last record is over.
+/// Format version. Version 1 has no expiry runs, only each range's last expiry time.
 const VERSION: u8 = 2;
 const HEAD_LEN: usize = 16;
 const FIXED_LEN: usize = 96;
 pub(super) const COVER_LEN: usize = 24;
 pub(super) const GROUP_LEN: usize = 56;
 pub(super) const PARTITION_LEN: usize = 76;
-/// Bytes of the longest key; a segment's own is 69.
+/// Maximum object key length. Generated keys have 69 bytes.
 const KEY_BYTES_MAX: usize = 255;
 
-/// Sequences of one slot, both ends included, that the segments of one build hold together.
+/// The inclusive range of a slot's sequences that the segments of one build cover together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cover {
     /// The slot.
@@ -65,20 +65,20 @@ pub struct PartitionRange {
     pub newest_ns: i64,
     /// Bytes of the log that the rows were made of: envelopes with their batches.
     pub log_bytes: u64,
-    /// When the last of the records is over, ns since the Unix epoch; 0: never.
+    /// Expiry time of the longest-lived record, ns since the Unix epoch; 0 means never.
     pub last_expiry_ns: i64,
     /// Rows.
     pub count: u32,
     /// The partition.
     pub partition: u16,
-    /// Its slot.
+    /// The partition's slot.
     pub slot: u16,
 }
 
 /// A segment's manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Where the file is, below `{prefix}/{cluster id}/`.
+    /// Object key, relative to `{prefix}/{cluster id}/`.
     pub key: String,
     /// Bytes of the file.
     pub size: u64,
@@ -96,19 +96,19 @@ pub struct Manifest {
     pub newest_ns: i64,
     /// Number of this segment in its build, from 0.
     pub part: u16,
-    /// Segments of its build: what `covers` says is true of all of them together.
+    /// Number of segments in the build. `covers` describes all of them together.
     pub parts: u16,
-    /// By slot.
+    /// Covered sequence ranges, sorted by slot.
     pub covers: Vec<Cover>,
-    /// By position in the file.
+    /// Row groups in file order.
     pub groups: Vec<Group>,
-    /// By topic id and partition.
+    /// Partition ranges, sorted by topic id and partition.
     pub partitions: Vec<PartitionRange>,
-    /// For each of `partitions` the runs of its records that are over together, encoded; empty when it is one.
+    /// Encoded expiry runs for each entry of `partitions`. Empty for a single run.
     pub(super) lifetimes: Vec<Vec<u8>>,
 }
 
-/// What a cold read looks for.
+/// The start position of a cloud read.
 #[derive(Clone, Copy, Debug)]
 pub struct Seek {
     /// Id of the topic.
@@ -117,7 +117,7 @@ pub struct Seek {
     pub partition: u16,
     /// First offset wanted.
     pub offset: u64,
-    /// Only from this append time on, ns since the Unix epoch; 0 = from the offset.
+    /// Minimum append time, ns since the Unix epoch. 0 seeks by offset only.
     pub since_ns: i64,
 }
 
@@ -245,10 +245,10 @@ impl Manifest {
         out.0
     }
 
-    /// The manifest that [`Manifest::encode`] wrote; exactly its bytes.
+    /// Parses the exact output of [`Manifest::encode`].
     ///
     /// # Errors
-    /// Another version, a length or checksum that does not hold, tables that contradict each other.
+    /// An unknown version, a wrong length or checksum, or inconsistent tables.
     pub fn parse(bytes: &[u8]) -> Result<Self, SegmentError> {
         let mut head = In(bytes);
         let [version, spare @ ..] = head.take::<4>()?;
@@ -261,7 +261,7 @@ impl Manifest {
         if length != bytes.len() || sum != xxh3_64(head.0) {
             let found = bytes.len();
             return Err(SegmentError::new(format!(
-                "manifest of {length} bytes does not hold in {found} bytes"
+                "manifest length or checksum mismatch (declared {length} bytes, found {found})"
             )));
         }
         let mut body = head;
@@ -310,7 +310,7 @@ impl Manifest {
 
     fn check(&self) -> Result<(), SegmentError> {
         let is_ordered = |holds: bool, what: &str| {
-            holds.then_some(()).ok_or_else(|| SegmentError::new(format!("manifest: {what} do not hold")))
+            holds.then_some(()).ok_or_else(|| SegmentError::new(format!("manifest has invalid {what}")))
         };
         is_ordered(self.part < self.parts, "part numbers")?;
         is_ordered(self.footer_at.checked_add(8).is_some_and(|end| end <= self.size), "footer bounds")?;
@@ -348,8 +348,8 @@ impl Manifest {
         )
     }
 
-    /// The parts of the range at an index of `partitions` of which all records are over in the same second, or never, by
-    /// offset. In a manifest of version 1 it is the range as it is, which says when the last of them is.
+    /// Splits `partitions[index]` into ranges that expire in the same second, in offset order. A
+    /// version 1 manifest yields the whole range.
     #[must_use]
     pub fn spans(&self, index: usize) -> Vec<PartitionRange> {
         let (range, lifetimes) = (&self.partitions[index], &self.lifetimes[index]);
@@ -364,7 +364,7 @@ impl Manifest {
             row += u64::from(count);
             span
         };
-        runs(range, lifetimes).expect("a manifest that holds").iter().map(&mut span).collect()
+        runs(range, lifetimes).expect("the manifest was validated").iter().map(&mut span).collect()
     }
 
     /// Whether the groups hold all rows of a range.
@@ -401,8 +401,8 @@ impl Manifest {
         self.partitions.binary_search_by_key(&(topic_id, partition), |p| (p.topic_id, p.partition)).ok()
     }
 
-    /// Indexes of the groups, one after another in the file, that a read needs: from the one that holds the wanted record,
-    /// or the next, as many as hold `rows_max` rows of the partition from there on or `bytes_max` bytes, one at least.
+    /// Returns the consecutive row groups for a read. They start at the seek position and stop at
+    /// `rows_max` rows or `bytes_max` bytes, but include at least one group.
     pub(super) fn groups_for(
         &self,
         seek: &Seek,
@@ -415,7 +415,7 @@ impl Manifest {
         }
         let end_row = range.row + u64::from(range.count);
         let (first, last) = (self.group_of(range.row)?, self.group_of(end_row - 1)?);
-        // Of the groups after the first, the first row is of this partition.
+        // Every group after the first starts with a row of this partition.
         let mut start =
             first + self.groups[first + 1..=last].partition_point(|group| group.first <= seek.offset);
         while seek.since_ns != 0 && start < last && self.groups[start].newest_ns < seek.since_ns {
@@ -427,7 +427,7 @@ impl Manifest {
             if end > start && (rows >= rows_max || bytes + group.length > bytes_max) {
                 break;
             }
-            // Every record before the wanted one has an offset of its own: so many rows follow at least.
+            // Offsets are unique, so this is a lower bound on the rows after the seek position.
             let to_row = end_row.min(group.row + u64::from(group.rows));
             let (from_row, from) =
                 if group.row > range.row { (group.row, group.first) } else { (range.row, range.first) };
@@ -439,8 +439,8 @@ impl Manifest {
         Some(start..end)
     }
 
-    /// The one range of the file to fetch for a read of about `rows_max` records and at most `bytes_max` stored bytes (one row
-    /// group at least); `None`: the segment holds nothing at or after what is wanted.
+    /// Returns the byte range to fetch for about `rows_max` records and at most `bytes_max` bytes,
+    /// but at least one row group. Returns `None` if the segment has nothing at or after `seek`.
     #[must_use]
     pub fn locate(&self, seek: &Seek, rows_max: u64, bytes_max: u64) -> Option<Located> {
         let groups = &self.groups[self.groups_for(seek, rows_max, bytes_max)?];
@@ -449,7 +449,7 @@ impl Manifest {
     }
 }
 
-/// The runs of a range; `None` when they are not those of its records.
+/// Decodes a range's expiry runs. Returns `None` if they do not match its records.
 fn runs(range: &PartitionRange, lifetimes: &[u8]) -> Option<Vec<Run>> {
     let runs = lifetimes::decode(lifetimes, range.first)?;
     let count = runs.iter().map(|run| u64::from(run.records)).sum::<u64>();

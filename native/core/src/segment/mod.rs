@@ -1,11 +1,10 @@
-//! The cold tier: windows of the log as Parquet files, and back. Drawn in `docs/design/cloud.md`.
+//! Converts log windows to Parquet segments for the cloud tier, and back. See
+//! `docs/design/cloud.md`.
 //!
-//! In: whole envelopes of a window with the names of their topics; later, ranges of a file. Out: files with a manifest each;
-//! later, envelopes of one partition with the same offsets. Nothing here reads or writes: the caller has the objects.
-//!
-//! Invariants: the same input gives the same bytes and, under the same leadership, the same keys; a record that comes back is the record
-//! that went in (key, value, headers in order, times, lifetime, content type, idempotency key, producer numbers); bytes
-//! that are not what the manifest says are refused before they are decoded.
+//! This module does no I/O. The same input produces the same bytes and, within one leader epoch,
+//! the same object keys. Records round-trip exactly, including offsets, header order, times, TTL,
+//! content type, idempotency key and producer fields. Data is checked against the manifest before
+//! it is decoded.
 
 mod columns;
 mod lifetimes;
@@ -26,13 +25,14 @@ pub use write::{build, build_under, Bounds, Segment, Segments, Topic, Under};
 
 use crate::problem::{Code, Problem};
 
-/// The version of files written, and of their names; readers take this and the one before it, once there is one.
+/// Version of the file format and naming scheme. Readers accept the current and the previous
+/// version.
 pub const VERSION: u8 = 1;
 
-/// Bytes that are no segment, no manifest, or no window to make one of.
+/// An error for an invalid segment, manifest or input window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentError {
-    /// One clause that names the thing, the bound and the value.
+    /// Description of the failure, with the limit and the offending value.
     pub reason: String,
 }
 

@@ -1,4 +1,4 @@
-//! Reads back what a segment holds of one partition, as envelopes with their batches.
+//! Reads one partition from a segment and rebuilds its envelopes.
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -23,25 +23,27 @@ use crate::limits::BATCH_RECORDS_MAX;
 const BATCH_BYTES: usize = 256 * 1024;
 const FOOTER_TAIL_LEN: usize = 8;
 
-/// What a segment gave for one partition.
+/// One page of a partition's records, read from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColdPage {
     /// Whole envelopes with their batches, in order of offsets.
     pub envelopes: Vec<u8>,
-    /// How many they hold.
+    /// Number of records in the envelopes.
     pub records: usize,
-    /// Offset after what was looked at: below it, from the wanted offset on, no other record is in this segment.
+    /// The offset at which to continue. The page has all of this segment's records from the seek
+    /// position up to it.
     pub end: u64,
 }
 
-/// Reads records of a partition from whole row groups.
+/// Reads a page of one partition from complete row groups. Returns `None` if the segment has
+/// nothing at or after `seek`.
 ///
-/// `footer` is the file from `footer_at` on, `bytes` the file from `at` on, at least what [`Manifest::locate`] named. The page
-/// ends with the given row groups, or after `records_max` records (0 = no bound) or about `bytes_max` bytes of envelopes, one record at
-/// least. `None`: the segment holds nothing at or after what is wanted.
+/// `footer` is the file from `footer_at`. `bytes` is the file from `at`, covering the range from
+/// [`Manifest::locate`]. The page ends with those row groups, or after `records_max` records (0 for
+/// no limit) or about `bytes_max` bytes, but has at least one record.
 ///
 /// # Errors
-/// Bytes that are not those the manifest was made of, or too few of them.
+/// The bytes are incomplete or do not match the manifest.
 pub fn page(
     manifest: &Manifest,
     footer: &[u8],
@@ -69,7 +71,7 @@ pub fn page(
         let stored = bytes.slice(inside);
         if xxh3_64(&stored) != group.sum {
             let (ordinal, key) = (group.ordinal, &manifest.key);
-            return Err(SegmentError::new(format!("row group {ordinal} of {key} does not hold")));
+            return Err(SegmentError::new(format!("row group {ordinal} of {key} fails its checksum")));
         }
         let stored = Stored { at: group.at, bytes: stored };
         let full_at = read_group(&metadata, group, range, stored, seek, &mut encoder)?;
@@ -77,14 +79,14 @@ pub fn page(
             end = full_at;
             break;
         }
-        // Offsets between two groups have no record, and a read must not come back to them.
+        // Skip the offsets between two groups, so that the next read does not request them again.
         let is_last = range.row + u64::from(range.count) <= group.row + u64::from(group.rows);
         end = Some(if is_last { range.last + 1 } else { manifest.groups[index + 1].first });
     }
     let Some(end) = end else {
         let length = bytes.len();
         return Err(SegmentError::new(format!(
-            "{length} bytes from {at} on hold no row group that is wanted"
+            "{length} bytes at offset {at} contain none of the requested row groups"
         )));
     };
     encoder.finish()?;
@@ -95,7 +97,9 @@ fn parse_footer(manifest: &Manifest, footer: &[u8]) -> Result<ParquetMetaData, S
     let is_whole = footer.len() as u64 == manifest.size - manifest.footer_at;
     if !is_whole || xxh3_64(footer) != manifest.footer_sum {
         let (length, key) = (footer.len(), &manifest.key);
-        return Err(SegmentError::new(format!("footer of {length} bytes is not that of {key}")));
+        return Err(SegmentError::new(format!(
+            "footer of {length} bytes does not match the manifest of {key}"
+        )));
     }
     let metadata = ParquetMetaDataReader::decode_metadata(&footer[..footer.len() - FOOTER_TAIL_LEN])?;
     let columns = metadata.file_metadata().schema_descr().num_columns();
@@ -105,7 +109,8 @@ fn parse_footer(manifest: &Manifest, footer: &[u8]) -> Result<ParquetMetaData, S
     Ok(metadata)
 }
 
-/// Encodes the rows of the partition in one group; the first offset that the page leaves to the next one.
+/// Encodes the partition's rows in one group. Returns the first offset that did not fit the page,
+/// if any.
 fn read_group(
     metadata: &ParquetMetaData,
     group: &Group,
@@ -117,7 +122,7 @@ fn read_group(
     let found = metadata.row_groups().get(group.ordinal as usize);
     let found = found.filter(|found| found.num_rows() == i64::from(group.rows));
     let found = found.ok_or_else(|| {
-        SegmentError::new(format!("row group {} is not that of the manifest", group.ordinal))
+        SegmentError::new(format!("row group {} does not match the manifest", group.ordinal))
     })?;
     let start = range.row.max(group.row) - group.row;
     let end = (range.row + u64::from(range.count)).min(group.row + u64::from(group.rows)) - group.row;
@@ -130,7 +135,7 @@ fn read_group(
         let times = append_us.iter().zip(&rest_ns).map(|(us, ns)| us * 1_000 + i64::from(*ns));
         skip += times.skip(skip).take_while(|append_ns| *append_ns < seek.since_ns).count();
     }
-    // Decoding costs more than all else, so no more rows than the page has room for, by their mean size.
+    // Decoding dominates the cost, so use the mean row size to decode only what fits.
     let fitting = (encoder.room() as u64).saturating_mul(u64::from(group.rows));
     let fitting = fitting / (found.total_byte_size() as u64).max(1) + 1;
     let offsets = &offsets[skip..];
@@ -150,7 +155,7 @@ fn read_group(
     Ok(later.first().map(|&offset| offset as u64))
 }
 
-/// A part of the file, addressed as in the file.
+/// A fetched byte range, addressed by file offset.
 struct Stored {
     at: u64,
     bytes: Bytes,
@@ -238,7 +243,7 @@ struct RowGroup {
     producer_epochs: Vec<Option<i32>>,
     producer_sequences: Vec<Option<i32>>,
     headers: Vec<(ByteArray, Option<ByteArray>)>,
-    /// Headers before each row, and their count at the end.
+    /// Index of each row's first header, followed by the total header count.
     header_starts: Vec<usize>,
 }
 
@@ -297,7 +302,7 @@ fn read_headers(source: &Source<'_>) -> Result<(HeaderList, Vec<usize>), Segment
     let names = source.column::<ByteArrayType>(Index::HeaderName)?;
     let values = source.column::<ByteArrayType>(Index::HeaderValue)?;
     if names.repeats != values.repeats || names.levels.len() != values.levels.len() {
-        return Err(SegmentError::new("names and values of headers do not go together"));
+        return Err(SegmentError::new("names and values of headers are inconsistent"));
     }
     let (mut name, mut value) = (names.values.into_iter(), values.values.into_iter());
     let (mut headers, mut starts) = (Vec::new(), Vec::new());
@@ -314,7 +319,7 @@ fn read_headers(source: &Source<'_>) -> Result<(HeaderList, Vec<usize>), Segment
     Ok((headers, starts))
 }
 
-/// What all records of a batch share.
+/// Fields shared by all records of a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Common {
     epoch: i64,
@@ -323,7 +328,7 @@ struct Common {
     base: u64,
 }
 
-/// Rows to batches: records that follow each other and share epoch, append time and producer share a batch.
+/// Rebuilds batches from consecutive rows with the same epoch, append time and producer.
 struct Encoder {
     range: PartitionRange,
     out: Vec<u8>,
@@ -331,7 +336,7 @@ struct Encoder {
     common: Option<Common>,
     expiry_ns: i64,
     batch: Vec<u8>,
-    /// Pushed so far.
+    /// Number of records pushed so far.
     records: usize,
     records_max: usize,
     bytes_max: usize,
@@ -352,7 +357,7 @@ impl Encoder {
         }
     }
 
-    /// Bytes, about, that a page still takes.
+    /// Returns the approximate number of bytes that still fit in the page.
     fn room(&self) -> usize {
         if self.records == self.records_max {
             return 0;
@@ -382,7 +387,7 @@ impl Encoder {
         let headers = &rows.headers[rows.header_starts[index]..rows.header_starts[index + 1]];
         let headers = headers.iter().map(|(name, value)| (name.data(), value.as_ref().map(ByteArray::data)));
         if self.builder.push_with(&record, headers.clone()).is_err() {
-            // Too large, or too far in time, for the batch in the making: it begins one.
+            // The record's size or timestamp does not fit the current batch, so start a new one.
             self.finish()?;
             let pushed = self.builder.push_with(&record, headers);
             pushed.map_err(|error| SegmentError::new(format!("offset {offset}: {error}")))?;
@@ -396,7 +401,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Whether a row belongs to the batch in the making.
+    /// Returns whether a row can be appended to the current batch.
     fn goes_on(&self, row: &Common) -> bool {
         let Some(common) = &self.common else { return true };
         let count = self.builder.count();

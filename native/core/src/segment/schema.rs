@@ -61,7 +61,7 @@ pub(super) enum Index {
 
 /// Leaves of the schema.
 pub(super) const COLUMNS_COUNT: usize = 19;
-/// Few values repeat: a dictionary of them is small.
+/// Low-cardinality columns, which use dictionary encoding.
 const REPEATING: [&str; 3] = ["topic", "topic_id", "content_type"];
 const NUMBERS: [&str; 11] = [
     "partition",
@@ -76,7 +76,7 @@ const NUMBERS: [&str; 11] = [
     "producer_epoch",
     "producer_sequence",
 ];
-/// Zstandard's fastest ordinary level: higher ones gain a few percent and cost the mover's figure.
+/// The fastest regular zstd level. Higher levels save a few percent but reduce upload throughput.
 const ZSTD_LEVEL: i32 = 1;
 
 fn path(name: &str) -> ColumnPath {
@@ -91,7 +91,7 @@ pub(super) fn schema() -> TypePtr {
     )
 }
 
-/// How files are written; nothing in it differs from node to node.
+/// Returns the Parquet writer settings, which are identical on every node.
 pub(super) fn properties() -> WriterPropertiesPtr {
     static PROPERTIES: OnceLock<WriterPropertiesPtr> = OnceLock::new();
     Arc::clone(PROPERTIES.get_or_init(|| {
@@ -107,7 +107,7 @@ pub(super) fn properties() -> WriterPropertiesPtr {
             .set_statistics_enabled(EnabledStatistics::Chunk)
             .set_offset_index_disabled(true)
             .set_sorting_columns(Some([0, 1, 2, 3].map(sorting).to_vec()))
-            // Pages end by their bytes alone, and groups where we end them.
+            // Limit pages by size only. The caller ends row groups explicitly.
             .set_data_page_row_count_limit(usize::MAX)
             .set_max_row_group_row_count(None);
         for name in REPEATING {

@@ -1,12 +1,13 @@
-//! What a stretch of the log has of some slots: a leader builds segments of these alone.
+//! Filters log bytes by slot, so that a leader uploads only the slots it leads.
 
 use super::SegmentError;
 use crate::envelope::Envelope;
 
-/// The envelopes of `slots` (ascending) in `log`, which begins with one, and where the incomplete one at its end begins.
+/// Returns the envelopes of the sorted `slots` in `log`, and the offset of any incomplete trailing
+/// envelope. `log` must start on an envelope boundary.
 ///
 /// # Errors
-/// An envelope that does not hold, of whichever slot: what it says of its slot and length cannot be believed.
+/// An envelope of any slot is corrupt, since its slot and length cannot then be trusted.
 pub fn sift(log: &[u8], slots: &[u16]) -> Result<(Vec<u8>, usize), SegmentError> {
     let (mut kept, mut at) = (Vec::new(), 0);
     while let Some((envelope, length)) = Envelope::check(&log[at..])

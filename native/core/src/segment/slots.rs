@@ -1,4 +1,4 @@
-//! A segment's manifest in pieces, one or more for each slot: what the records of `$sys.manifest` hold.
+//! Splits a segment's manifest into the per-slot pieces stored in `$sys.manifest`.
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
@@ -6,14 +6,14 @@ use super::lifetimes::{Encoder, Run};
 use super::manifest::{Manifest, PartitionRange, GROUP_LEN, PARTITION_LEN};
 use super::SegmentError;
 
-/// A slot and the encoded manifests of what concerns it.
+/// A slot and its encoded manifest pieces.
 pub type SlotPieces = (u16, Vec<Vec<u8>>);
 
-/// Rows of one partition that follow each other, with all that is said of them.
+/// Consecutive rows of one partition, with their row groups and expiry runs.
 struct Part {
     range: PartitionRange,
     groups: RangeInclusive<usize>,
-    /// When which of them are over; `None` when the range says it.
+    /// Expiry runs. `None` if the whole range expires together.
     lifetimes: Option<Encoder>,
     spans: usize,
 }
@@ -27,7 +27,8 @@ impl Part {
         Self { range: *span, groups: group..=group, lifetimes, spans: 1 }
     }
 
-    /// Goes on with the next rows, if all that is said of them has room.
+    /// Appends `span` if the encoded metadata still fits in `room` bytes, and returns whether it
+    /// did.
     fn extend(&mut self, span: &PartitionRange, group: usize, room: usize) -> bool {
         let groups = *self.groups.start()..=group;
         let mut size = PARTITION_LEN + groups.clone().count() * GROUP_LEN;
@@ -54,7 +55,7 @@ impl Part {
         true
     }
 
-    /// Its lifetimes as a manifest has them: none where all records are over together.
+    /// Returns the encoded expiry runs, which are empty for a single run.
     fn into_lifetimes(self) -> Vec<u8> {
         self.lifetimes.filter(|_| self.spans > 1).map_or_else(Vec::new, |lifetimes| lifetimes.bytes)
     }
@@ -65,7 +66,7 @@ fn run_of(span: &PartitionRange) -> Run {
     Run { first, records, log_bytes, over_ns }
 }
 
-/// What a piece holds, and the row groups it takes.
+/// The contents of one manifest piece.
 #[derive(Default)]
 struct Piece {
     partitions: Vec<PartitionRange>,
@@ -74,7 +75,7 @@ struct Piece {
 }
 
 impl Piece {
-    /// Bytes with one part more.
+    /// Returns the encoded size after adding one more part.
     fn bytes_with(&self, groups: &RangeInclusive<usize>, lifetimes: &[u8]) -> usize {
         let more = groups.clone().filter(|index| !self.groups.contains(index)).count();
         let kept = self.lifetimes.iter().map(Vec::len).sum::<usize>();
@@ -86,8 +87,8 @@ impl Piece {
 }
 
 impl Manifest {
-    /// For each slot of `covers` the encoded manifests of what concerns it, each of at most `bytes_max` bytes: none for a
-    /// slot that has no partition here. The offsets of a partition ascend from one piece to the next.
+    /// Splits the manifest by covered slot into encoded pieces of at most `bytes_max` bytes. A slot
+    /// without partitions gets no pieces. A partition's offsets ascend across pieces.
     ///
     /// # Errors
     /// `bytes_max` is too small for one partition with one row group.
@@ -134,20 +135,20 @@ impl Manifest {
         match order.next() {
             Some(index) => {
                 let slot = self.partitions[index].slot;
-                Err(SegmentError::new(format!("slot {slot} has rows and no cover")))
+                Err(SegmentError::new(format!("slot {slot} has rows but no covered sequence range")))
             }
             None => Ok(out),
         }
     }
 
-    /// A range with its groups and lifetimes; in several when these alone are more than `room` bytes.
+    /// Splits a partition range into parts whose metadata fits in `room` bytes.
     fn cut(&self, index: usize, room: usize) -> Vec<Part> {
         let has_lifetimes = !self.lifetimes[index].is_empty();
         let mut parts: Vec<Part> = Vec::new();
         for whole in self.spans(index) {
             let end_row = whole.row + u64::from(whole.count);
-            let first = self.group_of(whole.row).expect("a row of a manifest that holds");
-            let last = self.group_of(end_row - 1).expect("a row of the same");
+            let first = self.group_of(whole.row).expect("the manifest was validated");
+            let last = self.group_of(end_row - 1).expect("the manifest was validated");
             for group in first..=last {
                 let span = self.inside(&whole, group);
                 if !parts.last_mut().is_some_and(|part| part.extend(&span, group, room)) {
@@ -155,7 +156,7 @@ impl Manifest {
                 }
             }
         }
-        // Runs know the second, the range knows the nanosecond.
+        // Runs are rounded up to seconds, so cap them at the range's exact expiry.
         let last_ns = self.partitions[index].last_expiry_ns;
         for part in parts.iter_mut().filter(|_| last_ns != 0) {
             part.range.last_expiry_ns = part.range.last_expiry_ns.min(last_ns);
@@ -163,7 +164,8 @@ impl Manifest {
         parts
     }
 
-    /// The rows of a range in one group. Where it goes on in the next one, its last offset is the one before that.
+    /// Restricts a range to one row group. If it continues, the result ends just before the next
+    /// group's first offset.
     fn inside(&self, range: &PartitionRange, group: usize) -> PartitionRange {
         let held = &self.groups[group];
         let (end_row, row) = (range.row + u64::from(range.count), range.row.max(held.row));

@@ -18,7 +18,7 @@ const NAMES: [&str; 4] = ["orders", "a.b.c", "日本", "z"];
 
 type Headers = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// Everything that a record is, by value.
+/// An owned copy of every field of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Whole {
     offset: u64,
@@ -138,7 +138,7 @@ fn window(pieces: &[Piece]) -> Vec<u8> {
                 idempotency_key: idempotency_key.as_deref().map(str::as_bytes),
                 content_type: content_type.as_deref().map(str::as_bytes),
             };
-            // A time too far from the batch's first one belongs to no record of it.
+            // Skip records whose timestamp delta would overflow.
             if builder.is_empty() || timestamp_ms.checked_sub(builder.base_timestamp_ms()).is_some() {
                 builder.push_with(&record, headers.iter().map(|(n, v)| (&n[..], v.as_deref()))).unwrap();
                 let ttl_s = ttl_s.filter(|ttl_s| *ttl_s > 0).map_or(given_s, i64::from);
@@ -181,7 +181,7 @@ fn small() -> Bounds {
     Bounds { group_bytes: 200, group_rows: 7, file_bytes: 4_000, partitions: 3 }
 }
 
-/// When the last of these records is over; 0: never.
+/// Returns the latest expiry of these records, or 0 for never.
 fn last_expiry(records: &[&Whole], topic_id: u64) -> i64 {
     let topics = topics();
     let topic = topics.iter().find(|topic| topic.id == topic_id).unwrap();
@@ -207,7 +207,7 @@ fn log_bytes_of(log: &[u8]) -> BTreeMap<(u64, u16), u64> {
     out
 }
 
-/// The end of the second in which each record of a range is over, by offset; 0: never.
+/// Returns each record's offset and expiry rounded up to a second, with 0 for never.
 fn ends_of(manifest: &Manifest, index: usize) -> Vec<(u64, i64)> {
     let (range, spans) = (manifest.partitions[index], manifest.spans(index));
     assert_eq!(spans.iter().map(|span| span.log_bytes).sum::<u64>(), range.log_bytes);
@@ -223,7 +223,7 @@ fn ends_of(manifest: &Manifest, index: usize) -> Vec<(u64, i64)> {
     spans.iter().flat_map(ends).collect()
 }
 
-/// The pieces of a manifest say together what it says, each of its slot alone and within the bound.
+/// Asserts that the pieces add up to the manifest, and that each has one slot and fits the limit.
 fn assert_pieces(manifest: &Manifest, bytes_max: usize) {
     let slots = manifest.slots(bytes_max).unwrap();
     assert!(slots.iter().map(|(slot, _)| *slot).eq(manifest.covers.iter().map(|cover| cover.slot)));
@@ -257,7 +257,7 @@ fn assert_pieces(manifest: &Manifest, bytes_max: usize) {
     assert!(found.is_empty());
 }
 
-/// Every record of a partition, read as a cold read would: locate, fetch one range, re-encode, go on after its end.
+/// Reads a whole partition page by page, as a cloud read does.
 fn read_all(segments: &Segments, place: (u64, u16), bytes_max: usize) -> Vec<u8> {
     let mut out = Vec::new();
     for segment in &segments.segments {
@@ -286,7 +286,7 @@ fn read_all(segments: &Segments, place: (u64, u16), bytes_max: usize) -> Vec<u8>
     out
 }
 
-/// Earliest expiry of each batch against the records in it.
+/// Asserts that each envelope's expiry is the earliest of its records.
 fn assert_expiries(bytes: &[u8], topic: &Topic<'_>) {
     let mut at = 0;
     while at < bytes.len() {
@@ -308,7 +308,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn records_come_back_as_they_went_in(
+    fn records_round_trip(
         pieces in prop::collection::vec(pieces(), 0..40), bytes_max in prop_oneof![Just(1usize), Just(usize::MAX)],
         is_small: bool,
     ) {
@@ -326,7 +326,7 @@ proptest! {
     }
 
     #[test]
-    fn manifests_say_what_the_files_hold(
+    fn manifests_match_their_files(
         pieces in prop::collection::vec(pieces(), 1..40), bytes_max in prop_oneof![Just(340_usize), 340..2_000_usize],
     ) {
         let log = window(&pieces);
@@ -384,7 +384,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_no_manifest(bytes: Vec<u8>) {
+    fn random_bytes_are_rejected_as_a_manifest(bytes: Vec<u8>) {
         prop_assert!(Manifest::parse(&bytes).is_err());
     }
 }
@@ -473,7 +473,7 @@ fn a_flipped_bit_is_never_read() {
 }
 
 #[test]
-fn a_partition_of_many_lifetimes_is_cut_into_pieces_that_can_be_read() {
+fn partition_with_many_ttls_splits_into_readable_pieces() {
     let one = piece(0, 4_000);
     let records = one.records.into_iter().enumerate().map(|(n, record)| {
         let (timestamp_ms, key, value, headers, _, content_type, idempotency_key) = record;
@@ -501,7 +501,7 @@ fn a_partition_of_many_lifetimes_is_cut_into_pieces_that_can_be_read() {
 }
 
 #[test]
-fn a_manifest_of_the_version_before_knows_when_the_last_record_is_over() {
+fn version_1_manifest_has_one_span_per_partition() {
     let bytes = include_bytes!("../../../../tests/golden/segment.manifest");
     assert_eq!(bytes[0], 1);
     let manifest = Manifest::parse(bytes).unwrap();
@@ -515,7 +515,7 @@ fn a_manifest_of_the_version_before_knows_when_the_last_record_is_over() {
 }
 
 #[test]
-fn topics_that_are_gone_are_left_out_and_covered() {
+fn purged_topics_are_covered_but_omitted() {
     let log = window(&[piece(0, 3), piece(1, 3)]);
     let mut topics = topics();
     topics[0].name = None;
@@ -531,7 +531,7 @@ fn topics_that_are_gone_are_left_out_and_covered() {
 }
 
 #[test]
-fn a_topic_of_which_all_is_void_needs_no_name() {
+fn fully_truncated_topic_need_not_be_listed() {
     let mut log = window(&[piece(0, 3), piece(1, 3)]);
     let (mut envelope, length) = Envelope::check(&log).unwrap().unwrap();
     let batch = log[ENVELOPE_LEN..length].to_vec();
@@ -543,7 +543,7 @@ fn a_topic_of_which_all_is_void_needs_no_name() {
 }
 
 #[test]
-fn batches_of_the_log_itself_are_covered_and_not_rows() {
+fn internal_batches_are_covered_but_produce_no_rows() {
     let mut log = window(&[piece(0, 1)]);
     let (mut envelope, _) = Envelope::check(&log).unwrap().unwrap();
     let batch = log[ENVELOPE_LEN..].to_vec();
@@ -557,13 +557,13 @@ fn batches_of_the_log_itself_are_covered_and_not_rows() {
     envelope.write_into(&batch, &mut log);
     let segments = build(&[&log], &topics(), &Bounds::default()).unwrap();
     assert_eq!((segments.covers[0].last, segments.segments[0].manifest.records), (8, 1));
-    // The same sequence again is no log of ours.
+    // A repeated sequence is invalid.
     envelope.write_into(&batch, &mut log);
     assert!(build(&[&log], &topics(), &Bounds::default()).is_err());
 }
 
 #[test]
-fn a_damaged_window_gives_nothing() {
+fn corrupt_window_is_rejected() {
     let log = window(&[piece(0, 3)]);
     for byte in 0..log.len() {
         let mut damaged = log.clone();
@@ -586,13 +586,13 @@ fn files_are_named_after_the_day_and_what_they_cover() {
 }
 
 #[test]
-fn a_read_goes_on_over_a_gap_between_row_groups() {
+fn read_skips_a_gap_between_row_groups() {
     let pieces = [piece(0, 10), Piece { gap: 5, ..piece(0, 10) }];
     let log = window(&pieces);
     let segments = build(&[&log], &topics(), &Bounds { group_rows: 10, ..Bounds::default() }).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     assert_eq!((manifest.groups[0].first, manifest.groups[1].first), (5, 20));
-    // Offsets 15 to 19 have no record: a page that ended at 15 would be asked for again, for ever.
+    // Offsets 15 to 19 have no records. A page ending at 15 would be requested forever.
     let seek = Seek { topic_id: id_of(0), partition: 0, offset: 15, since_ns: 0 };
     let found = manifest.locate(&seek, 1, 1).unwrap();
     let bytes = &data[found.at as usize..(found.at + found.length) as usize];
@@ -603,7 +603,7 @@ fn a_read_goes_on_over_a_gap_between_row_groups() {
 }
 
 #[test]
-fn what_the_cloud_has_of_a_slot_is_left_out() {
+fn uploaded_sequences_are_omitted() {
     let log = window(&[piece(0, 3), piece(0, 2), piece(1, 4)]);
     let slots: Vec<u16> = (0..2).map(|name| ids::slot_of(NAMES[name].as_bytes(), 0)).collect();
     let build_of = |covered: &[(u16, u64)], epoch: u64| {
@@ -611,7 +611,7 @@ fn what_the_cloud_has_of_a_slot_is_left_out() {
     };
     let all = build_of(&[], 0);
     assert_eq!(all.segments[0].manifest.records, 9);
-    // The first batch of the first slot is there.
+    // The first batch of the first slot is already uploaded.
     let rest = build_of(&[(slots[0], 0)], 0);
     let cover = rest.covers.iter().find(|cover| cover.slot == slots[0]).unwrap();
     assert_eq!((rest.segments[0].manifest.records, cover.first, cover.last), (6, 1, 1));
@@ -623,7 +623,7 @@ fn what_the_cloud_has_of_a_slot_is_left_out() {
 }
 
 #[test]
-fn two_leaderships_never_write_under_one_name() {
+fn object_keys_differ_between_leader_epochs() {
     let log = window(&[piece(0, 3)]);
     let built = |epoch: u64| {
         let under = Under { epoch, covered: &[] };

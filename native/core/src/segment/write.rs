@@ -27,15 +27,15 @@ use crate::log::whole_second;
 const DAY_NS: i64 = 86_400 * 1_000_000_000;
 const FOOTER_TAIL_LEN: usize = 8;
 
-/// What the caller knows of a topic whose batches are in the window.
+/// Metadata of a topic that has batches in the window.
 #[derive(Clone, Copy, Debug)]
 pub struct Topic<'a> {
     /// Its id.
     pub id: u64,
-    /// Its name; `None`: the topic is gone for good, its records are left out.
+    /// The topic name. `None` means that the topic was purged and its records are omitted.
     pub name: Option<&'a str>,
-    /// Lifetimes that it gave to records without one of their own: from which append time on, seconds (0: none).
-    /// Ascending; before the first, the first holds.
+    /// TTL history as ascending (effective from, seconds) pairs, where 0 means no TTL. The first
+    /// entry also applies to earlier times.
     pub lifetimes: &'a [(i64, u64)],
 }
 
@@ -46,12 +46,13 @@ impl Topic<'_> {
     }
 }
 
-/// For whom a window is built, when several nodes hold its slots.
+/// The leader epoch and upload progress for building a replicated window.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Under<'a> {
-    /// The leadership: names of two of them differ, whatever they build. 0: nobody led before.
+    /// The leader epoch, which makes object keys unique per leader. 0 if there was no earlier
+    /// leader.
     pub epoch: u64,
-    /// Slots and the sequence up to which the cloud has them already, ascending by slot: what lies there is left out.
+    /// The last uploaded sequence per slot, sorted by slot. Envelopes up to it are omitted.
     pub covered: &'a [(u16, u64)],
 }
 
@@ -62,7 +63,7 @@ impl Under<'_> {
     }
 }
 
-/// Where files and row groups end.
+/// Size limits of files and row groups.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// Bytes of keys, values and texts after which a row group ends.
@@ -90,19 +91,20 @@ impl Default for Bounds {
 pub struct Segment {
     /// The file.
     pub data: Vec<u8>,
-    /// What is said of it.
+    /// The file's manifest.
     pub manifest: Manifest,
 }
 
-/// All that a window gives.
+/// The result of converting one window.
 pub struct Segments {
     /// Sequences of each slot that the input held, internal batches and left-out topics included.
     pub covers: Vec<Cover>,
-    /// In order of day, topic name, topic id, partition, offset; none when the input held no record.
+    /// In order of day, topic name, topic id, partition, offset; none when the input held no
+    /// record.
     pub segments: Vec<Segment>,
 }
 
-/// One batch of the input: its place in the order of rows, then its place in the input.
+/// One input batch: its sort key, followed by its byte range in the input.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
     day: i64,
@@ -113,21 +115,19 @@ struct Source {
     length: usize,
 }
 
-/// Builds the segments of `parts`, whole envelopes in the order of the log (a part may end anywhere).
+/// Verifies the envelopes in `parts` and builds their segments.
 ///
-/// Every envelope and batch is verified. `topics` names all topics of the input, in any order.
+/// `parts` is in log order and may be split anywhere. `topics` must list every topic in the input.
 ///
 /// # Errors
-/// An envelope or batch that does not hold, a topic that is not named, offsets of a partition or sequences of a slot that do
-/// not ascend, more than `SEGMENT_PARTS_MAX` files.
+/// A corrupt envelope or batch, an unlisted topic, out-of-order offsets or sequences, or more than
+/// `SEGMENT_PARTS_MAX` files.
 pub fn build(parts: &[&[u8]], topics: &[Topic<'_>], bounds: &Bounds) -> Result<Segments, SegmentError> {
     build_under(parts, topics, &Under::default(), bounds)
 }
 
-/// As [`build`], for a leadership, and of what the cloud does not have.
-///
-/// # Errors
-/// The same.
+/// Like [`build`], but includes the leader epoch in the keys and omits data that is already
+/// uploaded.
 pub fn build_under(
     parts: &[&[u8]],
     topics: &[Topic<'_>],
@@ -166,7 +166,8 @@ pub fn build_under(
     Ok(Segments { covers, segments })
 }
 
-/// The batches with rows, sorted, and what the input covers. `void` is what cuts in it void, once that is known.
+/// Returns the sorted client batches and the covered sequences. `void` holds the truncated ranges,
+/// once they have been computed.
 fn sources(
     log: &[u8],
     topics: &[&Topic<'_>],
@@ -180,7 +181,7 @@ fn sources(
         let checked = Envelope::check(&log[at..]).map_err(|error| fault(&error.reason))?;
         let (envelope, length) = checked.ok_or_else(|| fault("it is incomplete"))?;
         let Envelope { slot, epoch, sequence, .. } = envelope;
-        // A topic of which all is void has no name, and its cut lies behind it.
+        // A fully truncated topic is not listed, and its truncation marker comes later.
         let is_unnamed = envelope.kind == KIND_BATCH && !ranks.contains_key(&envelope.topic_id);
         if void.is_none() && (envelope.kind == KIND_CUT || is_unnamed) {
             let void = voided(0, &[log], &[]).map_err(|damage| fault(&damage.reason))?;
@@ -212,7 +213,7 @@ fn sources(
                 let header = header
                     .filter(|h| h.length == batch.len() && h.records_count as u32 == envelope.records_count)
                     .filter(|h| h.has_valid_crc(batch))
-                    .ok_or_else(|| fault("its batch does not hold"))?;
+                    .ok_or_else(|| fault("its batch is corrupt"))?;
                 let topic = *ranks
                     .get(&envelope.topic_id)
                     .ok_or_else(|| fault(&format!("topic {:#x} is not named", envelope.topic_id)))?;
@@ -231,7 +232,7 @@ fn sources(
     Ok((sources, covers.into_values().collect()))
 }
 
-/// What the names of all segments of this input begin with: XXH3-128 of what they cover, and for whom.
+/// Returns the file name stem: an XXH3-128 of the covered sequences and the leader epoch.
 fn covers_stem(covers: &[Cover], epoch: u64) -> String {
     let mut hash = Xxh3::new();
     hash.update(&[VERSION]);
@@ -247,7 +248,8 @@ fn covers_stem(covers: &[Cover], epoch: u64) -> String {
     format!("{:032x}", hash.digest128())
 }
 
-/// The UTC day of a time as `YYYY-MM-DD` (the proleptic Gregorian calendar; Howard Hinnant's `civil_from_days`).
+/// The UTC day of a time as `YYYY-MM-DD` (the proleptic Gregorian calendar; Howard Hinnant's
+/// `civil_from_days`).
 fn day_text(ns: i64) -> String {
     let days = ns.div_euclid(DAY_NS) + 719_468;
     let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
@@ -265,13 +267,13 @@ struct Open {
     day: i64,
     groups: Vec<Group>,
     partitions: Vec<PartitionRange>,
-    /// For each of these the records that are over together.
+    /// Expiry runs for each entry of `partitions`.
     lifetimes: Vec<Vec<Run>>,
-    /// Bytes of the batch that rows come from, and the run that has them.
+    /// Size of the current batch, and the run that it is attributed to.
     batch: (u64, usize),
-    /// Rows taken, those that wait for their group included.
+    /// Rows added so far, including buffered rows.
     row: u64,
-    /// What the group in the making begins with, and its latest append time.
+    /// First offset and latest append time of the current row group.
     first: u64,
     newest_ns: i64,
 }
@@ -335,7 +337,7 @@ impl Files<'_> {
                 open.flush(rows, self.texts)?;
             }
         }
-        // A batch lies in one file, so that its manifest knows when the last record of it is over.
+        // Never split a batch across files, so that one manifest knows its last expiry.
         if self.open.as_ref().is_some_and(|open| open.writer.bytes_written() >= self.bounds.file_bytes) {
             self.finish(rows)?;
         }
@@ -360,7 +362,8 @@ impl Open {
         Ok(Self { writer, day, groups, partitions, lifetimes, batch: (0, 0), row: 0, first: 0, newest_ns: 0 })
     }
 
-    /// Counts a row and the bytes of its batch; the last offset of the partition if the row's does not ascend.
+    /// Adds a row to its partition's range. Fails with the previous offset if the row is out of
+    /// order.
     fn take(&mut self, envelope: &Envelope, offset: u64, log_bytes: u64, expiry_ns: i64) -> Result<(), u64> {
         let Envelope { topic_id, partition, slot, append_ns, .. } = *envelope;
         let place = self.partitions.last_mut().filter(|r| (r.topic_id, r.partition) == (topic_id, partition));
@@ -392,16 +395,17 @@ impl Open {
                 });
             }
         }
-        // As the log counts it on disk: not before the first of its batch, and with its second.
+        // Match the disk accounting: no earlier than the batch's first expiry, rounded up to a
+        // second.
         let over_ns = if expiry_ns == 0 { 0 } else { whole_second(expiry_ns.max(envelope.expiry_ns)) };
         self.note_lifetime(Run { first: offset, records: 1, log_bytes, over_ns });
         self.row += 1;
         Ok(())
     }
 
-    /// Takes note of when a row is over. The bytes of a batch stay with the last of its records to be so.
+    /// Records a row's expiry. A batch's bytes are attributed to its longest-lived record.
     fn note_lifetime(&mut self, row: Run) {
-        let runs = self.lifetimes.last_mut().expect("its partition is there");
+        let runs = self.lifetimes.last_mut().expect("the partition was added");
         lifetimes::push(runs, row);
         let last = runs.len() - 1;
         if row.log_bytes > 0 {

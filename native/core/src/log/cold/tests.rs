@@ -1,4 +1,4 @@
-//! The cloud tier's figures, case by case; random moves and crashes are in `tests/durable.rs`.
+//! Tests of cloud tier accounting. Randomized uploads and crashes are in `tests/durable.rs`.
 
 use super::*;
 use crate::disk::{self, LifetimeEntry};
@@ -53,12 +53,12 @@ pub(in crate::log) fn batch(base: u64, end: u64) -> StoredBatch {
     StoredBatch { topic_id: ID, partition: 0, base, records, length: 10 * records, append_ns, end_lsn: 900 }
 }
 
-/// Nothing on disk has a lifetime.
+/// Returns an empty TTL index, in which no record expires.
 pub(in crate::log) fn forever() -> Lifespans {
     Lifespans::default()
 }
 
-/// The records of a batch live as long as this, or with 0 as their topic says.
+/// Returns a TTL index that gives a whole batch `ttl_s`. 0 uses the topic's TTL.
 pub(in crate::log) fn living(batch: &StoredBatch, ttl_s: u32) -> Lifespans {
     let StoredBatch { topic_id, partition, base, records, append_ns, .. } = *batch;
     Lifespans {
@@ -90,7 +90,7 @@ pub(in crate::log) fn handle(log: &Log) -> u32 {
     log.known_part(ID, 0).unwrap()
 }
 
-/// All that was appended is on disk.
+/// Ends the tick and marks the whole log as fsynced.
 pub(in crate::log) fn sync(log: &mut Log, now_ns: i64) {
     log.mark();
     log.end_tick(now_ns);
@@ -99,7 +99,8 @@ pub(in crate::log) fn sync(log: &mut Log, now_ns: i64) {
     }
 }
 
-/// Low offset, records in all tiers, records and bytes in the cloud alone, the same on disk alone, bytes in all.
+/// Returns the start offset, total records, cloud (records, bytes), disk (records, bytes) and total
+/// bytes.
 fn figures(log: &Log) -> (u64, u64, (u64, u64), (u64, u64), u64) {
     let at = handle(log);
     let part = log.part(at);
@@ -119,7 +120,7 @@ fn a_record_counts_in_the_one_tier_that_has_it() {
 }
 
 #[test]
-fn a_move_changes_no_sum() {
+fn moving_to_the_cloud_preserves_totals() {
     let mut log = two_tiers(&Config::default());
     log.move_to_cloud(&[batch(10, 15)], &forever(), 15 * SECOND).unwrap();
     assert_eq!(figures(&log), (0, 20, (15, 150), (5, 50), 200));
@@ -127,7 +128,7 @@ fn a_move_changes_no_sum() {
         (log.part(handle(&log)).cold_end(), log.part(handle(&log)).moved.oldest_ns),
         (15, 15 * SECOND)
     );
-    // What was moved before is not moved again, nor what nobody knows.
+    // Already moved batches and unknown topics are ignored.
     log.move_to_cloud(&[batch(10, 15), StoredBatch { topic_id: 9, ..batch(15, 20) }], &forever(), 0).unwrap();
     assert_eq!(figures(&log), (0, 20, (15, 150), (5, 50), 200));
     log.move_to_cloud(&[batch(15, 20)], &forever(), 0).unwrap();
@@ -136,7 +137,7 @@ fn a_move_changes_no_sum() {
 }
 
 #[test]
-fn what_memory_has_is_not_moved() {
+fn in_memory_batches_cannot_move_to_the_cloud() {
     let mut log = two_tiers(&Config::default());
     let index = log.topic(b"t").unwrap();
     let record = NewRecord { value: b"v", ..NewRecord::default() };
@@ -148,7 +149,7 @@ fn what_memory_has_is_not_moved() {
 }
 
 #[test]
-fn a_start_counts_a_range_once_and_nothing_below_the_low_offset() {
+fn recovery_ignores_repeated_ranges_and_removed_offsets() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     log.restore_low(ID, 0, 7);
@@ -156,7 +157,7 @@ fn a_start_counts_a_range_once_and_nothing_below_the_low_offset() {
     for found in [range(0, 5), range(5, 10), range(5, 10), range(0, 5), gone, range(12, 20), range(12, 20)] {
         log.restore_cold(&[found], 500);
     }
-    // A window that was moved and is still there counts in the cloud.
+    // An uploaded window that is still on disk counts in the cloud.
     log.restore_batch(&batch(15, 20), &forever());
     log.restore_batch(&batch(20, 25), &forever());
     assert_eq!(log.finish_restore(&[], &[]), None);
@@ -164,12 +165,12 @@ fn a_start_counts_a_range_once_and_nothing_below_the_low_offset() {
     let part = log.part(handle(&log));
     assert_eq!((part.end, part.visible, part.cold_end()), (25, 25, 20));
     assert_eq!((log.counters().restored_records, log.now_ns()), (16, 20 * SECOND));
-    // Offsets 10 and 11 are nowhere.
+    // Offsets 10 and 11 are missing from both tiers.
     assert_eq!(log.hole(handle(&log), 10, 12), Some((12, "damaged")));
 }
 
 #[test]
-fn a_low_offset_inside_a_range_with_gaps_counts_its_share() {
+fn start_offset_inside_a_sparse_range_prorates_its_counts() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     log.restore_low(ID, 0, 25);
@@ -185,7 +186,7 @@ fn a_low_offset_inside_a_range_with_gaps_counts_its_share() {
 }
 
 #[test]
-fn a_lost_tail_before_what_is_in_the_cloud_is_not_added_again() {
+fn crash_before_uploaded_data_does_not_skip_offsets_again() {
     let ends = |unclean: &[(u64, u64)]| {
         let mut log = empty();
         topic(&mut log, &Config { level: Some(Level::Memory), ..Config::default() });
@@ -194,12 +195,12 @@ fn a_lost_tail_before_what_is_in_the_cloud_is_not_added_again() {
         log.part(handle(&log)).end
     };
     assert_eq!(ends(&[(499, 1)]), 5);
-    // The window ended where the process did.
+    // The crash happened exactly at the end of the window.
     assert_eq!(ends(&[(500, 1)]), 5 + LOST_TAIL_OFFSETS);
 }
 
 #[test]
-fn what_is_over_is_counted_out_in_its_own_tier() {
+fn expiry_is_subtracted_from_the_right_tier() {
     let mut log = empty();
     topic(&mut log, &Config { ttl_s: 100, ..Config::default() });
     for first in [0, 5] {
@@ -216,7 +217,7 @@ fn what_is_over_is_counted_out_in_its_own_tier() {
     assert_eq!(figures(&log), (0, 20, (10, 100), (10, 100), 200));
     log.expire(104 * SECOND);
     assert_eq!(figures(&log), (0, 15, (5, 50), (10, 100), 150));
-    // A move between the dates changes nothing of them.
+    // Moving records does not change their expiry.
     log.move_to_cloud(&[short], &living(&short, 20), 0).unwrap();
     log.move_to_cloud(&[long], &living(&long, 0), 0).unwrap();
     log.expire(109 * SECOND);
@@ -238,7 +239,7 @@ fn records_that_retention_took_do_not_expire_again() {
     log.pass_over_cold(&[cold]);
     assert_eq!(figures(&log), (10, 10, (0, 0), (10, 100), 100));
     log.expire(109 * SECOND);
-    assert_eq!(figures(&log).1, 10, "these dates were of what went");
+    assert_eq!(figures(&log).1, 10, "this expiry belonged to removed records");
     log.expire(110 * SECOND);
     assert_eq!(figures(&log).1, 0);
 }
@@ -257,10 +258,10 @@ fn mixed(config: &Config) -> (Log, [StoredBatch; 2], Lifespans) {
 }
 
 #[test]
-fn no_older_record_goes_on_disk_for_the_sake_of_one_that_is_over() {
+fn expired_disk_records_do_not_count_toward_retention() {
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 6, ..Config::default() });
-    assert_eq!(log.overdue(10, 14 * SECOND).len(), 1, "ten are there, and six may be");
-    assert!(log.overdue(10, 15 * SECOND).is_empty(), "five are left");
+    assert_eq!(log.overdue(10, 14 * SECOND).len(), 1, "ten records exceed the limit of six");
+    assert!(log.overdue(10, 15 * SECOND).is_empty(), "five records remain");
     assert!(!log.retire_stored(&batches, &lifespans));
     assert_eq!(figures(&log), (0, 5, (0, 0), (5, 50), 50));
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 3, ..Config::default() });
@@ -270,7 +271,7 @@ fn no_older_record_goes_on_disk_for_the_sake_of_one_that_is_over() {
 }
 
 #[test]
-fn the_bytes_of_what_is_over_on_disk_take_no_older_record() {
+fn expired_disk_bytes_do_not_count_toward_retention() {
     let (mut log, batches, lifespans) = mixed(&Config { retention_bytes: 60, ..Config::default() });
     assert_eq!(log.overdue(10, 14 * SECOND)[0].bytes, 40);
     assert!(log.overdue(10, 15 * SECOND).is_empty());
@@ -279,16 +280,16 @@ fn the_bytes_of_what_is_over_on_disk_take_no_older_record() {
 }
 
 #[test]
-fn what_may_be_over_by_now_holds_retention_back() {
+fn retention_ignores_records_expiring_in_this_second() {
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 5, ..Config::default() });
-    // Five are over at some time of this second.
+    // Five records expire at some point in this second.
     assert!(log.overdue(10, 15 * SECOND - 1).is_empty());
     assert!(!log.retire_stored(&batches, &lifespans));
     assert_eq!(figures(&log).0, 0);
 }
 
 #[test]
-fn a_low_offset_inside_a_batch_leaves_the_dates_of_the_rest() {
+fn partly_removed_batch_keeps_its_expiry_schedule() {
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 2, ..Config::default() });
     assert!(!log.retire_stored(&batches, &lifespans));
     assert_eq!(figures(&log), (8, 2, (0, 0), (2, 50), 50));
@@ -298,7 +299,7 @@ fn a_low_offset_inside_a_batch_leaves_the_dates_of_the_rest() {
 }
 
 #[test]
-fn a_batch_that_an_index_built_again_does_not_name_goes_with_the_next() {
+fn batch_missing_from_a_rebuilt_index_is_removed_with_the_next() {
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 1, ..Config::default() });
     assert!(!log.retire_stored(&batches[1..], &lifespans));
     assert_eq!((figures(&log).0, figures(&log).1), (9, 1));
@@ -329,14 +330,14 @@ fn retention_takes_from_the_cloud_then_from_the_disk() {
     assert!(!log.retire_cold(&[range(0, 5), range(5, 10)]));
     assert_eq!(figures(&log), (8, 12, (2, 20), (10, 100), 120));
     assert!(log.overdue(10, 30 * SECOND).is_empty());
-    // Of a range the time of its first record is known.
+    // A range reports the append time of its first record.
     assert_eq!(log.time_range(handle(&log)).unwrap().0, 5 * SECOND);
     assert_eq!(log.take_lows(10), [(ID, 0, 8)]);
-    // Never beyond what the cloud has: a manifest may name what is still on disk.
+    // Stop at the end of the cloud-only data: a manifest may list data that is still on disk.
     log.pass_over_cold(&[range(5, 10), range(10, 15)]);
     assert_eq!(figures(&log), (10, 10, (0, 0), (10, 100), 100));
     log.pass_over_cold(&[range(10, 15)]);
-    assert_eq!(figures(&log).0, 10, "nothing is there any more");
+    assert_eq!(figures(&log).0, 10, "the cloud tier is empty");
     log.put_topic(b"t", &Config { retention_count: 5, ..Config::default() }, 30 * SECOND).unwrap();
     assert!(!log.retire_stored(&[batch(10, 15), batch(15, 20)], &forever()));
     assert_eq!(figures(&log), (15, 5, (0, 0), (5, 50), 50));
@@ -356,7 +357,7 @@ fn retention_cuts_ranges_in_the_cloud() {
         (by_bytes(199), 11),
         // The newest record of a partition stays whatever its size.
         (by_bytes(1), 29),
-        // By age a range goes once all of it is over.
+        // The age limit removes a range only when all of it is too old.
         (by_age(21), 0),
         (by_age(20), 10),
         (by_age(1), 20),
@@ -376,10 +377,10 @@ fn retention_cuts_ranges_in_the_cloud() {
 }
 
 #[test]
-fn no_older_record_goes_in_the_cloud_for_the_sake_of_one_that_is_over() {
+fn expired_cloud_records_do_not_count_toward_retention() {
     let mut log = empty();
     topic(&mut log, &Config { retention_count: 6, ..Config::default() });
-    // Every other five are over at 20 s.
+    // Every second range expires at 20 s.
     let short = |first| ColdRange { last_expiry_ns: 20 * SECOND, ..range(first, first + 5) };
     let ranges = [range(0, 5), short(5), range(10, 15), short(15)];
     for one in &ranges {
@@ -397,7 +398,7 @@ fn no_older_record_goes_in_the_cloud_for_the_sake_of_one_that_is_over() {
 }
 
 #[test]
-fn want_of_room_takes_what_is_in_the_cloud_first() {
+fn discard_removes_cloud_data_before_disk_data() {
     let mut log = two_tiers(&Config::default());
     log.discard_stored(&batch(10, 15), &forever(), 15 * SECOND);
     assert_eq!(figures(&log), (15, 5, (0, 0), (5, 50), 50));
@@ -408,7 +409,7 @@ fn want_of_room_takes_what_is_in_the_cloud_first() {
 }
 
 #[test]
-fn many_partitions_take_turns_when_they_are_over() {
+fn overdue_partitions_are_returned_round_robin() {
     let mut log = empty();
     topic(&mut log, &Config { partitions: 5, retention_bytes: 1, ..Config::default() });
     for partition in 0..5 {
@@ -443,7 +444,7 @@ fn a_deleted_topic_is_in_no_tier_until_it_is_back() {
 }
 
 #[test]
-fn retention_in_memory_goes_on_when_all_in_the_cloud_is_over() {
+fn in_memory_retention_resumes_when_cloud_data_has_expired() {
     let mut log = empty();
     topic(&mut log, &Config { retention_count: 2, ..Config::default() });
     log.restore_cold(&[ColdRange { last_expiry_ns: 20 * SECOND, ..range(0, 10) }], 500);
@@ -460,7 +461,7 @@ fn retention_in_memory_goes_on_when_all_in_the_cloud_is_over() {
 }
 
 #[test]
-fn manifest_records_are_taken_when_publishes_are_refused() {
+fn manifest_records_bypass_the_disk_limit() {
     let mut log = empty();
     log.set_room(Room { new_lsn: 0, old_lsn: 0 });
     log.set_disk_full(true);
@@ -478,7 +479,7 @@ fn manifest_records_are_taken_when_publishes_are_refused() {
 }
 
 #[test]
-fn a_segment_is_built_with_the_lifetimes_that_held_at_each_append() {
+fn ttl_history_records_when_each_ttl_applied() {
     let mut log = empty();
     log.put_topic(b"t", &Config { ttl_s: 5, ..Config::default() }, SECOND).unwrap();
     let index = log.topic(b"t").unwrap();
@@ -497,18 +498,18 @@ fn a_segment_is_built_with_the_lifetimes_that_held_at_each_append() {
     assert_eq!(log.topic_state(12345), None);
 }
 
-/// How long one record of a batch lives.
+/// Returns a TTL entry for one record of a batch.
 fn lifetime(batch: &StoredBatch, first: u64, ttl_s: u32) -> LifetimeEntry {
     let StoredBatch { topic_id, partition, append_ns, .. } = *batch;
     LifetimeEntry { topic_id, first, append_ns, earliest_ns: append_ns, records: 1, ttl_s, partition }
 }
 
 #[test]
-fn a_step_ends_after_so_many_lifetimes() {
+fn step_size_is_limited_by_batches_and_ttl_runs() {
     let short: Vec<_> = (0..10).map(|at| batch(300 * at, 300 * (at + 1))).collect();
     let long = batch(3000, 5000);
     let all = || short.iter().copied().chain([long, batch(5000, 9000), batch(9000, 9001)]);
-    // Every record below offset 5000 has one of its own.
+    // Every record below offset 5000 has its own TTL entry.
     let of = |batch: StoredBatch| (batch.base..batch.end().min(5000)).map(move |at| lifetime(&batch, at, 1));
     let lifespans = Lifespans { runs: all().flat_map(of).collect() };
     let mut taken = Vec::new();
@@ -521,14 +522,14 @@ fn a_step_ends_after_so_many_lifetimes() {
 }
 
 #[test]
-fn what_is_over_in_masses_is_counted_out_pass_by_pass() {
+fn mass_expiry_runs_in_bounded_passes() {
     let mut log = empty();
     for id in [0, 1, 2, 3, 4] {
         let config = Config { partitions: 1024, retention_count: 1, ..Config::default() };
         let (name, id) = ([b't', b'0' + id].into(), ID + u64::from(id));
         log.restore_topic(&TopicRecord { id, name, config, created_ns: 1, deleted_ns: 0, lifetimes: vec![] });
     }
-    // The newer record of each partition is over first.
+    // The newer record of each partition expires first.
     let of_topic =
         |topic_id| (0..1024).map(move |partition| StoredBatch { topic_id, partition, ..batch(0, 2) });
     let batches: Vec<_> = (ID..ID + 5).flat_map(of_topic).collect();
@@ -551,7 +552,7 @@ fn what_is_over_in_masses_is_counted_out_pass_by_pass() {
         }
         assert_eq!(log.records_held(), held);
     };
-    // Some move and some go between two passes, of those that were counted and of the others.
+    // Between passes, upload or discard some batches, both visited and unvisited.
     let change = |log: &mut Log, first: usize| {
         check(log);
         for batch in batches.iter().skip(first).step_by(11) {
@@ -563,16 +564,16 @@ fn what_is_over_in_masses_is_counted_out_pass_by_pass() {
         }
         check(log);
     };
-    // Of the last 1,024 partitions 93 go before their turn.
+    // 93 of the last 1,024 partitions are discarded before the pass reaches them.
     for (pass, expired) in [(0, 4096), (1, 4096 + 1024 - 93)] {
-        // Retention keeps the older record: the newer one is no reason for it to go, counted or not.
+        // The expired newer record must not displace the older one, even before it is counted.
         assert_eq!(log.overdue(10, 5 * SECOND + 1), []);
         assert_eq!(log.counters().expired_records, expired);
         change(&mut log, 2 * pass);
     }
-    assert!(log.sweep(60 * SECOND), "one pass does not do");
+    assert!(log.sweep(60 * SECOND), "expiry needs a second pass");
     check(&log);
-    assert!(log.sweep(60 * SECOND), "the retention of 5,120 partitions neither");
+    assert!(log.sweep(60 * SECOND), "so does retention over 5,120 partitions");
     assert!(!log.sweep(60 * SECOND));
     check(&log);
     assert_eq!(log.records_held(), 0);
@@ -585,9 +586,9 @@ struct Stored {
     lsn: u64,
     length: u32,
     append_ns: i64,
-    /// When the first record was over, as its envelope says for ever; `i64::MAX` is never.
+    /// The earliest expiry, as fixed in the envelope. `i64::MAX` means never.
     earliest_ns: i64,
-    /// The own lifetime of each record, and when it is over; `i64::MAX` is never.
+    /// Each record's own TTL and expiry time. `i64::MAX` means never.
     records: Vec<(Option<u32>, i64)>,
 }
 
@@ -608,7 +609,7 @@ impl Stored {
         }
     }
 
-    /// Records from an offset on that are not over at this time.
+    /// Counts the unexpired records from offset `low`.
     fn live(&self, low: u64, now_ns: i64) -> u64 {
         let records = (self.base..).zip(&self.records);
         records.filter(|(offset, (_, at_ns))| *offset >= low && *at_ns > now_ns).count() as u64
@@ -655,16 +656,17 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 /// A log with one topic, and what was stored in it.
 struct World {
     log: Log,
-    /// Batches in the order of their offsets; those before `cold` are in the cloud, those before `moved` on disk.
+    /// Batches in the order of their offsets; those before `cold` are in the cloud, those before
+    /// `moved` on disk.
     stored: Vec<Stored>,
     cold: usize,
     moved: usize,
-    /// Index values of what was put on disk: batches, and the lifetimes in them.
+    /// Partition and TTL index values of the sealed windows.
     batches: Vec<Vec<u8>>,
     lifetimes: Vec<Vec<u8>>,
     topic_ttl_s: u64,
     now_ns: i64,
-    /// The low offset was inside of a batch in the cloud: which bytes of that count is a share there.
+    /// Whether the start offset has split a cloud batch, which makes its byte count an estimate.
     is_cut: bool,
 }
 
@@ -714,7 +716,7 @@ impl World {
         self.stored.push(Stored { base, lsn: before, length, append_ns, earliest_ns, records });
     }
 
-    /// Puts everything on disk; memory has it, too.
+    /// Syncs and indexes the log without evicting anything.
     fn seal(&mut self) {
         sync(&mut self.log, self.now_ns);
         if let Some(window) = self.log.window(1) {
@@ -727,7 +729,7 @@ impl World {
         }
     }
 
-    /// Memory lets go of its oldest batches, and keeps the others of their chunk.
+    /// Evicts the oldest batches, leaving the rest of their chunk in memory.
     fn let_go(&mut self, batches: usize) {
         self.seal();
         self.log.ring.seal();
@@ -738,7 +740,7 @@ impl World {
         self.moved += left.count();
     }
 
-    /// Memory lets go of all that it has.
+    /// Evicts everything.
     fn evict(&mut self) {
         self.seal();
         let end_lsn = self.log.ring().head_lsn();
@@ -755,7 +757,7 @@ impl World {
         self.cold = end;
     }
 
-    /// What lies in the cloud, as the manifests have it: each range is over in one second.
+    /// Returns the cloud data as manifest ranges, each with a single expiry.
     fn ranges(&self) -> Vec<ColdRange> {
         let mut ranges: Vec<ColdRange> = Vec::new();
         for one in &self.stored[..self.cold] {
@@ -791,13 +793,13 @@ impl World {
         self.log.pass_over_cold(&ranges);
     }
 
-    /// The topic keeps its newest `count` messages, for the time of one look.
+    /// Applies a retention count of `count` for one pass.
     fn keep(&mut self, count: u64) {
         if self.log.topic(b"t").is_none() {
             return;
         }
         let ttl_s = self.topic_ttl_s;
-        // What is not on disk yet has no part in retention.
+        // Retention ignores unsynced records.
         sync(&mut self.log, self.now_ns);
         let before: Vec<u64> = self.live().into_iter().collect();
         self.log
@@ -827,8 +829,8 @@ impl World {
         }
     }
 
-    /// Everything on disk and in the cloud is found again. Where an own lifetime ends first in a batch on disk, the others live
-    /// as long as the topic says now.
+    /// Recovers the log from disk and cloud. If a per-record TTL expires first in a disk batch, its
+    /// other records take the topic's current TTL.
     fn restart(&mut self) {
         self.evict();
         if self.log.topic(b"t").is_none() {
@@ -868,7 +870,7 @@ impl World {
         ]
     }
 
-    /// On disk and in the cloud lives end with a second: within it less may count than can be read.
+    /// Disk and cloud counts are exact only at whole seconds.
     fn is_whole_second(&self) -> bool {
         self.now_ns % SECOND == 0
     }
@@ -907,7 +909,7 @@ fn opened(values: &[Vec<u8>]) -> Lifespans {
 }
 
 #[test]
-fn memory_lets_go_step_by_step_while_publishes_go_on() {
+fn eviction_is_incremental_during_publishes() {
     let mut world = World::new();
     let living: Vec<_> = (100..400).map(Some).collect();
     for _ in 0..20 {
@@ -918,7 +920,7 @@ fn memory_lets_go_step_by_step_while_publishes_go_on() {
     let (mut moved, mut published) = (0, 0);
     while world.log.age_out(i64::MAX, end_lsn) {
         let part = world.log.part(at);
-        // A step ends before 512 lifetimes: a second batch would be more.
+        // A second batch would exceed the limit of 512 TTL records per step.
         assert_eq!(part.moved.records, moved + 300);
         assert_eq!(part.memory_low(), part.moved.records);
         moved = part.moved.records;
@@ -927,17 +929,17 @@ fn memory_lets_go_step_by_step_while_publishes_go_on() {
         published += 1;
         assert_eq!(world.log.readable(at), 6000 + published);
     }
-    // What came since is there, in one chunk.
+    // The later appends remain in memory, in one chunk.
     assert_eq!((moved, world.log.part(at).index.len() as u64), (6000, published));
     assert_eq!((world.log.ring().memory_tail(), world.log.ring().sealed_count()), (end_lsn, 0));
 }
 
 #[test]
-fn what_memory_has_counted_out_is_over_on_disk_too() {
+fn records_expired_in_memory_stay_expired_on_disk() {
     let mut world = World::new();
     world.now_ns = 1_500_000_000;
     world.publish(&[Some(1), None, Some(9)]);
-    // In the middle of a second, of which dates on disk know only the end.
+    // Mid-second, which disk expiry cannot resolve.
     world.now_ns = 2_600_000_000;
     world.log.expire(world.now_ns);
     assert_eq!(figures(&world.log).1, 2);
@@ -952,7 +954,7 @@ fn what_memory_has_counted_out_is_over_on_disk_too() {
 }
 
 #[test]
-fn a_batch_that_is_over_when_its_window_moves_is_counted_out_once() {
+fn batch_that_expires_during_upload_is_counted_once() {
     let mut world = World::new();
     world.now_ns = 1_500_000_000;
     world.publish(&[Some(1), Some(1)]);
@@ -969,7 +971,7 @@ fn a_batch_that_is_over_when_its_window_moves_is_counted_out_once() {
 }
 
 #[test]
-fn records_in_a_window_of_the_version_before_live_as_long_as_their_topic_says() {
+fn old_window_without_a_ttl_index_uses_the_topic_ttl() {
     let mut world = World::new();
     world.publish(&[None, Some(100)]);
     world.evict();
@@ -989,10 +991,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn each_tier_counts_what_can_be_read_of_it(ops in ops()) {
+    fn tier_totals_match_the_model(ops in ops()) {
         let mut world = World::new();
         for op in ops {
-            // Lives end within a second, too, and what is over may move at once.
+            // Half-second steps cover records that expire and move within one second.
             world.now_ns += SECOND / 2;
             world.log.expire(world.now_ns);
             match op {

@@ -1,4 +1,4 @@
-//! What is held in the cloud, on disk and in memory; under random consumers it is held in `tests/subscription.rs`.
+//! Tests of retention holds in all tiers. Randomized consumers are in `tests/subscription.rs`.
 
 use super::*;
 use crate::log::cold::tests::{batch, empty, forever, handle, range, sync, topic, two_tiers, ID, SECOND};
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 const NOW_NS: i64 = 30 * SECOND;
 
-/// Retention over both colder tiers, as the host does it; gives the low offset then.
+/// Runs cloud and disk retention as the driver does, and returns the start offset.
 fn retire(log: &mut Log) -> u64 {
     for _ in 0..4 {
         for due in log.overdue(10, NOW_NS) {
@@ -34,7 +34,7 @@ fn config() -> impl Strategy<Value = Config> {
 
 proptest! {
     #[test]
-    fn retention_takes_what_all_let_go_and_no_more(
+    fn retention_stops_at_the_lowest_hold(
         config in config(),
         floors in prop::collection::vec(0..21u64, 1..4),
     ) {
@@ -49,7 +49,7 @@ proptest! {
         while let Some(&lowest) = held.first() {
             prop_assert_eq!(retire(&mut log), free.min(lowest));
             let is_quiet = log.overdue(10, NOW_NS).is_empty();
-            prop_assert!(is_quiet || free < lowest, "nobody looks again and again for what is held");
+            prop_assert!(is_quiet || free < lowest, "held data must not stay overdue");
             log.hold(ID, 0, Some(lowest), None);
             log.count_holder(false);
             held.remove(0);
@@ -58,7 +58,7 @@ proptest! {
     }
 }
 
-/// A log with three records of topic `t` in memory, of which retention leaves one.
+/// Publishes and syncs three records to topic `t`.
 fn publish(log: &mut Log) {
     let at = log.topic(b"t").unwrap();
     for _ in 0..3 {
@@ -68,7 +68,7 @@ fn publish(log: &mut Log) {
 }
 
 #[test]
-fn a_new_topic_is_held_until_everybody_was_told_of_it() {
+fn new_topic_is_held_until_it_is_announced() {
     let one = Config { retention_count: 1, ..Config::default() };
     for (has_holder, low) in [(true, 0), (false, 2)] {
         let mut log = empty();
@@ -82,12 +82,12 @@ fn a_new_topic_is_held_until_everybody_was_told_of_it() {
         let part = log.topics().get(topic).parts.as_slice()[0];
         assert_eq!(log.part(part).low, low);
         log.sweep(NOW_NS);
-        assert_eq!(log.part(part).low, 2, "nobody wants it");
+        assert_eq!(log.part(part).low, 2, "no subscription holds it");
     }
 }
 
 #[test]
-fn a_lifetime_ends_what_is_held() {
+fn ttl_overrides_retention_holds() {
     let mut log = empty();
     topic(&mut log, &Config { ttl_s: 5, ..Config::default() });
     log.finish_restore(&[], &[]);
@@ -100,7 +100,7 @@ fn a_lifetime_ends_what_is_held() {
 }
 
 #[test]
-fn nothing_is_held_of_a_topic_that_is_forgotten() {
+fn purging_a_topic_removes_its_holds() {
     let mut log = two_tiers(&Config::default());
     log.count_holder(true);
     log.hold(ID, 0, None, Some(3));

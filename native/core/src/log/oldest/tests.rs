@@ -15,14 +15,14 @@ fn doubts(log: &mut Log, tier: Tier) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn what_is_known_is_not_in_doubt() {
+fn recovered_oldest_times_are_not_stale() {
     let mut log = two_tiers(&Config::default());
     assert_eq!((doubts(&mut log, Tier::Cloud), doubts(&mut log, Tier::Disk)), (vec![], vec![]));
     assert_eq!(oldest_s(&log), 0);
 }
 
 #[test]
-fn behind_what_is_over_on_disk_the_next_is_looked_for() {
+fn disk_lookup_skips_expired_batches() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     let batches = [stored(0, 5), stored(5, 10), stored(10, 15), stored(15, 20)];
@@ -39,17 +39,17 @@ fn behind_what_is_over_on_disk_the_next_is_looked_for() {
     assert!(!log.find_on_disk(&batches[..1], &lifespans));
     assert!(log.find_on_disk(&batches[1..], &lifespans));
     assert_eq!(oldest_s(&log), 10);
-    // The next look begins behind what was passed.
+    // The next lookup skips the offsets already scanned.
     log.doubt_again(ID, 0, Tier::Disk);
     assert_eq!(doubts(&mut log, Tier::Disk), [(10, 20)]);
-    // Memory has the rest: nothing is left to be found.
+    // The rest is in memory, so the search ends.
     assert!(log.find_on_disk(&[stored(20, 25)], &forever()));
     assert!(log.find_on_disk(&[StoredBatch { topic_id: 9, ..stored(10, 15) }], &forever()));
     assert_eq!(oldest_s(&log), 10);
 }
 
 #[test]
-fn while_a_window_goes_step_by_step_no_time_is_later_than_what_is_left_of_it() {
+fn oldest_time_stays_a_lower_bound_during_window_deletion() {
     let next_window_ns = 40 * SECOND;
     let mut log = two_tiers(&Config::default());
     let moved_s = |log: &Log| log.part(handle(log)).moved.oldest_ns / SECOND;
@@ -93,20 +93,20 @@ fn find(log: &mut Log, read: &[(Envelope, u64, Vec<u8>)], end: u64) -> bool {
 }
 
 #[test]
-fn where_retention_cuts_a_range_its_next_record_is_looked_for() {
+fn trimming_a_cloud_range_triggers_a_lookup() {
     let mut log = two_tiers(&Config { retention_count: 12, ..Config::default() });
     assert!(!log.retire_cold(&[range(0, 5), range(5, 10)]));
     assert_eq!(oldest_s(&log), 5);
     assert_eq!(doubts(&mut log, Tier::Cloud), [(8, 10)]);
     assert!(find(&mut log, &read_back(8, 10, None), 10));
     assert_eq!(oldest_s(&log), 8);
-    // Another look at the same range does not bring the time back.
+    // Another retention pass over the range does not reset the time.
     log.retire_cold(&[range(5, 10)]);
     assert_eq!(oldest_s(&log), 8);
 }
 
 #[test]
-fn a_start_with_a_low_offset_inside_a_range_is_in_doubt() {
+fn recovered_start_offset_inside_a_range_is_stale() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     log.restore_low(ID, 0, 7);
@@ -116,7 +116,7 @@ fn a_start_with_a_low_offset_inside_a_range_is_in_doubt() {
 }
 
 #[test]
-fn a_start_with_a_low_offset_where_lifetimes_change_inside_a_segment_is_in_doubt() {
+fn recovered_start_offset_between_ttl_runs_is_stale() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     log.restore_low(ID, 0, 5);
@@ -128,7 +128,7 @@ fn a_start_with_a_low_offset_where_lifetimes_change_inside_a_segment_is_in_doubt
 }
 
 #[test]
-fn a_start_with_a_low_offset_between_segments_knows_the_time() {
+fn recovered_start_offset_between_segments_is_exact() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     log.restore_low(ID, 0, 10);
@@ -139,7 +139,7 @@ fn a_start_with_a_low_offset_between_segments_knows_the_time() {
 }
 
 #[test]
-fn records_that_are_over_in_the_cloud_are_passed_page_by_page() {
+fn cloud_lookup_skips_expired_records_page_by_page() {
     let mut log = empty();
     topic(&mut log, &Config::default());
     log.restore_cold(&[ColdRange { last_expiry_ns: 20 * SECOND, ..range(0, 10) }], 500);
@@ -156,7 +156,7 @@ fn records_that_are_over_in_the_cloud_are_passed_page_by_page() {
 }
 
 #[test]
-fn those_with_the_oldest_times_are_looked_at_first_and_none_of_a_topic_that_is_gone() {
+fn lookups_run_oldest_first_and_skip_purged_topics() {
     let mut log = two_tiers(&Config::default());
     let other = log.topic_to_publish(b"other", 0).unwrap();
     let (id, at) = (log.topics().get(other).id, log.topics().get(other).parts.as_slice()[0]);

@@ -1,14 +1,15 @@
-//! Envelopes that are taken as they are, and how they are taken back.
+//! Applies replicated or replayed envelopes, and rolls them back on truncation.
 //!
-//! In: verified envelopes of other leaders, or of this log as a start finds them. Out: the same bytes at the head of the log, and all that
-//! the log knows by them: topics, offsets, lifetimes, keys, producers. Invariant: after a cut the log knows what it knew before the
-//! first envelope that it voids.
+//! Envelopes are appended unchanged and update topics, offsets, TTLs, idempotency keys and
+//! producers. Truncation restores the state from before the first truncated envelope.
 //!
-//! A start skips offsets that may have been shown (`finish_restore`). Who has led since before it may not have skipped them: while nothing
-//! has followed, its next batch may have them. So readers never get there before a committed batch lies behind them.
+//! Recovery skips offsets that may have been visible (`finish_restore`). A leader that kept running
+//! has not skipped them, so its next batch may use them. Readers therefore do not advance past them
+//! until a later batch commits.
 //!
-//! A low offset is written down at once, and may lie above all that windows have. What comes below it begins where the windows end: from
-//! this log it is retired again, from a leader it is there until retention looks.
+//! Start offsets are persisted immediately and can be beyond the indexed data. Batches below such
+//! an offset are removed again if replayed, or kept until the next retention pass if sent by a
+//! leader.
 
 use super::super::dedup::{Before, Producer, Remembered};
 use super::super::durable::{Level, Shows};
@@ -25,23 +26,25 @@ use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX, PARTITIONS_MAX, TOPIC_STATE
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
 
-/// Open envelopes hold up windows, and memory with them: above this share of it they may be appended once more.
+/// Uncommitted envelopes block sealing and eviction. They may be re-appended once they block more
+/// than the memory tier divided by this.
 const CARRY_SHARE: u64 = 4;
 
-/// What an envelope changed.
+/// The state needed to roll back an envelope.
 pub(super) enum Undo {
-    /// Records of clients: the partition, its end before them, and what was known of their producer.
+    /// A client batch: its partition, and the previous end offset and producer state.
     Batch { handle: u32, end: u64, producer: Option<Box<Before>> },
-    /// Records of an internal topic: its next offset before them, and the topics that they are about.
+    /// An internal-topic batch: the previous end offset and the previous records of the affected
+    /// topics.
     States { offset: u64, topics: Vec<(u64, Option<TopicRecord>)> },
 }
 
 impl Log {
-    /// Takes up at a start what no window has: whole envelopes that follow the head of the log. They are synced. Retention takes
-    /// nothing until it is known who holds it. Without an orderly end before it, this node may have had more.
+    /// Replays the synced but unindexed log tail at startup, and suspends retention until the holds
+    /// are loaded. Unless `was_clean`, marks the replicas as possibly missing data.
     ///
     /// # Errors
-    /// `log_damaged` for bytes that do not hold, `topic_not_found` for a batch of a topic that nothing names.
+    /// `log_damaged` for corrupt bytes, `topic_not_found` for a batch of an unknown topic.
     pub fn replay(&mut self, bytes: &[u8], was_clean: bool) -> Result<(), Problem> {
         self.await_holders(true);
         let streams = self.replicas.as_deref_mut().map(|replicas| &mut replicas.streams);
@@ -76,7 +79,8 @@ impl Log {
         Ok(())
     }
 
-    /// Earlier versions took messages for partitions whose making was void. A start finds these, until the leader has them cut.
+    /// Adds missing partitions for a replayed batch. Older versions accepted writes to partitions
+    /// whose creation was rolled back; those remain until the leader truncates them.
     fn widen_for(&mut self, envelope: &Envelope) {
         let count = u32::from(envelope.partition) + 1;
         if envelope.kind == KIND_BATCH && count <= PARTITIONS_MAX {
@@ -86,7 +90,7 @@ impl Log {
         }
     }
 
-    /// Low offsets are again where they were, as far as the log goes.
+    /// Reapplies the persisted start offsets after replay, capped at each partition's end.
     fn restore_lows(&mut self) {
         let Some(disk) = &mut self.disk else { return };
         let early = std::mem::take(&mut disk.early_lows);
@@ -102,10 +106,12 @@ impl Log {
         }
     }
 
-    /// Whether memory has room for so many bytes of a leader; what the disk does not have yet cannot leave it.
+    /// Checks that `size` replicated bytes fit in memory alongside the data that cannot be evicted
+    /// yet.
     ///
-    /// Who has more memory takes larger publishes than this node would: such an envelope comes in once at most a window waits, and
-    /// may lie above the bound until it is sealed. Else it would never come in.
+    /// A leader with more memory accepts larger batches than this node would. To avoid stalling
+    /// forever, such a batch is accepted when at most one window is unsealed, even if it exceeds
+    /// the limit.
     pub(super) fn fits_replica(&self, size: usize) -> Result<(), Problem> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let (bound, size) = (self.setup.memory_bytes_max as u64, size as u64);
@@ -114,13 +120,16 @@ impl Log {
             return Ok(());
         }
         let waiting = unsealed + size;
-        let detail = format!("the disk is behind: {waiting} bytes wait for it in a memory tier of {bound}");
+        let detail = format!(
+            "the disk is behind: {waiting} bytes are waiting to be written in a memory tier of {bound}"
+        );
         Err(Problem::new(Code::DiskBehind, detail))
     }
 
-    /// Appends a verified envelope with its bytes, and knows what it says; one that `is_new` was appended by its leader a moment ago.
+    /// Appends a verified envelope and applies it to the log state. `is_new` means that the leader
+    /// has just appended it.
     pub(super) fn adopt(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
-        // Before its records, which have times, too.
+        // Advance the clock first, because the records carry times too.
         self.catch_up(envelope.append_ns);
         if envelope.kind == KIND_BATCH {
             self.adopt_batch(envelope, bytes, is_new)
@@ -155,7 +164,8 @@ impl Log {
         let (mut before, cold_end) = (self.part(handle).end, self.part(handle).cold_end());
         let disk = self.disk.as_ref().filter(|disk| base < before && disk.is_restored(handle, before));
         let is_below_low = disk.is_some_and(|disk| disk.is_below_low(handle, base, before));
-        // It counts there: its leader moved it before this node had a window of it.
+        // The leader uploaded this batch before this node indexed it, so it counts in the cloud
+        // tier.
         let is_cold = disk.is_some() && end <= cold_end;
         let is_skipped = disk.is_some_and(|disk| disk.has_skipped(handle, base, before));
         if base < before && !(is_below_low || is_cold || is_skipped) {
@@ -185,7 +195,8 @@ impl Log {
         let append_ms = millis(envelope.append_ns);
         let mut until_ns = self.lapses.kept_until(envelope.append_ns, envelope.append_ns + seconds(window_s));
         if is_new || self.last_ns - envelope.append_ns < seconds(CLOCK_STEP_S_MAX) {
-            // By a clock that is ahead of the leader's it would be over too early, and the window may have become longer a moment ago.
+            // Keep keys for a full window from now: this clock may be ahead of the leader's, or the
+            // window may have just grown.
             until_ns = until_ns.max(self.last_ns + seconds(window_s));
         }
         self.keys.make_way(keys.len(), self.last_ns);
@@ -197,14 +208,15 @@ impl Log {
         if header.producer_id >= 0 {
             self.producers(handle).record(producer_of(&header), header.records_count, base, append_ms);
         }
-        // What readers saw at an offset stays there: also of topics at `memory`, nothing is shown that a failover could lose.
+        // Visible offsets must never change, so even `memory` topics hide records that a failover
+        // could lose.
         let is_replicated = self.is_replicated(envelope.slot);
         let is_late = self.disk.is_some() && (is_replicated || self.level_of(topic) != Level::Memory);
         self.enter_batch(handle, envelope, bytes.len(), end, is_late, undo);
         Ok(())
     }
 
-    /// A batch of another leader, or of this log before its start, is the newest of its partition.
+    /// Adds a replicated or replayed batch to its partition's index and totals.
     fn count_batch(&mut self, handle: u32, envelope: &Envelope, entry: Entry, length: usize) {
         let count = u64::from(envelope.records_count);
         let part = &mut self.parts[handle as usize];
@@ -220,7 +232,8 @@ impl Log {
         self.expire_late(handle, entry.base, envelope.expiry_ns);
     }
 
-    /// Offsets from this one on, which the start skipped, are there for what follows; or what lies below a low offset comes.
+    /// Rewinds a partition's end to `to`, to accept offsets that recovery skipped or that are below
+    /// the start offset.
     fn go_back(&mut self, handle: u32, to: u64) {
         let part = &mut self.parts[handle as usize];
         let skipped = part.end - part.low.max(to);
@@ -235,7 +248,7 @@ impl Log {
         }
     }
 
-    /// What has to be known to take a batch back that is about to change a partition.
+    /// Captures the rollback state for a batch that is about to be applied.
     fn undo_batch(&self, handle: u32, end: u64, header: &Header) -> Undo {
         let producer = (header.producer_id >= 0).then(|| {
             let producers = self.part(handle).producers.as_ref();
@@ -247,7 +260,7 @@ impl Log {
         Undo::Batch { handle, end, producer }
     }
 
-    /// This node's batch, which is the newest of the log, is in a slot with several replicas.
+    /// Starts replicating the batch that this node has just appended as leader.
     pub(in crate::log) fn enter_own(
         &mut self,
         handle: u32,
@@ -264,7 +277,7 @@ impl Log {
         self.await_newest(envelope.slot);
     }
 
-    /// A batch was appended: readers see it once it is committed, or at once.
+    /// Registers an appended batch. It becomes visible on commit if `is_late`, or else immediately.
     fn enter_batch(
         &mut self,
         handle: u32,
@@ -316,7 +329,7 @@ impl Log {
         before.as_ref().map_or(0, |before| before.config.partitions as usize) < now
     }
 
-    /// Answers of the open tick wait for the newest envelope of a slot.
+    /// Makes the current tick's responses wait for the slot's newest envelope.
     fn await_newest(&mut self, slot: u16) {
         let (Some(disk), Some(replicas)) = (&self.disk, &mut self.replicas) else { return };
         let tick = disk.tick();
@@ -336,7 +349,7 @@ impl Log {
         let Some(next) = next.filter(|next| **next <= base) else {
             let (topic_id, partition) = (envelope.topic_id, envelope.partition);
             let detail = format!(
-                "records of kind {kind} at offset {base} of topic id {topic_id:#x}, partition {partition}, have no place in slot {slot}"
+                "records of kind {kind} at offset {base} of topic id {topic_id:#x}, partition {partition}, are out of order or do not belong to slot {slot}"
             );
             return Err(Problem::new(Code::InvalidBatch, detail));
         };
@@ -354,14 +367,14 @@ impl Log {
         Ok(())
     }
 
-    /// This node's records of an internal topic, the newest of the log, are in a slot with several replicas.
+    /// Starts replicating the internal-topic batch that this node has just appended as leader.
     pub(in crate::log) fn enter_own_states(&mut self, envelope: &Envelope, length: usize, before: u64) {
         let topics = self.changed_topic.take().into_iter().map(|changed| *changed).collect();
         self.enter(envelope, length, None, Undo::States { offset: before, topics });
         self.await_newest(envelope.slot);
     }
 
-    /// Voids what this log has of a slot from a sequence on.
+    /// Truncates a slot from sequence `from` and appends a truncation marker.
     pub(super) fn cut(&mut self, slot: u16, from: u64) {
         let first_lsn = self.take_back(slot, from);
         self.append_cut(slot, from);
@@ -379,7 +392,7 @@ impl Log {
             idempotency_key: None,
             content_type: None,
         };
-        // Not `push`: the compiler puts that into the one hot caller, as long as it is alone.
+        // Avoid `push`: the compiler inlines it only while the hot path is its sole caller.
         let headers = std::iter::empty::<(&[u8], &[u8])>();
         builder.push_with(&empty, headers).expect("an empty record fits a batch");
         let envelope = Envelope {
@@ -399,7 +412,8 @@ impl Log {
         self.append_whole(&bytes);
     }
 
-    /// A cut ends at the head of the log. No window ends between it and what it voids.
+    /// Registers the truncation marker just appended, so that no window boundary separates it from
+    /// the envelopes it invalidates.
     fn note_cut(&mut self, first_lsn: Option<u64>) {
         let head = self.ring.head_lsn();
         if let (Some(first), Some(replicas)) = (first_lsn, &mut self.replicas) {
@@ -407,7 +421,8 @@ impl Log {
         }
     }
 
-    /// Undoes the envelopes of a slot from a sequence on, the newest first; gives where the oldest of them begins.
+    /// Rolls back a slot's envelopes from sequence `from`, newest first. Returns the LSN of the
+    /// oldest.
     fn take_back(&mut self, slot: u16, from: u64) -> Option<u64> {
         let (mut first_lsn, mut void_lsns) = (None, Vec::new());
         while let Some((held, open)) = self.pop_newest(slot, from) {
@@ -434,7 +449,7 @@ impl Log {
                         match before {
                             Some(record) => {
                                 self.adopt_topic(&record);
-                                self.narrow(self.topics.find_id(id).expect("it was just taken up"));
+                                self.narrow(self.topics.find_id(id).expect("the topic was just applied"));
                             }
                             None => self.forget_new_topic(id),
                         }
@@ -456,7 +471,7 @@ impl Log {
         first_lsn
     }
 
-    /// The record that made a topic is void.
+    /// Rolls back a topic whose creation record was truncated.
     fn forget_new_topic(&mut self, id: u64) {
         let Some(index) = self.topics.find_id(id) else { return };
         let parts = self.topics.get(index).parts.as_slice();
@@ -464,7 +479,8 @@ impl Log {
             self.hidden.retain(|at| *at != index);
             self.unmake_topic(index);
         } else {
-            // Its other partitions lie in other slots: it is made there, and its name comes with the next leader.
+            // Partitions in other slots have data, so keep the topic. The next leader supplies its
+            // record.
             self.wake_all(index);
         }
     }
@@ -474,7 +490,7 @@ impl Log {
         let stream = replicas.stream(slot)?;
         stream.open.back().filter(|open| open.sequence >= from)?;
         let open = stream.open.pop_back()?;
-        let held = stream.held.pop_back().expect("what is open is held");
+        let held = stream.held.pop_back().expect("uncommitted envelopes are in memory");
         if !matches!(stream.role, Role::Resting) {
             replicas.awaited_bytes -= u64::from(held.length);
         }
@@ -492,7 +508,7 @@ impl Log {
         let part = self.part(handle);
         let (low, topic) = (part.low, part.topic);
         let mut live = 0;
-        // Of a batch that was over, or went by retention, nothing counts any more.
+        // A batch that expired or was removed by retention is no longer in the totals.
         if part.index.last().is_some_and(|newest| newest.base == base) {
             let rest = self.rest(handle, envelope, batch, &(low..u64::MAX));
             live = rest.live;
@@ -510,11 +526,11 @@ impl Log {
         part.hidden_bytes = part.hidden_bytes.saturating_sub(bytes.len() as u64);
         if let Some(disk) = &mut self.disk {
             if base < end {
-                // It was the first after the start, whose skipped offsets are skipped again.
+                // This was the first batch after recovery, so restore the offset jump.
                 disk.restored_ends[handle as usize] = end;
             }
             if part.low < low {
-                // Earlier versions retired for the sake of what could be cut, and wrote that down.
+                // Older versions applied retention to uncommitted data and persisted the result.
                 disk.lows.insert(handle);
             }
         }
@@ -531,8 +547,11 @@ impl Log {
         }
     }
 
-    /// Appends once more what is open, when that is the smaller part of what it keeps in memory: behind one cut for each slot, and in
-    /// the same order, since a batch follows the record of its topic. It is one tick, so a crash leaves all of it or nothing.
+    /// Re-appends uncommitted envelopes at the head when they are less than half of the memory they
+    /// block.
+    ///
+    /// The copies follow one truncation marker per slot and keep their order, since a batch must
+    /// follow its topic record. All are in one tick, so the move is crash-atomic.
     pub(in crate::log) fn carry(&mut self) {
         let bound = (self.setup.memory_bytes_max as u64 / CARRY_SHARE).min(OPEN_BYTES_MAX);
         let head = self.ring.head_lsn();
@@ -549,8 +568,9 @@ impl Log {
         }
     }
 
-    /// The same at once, however little that is, so that windows can have everything before it: for a peer that begins anew with these,
-    /// and without which nothing may be committed. False where that cannot be: something that is open may have been answered by its word.
+    /// Re-appends uncommitted envelopes now, so that everything before them can be sealed into a
+    /// snapshot for `peer`, without which they may never commit. Returns `false` if that is unsafe,
+    /// as when an earlier ack from the peer may have counted toward them.
     pub fn carry_for(&mut self, peer: u16, now_ns: i64) -> bool {
         self.seal(now_ns);
         let Some(replicas) = self.replicas.as_deref() else { return true };
@@ -558,13 +578,14 @@ impl Log {
             let Some(open) = stream.open.front() else { return false };
             let Role::Leading(followers) = &stream.role else { return true };
             let follower = followers.iter().find(|follower| follower.peer == peer);
-            // Who has not spoken in this epoch may have all from before.
+            // A follower that has not reported in this epoch may have everything from earlier
+            // epochs.
             follower.is_none_or(|follower| follower.reach.unwrap_or(stream.begun) > open.sequence)
         };
         !replicas.streams.iter().flatten().any(|stream| may_count(stream)) && self.append_open_again()
     }
 
-    /// False where what is open has to stay where it is for now.
+    /// Re-appends all uncommitted envelopes. Returns `false` if they cannot be moved yet.
     fn append_open_again(&mut self) -> bool {
         let Some(replicas) = &self.replicas else { return true };
         let mut open: Vec<(u16, Held)> = Vec::new();
@@ -574,7 +595,7 @@ impl Log {
         open.sort_unstable_by_key(|(_, held)| held.lsn);
         let Some(&(_, oldest)) = open.first() else { return true };
         if replicas.unmade.iter().any(|id| self.is_used_elsewhere(*id)) {
-            return false; // the record of a topic would come behind batches of it: it is committed, and word of that is on its way
+            return false; // a topic record would follow its batches; its commit notice is due
         }
         let mut cut = Vec::new();
         for (slot, held) in &open {
@@ -590,7 +611,7 @@ impl Log {
         true
     }
 
-    /// Whether something was stored in partitions of a topic that lie in other slots than its record.
+    /// Returns whether a topic has data in a slot other than the one that holds its record.
     fn is_used_elsewhere(&self, topic_id: u64) -> bool {
         let Some(index) = self.topics.find_id(topic_id) else { return false };
         let mut parts = self.topics.get(index).parts.as_slice().iter().map(|handle| self.part(*handle));
@@ -613,7 +634,7 @@ impl Log {
             self.keyed.push_back(lsn);
         }
         let stream = self.replicas.as_deref_mut().and_then(|replicas| replicas.stream(slot));
-        let stream = stream.expect("it has open envelopes");
+        let stream = stream.expect("the slot has uncommitted envelopes");
         let at = stream.held.partition_point(|other| other.sequence < held.sequence);
         stream.held[at].lsn = lsn;
     }
@@ -623,18 +644,19 @@ fn producer_of(header: &Header) -> Producer {
     Producer { id: header.producer_id, epoch: header.producer_epoch, sequence: header.base_sequence }
 }
 
-/// Checks the records of an internal topic, which its windows take without a question; gives those of topics.
+/// Validates an internal-topic batch, which window sealing later trusts, and returns its topic
+/// records.
 fn read_states(kind: u8, batch: &[u8]) -> Result<Vec<TopicRecord>, Problem> {
     let (mut scratch, mut topics) = (Vec::new(), Vec::new());
     for record in batch::records(batch, &mut scratch)? {
         let record = record?;
         let (key, value) = (record.key.unwrap_or_default(), record.value.unwrap_or_default());
-        // By its key a start knows whether a state is one of topics.
+        // Recovery recognizes topic records by their key.
         let is_topic = TopicRecord::has_key(key);
         let topic = if is_topic { TopicRecord::decode(key, value) } else { None };
         let is_sound = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= TOPIC_STATE_BYTES_MAX;
         if !is_sound || is_topic != (kind == KIND_TOPICS) || is_topic != topic.is_some() {
-            return Err(Problem::new(Code::InvalidBatch, format!("a record of kind {kind} does not hold")));
+            return Err(Problem::new(Code::InvalidBatch, format!("invalid internal record of kind {kind}")));
         }
         topics.extend(topic);
     }

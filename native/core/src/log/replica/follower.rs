@@ -1,4 +1,5 @@
-//! The follower's side: where it asks to begin, and what it takes.
+//! Follower side of replication: reports log positions, checks for divergence and applies
+//! envelopes.
 
 use super::super::durable::Shows;
 use super::super::parse::base_offset;
@@ -10,19 +11,19 @@ use crate::envelope::{ENVELOPE_LEN, KIND_CUT};
 use crate::problem::{Code, Problem};
 use crate::slots::NO_LEADER;
 
-/// Sequences, offsets and times (in nanoseconds) above this are refused: more has to follow them.
+/// Limit on sequences, offsets and nanosecond times, which leaves headroom against overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// What a message of a peer did.
+/// The result of handling a replication message.
 #[derive(Debug, Default)]
 pub struct Heard {
-    /// Watched partitions that show more.
+    /// Watched partitions with newly visible records.
     pub woken: Vec<u32>,
-    /// The leader is to hear [`Log::have`] at once.
+    /// Send [`Log::have`] to the leader now.
     pub asks: bool,
-    /// There was no room for all of it. The leader is to hear [`Log::have`] when there is.
+    /// Memory was full. Send [`Log::have`] to the leader when there is space.
     pub is_full: bool,
-    /// Why something was not taken, for each slot of which it was not. It is asked for again.
+    /// Errors by slot. The rejected envelopes will be requested again.
     pub faults: Vec<(u16, Problem)>,
 }
 
@@ -31,7 +32,8 @@ fn fault(detail: String) -> Problem {
 }
 
 impl Log {
-    /// Where the slots end that a peer leads and has not begun to send: a message for it, `None` when there are none.
+    /// Builds a message with this node's log end for each slot that `peer` leads but is not yet
+    /// streaming. Returns `None` if there are none.
     #[must_use]
     pub fn have(&self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref()?;
@@ -45,14 +47,15 @@ impl Log {
             let next = self.ends.next(slot);
             let end = following.asked.map_or(next, |asked| asked.min(next));
             let last = end.checked_sub(1).map_or(0, |last| self.ends.epoch_at(slot, last));
-            // Whose epochs are not known says that it has the newest: the leader compares.
+            // If the epoch is unknown, send the maximum and let the leader compare.
             let last = if last == 0 && end > 0 { u32::MAX } else { last };
             wire::put(&mut out, Kind::Have, &Entry { slot, epoch: stream.epoch, end, last, synced: 0 });
         }
         (!wire::is_empty(&out)).then_some(out)
     }
 
-    /// What this node has taken and synced of the slots that a peer leads, since the last call; `None` when there is nothing to say.
+    /// Builds an ack for `peer` with the received and synced positions that changed since the last
+    /// call, if any.
     pub fn took(&mut self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref_mut()?;
         let changed = std::mem::take(&mut replicas.peers.get_mut(&peer)?.took);
@@ -71,10 +74,10 @@ impl Log {
         (!wire::is_empty(&out)).then_some(out)
     }
 
-    /// Takes a message of a peer.
+    /// Handles a replication message from `peer`.
     ///
     /// # Errors
-    /// `invalid_batch` for bytes that are no message.
+    /// `invalid_batch` if the message is malformed.
     pub fn hear(&mut self, peer: u16, message: &[u8], now_ns: i64) -> Result<Heard, Problem> {
         let (kind, rest) = wire::open(message)?;
         let (mut heard, mut shown) = (Heard::default(), Vec::new());
@@ -100,7 +103,7 @@ impl Log {
                     if let Some(following) = self.following(peer, run.slot, run.epoch) {
                         following.is_started = false;
                     }
-                    // Nothing waits for room: what comes behind it may be the word that makes some.
+                    // Do not block on memory: a later message may carry the commit that frees it.
                     if problem.code == Code::DiskBehind {
                         heard.is_full = true;
                     } else {
@@ -117,7 +120,7 @@ impl Log {
         Ok(heard)
     }
 
-    /// Whether this node has all of a topic that is committed, as far as it was told. Until then records and batches of it may come.
+    /// Returns whether all of a topic's slots have caught up to their last reported high watermark.
     #[must_use]
     pub fn has_all_of(&self, topic: u32) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return true };
@@ -125,8 +128,8 @@ impl Log {
         slots.filter_map(|slot| replicas.streams[usize::from(slot)].as_deref()).all(Stream::is_in_sync)
     }
 
-    /// Whether this node has every record of a topic that is committed, as far as it was told. Where nobody leads their slot there is no
-    /// other one.
+    /// Returns whether a topic's configuration is current: its metadata slot is in sync or has no
+    /// leader.
     pub(in crate::log) fn knows_config(&self, topic: u32) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return true };
         let home = self.part(self.topics.get(topic).parts.as_slice()[0]).slot;
@@ -134,7 +137,8 @@ impl Log {
         replicas.streams[usize::from(home)].as_deref().is_none_or(|stream| !is_led || stream.is_in_sync())
     }
 
-    /// Whether what the newest record of a topic says, as that it is deleted, may still turn out never to have been.
+    /// Returns whether a topic has an uncommitted record, such as a deletion, that could be rolled
+    /// back.
     pub(in crate::log) fn may_be_cut(&self, topic: u32) -> bool {
         let topic = self.topics.get(topic);
         let slot = self.part(topic.parts.as_slice()[0]).slot;
@@ -146,21 +150,22 @@ impl Log {
         stream.is_some_and(|stream| stream.open.iter().any(is_of))
     }
 
-    /// Whether this node has all that is committed of what it holds with others, as far as it was told.
+    /// Returns whether all replicated slots have caught up to their last reported high watermark.
+    /// False without replication.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {
         let replicas = self.replicas.as_deref();
         replicas.is_some_and(|replicas| replicas.streams.iter().flatten().all(|stream| stream.is_in_sync()))
     }
 
-    /// The same, also where it holds all alone.
+    /// Like [`Log::is_in_sync`], but true without replication.
     #[must_use]
     pub fn has_all(&self) -> bool {
         self.replicas.is_none() || self.is_in_sync()
     }
 
-    /// Whether this node has not got all yet that there was of a partition when it began to hold it, or started. Where nobody leads it
-    /// has what can be had now.
+    /// Returns whether a partition's replica is still in its initial catch-up. False if the slot
+    /// has no leader to catch up from.
     #[must_use]
     pub fn is_behind(&self, handle: u32) -> bool {
         let slot = self.part(handle).slot;
@@ -168,19 +173,19 @@ impl Log {
         stream.is_some_and(|stream| stream.is_behind) && self.slots().leader(slot) != NO_LEADER
     }
 
-    /// Whether that may be so of any partition.
+    /// Returns whether any slot is still in its initial catch-up.
     #[must_use]
     pub fn may_be_behind(&self) -> bool {
         let replicas = self.replicas.as_deref();
         replicas.is_some_and(|replicas| replicas.streams.iter().flatten().any(|stream| stream.is_behind))
     }
 
-    /// Whether this node can show a topic that others lead, as one of its replicas.
+    /// Returns whether this node can serve reads of a topic as an in-sync replica.
     pub fn follows(&mut self, name: &[u8]) -> bool {
         self.replicas.is_some() && self.topic(name).is_some_and(|topic| self.has_all_of(topic))
     }
 
-    /// This node's part in a slot, when it follows that peer in that epoch.
+    /// Returns the follower state of a slot if this node follows `peer` in `epoch`.
     fn following(&mut self, peer: u16, slot: u16, epoch: u32) -> Option<&mut Following> {
         let stream = self.replicas.as_deref_mut()?.stream(slot)?;
         match &mut stream.role {
@@ -191,7 +196,7 @@ impl Log {
         }
     }
 
-    /// The leader's high watermark holds here for what is equal to its log.
+    /// Advances the local high watermark to the leader's, but not beyond the prefix known to match.
     fn hear_committed(
         &mut self,
         peer: u16,
@@ -207,7 +212,7 @@ impl Log {
         }
     }
 
-    /// Takes up what a run has beyond this node's log, which is cut back to where they differ.
+    /// Appends the new envelopes of a run, first truncating the local log where it diverges.
     fn take_run(&mut self, peer: u16, run: &Run, envelopes: &[u8], heard: &mut Heard) -> Result<(), Problem> {
         let slot = run.slot;
         let committed = self.replicas.as_deref_mut().and_then(|r| r.stream(slot)).map_or(0, |s| s.committed);
@@ -215,17 +220,17 @@ impl Log {
         let (was_started, is_new) = (following.is_started, following.is_started && following.is_level);
         let end = self.ends.next(slot);
         if run.from > end {
-            // A run before this one was lost, or not taken.
+            // An earlier run was lost or rejected.
             if was_started {
                 heard.asks = true;
-                self.following(peer, slot, run.epoch).expect("it was there").is_started = false;
+                self.following(peer, slot, run.epoch).expect("checked above").is_started = false;
             }
             return Ok(());
         }
         if !self.agrees(run, committed)? {
             let mine = self.ends.epoch_at(slot, run.from - 1);
             let back = self.ends.first_of(slot, mine).unwrap_or_default().max(committed);
-            let following = self.following(peer, slot, run.epoch).expect("it was there");
+            let following = self.following(peer, slot, run.epoch).expect("checked above");
             (following.asked, following.is_started) = (Some(back), false);
             heard.asks = true;
             return Ok(());
@@ -238,14 +243,14 @@ impl Log {
                 break;
             }
         }
-        // What a leader does not have of earlier epochs, it will never have.
+        // Envelopes from earlier epochs beyond the leader's log end can never commit.
         let is_void = |epoch: u32| (1..run.epoch).contains(&epoch);
         if taken.is_ok() && run.flags & FLAG_END != 0 && is_void(self.ends.epoch_at(slot, next)) {
             taken = self.cut_back(slot, next, committed);
         }
         let replicas = self.replicas.as_deref_mut().expect("the slot is replicated");
         let stream = replicas.streams[usize::from(slot)].as_deref_mut().expect("the slot is replicated");
-        // It has all that its leader had, and so whatever it had said before a start.
+        // Reaching the leader's log end also restores anything acknowledged before a restart.
         let lacks = taken.is_err() || run.flags & FLAG_END == 0;
         (stream.is_doubtful, stream.is_behind) = (stream.is_doubtful && lacks, stream.is_behind && lacks);
         if let Role::Following(following) = &mut stream.role {
@@ -255,7 +260,7 @@ impl Log {
             if following.is_level && !is_new {
                 stream.begun = next;
             }
-            // What is not synced yet is said once it is, unless somebody waits.
+            // Ack unsynced data only if a `quorum` publish is waiting. Otherwise ack after fsync.
             if run.flags & FLAG_HURRY != 0 || stream.synced >= following.matched {
                 note_took(&mut replicas.peers, slot, following);
             }
@@ -263,13 +268,14 @@ impl Log {
         taken
     }
 
-    /// Whether this log and the leader's are equal below a run, as far as the envelope before it tells.
+    /// Checks Raft's log matching property: the envelope before the run must have the same epoch on
+    /// both nodes.
     fn agrees(&self, run: &Run, committed: u64) -> Result<bool, Problem> {
         let Some(last) = run.from.checked_sub(1).filter(|_| run.from > committed) else { return Ok(true) };
         let mine = self.ends.epoch_at(run.slot, last);
         if run.before == 0 || mine == 0 {
             let detail = format!(
-                "slot {}: nobody knows the epoch of sequence {last}, above the high watermark {committed}",
+                "slot {}: unknown epoch for sequence {last}, above the high watermark {committed}",
                 run.slot
             );
             return Err(fault(detail));
@@ -277,7 +283,7 @@ impl Log {
         Ok(mine == run.before)
     }
 
-    /// Takes the first envelope of `rest`, unless it is there.
+    /// Consumes the first envelope of `rest` and appends it unless the log already has it.
     fn take_next(
         &mut self,
         run: &Run,
@@ -292,7 +298,7 @@ impl Log {
         let is_next = sequence == *next || (sequence > *next && run.flags & FLAG_GAPS != 0);
         if envelope.slot != slot || envelope.epoch > run.epoch || envelope.kind == KIND_CUT || !is_next {
             let detail = format!(
-                "slot {slot}: sequence {} was to follow, and it is kind {}, slot {}, epoch {}, sequence {sequence}",
+                "slot {slot}: expected sequence {}, got kind {}, slot {}, epoch {}, sequence {sequence}",
                 *next, envelope.kind, envelope.slot, envelope.epoch
             );
             return Err(fault(detail));
@@ -309,7 +315,7 @@ impl Log {
         let end = self.ends.next(slot);
         if sequence >= end || self.ends.epoch_at(slot, sequence) != envelope.epoch {
             if sequence < end {
-                // Below the high watermark all replicas are equal; where epochs are not known, they are.
+                // Replicas are identical below the high watermark, even if the epoch is unknown.
                 if sequence < committed && self.ends.epoch_at(slot, sequence) == 0 {
                     (*next, *rest) = (sequence + 1, &rest[length..]);
                     return Ok(());
@@ -318,9 +324,9 @@ impl Log {
             }
             self.fits_replica(length)?;
             if is_new {
-                // Whose clock is behind appends what is old here at once.
+                // If the leader's clock is behind, its new records would look old here.
                 if let Some(noted_ns) = self.difference(envelope.append_ns, self.last_ns) {
-                    // The time here has skipped nothing: what is remembered is so for no longer.
+                    // The local clock did not jump, so idempotency keys are not extended.
                     self.lapses.add(noted_ns, self.last_ns);
                 }
             }
@@ -330,7 +336,7 @@ impl Log {
         Ok(())
     }
 
-    /// Voids what the leader does not have.
+    /// Truncates a divergent suffix. Fails if that would remove committed envelopes.
     fn cut_back(&mut self, slot: u16, from: u64, committed: u64) -> Result<(), Problem> {
         if from < committed {
             let detail = format!(

@@ -1,4 +1,4 @@
-//! The leader's side: what each follower gets, and what it has.
+//! Leader side of replication: sends envelopes and tracks each follower's progress.
 
 use super::super::durable::Shows;
 use super::super::ends::Ends;
@@ -6,17 +6,17 @@ use super::super::Log;
 use super::wire::{self, Entry, Kind, Run, FLAG_END, FLAG_GAPS, FLAG_HURRY, RUN_LEN};
 use super::{tell, Follower, Role, Stream};
 
-/// The key of the record with which a leader begins its epoch; it has no value.
+/// Key of the no-op record that a leader appends to start its epoch.
 const BEGIN_KEY: &[u8] = b"e";
 
-/// Envelopes that a follower needs and memory does not have.
+/// A range of evicted envelopes that must be read from disk for a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Want {
     /// The slot.
     pub slot: u16,
     /// The first sequence.
     pub from: u64,
-    /// The sequence from which memory goes on.
+    /// The first sequence that is still in memory.
     pub until: u64,
 }
 
@@ -36,7 +36,8 @@ impl Follower {
     }
 }
 
-/// Where a follower begins that has this much, and whose newest epoch is this: what lies below is equal, or it says that it is not.
+/// Returns the sequence from which to stream, given a follower's log end and last epoch. The
+/// follower reports back if the prefix does not match.
 fn begin(ends: &Ends, entry: &Entry) -> u64 {
     entry.end.min(ends.behind(entry.slot, entry.last))
 }
@@ -49,7 +50,8 @@ impl Stream {
 }
 
 impl Log {
-    /// The next message with envelopes for a peer, of about `bytes_max` bytes; `None` when it has all.
+    /// Builds the next message of about `bytes_max` bytes of envelopes for `peer`. Returns `None`
+    /// if there is nothing to send.
     pub fn feed(&mut self, peer: u16, bytes_max: usize) -> Option<Vec<u8>> {
         let memory_lsn = self.ring.memory_tail();
         let replicas = self.replicas.as_deref_mut()?;
@@ -91,7 +93,7 @@ impl Log {
             }
             let length = u32::try_from(out.len() - head - RUN_LEN).expect("a message is bounded");
             let before = from.checked_sub(1).map_or(0, |before| self.ends.epoch_at(slot, before));
-            // Where a window was cleaned, or damage lost something, sequences are missing here, too.
+            // Cleaning or corruption can leave sequence gaps in memory too.
             let is_dense = stream.held.len() as u64 == end - first;
             let gaps = if is_dense { 0 } else { FLAG_GAPS };
             let flags = gaps | hurry | if next == end { FLAG_END } else { 0 };
@@ -105,8 +107,8 @@ impl Log {
         (!wire::is_empty(&out)).then_some(out)
     }
 
-    /// A message with the high watermarks that a peer has not heard; `None` when it has heard all. It may overtake those of
-    /// [`Log::feed`], and makes room for them.
+    /// Builds a message with the high watermarks not yet sent to `peer`, if any. It may overtake
+    /// [`Log::feed`] messages, and lets the follower free memory for them.
     pub fn committed(&mut self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref_mut()?;
         let late = std::mem::take(&mut replicas.peers.get_mut(&peer)?.late);
@@ -125,14 +127,14 @@ impl Log {
         (!wire::is_empty(&out)).then_some(out)
     }
 
-    /// What peers need from disk since the last call.
+    /// Takes the ranges that must be read from disk for `peer`.
     pub fn take_wants(&mut self, peer: u16) -> Vec<Want> {
         let state = self.replicas.as_deref_mut().and_then(|replicas| replicas.peers.get_mut(&peer));
         state.map_or_else(Vec::new, |state| std::mem::take(&mut state.wants))
     }
 
-    /// A message for a peer with envelopes that were read for a [`Want`]: whole, of its slot, from `from` on in order. What follows
-    /// them is wanted again, or comes from memory. `None` when it is not waited for any more.
+    /// Builds a message from the complete, ordered envelopes read for a [`Want`]. Streaming resumes
+    /// at sequence `next`. Returns `None` if the follower no longer needs them.
     pub fn feed_stored(&mut self, peer: u16, want: &Want, envelopes: &[u8], next: u64) -> Option<Vec<u8>> {
         let before = want.from.checked_sub(1).map_or(0, |before| self.ends.epoch_at(want.slot, before));
         let replicas = self.replicas.as_deref_mut()?;
@@ -151,7 +153,7 @@ impl Log {
         Some(out)
     }
 
-    /// A follower says where its slots end.
+    /// Handles a follower's position report and restarts streaming from there.
     pub(super) fn hear_have(&mut self, peer: u16, entries: &[Entry]) {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for entry in entries {
@@ -163,7 +165,7 @@ impl Log {
             let from = begin(&self.ends, entry);
             follower.next = Some(from);
             follower.reach.get_or_insert(from);
-            // Nobody loses what it has synced, but who has lost its disk.
+            // The synced position moves back only if the follower lost its disk.
             follower.synced = follower.synced.min(entry.end);
             follower.end = follower.end.min(entry.end);
             tell(&mut replicas.peers, entry.slot, follower);
@@ -171,7 +173,7 @@ impl Log {
         }
     }
 
-    /// A follower says what it has.
+    /// Handles a follower's ack and advances the high watermarks.
     pub(super) fn hear_took(&mut self, peer: u16, entries: &[Entry], shown: &mut Vec<Shows>) {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for entry in entries {
@@ -180,7 +182,7 @@ impl Log {
                 continue;
             };
             let Some(follower) = stream.follower(peer) else { continue };
-            // Nobody can have more of it than its leader.
+            // A follower cannot be ahead of its leader.
             let next = self.ends.next(entry.slot);
             let (end, synced) = (entry.end.min(next), entry.synced.min(next));
             let (had, had_synced) = (follower.end, follower.synced);
@@ -195,9 +197,9 @@ impl Log {
         }
     }
 
-    /// Appends the first envelope of this node's epoch, so that what it found can be committed.
+    /// Appends a no-op in this leader's epoch, so that envelopes from earlier epochs can commit.
     pub(super) fn begin_epoch(&mut self, slot: u16, now_ns: i64) {
         self.record_subscriptions(slot, &[(BEGIN_KEY, None)], now_ns)
-            .expect("a record of one byte has its place");
+            .expect("a leader can always append the no-op record");
     }
 }

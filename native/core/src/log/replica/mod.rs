@@ -1,9 +1,11 @@
-//! Slots that several nodes hold: who has how much of each, and what is committed.
+//! Per-slot log replication: replica progress, high watermarks and acknowledgement.
 //!
-//! In: envelopes as the log appends them, word of what is synced, messages of peers. Out: messages for peers, what readers may see, and
-//! the newest ticks that may be answered. Invariants: what is committed lies synced on a majority of the slot's replicas and is never cut;
-//! an epoch commits nothing before an envelope of its own is there; positions of a follower count for one epoch. No clock, no
-//! I/O. Source: `docs/design/replication.md`, Ongaro 2014.
+//! Appends, fsync results and peer messages drive this state machine. It produces peer messages,
+//! visibility updates and the ticks that can be acknowledged, and uses no clock or I/O.
+//!
+//! Committed envelopes are fsynced on a majority and never truncated. A leader commits nothing
+//! until a majority has an envelope of its own epoch. Follower positions are valid for one epoch.
+//! See `docs/design/replication.md` and Ongaro 2014.
 
 mod apply;
 mod follower;
@@ -27,34 +29,34 @@ use apply::Undo;
 use std::collections::{BTreeMap, VecDeque};
 use ticks::Ticks;
 
-/// Publishes are refused above this share of the memory tier that waits for other nodes.
+/// Publishes are rejected when uncommitted bytes exceed the memory tier divided by this.
 const AWAITED_SHARE: u64 = 8;
-/// However large memory is: a window has to end behind what is open, and a range of the log that waits for that fits in one.
+/// Absolute limit on uncommitted bytes, so that the log range they block still fits in one window.
 const OPEN_BYTES_MAX: u64 = WINDOW_BYTES_MAX / 4;
 
-/// What this node is for some slots. Peers are numbers that their user gives to other nodes.
+/// The role assigned to this node for a set of slots. The caller chooses the peer numbers.
 #[derive(Clone, Copy, Debug)]
 pub enum Duty<'a> {
-    /// It orders their writes; each follower with whether it counts for a majority.
+    /// Lead these followers. The flag says whether each counts toward the quorum.
     Lead(&'a [(u16, bool)]),
-    /// This peer does.
+    /// Follow this peer.
     Follow(u16),
-    /// Nobody does.
+    /// The slots have no leader.
     Rest,
 }
 
-/// How a replica stands in a slot.
+/// A replica's log position in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stand {
     /// The slot.
     pub slot: u16,
-    /// The epoch of its duty: it takes nothing of a lower one.
+    /// The current epoch. Messages from lower epochs are ignored.
     pub epoch: u32,
     /// Epoch of its newest envelope, 0 when it has none.
     pub last: u32,
-    /// The sequence behind that.
+    /// The sequence after the newest envelope.
     pub end: u64,
-    /// The sequence behind what is synced.
+    /// The sequence after the last fsynced envelope.
     pub synced: u64,
     /// Its high watermark.
     pub committed: u64,
@@ -68,49 +70,50 @@ struct Held {
     length: u32,
 }
 
-/// An envelope that may still be cut.
+/// An uncommitted envelope, which may still be truncated.
 struct Open {
     sequence: u64,
-    /// The tick whose answers wait for it; 0 when none do.
+    /// The tick whose responses wait for it, or 0.
     tick: u64,
     /// Whether a majority of the replicas has it in memory.
     is_spread: bool,
-    /// What readers see once it is committed.
+    /// The visibility update to apply on commit.
     shows: Option<Shows>,
     undo: Undo,
-    /// The topic of which it makes partitions.
+    /// The topic for which it creates partitions, if any.
     makes: Option<u64>,
 }
 
 struct Follower {
     peer: u16,
-    /// Whether it is one of the slot's replicas.
+    /// Whether the follower counts toward the quorum.
     counts: bool,
-    /// What it gets next; `None` until it has said where to begin, and while older envelopes are read from disk.
+    /// Next sequence to send. `None` before the follower reports its position, and during a disk
+    /// read.
     next: Option<u64>,
-    /// Behind what it has in memory.
+    /// The sequence after the last envelope that the follower has in memory.
     end: u64,
     synced: u64,
-    /// Behind what it had of this log when it first said so in this epoch, and behind all that it has confirmed since, over whichever
-    /// link: nothing behind that can have been answered by its word. `None` until it has spoken.
+    /// The highest log end that the follower has reported in this epoch, across reconnects. Its
+    /// acks cannot have counted toward anything later. `None` before its first report.
     reach: Option<u64>,
     has_news: bool,
-    /// The high watermark it was told.
+    /// The last high watermark sent to the follower.
     told: u64,
     is_late: bool,
 }
 
 struct Following {
     leader: u16,
-    /// Its log and the leader's are equal below this sequence.
+    /// The local log matches the leader's below this sequence.
     matched: u64,
-    /// The high watermark that the leader told, which may be ahead of that.
+    /// The leader's high watermark, which may be ahead of `matched`.
     told: u64,
-    /// Whether a run of this epoch was taken up.
+    /// Whether a run from this epoch has been accepted.
     is_started: bool,
-    /// Whether that was all that the leader had: what comes now was appended since.
+    /// Whether this follower has reached the leader's log end, so that further envelopes are fresh.
     is_level: bool,
-    /// Where to ask the leader to begin, when that is below the end.
+    /// The sequence to request after detecting divergence.
     asked: Option<u64>,
     is_changed: bool,
 }
@@ -121,29 +124,31 @@ enum Role {
     Leading(Vec<Follower>),
 }
 
-/// One slot with several replicas.
+/// Replication state of one slot.
 struct Stream {
     epoch: u32,
     role: Role,
     /// The high watermark: the first sequence that is not committed, as far as this node knows.
     committed: u64,
-    /// Up to here it counts as committed since this node wrote it alone; others hear of that once it is synced.
+    /// End of the prefix written before the slot was replicated. It counts as committed, but
+    /// followers learn that only after fsync.
     alone: u64,
     synced: u64,
-    /// Where the slot ended when this node began to lead this epoch, or last got level with its leader.
+    /// The log end when this node became leader or last caught up with its leader.
     begun: u64,
-    /// Whether this node may lack what it had said that it has: a start found only what was synced, and no leader has given it the rest.
+    /// Whether a crash may have lost acknowledged but unsynced envelopes that no leader has resent.
     is_doubtful: bool,
-    /// Whether no leader has given it all that there was, since it began to hold the slot or started.
+    /// Whether the initial catch-up after assignment or startup is unfinished.
     is_behind: bool,
     /// Ascending by sequence and position.
     held: VecDeque<Held>,
-    /// The newest of `held` that are not committed.
+    /// The uncommitted suffix of `held`.
     open: VecDeque<Open>,
 }
 
 impl Stream {
-    /// The high watermark for others: a power cut may take what only this node had, and had not synced.
+    /// Returns the high watermark to send to followers. It excludes unsynced data that only this
+    /// node has, which a power failure could lose.
     fn told_committed(&self) -> u64 {
         if self.synced < self.alone {
             self.committed.min(self.synced)
@@ -152,7 +157,7 @@ impl Stream {
         }
     }
 
-    /// Whether this node has all of it that is committed, as far as it was told.
+    /// Returns whether this node leads the slot or has reached the last reported high watermark.
     fn is_in_sync(&self) -> bool {
         match &self.role {
             Role::Leading(_) => true,
@@ -161,22 +166,24 @@ impl Stream {
         }
     }
 
-    /// Where its open envelopes are.
+    /// Returns the locations of the uncommitted envelopes.
     fn open_held(&self) -> impl Iterator<Item = &Held> {
         self.held.range(self.held.len() - self.open.len()..)
     }
 
-    /// Where its first open envelope begins.
+    /// Returns the LSN of the first uncommitted envelope.
     fn open_lsn(&self) -> Option<u64> {
         self.open_held().next().map(|held| held.lsn)
     }
 
-    /// Behind what a majority of the replicas has synced; `None` where this node does not lead.
+    /// Returns the sequence up to which a majority has fsynced, or `None` if this node is not the
+    /// leader.
     fn majority(&self) -> Option<u64> {
         self.majority_of(self.synced, |follower| follower.synced)
     }
 
-    /// The same of what each of them has by `end`, and this node up to `own`.
+    /// Returns the position that a majority has reached, given `own` for the leader and `end` for
+    /// each follower.
     fn majority_of(&self, own: u64, end: impl Fn(&Follower) -> u64) -> Option<u64> {
         let Role::Leading(followers) = &self.role else { return None };
         let counted = followers.iter().filter(|follower| follower.counts).map(end);
@@ -185,7 +192,7 @@ impl Stream {
         Some(ends[ends.len() / 2])
     }
 
-    /// Bytes that other nodes will have, or say that they have.
+    /// Returns the uncommitted bytes, or 0 if the slot has no leader.
     fn awaited_bytes(&self) -> u64 {
         if matches!(self.role, Role::Resting) {
             0
@@ -197,14 +204,14 @@ impl Stream {
 
 #[derive(Default)]
 struct Peer {
-    /// Slots that this node leads and has something of for the peer.
+    /// Slots with envelopes to send to the peer.
     news: VecDeque<u16>,
-    /// Slots of which it has not heard the high watermark.
+    /// Slots with a new high watermark to send to the peer.
     late: VecDeque<u16>,
     wants: Vec<Want>,
-    /// Slots that it leads and of which this node has taken or synced something.
+    /// Slots with an ack to send to the peer.
     took: Vec<u16>,
-    /// Up to here it hears of what this node has in memory, since somebody waits for that.
+    /// LSN up to which acks have been queued before fsync, for `quorum` publishes.
     hurried_lsn: u64,
 }
 
@@ -214,32 +221,35 @@ struct Unsynced {
     next: u64,
 }
 
-/// All slots with several replicas.
+/// Replication state of all slots.
 pub(super) struct Replicas {
     streams: Box<[Option<Box<Stream>>]>,
     peers: BTreeMap<u16, Peer>,
     unsynced: VecDeque<Unsynced>,
-    /// Bytes of open envelopes in slots that have a leader.
+    /// Uncommitted bytes in slots that have a leader.
     awaited_bytes: u64,
-    /// What answers wait for until it is committed.
+    /// Ticks waiting for envelopes to commit.
     uncommitted: Ticks,
-    /// What answers at `quorum` wait for until a majority has it in memory.
+    /// Ticks waiting for envelopes to reach the memory of a majority.
     unspread: Ticks,
-    /// The newest tick with such an answer.
+    /// The newest tick with a `quorum` response.
     quorum_tick: u64,
-    /// Ticks that wait for envelopes that were cut, each with whether a majority had it: nobody may get these answers.
+    /// Ticks whose envelopes were truncated, each with whether a majority had received it. Their
+    /// responses must not be sent.
     void_ticks: Vec<(u64, bool)>,
-    /// Cuts that are in no window: where what they void begins, and where they end, ascending.
+    /// Unsealed truncations in log order: (LSN of the first truncated envelope, end LSN of the
+    /// marker).
     cuts: VecDeque<(u64, u64)>,
-    /// Topics whose partitions are made by open records: a partition in another slot takes nothing yet.
+    /// Topics whose partition creation is uncommitted. Their partitions in other slots reject
+    /// writes.
     unmade: Vec<u64>,
-    /// Envelopes of internal topics that are committed, until somebody has looked for records of subscriptions in them.
+    /// Committed internal-topic envelopes not yet scanned for subscription records.
     unread: Vec<Held>,
-    /// These records, until somebody took them.
+    /// Committed subscription records waiting for [`Log::take_told`].
     told: Vec<State>,
-    /// Slots of which a record of a part was among them.
+    /// Slots for which a subscription shard record has been reported.
     parted: std::collections::BTreeSet<u16>,
-    /// How many nodes hold each slot that this one leads.
+    /// Replication factor of the slots that this node leads.
     copies: u8,
 }
 
@@ -268,23 +278,23 @@ impl Replicas {
         self.streams[usize::from(slot)].as_deref_mut()
     }
 
-    /// The newest tick of which nothing waits for other nodes.
+    /// Returns the newest tick up to which all envelopes are committed.
     pub fn committed_tick(&self) -> u64 {
         self.uncommitted.done()
     }
 
-    /// The newest tick of which a majority has everything in memory, as far as somebody waits for that.
+    /// Returns the newest tick that a majority has in memory, capped at the newest `quorum` tick.
     pub fn spread_tick(&self) -> u64 {
         let cut = self.void_ticks.iter().map(|(tick, _)| tick - 1).min().unwrap_or(u64::MAX);
         self.unspread.done().min(self.quorum_tick).min(cut)
     }
 
-    /// Whether somebody waits for that now.
+    /// Returns whether a `quorum` response is waiting for follower acks.
     fn hurries(&self) -> bool {
         self.unspread.done() < self.quorum_tick
     }
 
-    /// Somebody waits until a majority has a tick in memory.
+    /// Records that a `quorum` response waits for `tick`.
     pub fn await_spread(&mut self, tick: u64) {
         self.quorum_tick = tick;
     }
@@ -294,7 +304,8 @@ impl Replicas {
         self.unspread.add(tick);
     }
 
-    /// An envelope is committed, or void; whether a majority had it before.
+    /// Releases a tick's wait for one committed or truncated envelope. `was_spread` means that its
+    /// in-memory wait was already released.
     fn settle(&mut self, tick: u64, was_spread: bool) {
         self.uncommitted.remove(tick);
         if !was_spread {
@@ -302,22 +313,24 @@ impl Replicas {
         }
     }
 
-    /// Where the first open envelope of all slots begins.
+    /// Returns the lowest LSN of any uncommitted envelope.
     fn open_lsn(&self) -> Option<u64> {
         self.streams.iter().flatten().filter_map(|stream| stream.open_lsn()).min()
     }
 
-    /// Windows may be sealed up to here: what lies below is committed, or void behind a cut that lies below, too.
+    /// Returns the LSN up to which windows can be sealed. Every envelope below it is committed, or
+    /// truncated by a marker that is also below it.
     pub fn settled_lsn(&self, synced_lsn: u64) -> u64 {
         let open_lsn = self.open_lsn().map_or(synced_lsn, |lsn| lsn.min(synced_lsn));
-        // The newest cut first: a window that has to end before what it voids may leave an older cut outside, too.
+        // Newest first: moving the boundary before one truncation can exclude an older marker too.
         self.cuts
             .iter()
             .rev()
             .fold(open_lsn, |lsn, &(start, end)| if end > lsn { lsn.min(start) } else { lsn })
     }
 
-    /// A window ends here: it has the cuts before. Memory begins at `memory_lsn`, so nothing below is held any more.
+    /// Drops the truncations covered by a window ending at `end_lsn`, and the locations of
+    /// envelopes evicted below `memory_lsn`.
     pub fn sealed(&mut self, end_lsn: u64, memory_lsn: u64) {
         while self.cuts.front().is_some_and(|(_, end)| *end <= end_lsn) {
             self.cuts.pop_front();
@@ -331,7 +344,7 @@ impl Replicas {
         }
     }
 
-    /// An envelope was appended.
+    /// Tracks a newly appended envelope and queues it for the followers.
     fn enter(&mut self, slot: u16, held: Held, open: Open) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let sequence = held.sequence;
@@ -354,7 +367,7 @@ impl Replicas {
         }
     }
 
-    /// Everything up to a position is synced: gives what readers may see since.
+    /// Handles a local fsync up to `end_lsn`, adding the resulting visibility updates to `shown`.
     pub fn synced(&mut self, end_lsn: u64, ends: &Ends, shown: &mut Vec<Shows>) {
         while self.unsynced.front().is_some_and(|unsynced| unsynced.end_lsn <= end_lsn) {
             let Some(Unsynced { slot, next, .. }) = self.unsynced.pop_front() else { break };
@@ -375,7 +388,8 @@ impl Replicas {
         }
     }
 
-    /// Somebody waits for what a leader has sent. That comes after all that it sent before, so it hears of this, too, synced or not.
+    /// Queues acks for all unsynced envelopes from `leader`. A `quorum` response also depends on
+    /// everything the leader sent earlier.
     fn hurry(&mut self, leader: u16) {
         let Some(newest) = self.unsynced.back() else { return };
         let state = self.peers.entry(leader).or_default();
@@ -391,7 +405,7 @@ impl Replicas {
         }
     }
 
-    /// Raises the high watermark of a slot that this node leads, as far as a majority has synced it.
+    /// Advances a led slot's high watermark to the position that a majority has fsynced.
     fn advance(&mut self, slot: u16, ends: &Ends, shown: &mut Vec<Shows>) {
         let Some(stream) = self.stream(slot) else { return };
         let Some(to) = stream.majority() else { return };
@@ -400,7 +414,7 @@ impl Replicas {
         }
     }
 
-    /// A follower has more of a slot in memory, which this node leads and which ends at `end`: a majority may have more, too.
+    /// Releases the `quorum` waits for envelopes that a majority now has in memory.
     fn spread(&mut self, slot: u16, ends: &Ends) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let Some(to) = stream.majority_of(ends.next(slot), |follower| follower.end) else { return };
@@ -414,7 +428,8 @@ impl Replicas {
         }
     }
 
-    /// A follower may have less of a slot in memory than it had, or is another: who publishes again what is open waits until a majority has it now.
+    /// Reinstates `quorum` waits after a follower lost data or was replaced, so that a retried
+    /// publish waits for a current majority.
     fn shrink(&mut self, slot: u16, ends: &Ends) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let Some(to) = stream.majority_of(ends.next(slot), |follower| follower.end) else { return };
@@ -425,7 +440,7 @@ impl Replicas {
         }
     }
 
-    /// What a slot has below `to` is committed.
+    /// Commits a slot's envelopes below sequence `to`.
     fn commit(&mut self, slot: u16, to: u64, shown: &mut Vec<Shows>) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         if to <= stream.committed {
@@ -456,14 +471,14 @@ impl Replicas {
     }
 }
 
-/// A record that made partitions of a topic is committed, or void.
+/// Clears a pending partition creation after its record is committed or truncated.
 fn made(unmade: &mut Vec<u64>, topic_id: Option<u64>) {
     if let Some(at) = unmade.iter().position(|id| Some(*id) == topic_id) {
         unmade.swap_remove(at);
     }
 }
 
-/// There is something of a slot for a follower.
+/// Queues a slot for sending to a follower.
 fn tell(peers: &mut BTreeMap<u16, Peer>, slot: u16, follower: &mut Follower) {
     if !follower.has_news {
         follower.has_news = true;
@@ -471,7 +486,7 @@ fn tell(peers: &mut BTreeMap<u16, Peer>, slot: u16, follower: &mut Follower) {
     }
 }
 
-/// The leader of a slot is to hear what this node has of it.
+/// Queues an ack to the slot's leader.
 fn note_took(peers: &mut BTreeMap<u16, Peer>, slot: u16, following: &mut Following) {
     if following.is_started && !following.is_changed {
         following.is_changed = true;
@@ -486,7 +501,7 @@ impl Log {
         self.replicas.as_ref().is_some_and(|replicas| replicas.streams[usize::from(slot)].is_some())
     }
 
-    /// Refuses to write to a slot that another node leads, or nobody: its next sequence is not this node's to give.
+    /// Checks that this node leads a replicated slot, since only the leader assigns sequences.
     ///
     /// # Errors
     /// `no_leader`.
@@ -496,18 +511,19 @@ impl Log {
         match stream {
             Some(Stream { role: Role::Leading(_), .. }) | None => Ok(()),
             Some(_) => {
-                Err(Problem::new(Code::NoLeader, "this node does not lead the slot any more, ask again"))
+                Err(Problem::new(Code::NoLeader, "this node no longer leads the slot; retry the request"))
             }
         }
     }
 
-    /// Whether the making of some topic's partitions is not committed.
+    /// Returns whether any partition creation is uncommitted.
     #[must_use]
     pub fn makes_topics(&self) -> bool {
         self.replicas.as_deref().is_some_and(|replicas| !replicas.unmade.is_empty())
     }
 
-    /// Whether that is so of a topic with several: those in other slots than the first take nothing yet.
+    /// Returns whether a multi-partition topic's creation or growth is uncommitted. Until it
+    /// commits, only the slot of partition 0 accepts writes.
     #[must_use]
     pub fn is_being_made(&self, topic: u32) -> bool {
         let topic = self.topics.get(topic);
@@ -515,9 +531,11 @@ impl Log {
             && self.replicas.as_deref().is_some_and(|replicas| replicas.unmade.contains(&topic.id))
     }
 
-    /// Refuses a record while too much waits for other nodes: what is open cannot leave memory, and every node needs room for that of
-    /// the others. Refuses one for a partition, too, that the other replicas of its slot may never hear of: it lies in another slot
-    /// than the record that makes it, and that is not committed.
+    /// Applies replication backpressure to a publish.
+    ///
+    /// Rejects it if too many bytes are uncommitted, since they cannot be evicted on any replica.
+    /// Also rejects it if the partition's creation is uncommitted in another slot, since the other
+    /// replicas might never learn of the partition.
     #[inline(never)]
     pub(super) fn admit_to_slot(&self, handle: u32, size: usize) -> Result<(), Problem> {
         let Some(replicas) = self.replicas.as_deref() else { return Ok(()) };
@@ -525,7 +543,7 @@ impl Log {
         let bound = (self.setup.memory_bytes_max as u64 / AWAITED_SHARE).min(OPEN_BYTES_MAX);
         let awaited = replicas.awaited_bytes;
         if awaited > 0 && awaited + size as u64 > bound && self.is_replicated(self.part(handle).slot) {
-            let detail = format!("{awaited} bytes wait for other nodes, their bound is {bound}");
+            let detail = format!("{awaited} bytes are waiting for replication; the limit is {bound}");
             return Err(Problem::new(Code::DiskBehind, detail));
         }
         if replicas.unmade.is_empty() {
@@ -537,14 +555,14 @@ impl Log {
         if part.slot == home || !replicas.unmade.contains(&topic.id) {
             return Ok(());
         }
-        let detail = format!("partition {} of topic {} is being made", part.number, topic.name_str());
+        let detail = format!("partition {} of topic {} is being created", part.number, topic.name_str());
         Err(Problem::new(Code::DiskBehind, detail))
     }
 
-    /// What this node does for slots from now on, each with its epoch in the slot table, which was set before.
+    /// Assigns this node's role for the given (slot, epoch) pairs. Install the slot table first.
     ///
-    /// A slot that is named for the first time counts as committed as far as it goes: this node wrote it alone, or it lies in a window.
-    /// A new leader begins its epoch where something is open.
+    /// The existing data of a newly tracked slot counts as committed, because it was written by
+    /// this node alone or is sealed. A new leader appends a no-op if it has uncommitted envelopes.
     pub fn replicate(&mut self, slots: &[(u16, u32)], duty: &Duty<'_>, now_ns: i64) {
         let now_ns = self.advance(now_ns);
         self.seal(now_ns);
@@ -566,7 +584,7 @@ impl Log {
                         if let Some(follower) = known {
                             follower.counts = counts;
                         } else {
-                            // It may have been one before in this epoch.
+                            // The peer may already have been a follower in this epoch.
                             let reach = Some(self.ends.next(slot));
                             followers.push(Follower { reach, ..Follower::new(peer, counts) });
                         }
@@ -580,7 +598,8 @@ impl Log {
                     *role = Role::Leading(
                         peers.iter().map(|(peer, counts)| Follower::new(*peer, *counts)).collect(),
                     );
-                    // Who publishes again what is open is told the first offset: not before that is committed.
+                    // A retried publish gets its original offset, so its response must wait for the
+                    // commit.
                     for open in stream.open.iter_mut().filter(|open| open.tick == 0) {
                         (open.tick, open.is_spread, waits) = (tick, false, waits + 1);
                     }
@@ -612,7 +631,8 @@ impl Log {
         }
     }
 
-    /// A message to a peer, or from it, may be lost: both sides say again where they are.
+    /// Resets replication with a peer after messages may have been lost. Positions are then
+    /// exchanged again.
     pub fn lose_peer(&mut self, peer: u16) {
         let Some(replicas) = &mut self.replicas else { return };
         replicas.peers.remove(&peer);
@@ -638,13 +658,13 @@ impl Log {
         }
     }
 
-    /// How this node stands in its replicated slots, by slot.
+    /// Returns this node's log position in each replicated slot, in slot order.
     #[must_use]
     pub fn stands(&self) -> Vec<Stand> {
         (0_u16..).take(SLOTS_COUNT).filter_map(|slot| self.stand(slot)).collect()
     }
 
-    /// The same of one slot; `None` where this node does not hold it.
+    /// Returns this node's log position in a slot, or `None` if the slot is not replicated here.
     #[must_use]
     pub fn stand(&self, slot: u16) -> Option<Stand> {
         let stream = self.replicas.as_deref()?.streams.get(usize::from(slot))?.as_deref()?;
@@ -658,8 +678,9 @@ impl Log {
         })
     }
 
-    /// Slots of which this node may lack what it had said that it has, since a start found only what was synced: for these its word
-    /// is worth less than that of others. None while nothing is answered at `quorum`, unless the log is volatile.
+    /// Returns the slots in which a crash may have lost envelopes that this node had acknowledged.
+    /// Elections trust these replicas less. Empty unless `quorum` is enabled or the log is
+    /// volatile.
     #[must_use]
     pub fn doubtful(&self) -> Vec<u16> {
         let Some(replicas) = self.replicas.as_deref().filter(|_| self.takes_quorum || self.is_volatile)
@@ -674,12 +695,13 @@ impl Log {
             .collect()
     }
 
-    /// So many slots got a leader that may lack what was answered at `quorum`.
+    /// Counts slots that elected a leader which may lack records acknowledged at `quorum`.
     pub fn count_doubts(&mut self, count: u64) {
         self.counters.doubtful_slots += count;
     }
 
-    /// How many envelopes of the slots that this node leads a peer has not synced.
+    /// Returns the number of envelopes that `peer` has not fsynced, over all slots that this node
+    /// leads.
     #[must_use]
     pub fn behind(&self, peer: u16) -> u64 {
         let Some(replicas) = &self.replicas else { return 0 };
@@ -695,7 +717,7 @@ impl Log {
         streams.map(missing).sum()
     }
 
-    /// Whether a peer has not synced all of some slots that this node leads.
+    /// Returns `true` unless this node leads all of `slots` and `peer` has fsynced them completely.
     #[must_use]
     pub fn lacks(&self, peer: u16, slots: &[u16]) -> bool {
         let stream = |slot: u16| self.replicas.as_deref()?.streams[usize::from(slot)].as_deref();
@@ -708,7 +730,7 @@ impl Log {
         !slots.iter().all(|slot| has_all(*slot))
     }
 
-    /// Slots that this node leads, and of which something is not committed that it found when it began.
+    /// Returns the led slots that still have uncommitted envelopes from before this epoch.
     #[must_use]
     pub fn unsettled(&self) -> Vec<u16> {
         let Some(replicas) = self.replicas.as_deref() else { return Vec::new() };
@@ -723,8 +745,8 @@ impl Log {
             .collect()
     }
 
-    /// Below this position every replica has all of the slots that this node leads, and whoever else follows them; 0 where one lacks more
-    /// than memory can tell.
+    /// Returns the LSN below which every follower has fsynced all slots that this node leads, or 0
+    /// if one lags beyond the memory tier.
     #[must_use]
     pub fn shared_lsn(&self) -> u64 {
         let head = self.ring.head_lsn();
@@ -741,8 +763,8 @@ impl Log {
         streams.filter_map(|(slot, stream)| lacks((slot, stream.as_deref()?))).min().unwrap_or(head)
     }
 
-    /// Slots that this node leads, and whose replicas may not change yet: no majority of the present ones has all that was there when its
-    /// epoch began, and may have been answered by other replicas.
+    /// Returns the led slots whose replica set must not change yet. A majority must first fsync
+    /// everything from before this epoch, which other replicas may have acknowledged.
     #[must_use]
     pub fn unconfirmed(&self) -> Vec<u16> {
         let Some(replicas) = self.replicas.as_deref() else { return Vec::new() };
@@ -751,8 +773,8 @@ impl Log {
         streams.filter(|(_, stream)| stream.as_deref().is_some_and(lacks)).map(|(slot, _)| slot).collect()
     }
 
-    /// How many committed envelopes of slots that others lead are not here, as far as these have told; `None` while one of them has not
-    /// begun to send.
+    /// Returns the number of committed envelopes that this node lacks as a follower, or `None` if a
+    /// leader has not started streaming.
     #[must_use]
     pub fn lacking(&self) -> Option<u64> {
         let Some(replicas) = self.replicas.as_deref() else { return Some(0) };
@@ -765,32 +787,34 @@ impl Log {
         })
     }
 
-    /// Bytes that wait for other nodes, in slots that have a leader.
+    /// Returns the uncommitted bytes in slots that have a leader.
     #[must_use]
     pub fn awaited_bytes(&self) -> u64 {
         self.replicas.as_ref().map_or(0, |replicas| replicas.awaited_bytes)
     }
 
-    /// How many nodes hold each slot that this one leads: what answers say.
+    /// Returns the replication factor reported in receipts.
     #[must_use]
     pub fn copies(&self) -> u8 {
         self.replicas.as_ref().map_or(1, |replicas| replicas.copies)
     }
 
-    /// From now on so many nodes hold each slot that this one leads.
+    /// Sets the replication factor of the slots that this node leads.
     pub fn set_copies(&mut self, copies: u8) {
         self.replicas.get_or_insert_with(|| Box::new(Replicas::new())).copies = copies;
     }
 
-    /// The oldest tick of which something was cut. Whoever waits for an answer of it, or of a later one, which may have found what is
-    /// now void, is to be turned away before [`Log::pass_void`]; until then nobody gets these answers.
+    /// Returns the oldest tick with a truncated or abandoned envelope.
+    ///
+    /// Responses from that tick onward are blocked, since they may depend on it. The caller must
+    /// fail them and then call [`Log::pass_void`].
     #[must_use]
     pub fn void_mark(&self) -> Option<u64> {
         self.replicas.as_ref()?.void_ticks.iter().map(|(tick, _)| *tick).min()
     }
 
-    /// Gives up the answers that wait for envelopes of slots that this node led, and that nobody leads now: all later answers would wait
-    /// with them for as long as that lasts. Their outcome is not known. See [`Log::void_mark`].
+    /// Abandons the responses waiting on slots that this node no longer leads, so that they do not
+    /// block later responses. Their outcome is unknown. See [`Log::void_mark`].
     pub fn give_up_answers(&mut self, slots: &[u16]) {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for slot in slots {
@@ -804,7 +828,7 @@ impl Log {
         }
     }
 
-    /// Nobody waits any more for answers from [`Log::void_mark`] on.
+    /// Unblocks later responses once the caller has failed those from [`Log::void_mark`] onward.
     pub fn pass_void(&mut self) {
         let Some(replicas) = &mut self.replicas else { return };
         for (tick, was_spread) in std::mem::take(&mut replicas.void_ticks) {
@@ -812,7 +836,7 @@ impl Log {
         }
     }
 
-    /// Readers may see these batches, and retention counts them; gives the partitions that somebody watches.
+    /// Makes batches visible, applies retention, and returns the watched partitions among them.
     pub(super) fn show(&mut self, shown: &[Shows]) -> Vec<u32> {
         let mut woken = Vec::new();
         for &Shows { part: handle, length, end } in shown {
@@ -824,7 +848,7 @@ impl Log {
                 woken.push(handle);
             }
         }
-        // Once for each partition: with its newest batch.
+        // Apply retention once per partition, at its newest batch.
         for one in shown {
             if self.part(one.part).visible == one.end {
                 self.retire_shown(one.part);
@@ -833,7 +857,8 @@ impl Log {
         woken
     }
 
-    /// Begins to keep positions of slots that had one replica until now: what no window has of them is found in memory.
+    /// Creates replication state for newly replicated slots, and locates their unsealed envelopes
+    /// in the ring.
     fn track(&mut self, slots: &[(u16, u32)]) {
         let replicas = self.replicas.get_or_insert_with(|| Box::new(Replicas::new()));
         let mut is_fresh = false;
@@ -866,7 +891,7 @@ impl Log {
             while !bytes.is_empty() {
                 let (envelope, length) = parsed(bytes);
                 let stream = replicas.streams[usize::from(envelope.slot)].as_deref_mut();
-                // Those that were known before have their positions.
+                // Slots that were already tracked have their locations.
                 let is_new = |stream: &&mut Stream| stream.open.is_empty() && envelope.kind != KIND_CUT;
                 if let Some(stream) = stream.filter(is_new) {
                     if stream.held.back().is_none_or(|held| held.sequence < envelope.sequence) {

@@ -1,8 +1,8 @@
-//! Records of `$sys.subscriptions` that are committed: every replica knows by them what there is, and the next leader of a slot how far
-//! its subscriptions came.
+//! Reads committed `$sys.subscriptions` records from the log.
 //!
-//! In: word of what is committed. Out: keys and values in their order. Invariant: nothing of them can be cut any more. Source:
-//! `docs/design/subscription-slots.md`.
+//! Replicas learn from them which subscriptions exist, and a new leader recovers their progress.
+//! Only committed records are returned, so none can be truncated later. See
+//! `docs/design/delivery.md`.
 
 use super::super::parse::parsed;
 use super::super::Log;
@@ -11,37 +11,38 @@ use crate::batch;
 use crate::envelope::{ENVELOPE_LEN, HOME_SLOT, KIND_SUBSCRIPTIONS};
 use std::collections::BTreeMap;
 
-/// Key and value; `None`: forgotten.
+/// A record's key and value. `None` is a tombstone.
 pub type State = (Vec<u8>, Option<Vec<u8>>);
 
-/// First byte of a key that names its slot.
+/// First byte of a key that has a slot prefix.
 const IN_SLOT: u8 = b'/';
-/// Behind the slot: the key is that of a subscription.
+/// Key type of a subscription's configuration.
 const CONFIG: u8 = b's';
-/// Behind the slot: the key is that of how far a subscription came in a partition.
+/// Key type of a subscription's progress in one partition.
 pub const PROGRESS: u8 = b'p';
-/// Behind the slot: the same of one that is served in parts; its value begins with the revision of the subscription.
+/// Key type of a sharded subscription's progress. The value starts with the subscription's
+/// revision.
 pub const PART: u8 = b'q';
-/// Behind the slot: the key is that of when the leases of a subscription end in a partition.
+/// Key type of a subscription's lease deadlines in one partition.
 pub const LEASES: u8 = b'l';
 
-/// What the keys of the records of a slot begin with.
+/// Returns the key prefix for a slot's records.
 #[must_use]
 pub fn key_in_slot(slot: u16) -> [u8; 3] {
     let [high, low] = slot.to_be_bytes();
     [IN_SLOT, high, low]
 }
 
-/// What a record is about.
+/// Returns the type byte of a record key.
 fn kind_of(key: &[u8]) -> Option<u8> {
     match key {
         [IN_SLOT, _, _, kind, ..] | [kind, _, ..] => Some(*kind),
-        // It begins an epoch.
+        // The no-op that starts an epoch.
         _ => None,
     }
 }
 
-/// Where records end that were written: behind a log position, and behind a sequence of their slot.
+/// A write position, as an LSN and a slot sequence, whose durability can be checked later.
 #[derive(Clone, Copy, Default)]
 pub struct Written {
     lsn: u64,
@@ -50,33 +51,36 @@ pub struct Written {
 }
 
 impl Log {
-    /// Whether another node may lead its slots next.
+    /// Returns whether the log is replicated, so that another node could take over its slots.
     #[must_use]
     pub fn has_replicas(&self) -> bool {
         self.replicas.is_some()
     }
 
-    /// Where the records of a slot end that were written until now.
+    /// Returns a slot's current write position.
     #[must_use]
     pub fn written(&self, slot: u16) -> Written {
         Written { lsn: self.ring.head_lsn(), slot, sequence: self.ends.next(slot) }
     }
 
-    /// Whether no crash and no other leader knows less of that slot than was written until then.
+    /// Returns whether a write position is fsynced and committed, so that it survives crashes and
+    /// failovers.
     #[must_use]
     pub fn is_lasting(&self, written: Written) -> bool {
         let stream = self.replicas.as_ref().and_then(|r| r.streams[usize::from(written.slot)].as_deref());
         self.is_synced(written.lsn) && stream.is_none_or(|stream| stream.committed >= written.sequence)
     }
 
-    /// Takes the records that became committed since the last call, in whichever slot. How far subscriptions came is among them only
-    /// when somebody holds retention, or may, and once for each slot that has a part; when their leases end never is.
+    /// Takes the subscription records committed since the last call, in any slot.
+    ///
+    /// Progress records are included only if there may be retention holds, plus the first shard
+    /// record of each slot. Lease records are never included.
     pub fn take_told(&mut self) -> Vec<State> {
         self.read_committed();
         self.replicas.as_mut().map(|replicas| std::mem::take(&mut replicas.told)).unwrap_or_default()
     }
 
-    /// Takes these records out of their envelopes.
+    /// Decodes newly committed subscription records into the queue for [`Log::take_told`].
     pub(in crate::log) fn read_committed(&mut self) {
         let Some(replicas) = self.replicas.as_mut().filter(|replicas| !replicas.unread.is_empty()) else {
             return;
@@ -100,12 +104,12 @@ impl Log {
                 }
             });
         }
-        let replicas = self.replicas.as_mut().expect("it was there");
+        let replicas = self.replicas.as_mut().expect("checked above");
         (replicas.told, replicas.parted) = (told, parted);
     }
 
-    /// Whether this node knows all that is committed in all slots: where it leads, once what it found is; where it follows, once it
-    /// has had all that its leader had, and that is committed or cut.
+    /// Returns whether this node has the committed state of every slot. It must lead the slot or
+    /// have caught up, and all envelopes from before that point must be committed or truncated.
     #[must_use]
     pub fn knows_committed(&self) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return false };
@@ -120,7 +124,8 @@ impl Log {
         replicas.streams.iter().all(|stream| stream.as_deref().is_some_and(knows))
     }
 
-    /// Of each key the last record that no window has and that is committed. `None` until this node holds all slots with others.
+    /// Returns the latest committed subscription record per key in the unsealed log. Returns `None`
+    /// until all slots are replicated.
     #[must_use]
     pub fn unsealed_subscriptions(&self) -> Option<Vec<State>> {
         let (disk, replicas) = (self.disk.as_ref()?, self.replicas.as_deref()?);
@@ -134,7 +139,7 @@ impl Log {
                 let (envelope, length) = parsed(bytes);
                 if envelope.kind == KIND_SUBSCRIPTIONS {
                     let stream = replicas.streams[usize::from(envelope.slot)].as_deref();
-                    // What was cut is not held, or elsewhere.
+                    // Truncated and re-appended envelopes are no longer tracked at this LSN.
                     let held = stream.and_then(|stream| {
                         let at = stream.held.binary_search_by_key(&lsn, |held| held.lsn).ok()?;
                         Some(stream.held[at]).filter(|held| held.sequence < stream.committed)
@@ -152,12 +157,13 @@ impl Log {
                 bytes = &bytes[length..];
             }
         }
-        // As in a window.
+        // Slot 0 takes precedence, as in a window snapshot.
         apart.append(&mut at_home);
         Some(apart.into_iter().collect())
     }
 
-    /// The same of the keys that name one of some slots, and begin with one of `kinds` behind it.
+    /// Like [`Log::unsealed_subscriptions`], for keys in `slots` that continue with one of `kinds`
+    /// after the slot prefix.
     #[must_use]
     pub fn unsealed_in(&self, slots: &[u16], kinds: &[Vec<u8>]) -> Vec<State> {
         let (Some(disk), Some(replicas)) = (self.disk.as_ref(), self.replicas.as_deref()) else {
@@ -177,7 +183,7 @@ impl Log {
         states.into_iter().collect()
     }
 
-    /// Gives the records of an envelope that memory has, when they are of subscriptions.
+    /// Calls `take` for each record of an in-memory envelope if it belongs to `$sys.subscriptions`.
     fn read_states(&self, held: Held, mut take: impl FnMut(&[u8], Option<&[u8]>)) {
         let bytes = self.ring.range(held.lsn, held.lsn + u64::from(held.length)).swap_remove(0);
         if parsed(&bytes).0.kind != KIND_SUBSCRIPTIONS {

@@ -1,21 +1,20 @@
-//! Ticks whose answers wait for envelopes.
+//! Counts the envelopes that each tick's responses are waiting for.
 //!
-//! In: envelopes as they are appended, and as they are what is waited for. Out: the newest tick whose answers may leave. Invariant: a
-//! tick is done after all before it, since its answers may have found what these stored.
+//! Ticks complete in order, because a response may depend on data stored in an earlier tick.
 
 use std::collections::VecDeque;
 
-/// Ticks that wait, ascending, each with the number of envelopes that it waits for.
+/// Ascending (tick, outstanding envelopes) pairs.
 #[derive(Default)]
 pub(super) struct Ticks(VecDeque<(u64, u64)>);
 
 impl Ticks {
-    /// The newest tick that waits for nothing, as all before it.
+    /// Returns the newest tick up to which nothing is outstanding.
     pub fn done(&self) -> u64 {
         self.0.front().map_or(u64::MAX, |(tick, _)| tick - 1)
     }
 
-    /// The newest tick waits for one more.
+    /// Adds one outstanding envelope to `tick`, which must be the newest.
     pub fn add(&mut self, tick: u64) {
         match self.0.back_mut() {
             Some((last, count)) if *last == tick => *count += 1,
@@ -23,7 +22,7 @@ impl Ticks {
         }
     }
 
-    /// A tick waits for one more, and may have waited for nothing any more; 0 is none.
+    /// Adds one outstanding envelope to any tick, even a completed one. Ignores tick 0.
     pub fn restore(&mut self, tick: u64) {
         if tick == 0 {
             return;
@@ -34,7 +33,7 @@ impl Ticks {
         }
     }
 
-    /// A tick waits for one less; 0 is none.
+    /// Removes one outstanding envelope from a tick. Ignores tick 0.
     pub fn remove(&mut self, tick: u64) {
         if tick == 0 {
             return;

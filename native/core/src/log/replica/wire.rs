@@ -1,36 +1,37 @@
-//! Messages between the replicas of a slot; drawn in `docs/design/replication.md`.
+//! Wire format of replication messages. See `docs/design/replication.md`.
 //!
-//! In and out: little-endian bytes. Invariants: lengths are checked before anything is read; a message is whole or refused.
+//! Numbers are little-endian. Lengths are checked before reading, and an incomplete message is
+//! rejected.
 
 use crate::limits::SLOTS_COUNT;
 use crate::problem::{Code, Problem};
 
 const VERSION: u8 = 1;
 const HEAD_LEN: usize = 4;
-/// Bytes of the head of a run.
+/// Size of a run header.
 pub(super) const RUN_LEN: usize = 32;
 const ENTRY_LEN: usize = 24;
-/// Sequences may be missing in a run: its envelopes come from windows that were cleaned.
+/// The run may skip sequences, because it comes from cleaned windows.
 pub(super) const FLAG_GAPS: u16 = 1;
-/// The leader's log ended behind the run.
+/// The run reaches the end of the leader's log.
 pub(super) const FLAG_END: u16 = 2;
-/// Somebody waits until it is in memory: that is said before it is synced.
+/// A `quorum` publish is waiting, so the follower should ack before fsync.
 pub(super) const FLAG_HURRY: u16 = 4;
 
-/// What a message is.
+/// The message type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Envelopes of slots.
+    /// Leader to follower: runs of envelopes.
     Runs = 1,
-    /// Where a follower's slots end.
+    /// Follower to leader: the positions from which to start streaming.
     Have = 2,
-    /// What it took.
+    /// Follower to leader: the received and fsynced positions.
     Took = 3,
-    /// What of a leader's slots is committed.
+    /// Leader to follower: high watermarks.
     Committed = 5,
 }
 
-/// What stands before the envelopes of one slot.
+/// The header that precedes consecutive envelopes of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
     pub slot: u16,
@@ -39,7 +40,7 @@ pub(super) struct Run {
     pub epoch: u32,
     /// The receiver has everything below this sequence.
     pub from: u64,
-    /// Epoch of the envelope below that; 0 when there is none, or the leader does not know it.
+    /// Epoch of the envelope before `from`, or 0 if there is none or it is unknown.
     pub before: u32,
     pub length: u32,
     /// The high watermark.
@@ -47,7 +48,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Writes the head at `at`, where there is room for it.
+    /// Writes the header into the space reserved at `out[at..]`.
     pub fn write(&self, out: &mut [u8], at: usize) {
         let out = &mut out[at..at + RUN_LEN];
         out[0..2].copy_from_slice(&self.slot.to_le_bytes());
@@ -60,7 +61,8 @@ impl Run {
     }
 }
 
-/// A word on a slot: `synced` is 0 in [`Kind::Have`], `last` in [`Kind::Took`], both in [`Kind::Committed`].
+/// One slot's entry in a control message. Only [`Kind::Have`] uses `last`, and only [`Kind::Took`]
+/// uses `synced`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     pub slot: u16,
@@ -68,16 +70,16 @@ pub(super) struct Entry {
     pub end: u64,
     /// Epoch of the newest envelope below `end`.
     pub last: u32,
-    /// The sequence behind what is synced.
+    /// The sequence after the last fsynced envelope.
     pub synced: u64,
 }
 
-/// A message without entries.
+/// Starts a message with no entries.
 pub(super) fn begin(kind: Kind) -> Vec<u8> {
     vec![VERSION, kind as u8, 0, 0]
 }
 
-/// Whether something was written behind [`begin`].
+/// Returns whether a message has only its header.
 pub(super) fn is_empty(message: &[u8]) -> bool {
     message.len() == HEAD_LEN
 }
@@ -97,18 +99,20 @@ pub(super) fn put(out: &mut Vec<u8>, kind: Kind, entry: &Entry) {
 }
 
 fn refused(what: &str) -> Problem {
-    Problem::new(Code::InvalidBatch, format!("message between replicas: {what}"))
+    Problem::new(Code::InvalidBatch, format!("invalid replication message: {what}"))
 }
 
-/// The kind of a message and its entries.
+/// Parses a message header and returns the type and body.
 pub(super) fn open(message: &[u8]) -> Result<(Kind, &[u8]), Problem> {
-    let Some((head, rest)) = message.split_first_chunk::<HEAD_LEN>() else { return Err(refused("no head")) };
+    let Some((head, rest)) = message.split_first_chunk::<HEAD_LEN>() else {
+        return Err(refused("missing header"));
+    };
     let kind = match *head {
         [VERSION, 1, 0, 0] => Kind::Runs,
         [VERSION, 2, 0, 0] => Kind::Have,
         [VERSION, 3, 0, 0] => Kind::Took,
         [VERSION, 5, 0, 0] => Kind::Committed,
-        _ => return Err(refused("its head is none of version 1")),
+        _ => return Err(refused("unknown version or message type")),
     };
     Ok((kind, rest))
 }
@@ -130,12 +134,14 @@ fn slot_at(bytes: &[u8]) -> Result<u16, Problem> {
     }
 }
 
-/// The next run and its envelopes; `rest` goes on behind them. `None` at the end.
+/// Parses the next run and its envelopes, and advances `rest`. Returns `None` at the end.
 pub(super) fn next_run<'a>(rest: &mut &'a [u8]) -> Result<Option<(Run, &'a [u8])>, Problem> {
     if rest.is_empty() {
         return Ok(None);
     }
-    let Some((head, behind)) = rest.split_at_checked(RUN_LEN) else { return Err(refused("a run is cut")) };
+    let Some((head, behind)) = rest.split_at_checked(RUN_LEN) else {
+        return Err(refused("truncated run header"));
+    };
     let run = Run {
         slot: slot_at(head)?,
         flags: u16::from_le_bytes([head[2], head[3]]),
@@ -146,7 +152,7 @@ pub(super) fn next_run<'a>(rest: &mut &'a [u8]) -> Result<Option<(Run, &'a [u8])
         committed: u64_at(head, 24),
     };
     let Some((envelopes, behind)) = behind.split_at_checked(run.length as usize) else {
-        return Err(refused("the envelopes of a run are cut"));
+        return Err(refused("truncated run body"));
     };
     if run.flags & !(FLAG_GAPS | FLAG_END | FLAG_HURRY) != 0 {
         return Err(refused(&format!("flags {:#x} are not known", run.flags)));

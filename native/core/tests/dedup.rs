@@ -1,7 +1,7 @@
-//! Publishes that come again, over seals, crashes and restarts, against a plain list of what was stored.
+//! Model-based test of deduplication across seals, crashes and restarts.
 //!
-//! The disk is a vector of bytes that a commit extends whole or not at all. Held after each publish: one that names a key or
-//! numbers that are known answers as the first one did, one with other content is refused, any other is stored.
+//! A retry with a known key or producer sequence gets the original receipt. A known key with
+//! different content is rejected. Any other publish is stored.
 
 use proptest::prelude::*;
 use sprawl_core::batch;
@@ -34,7 +34,7 @@ enum Op {
     Wait {
         seconds: i64,
     },
-    /// Time that is skipped while the node runs.
+    /// A clock jump while the node is running.
     Lapse {
         seconds: i64,
     },
@@ -58,7 +58,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         2 => Just(Op::Seal),
         2 => (any::<bool>(), 0..2_000_i64).prop_map(|(is_clean, down_s)| Op::Restart { is_clean, down_s }),
     ];
-    // Fewer than lapses are kept apart.
+    // Stay below the number of downtime intervals at which they are merged.
     prop::collection::vec(op, 1..64)
 }
 
@@ -81,7 +81,7 @@ struct Node {
     /// Time in which the node ran.
     ran_ns: i64,
     keyed: HashMap<(usize, u8), Stored>,
-    /// What each producer stored in a topic, in its order: the place is the sequence.
+    /// Each producer's stored batches per topic, indexed by sequence.
     numbered: HashMap<(usize, i64), Vec<Stored>>,
 }
 
@@ -160,7 +160,8 @@ impl Node {
         }
     }
 
-    /// Whether a look for a key finds the record at an offset, long after its window as well.
+    /// Returns whether a key lookup finds the record at `offset`, even after its deduplication
+    /// window.
     fn is_found(&mut self, topic: usize, key: u8, offset: u64) -> bool {
         let index = self.log.topic(name(topic)).unwrap();
         let (key, topic_id) = ([b'k', key], self.log.topics().get(index).id);
@@ -185,7 +186,7 @@ impl Node {
         let sequence = known.len().saturating_sub(back);
         let first = known.get(sequence).copied();
         if first.is_some_and(|first| self.ran_ns >= first.ran_ns + WINDOW_S[1] as i64 * SECOND) {
-            return; // a start may have forgotten it
+            return; // a restart may have dropped it
         }
         let producer = Producer { id, epoch: 0, sequence: i32::try_from(sequence).unwrap() };
         let options = Options { producer: Some(producer), ..Options::default() };
@@ -195,7 +196,7 @@ impl Node {
         assert_eq!((offset, duplicate), expected, "batch {sequence} of {id}");
         if first.is_none() {
             let stored = self.stored(offset, 0);
-            self.numbered.get_mut(&(topic, id)).expect("it is there").push(stored);
+            self.numbered.get_mut(&(topic, id)).expect("inserted above").push(stored);
         }
     }
 
@@ -208,7 +209,7 @@ impl Node {
         }
     }
 
-    /// The block of the ring's bytes is that of the same bytes as they come from disk.
+    /// Seals a window and checks that `seal` and `build` produce the same index.
     fn seal(&mut self) {
         let Some(window) = self.log.window(1) else { return };
         let parts: Vec<&[u8]> = window.slices.iter().map(|slice| &**slice).collect();
@@ -287,7 +288,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn what_was_stored_is_known_when_it_comes_again(ops in ops()) {
+    fn retries_are_deduplicated_across_restarts(ops in ops()) {
         let mut node = Node::new();
         for op in ops {
             match op {
@@ -310,7 +311,7 @@ proptest! {
 }
 
 #[test]
-fn a_key_is_found_behind_more_batches_than_one_look_takes() {
+fn key_lookup_pages_through_unindexed_batches() {
     let mut node = Node::new();
     for number in 0..5_000_u32 {
         let key = number.to_string();
