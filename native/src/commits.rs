@@ -29,15 +29,15 @@ pub type Place = (u64, u64, u64);
 pub type PyFollowed = (u64, u64, Vec<Slice>, Option<PyCommit>, Option<(i32, String)>);
 
 #[derive(Default)]
-struct Calls {
+struct Wakeups {
     /// New log data is ready to commit.
-    is_rung: bool,
+    has_data: bool,
     /// The commit thread should return to Python for other work.
-    is_called: bool,
+    is_interrupted: bool,
 }
 
 #[derive(Default)]
-struct Told {
+struct Completed {
     /// End LSN and mark of the newest commit that the event loop has not taken. While set, one
     /// wakeup byte is in the socket.
     newest: Option<(u64, u64)>,
@@ -50,9 +50,9 @@ struct Told {
 /// Two-way notifications between the event loop and the commit thread.
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct CommitSignal {
-    calls: Mutex<Calls>,
+    calls: Mutex<Wakeups>,
     changed: Condvar,
-    told: Mutex<Told>,
+    completed: Mutex<Completed>,
     near: UnixStream,
     far: UnixStream,
 }
@@ -69,7 +69,7 @@ impl CommitSignal {
         let (near, far) = UnixStream::pair()?;
         near.set_nonblocking(true)?;
         far.set_nonblocking(true)?;
-        Ok(Self { calls: Mutex::default(), changed: Condvar::new(), told: Mutex::default(), near, far })
+        Ok(Self { calls: Mutex::default(), changed: Condvar::new(), completed: Mutex::default(), near, far })
     }
 
     fn fileno(&self) -> i32 {
@@ -77,12 +77,12 @@ impl CommitSignal {
     }
 
     fn ring(&self) {
-        locked(&self.calls).is_rung = true;
+        locked(&self.calls).has_data = true;
         self.changed.notify_one();
     }
 
     fn call(&self) {
-        locked(&self.calls).is_called = true;
+        locked(&self.calls).is_interrupted = true;
         self.changed.notify_one();
     }
 
@@ -93,8 +93,8 @@ impl CommitSignal {
     }
 
     fn take_told(&self) -> PyResult<Option<(u64, u64)>> {
-        let mut told = locked(&self.told);
-        let newest = told.newest.take();
+        let mut completed = locked(&self.completed);
+        let newest = completed.newest.take();
         if newest.is_some() {
             (&self.near).read_exact(&mut [0])?;
         }
@@ -102,10 +102,10 @@ impl CommitSignal {
     }
 
     fn counts(&self) -> PyCounts {
-        let told = locked(&self.told);
-        let mut buckets = told.buckets.clone();
+        let completed = locked(&self.completed);
+        let mut buckets = completed.buckets.clone();
         buckets.resize(BUCKETS, 0);
-        (told.commits, told.log_bytes, told.sum_ns, buckets)
+        (completed.commits, completed.log_bytes, completed.sum_ns, buckets)
     }
 }
 
@@ -113,32 +113,32 @@ impl CommitSignal {
     /// Blocks until `ring` or `call` is invoked. Returns `false` on timeout.
     fn sleep(&self, until: Instant) -> bool {
         let mut calls = locked(&self.calls);
-        while !calls.is_rung && !calls.is_called {
+        while !calls.has_data && !calls.is_interrupted {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return false;
             }
             calls = self.changed.wait_timeout(calls, left).unwrap_or_else(PoisonError::into_inner).0;
         }
-        calls.is_rung = false;
+        calls.has_data = false;
         true
     }
 
     /// Returns and clears the request to leave the commit loop.
     fn take_call(&self) -> bool {
-        std::mem::take(&mut locked(&self.calls).is_called)
+        std::mem::take(&mut locked(&self.calls).is_interrupted)
     }
 
-    fn tell(&self, commit: &Taken, took: Duration) -> Result<(), Error> {
-        let mut told = locked(&self.told);
+    fn report(&self, commit: &Taken, took: Duration) -> Result<(), Error> {
+        let mut completed = locked(&self.completed);
         let nanos = took.as_nanos() as u64;
         let bucket = (u64::BITS - nanos.leading_zeros()) as usize;
-        told.commits += 1;
-        told.log_bytes += commit.end_lsn - commit.first_lsn;
-        told.sum_ns += nanos;
-        told.buckets.resize(BUCKETS, 0);
-        told.buckets[bucket.min(BUCKETS - 1)] += 1;
-        if told.newest.replace((commit.end_lsn, commit.mark)).is_none() {
+        completed.commits += 1;
+        completed.log_bytes += commit.end_lsn - commit.first_lsn;
+        completed.sum_ns += nanos;
+        completed.buckets.resize(BUCKETS, 0);
+        completed.buckets[bucket.min(BUCKETS - 1)] += 1;
+        if completed.newest.replace((commit.end_lsn, commit.mark)).is_none() {
             (&self.far).write_all(&[0])?;
         }
         Ok(())
@@ -156,7 +156,7 @@ pub fn follow(
     timeout_s: f64,
 ) -> PyFollowed {
     let until = Instant::now() + Duration::from_secs_f64(timeout_s);
-    let mut done = Followed { at: place.0, first_lsn: 0, slices: Vec::new(), left: None };
+    let mut done = CommitRun { at: place.0, first_lsn: 0, slices: Vec::new(), left: None };
     let outcome = py.detach(|| done.follow(engine, journal, signal, place, bytes_max, until));
     let plain = |slices: Vec<_>| slices.into_iter().map(|inner| Slice { inner }).collect();
     let left = done.left.map(|left| (left.first_lsn, plain(left.slices), left.end_lsn, left.mark));
@@ -165,7 +165,7 @@ pub fn follow(
 }
 
 /// The progress of one run of the commit loop.
-struct Followed {
+struct CommitRun {
     /// File offset of the next journal record.
     at: u64,
     /// Position of the first of `slices`.
@@ -184,7 +184,7 @@ fn place_after(at: u64, len: u64, end: u64) -> Option<u64> {
     (len <= JOURNAL_RECORD_BYTES_MAX as u64 && next + page <= end).then_some(next)
 }
 
-impl Followed {
+impl CommitRun {
     fn follow(
         &mut self,
         engine: &EngineState,
@@ -219,7 +219,7 @@ impl Followed {
                     self.first_lsn = commit.first_lsn;
                 }
             }
-            signal.tell(&commit, began.elapsed())?;
+            signal.report(&commit, began.elapsed())?;
             self.slices.extend(commit.slices);
         }
         Ok(())

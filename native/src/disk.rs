@@ -121,13 +121,13 @@ fn check_index_value(key: View, value: View) -> PyResult<()> {
 
 #[pyfunction]
 fn check_log_value(key: View, value: View) -> PyResult<Option<u64>> {
-    let piece = disk::Piece::parse(&key, &value).map_err(damaged)?;
-    Ok(piece.first.map(|first| piece.lsn + u64::from(first)))
+    let fragment = disk::Fragment::parse(&key, &value).map_err(damaged)?;
+    Ok(fragment.first.map(|first| fragment.lsn + u64::from(first)))
 }
 
 #[pyfunction]
 fn thin_span(key: View, value: View, lsn: u64) -> Option<(u64, u64, Option<usize>)> {
-    let thin = disk::Thin::parse(&key, &value)?;
+    let thin = disk::Sparse::parse(&key, &value)?;
     let (end, at) = thin.at(lsn);
     Some((thin.end, end, at))
 }
@@ -282,7 +282,7 @@ fn to_event(event: Event) -> PyEvent {
         Event::Damaged { start, end, reason, claim } => ("damaged", start, end, reason, claimed(claim)),
         Event::Hole { start, end } => ("hole", start, end, String::new(), None),
         Event::Cleaned { start, end } => ("cleaned", start, end, String::new(), None),
-        Event::Thin { start, end } => ("thin", start, end, String::new(), None),
+        Event::Sparse { start, end } => ("thin", start, end, String::new(), None),
         Event::Value { start, end, reason } => ("value", start, end, reason, None),
         Event::Torn { start, end, reason, claim } => ("torn", start, end, reason, claimed(claim)),
     }

@@ -365,7 +365,7 @@ impl Engine {
 
     fn export_topics(&self, after: Option<Creation>, limit: usize) -> Vec<ExportedTopic> {
         let log = &self.lock().edge.log;
-        let exported = log.topics().behind(after).take(limit).filter_map(|topic| {
+        let exported = log.topics().created_after(after).take(limit).filter_map(|topic| {
             let (_, record) = log.topic_state(topic.id)?;
             let parts = topic.parts.as_slice().iter().map(|handle| log.part(*handle));
             Some(((topic.created_ns, topic.id), record, parts.map(|part| (part.low, part.end)).collect()))
@@ -594,7 +594,9 @@ impl Engine {
         let (mut kept, mut bytes) = (Vec::new(), 0);
         for entry in (0..entries.len()).map(|at| entries.get(at)) {
             bytes += u64::from(entry.length);
-            if Log::stays(entry.topic_id) || log.is_needed(entry.topic_id, entry.partition, entry.end()) {
+            if Log::is_kept_with_window(entry.topic_id)
+                || log.is_needed(entry.topic_id, entry.partition, entry.end())
+            {
                 kept.push((entry.lsn_rel, entry.length));
             }
         }
@@ -612,8 +614,9 @@ impl Engine {
         let bytes = py.detach(|| {
             let inner = self.lock();
             let log = &inner.edge.log;
-            let is_live =
-                |batch: &&StoredBatch| Log::stays(batch.topic_id) || !log.is_over(batch, &lifespans.inner);
+            let is_live = |batch: &&StoredBatch| {
+                Log::is_kept_with_window(batch.topic_id) || !log.is_deletable(batch, &lifespans.inner)
+            };
             batches.iter().filter(is_live).map(|batch| u64::from(batch.length)).sum()
         });
         Ok((bytes, next.map(|_| start + batches.len())))
@@ -897,7 +900,7 @@ impl Engine {
         log.expire(log.now_ns());
         let listed = PyList::empty(py);
         let mut last = after;
-        for (looked_at, topic) in log.topics().behind(after).enumerate() {
+        for (looked_at, topic) in log.topics().created_after(after).enumerate() {
             if listed.len() >= limit || looked_at >= LOOKED_AT_MAX {
                 return Ok((listed, last));
             }
@@ -929,7 +932,7 @@ impl Engine {
 
     fn topic_delete(&self, name: &str, now_ns: i64) -> PyResult<bool> {
         let log = &mut self.lock().edge.log;
-        log.check_makes(name.as_bytes()).map_err(to_py)?;
+        log.check_topic_leader(name.as_bytes()).map_err(to_py)?;
         Ok(log.delete_topic(name.as_bytes(), now_ns))
     }
 
@@ -942,7 +945,7 @@ impl Engine {
         };
         let topic_id = topic_id.map(parse).transpose()?;
         let log = &mut self.lock().edge.log;
-        log.check_makes(name.as_bytes()).map_err(to_py)?;
+        log.check_topic_leader(name.as_bytes()).map_err(to_py)?;
         let index = log.undelete(name.as_bytes(), topic_id, rename).map_err(to_py)?;
         Ok(log.topics().get(index).name_str().to_owned())
     }

@@ -8,9 +8,9 @@ use sprawl_core::log::replica::{Duty, State, Want};
 use sprawl_core::problem::Code;
 
 /// Slot, current epoch, last envelope's epoch, end sequence, synced sequence and high watermark.
-type PyStand = (u16, u32, u32, u64, u64, u64);
+type PyPosition = (u16, u32, u32, u64, u64, u64);
 /// Partitions to wake, whether to send `have` now, whether memory was full, and errors by slot.
-type PyHeard = (Vec<u32>, bool, bool, Vec<(u16, String)>);
+type PyOutcome = (Vec<u32>, bool, bool, Vec<(u16, String)>);
 type PyWant = (u16, u64, u64);
 /// A record's key and value. `None` is a tombstone.
 type PyState = (Py<PyBytes>, Option<Py<PyBytes>>);
@@ -68,7 +68,7 @@ impl Replicas {
         to_bytes(py, self.engine.get().lock().edge.log.committed(peer))
     }
 
-    fn hear(&self, peer: u16, message: View, now_ns: i64) -> PyResult<PyHeard> {
+    fn hear(&self, peer: u16, message: View, now_ns: i64) -> PyResult<PyOutcome> {
         let heard = self.engine.get().lock().edge.log.hear(peer, &message, now_ns).map_err(to_py)?;
         // A batch that arrives before its topic record is resent, so it is not an error.
         let faults = heard.faults.into_iter().filter(|(_, problem)| problem.code != Code::TopicNotFound);
@@ -98,7 +98,7 @@ impl Replicas {
     }
 
     #[pyo3(signature = (slots = None))]
-    fn stands(&self, slots: Option<Vec<u16>>) -> Vec<PyStand> {
+    fn stands(&self, slots: Option<Vec<u16>>) -> Vec<PyPosition> {
         let log = &self.engine.get().lock().edge.log;
         let stands = if let Some(mut slots) = slots {
             slots.sort_unstable();

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
-use sprawl_core::segment::{self, Bounds, Cover, Manifest, PartitionRange, Seek, SegmentError, Topic, Under};
+use sprawl_core::segment::{
+    self, Bounds, Cover, Manifest, PartitionRange, Seek, SegmentError, Topic, UploadContext,
+};
 
 use crate::codec::released;
 use crate::errors::to_py;
@@ -67,8 +69,8 @@ fn build_segments(
         .map(|(id, name, lifetimes)| Topic { id: *id, name: name.as_deref(), lifetimes })
         .collect();
     covered.sort_unstable();
-    let under = Under { epoch, covered: &covered };
-    let build = || segment::build_under(&slices, &topics, &under, &Bounds::default());
+    let under = UploadContext { epoch, covered: &covered };
+    let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default());
     let built = released(py, total, build).map_err(refused)?;
     let segments = built.segments.into_iter();
     let segments =

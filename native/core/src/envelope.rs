@@ -26,7 +26,7 @@ pub const KIND_SUBSCRIPTIONS: u8 = 4;
 pub const HOME_SLOT: u16 = 0;
 /// Envelope kind for a truncation marker, which invalidates the slot's earlier envelopes from
 /// `sequence` onward. It is never replicated.
-pub const KIND_CUT: u8 = 5;
+pub const KIND_TRUNCATION: u8 = 5;
 const CHECKED_FROM: usize = 16;
 const SECOND_NS: i64 = 1_000_000_000;
 

@@ -2,7 +2,9 @@
 //! reference model.
 use proptest::prelude::*;
 use sprawl_core::batch::{Builder, Record};
-use sprawl_core::disk::{build, cut, reshape, Event, Piece, Scan, Thin, PIECE_BYTES_MAX, PIECE_HEADER_LEN};
+use sprawl_core::disk::{
+    build, cut, reshape, Event, Fragment, Scan, Sparse, FRAGMENT_BYTES_MAX, FRAGMENT_HEADER_LEN,
+};
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
 
 /// Envelopes of one topic with payloads of these sizes, and where each begins.
@@ -95,7 +97,7 @@ fn check_tiling(first_lsn: u64, end_lsn: u64, events: &[Event], whole: &[(u64, u
             }
             Event::Damaged { start, end, .. }
             | Event::Torn { start, end, .. }
-            | Event::Thin { start, end }
+            | Event::Sparse { start, end }
             | Event::Cleaned { start, end } => {
                 assert!(start == at && start < end, "{events:?}");
                 at = end;
@@ -176,21 +178,21 @@ proptest! {
         prop_assert_eq!(&whole, &kept);
         let mut at = first_lsn;
         for event in &events {
-            let (Event::Whole { start, end } | Event::Thin { start, end }) = *event else { panic!("{events:?}") };
+            let (Event::Whole { start, end } | Event::Sparse { start, end }) = *event else { panic!("{events:?}") };
             prop_assert_eq!(start, at);
             at = end;
         }
         prop_assert_eq!(at, end_lsn);
 
-        let thin: Vec<_> = (0..values.len()).filter(|&at| values[at].1[0] == 3).collect();
-        let number = *hit[0].get(&thin);
+        let sparse: Vec<_> = (0..values.len()).filter(|&at| values[at].1[0] == 3).collect();
+        let number = *hit[0].get(&sparse);
         let (key, value) = &mut values[number];
-        let sound = Thin::parse(key, value).unwrap();
+        let sound = Sparse::parse(key, value).unwrap();
         let (start, end, table_end) = (sound.lsn, sound.end, 24 + 8 * sound.runs().count());
         let byte = hit[1].index(if is_in_table { table_end } else { value.len() });
-        prop_assert!(Thin::parse(key, &value[..byte]).is_none());
+        prop_assert!(Sparse::parse(key, &value[..byte]).is_none());
         value[byte] ^= 1 << bit;
-        prop_assert_eq!(Thin::parse(key, value).is_some(), byte >= table_end);
+        prop_assert_eq!(Sparse::parse(key, value).is_some(), byte >= table_end);
         // The log's length is unknown if its last value has a corrupt header.
         values.push(cleaned(end_lsn, end_lsn + 1));
         let (events, whole) = scanned(first_lsn, &values);
@@ -208,12 +210,12 @@ proptest! {
         let pairs = cut(first_lsn, &parts).unwrap();
         let (mut at, mut joined) = (first_lsn, Vec::new());
         for pair in &pairs {
-            let piece = Piece::parse(&pair.key, &pair.value).unwrap();
-            prop_assert_eq!(piece.lsn, at);
-            let begins = places.iter().map(|place| place.0).find(|&begin| begin >= at && begin < piece.end());
-            prop_assert_eq!(piece.first.map(|first| at + u64::from(first)), begins);
-            joined.extend_from_slice(piece.bytes);
-            at = piece.end();
+            let fragment = Fragment::parse(&pair.key, &pair.value).unwrap();
+            prop_assert_eq!(fragment.lsn, at);
+            let begins = places.iter().map(|place| place.0).find(|&begin| begin >= at && begin < fragment.end());
+            prop_assert_eq!(fragment.first.map(|first| at + u64::from(first)), begins);
+            joined.extend_from_slice(fragment.bytes);
+            at = fragment.end();
         }
         prop_assert_eq!(joined, log.clone());
         let (whole, parted) = (build(first_lsn, &[&log], false, &[]).unwrap(), build(first_lsn, &parts, true, &[]).unwrap());
@@ -234,8 +236,8 @@ proptest! {
         let firsts: Vec<u64> = values
             .iter()
             .filter_map(|(key, value)| {
-                let piece = Piece::parse(key, value).unwrap();
-                piece.first.map(|first| piece.lsn + u64::from(first))
+                let fragment = Fragment::parse(key, value).unwrap();
+                fragment.first.map(|first| fragment.lsn + u64::from(first))
             })
             .collect();
         // Overwritten log bytes, from one value into the next ones.
@@ -243,7 +245,7 @@ proptest! {
         let until = (from + damage.len()).min(log.len());
         let mut at = 0;
         for (_, value) in &mut values {
-            for byte in &mut value[PIECE_HEADER_LEN..] {
+            for byte in &mut value[FRAGMENT_HEADER_LEN..] {
                 if (from..until).contains(&at) {
                     *byte = damage[at - from];
                 }
@@ -272,7 +274,7 @@ proptest! {
             if values.len() > 1 {
                 let (key, value) = values.remove(lost.index(values.len() - 1));
                 let lsn = u64::from_be_bytes(key.try_into().unwrap());
-                gone.push((lsn, lsn + (value.len() - PIECE_HEADER_LEN) as u64));
+                gone.push((lsn, lsn + (value.len() - FRAGMENT_HEADER_LEN) as u64));
             }
         }
         let (events, whole) = scanned(0, &values);
@@ -286,7 +288,7 @@ proptest! {
 
 #[test]
 fn an_envelope_over_many_values_is_put_together() {
-    let (log, places) = log_of(0, &[10, 5 * PIECE_BYTES_MAX, 10]);
+    let (log, places) = log_of(0, &[10, 5 * FRAGMENT_BYTES_MAX, 10]);
     let values = values_of(0, &log, &places, 3);
     assert_eq!(values.len(), 6);
     let (events, whole) = scanned(0, &values);
@@ -315,7 +317,7 @@ fn a_length_that_later_values_contradict_is_not_waited_for() {
     let (log, places) = log_of(0, &[60_000; 20]);
     let mut values = values_of(0, &log, &places, 20);
     // 8 MiB and a bit: within the bound, above all that follows.
-    values[0].1[PIECE_HEADER_LEN + 2] |= 0x80;
+    values[0].1[FRAGMENT_HEADER_LEN + 2] |= 0x80;
     let (mut scan, mut events) = (Scan::new(0, true), Vec::new());
     let mut fed = 0;
     for (key, value) in &values {
@@ -339,7 +341,7 @@ fn acknowledged_envelopes_behind_a_wrong_length_are_not_a_torn_end() {
     let (log, places) = log_of(0, &[100; 50]);
     for byte in 0..ENVELOPE_LEN {
         let mut values = values_of(0, &log, &places, 50);
-        values[0].1[PIECE_HEADER_LEN + places[3].0 as usize + byte] ^= 0x40;
+        values[0].1[FRAGMENT_HEADER_LEN + places[3].0 as usize + byte] ^= 0x40;
         let (events, whole) = scanned(0, &values);
         assert_eq!(whole.len(), 49, "byte {byte}: {events:?}");
         assert!(events
@@ -355,7 +357,7 @@ fn corrupt_value_still_bounds_an_overlong_cleaned_range() {
     let (start, end) = places[1];
     // The marker claims the rest of the log, and the next value's header is completely corrupt.
     values[1] = cleaned(start, log.len() as u64 + 1);
-    values[2].1[..PIECE_HEADER_LEN].fill(0xff);
+    values[2].1[..FRAGMENT_HEADER_LEN].fill(0xff);
     let (events, whole) = scanned(0, &values);
     check_tiling(0, log.len() as u64, &events, &whole);
     assert_eq!(whole, [places[0], places[3]]);

@@ -384,7 +384,7 @@ impl Node {
         }
         let oldest_ns = self.disk.windows.get(1).map_or(0, |(_, _, next)| next.header.oldest_ns);
         for (section, value) in &values {
-            self.let_go(*section, value, &lifespans, oldest_ns);
+            self.checkpoint_value(*section, value, &lifespans, oldest_ns);
         }
         self.disk.states.extend(states);
         self.disk.cut = end;
@@ -392,7 +392,7 @@ impl Node {
     }
 
     /// Checkpoints an index value of a deleted window and moves its batches to the cloud totals.
-    fn let_go(&mut self, section: u8, value: &[u8], lifespans: &Lifespans, oldest_ns: i64) {
+    fn checkpoint_value(&mut self, section: u8, value: &[u8], lifespans: &Lifespans, oldest_ns: i64) {
         match section {
             1 => {
                 let entries = PartitionEntries::open(value).unwrap();

@@ -17,11 +17,13 @@ use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::encoded::Encoded;
 use sprawl_core::edge::reader::Filter;
 use sprawl_core::edge::time::Clock;
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_CUT, KIND_MANIFEST, KIND_TOPICS};
+use sprawl_core::envelope::{
+    Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
+};
 use sprawl_core::ids::slot_of;
 use sprawl_core::log::dedup::Producer;
 use sprawl_core::log::durable::Level;
-use sprawl_core::log::replica::{Duty, Stand, Want};
+use sprawl_core::log::replica::{Duty, ReplicaPosition, Want};
 use sprawl_core::log::topics::Config;
 use sprawl_core::log::{
     ColdRange, Lifespans, Log, NewRecord, Options, Place, Setup, Start, StoredBatch, TopicRecord,
@@ -182,7 +184,7 @@ impl Image {
             let (envelope, length) = Envelope::check(&bytes[at..]).unwrap().expect("whole envelopes");
             let stream = self.streams.entry(envelope.slot).or_default();
             self.lsn += length as u64;
-            if envelope.kind == KIND_CUT {
+            if envelope.kind == KIND_TRUNCATION {
                 stream.split_off(&envelope.sequence);
                 let agreed = self.agreed.entry(envelope.slot).or_default();
                 *agreed = envelope.sequence.min(*agreed);
@@ -222,7 +224,7 @@ struct World {
     slots: (Table, Arc<SlotTable>),
     /// Messages in flight between two nodes, on separate data and control channels.
     links: HashMap<(usize, usize), [VecDeque<Vec<u8>>; 2]>,
-    answered: Vec<Published>,
+    acked: Vec<Published>,
     /// Number of `quorum` acks that may have been lost.
     doubts: usize,
     /// Every envelope that was committed anywhere.
@@ -473,7 +475,7 @@ impl World {
             table,
             slots: (Table::new(), Arc::clone(&FIRST)),
             links: HashMap::new(),
-            answered: Vec::new(),
+            acked: Vec::new(),
             doubts: 0,
             committed: HashMap::new(),
             trace: DefaultHasher::new(),
@@ -698,7 +700,8 @@ impl World {
         let mut ask = |node: usize| {
             self.nodes[node].learn(node, &table, self.now_ns);
             let stands = self.nodes[node].log.stands();
-            let stand: &Stand = stands.iter().find(|stand| stand.slot == slot).expect("it holds the slot");
+            let stand: &ReplicaPosition =
+                stands.iter().find(|stand| stand.slot == slot).expect("it holds the slot");
             assert_eq!(stand.epoch, epoch);
             ((stand.last, stand.end), node, !self.nodes[node].log.doubtful().contains(&slot))
         };
@@ -714,16 +717,16 @@ impl World {
             let is_synced = |published: &Published| {
                 self.nodes.iter().filter(|node| Node::has(&node.synced, published)).count() > 1
             };
-            let before = self.answered.len();
-            self.answered.retain(|published| published.slot != slot || is_synced(published));
-            self.doubts += before - self.answered.len();
+            let before = self.acked.len();
+            self.acked.retain(|published| published.slot != slot || is_synced(published));
+            self.doubts += before - self.acked.len();
         }
         let (_, best, _) = stands.into_iter().max().expect("two nodes answer");
         self.table.insert(slot, (epoch, Some(best)));
     }
 
     fn check(&mut self) {
-        let mut answered = Vec::new();
+        let mut acked = Vec::new();
         for node in &mut self.nodes {
             if let Some(void) = node.log.void_mark() {
                 node.waiting.retain(|published| published.mark << 1 >> 1 < void);
@@ -733,7 +736,7 @@ impl World {
             let (done, waiting): (Vec<_>, _) =
                 waiting.into_iter().partition(|p| node.log.has_reached(p.mark));
             node.waiting = waiting;
-            answered.extend(done);
+            acked.extend(done);
             for stand in node.log.stands() {
                 let before = node.committed.insert(stand.slot, stand.committed).unwrap_or(0);
                 assert!(
@@ -756,7 +759,7 @@ impl World {
                 *agreed = *committed;
             }
         }
-        for published in &answered {
+        for published in &acked {
             // A node that has since crashed may have had it in memory.
             let has = |node: &&Node| match published.level {
                 Level::Disk => Node::has(&node.synced, published),
@@ -765,7 +768,7 @@ impl World {
             let count = self.nodes.iter().filter(has).count();
             assert!(count >= 2, "{published:?} is acknowledged but on {count} nodes");
         }
-        self.answered.extend(answered);
+        self.acked.extend(acked);
     }
 
     fn stuck(&self) -> Vec<String> {
@@ -834,7 +837,7 @@ impl World {
             assert!(self.nodes.iter().all(|node| stream(node, slot) == first), "slot {slot} differs");
         }
         let found = records(&self.nodes[0].image.streams);
-        for one in &self.answered {
+        for one in &self.acked {
             let key = (one.topic_id, one.partition, one.offset);
             assert_eq!(found.get(&key), Some(&one.value), "an acknowledged record is lost");
         }
@@ -896,11 +899,11 @@ fn known(node: &mut Node, now_ns: i64) -> BTreeSet<String> {
 }
 
 /// Runs the operations, heals the cluster, and returns a hash of all messages and disks.
-fn live(ops: Vec<Op>) -> u64 {
-    live_in(World::new(), ops)
+fn simulate(ops: Vec<Op>) -> u64 {
+    simulate_in(World::new(), ops)
 }
 
-fn live_in(mut world: World, ops: Vec<Op>) -> u64 {
+fn simulate_in(mut world: World, ops: Vec<Op>) -> u64 {
     for op in ops {
         world.now_ns += SECOND / 100;
         let now_ns = world.now_ns;
@@ -968,7 +971,7 @@ proptest! {
 
     #[test]
     fn replicas_converge_and_no_acknowledged_record_is_lost(ops in ops(), has_damage in any::<bool>()) {
-        live_in(if has_damage { World::with_damage() } else { World::new() }, ops);
+        simulate_in(if has_damage { World::with_damage() } else { World::new() }, ops);
     }
 }
 
@@ -977,7 +980,7 @@ fn simulation_is_deterministic() {
     let way = |seed: u8| {
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]);
         let mut runner = TestRunner::new_with_rng(ProptestConfig::default(), rng);
-        live(ops().new_tree(&mut runner).expect("every seed has one").current())
+        simulate(ops().new_tree(&mut runner).expect("every seed has one").current())
     };
     let ways: Vec<u64> = (0..8).map(way).collect();
     assert_eq!(ways, (0..8).map(way).collect::<Vec<_>>());
@@ -990,7 +993,7 @@ fn simulation_is_deterministic() {
 fn truncated_record_is_never_acknowledged() {
     let publish = |topic, key| Op::Publish { node: 0, topic, size: 1, key, producer: None };
     let elect = Op::Elect { slot: 0, without: 0 };
-    live(vec![publish(0, Some(1)), Op::Tick { node: 0 }, publish(0, Some(1)), elect, publish(1, None)]);
+    simulate(vec![publish(0, Some(1)), Op::Tick { node: 0 }, publish(0, Some(1)), elect, publish(1, None)]);
 }
 
 /// Handles of the partitions of the first topic.
@@ -1038,17 +1041,17 @@ fn truncation_rolls_back_added_partitions() {
 /// Older versions kept rolled-back partitions and accepted messages for them.
 #[test]
 fn recovery_handles_messages_in_rolled_back_partitions() {
-    let (home, other) = (slot_of(b"one", 0), slot_of(b"one", 1));
-    let mut world = with_lone_message(home, other);
+    let (config_slot, other) = (slot_of(b"one", 0), slot_of(b"one", 1));
+    let mut world = with_lone_message(config_slot, other);
     world.elect(other, 0);
-    world.elect(home, 0);
+    world.elect(config_slot, 0);
     world.heal();
     world.check_equal();
     assert_eq!(partitions(&mut world, 0).len(), 1);
 
     // If that node leads again, followers accept the messages once the partition exists.
-    let mut world = with_lone_message(home, other);
-    for slot in [home, other] {
+    let mut world = with_lone_message(config_slot, other);
+    for slot in [config_slot, other] {
         let entry = world.table.get_mut(&slot).unwrap();
         *entry = (entry.0 + 1, Some(0));
     }
@@ -1062,11 +1065,11 @@ fn recovery_handles_messages_in_rolled_back_partitions() {
 }
 
 /// A node that has started with a message of a partition that its topic does not have.
-fn with_lone_message(home: u16, other: u16) -> World {
+fn with_lone_message(config_slot: u16, other: u16) -> World {
     let mut world = retaining(&Config::default());
     let node = &mut world.nodes[0];
     node.look();
-    let mut bytes = node.image.streams[&home].values().last().unwrap().clone();
+    let mut bytes = node.image.streams[&config_slot].values().last().unwrap().clone();
     let (batch, _) = Envelope::check(&bytes).unwrap().unwrap();
     assert_eq!(batch.kind, KIND_BATCH);
     Envelope { slot: other, partition: 1, sequence: 0, ..batch }.seal(&mut bytes);
@@ -1083,7 +1086,9 @@ fn full_follower_resumes_after_commit() {
     let passed = |at: usize| {
         [Op::Commit { node: 0 }, Op::Exchange { one: 0, other: 1 }, Op::Commit { node: 1 }, publish(at)]
     };
-    live((0..60).flat_map(|at| passed(at).into_iter().chain([Op::Exchange { one: 0, other: 1 }])).collect());
+    simulate(
+        (0..60).flat_map(|at| passed(at).into_iter().chain([Op::Exchange { one: 0, other: 1 }])).collect(),
+    );
 }
 
 /// A follower must accept a batch that exceeds its whole memory tier.
@@ -1098,7 +1103,7 @@ fn a_message_may_be_larger_than_the_memory_of_a_follower() {
     let passed = |at: usize| {
         [publish(at % 3), Op::Commit { node: 0 }, both.clone(), Op::Commit { node: 1 }, both.clone()]
     };
-    live_in(world, (0..9).flat_map(passed).collect());
+    simulate_in(world, (0..9).flat_map(passed).collect());
 }
 
 /// Flipped or missing bytes in peer messages must not break any invariant.
@@ -1179,7 +1184,7 @@ fn deleted_topic_is_purged_only_after_catch_up() {
 fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     let mut world = World::new();
     world.heal();
-    let levels = |world: &World| world.answered.iter().map(|published| published.level).collect::<Vec<_>>();
+    let levels = |world: &World| world.acked.iter().map(|published| published.level).collect::<Vec<_>>();
     let publish = |world: &mut World, at: usize| {
         while world.count % 3 != 2 {
             world.count += 1; // the next one is at `quorum`
@@ -1230,11 +1235,11 @@ fn snapshot_does_not_wait_for_leader_only_data() {
     publish(&mut world);
     assert!(world.copy(1));
     world.check();
-    assert!(world.answered.is_empty());
+    assert!(world.acked.is_empty());
     world.learn(1);
     world.exchange(1, 0);
     world.check();
-    assert_eq!(world.answered.len(), 1);
+    assert_eq!(world.acked.len(), 1);
     // The second node's in-memory ack counted toward the quorum, and still does after a reconnect.
     assert!(!world.copy(1));
     world.lose(0, 1);
@@ -1245,7 +1250,7 @@ fn snapshot_does_not_wait_for_leader_only_data() {
     world.crash(0);
     world.heal();
     world.check_equal();
-    assert_eq!(world.answered.len(), 1);
+    assert_eq!(world.acked.len(), 1);
 }
 
 /// Unsynced data on a follower, in any slot, must not delay a `quorum` ack.
@@ -1259,12 +1264,12 @@ fn quorum_ack_does_not_wait_for_fsync() {
         }
         world.publish(0, topic, 10, None, None);
         world.nodes[0].log.end_tick(world.now_ns);
-        assert!(world.answered.is_empty());
+        assert!(world.acked.is_empty());
         world.exchange(0, 1);
         world.check();
     }
     assert!(world.nodes[1].log.stands().iter().any(|stand| stand.synced < stand.end));
-    assert_eq!(world.answered.iter().map(|published| published.level).collect::<Vec<_>>(), [Level::Quorum]);
+    assert_eq!(world.acked.iter().map(|published| published.level).collect::<Vec<_>>(), [Level::Quorum]);
 }
 
 /// Truncated keyed batches are interleaved with valid ones. Only the valid ones may be indexed.
@@ -1280,7 +1285,7 @@ fn truncated_keys_are_not_indexed() {
     let both = |at: usize| [publish(at), Op::Commit { node: 0 }];
     let pass = [Op::Exchange { one: 0, other: 1 }, Op::Commit { node: 1 }, Op::Exchange { one: 0, other: 1 }];
     let elect = |slot: usize| Op::Elect { slot, without: 0 };
-    live(
+    simulate(
         (0..9).flat_map(both).chain(pass).chain((9..30).flat_map(both)).chain([elect(0), elect(1)]).collect(),
     );
 }
@@ -1650,7 +1655,7 @@ fn uncommitted_records_do_not_trigger_retention() {
 #[test]
 fn retry_waits_for_a_current_majority() {
     let publish = |key| Op::Publish { node: 0, topic: 0, size: 1, key, producer: None };
-    live(vec![
+    simulate(vec![
         Op::Copy { node: 2 },
         publish(None),
         publish(None),
@@ -1768,7 +1773,7 @@ fn publish_may_race_with_a_ttl_change() {
     for (before, after) in [(100, 2), (2, 100), (0, 2)] {
         let mut world = World::new();
         let first = Config { partitions: 2, ttl_s: before, retention_age_s: 3_600, ..Config::default() };
-        tell(&mut world, 2, &first);
+        put_config(&mut world, 2, &first);
         world.heal();
         let slot = slot_of(b"three", 1);
         world.elect(slot, 0);
@@ -1777,7 +1782,7 @@ fn publish_may_race_with_a_ttl_change() {
         assert_ne!(other, 0);
         world.now_ns += SECOND;
         let second = Config { ttl_s: after, ..first };
-        tell(&mut world, 2, &second);
+        put_config(&mut world, 2, &second);
         world.now_ns += 1;
         world.publish(other, 2, 10, None, None);
         world.publish(other, 2, 10, None, None);
@@ -1800,13 +1805,13 @@ fn ttl_change_may_arrive_after_its_messages() {
     for (before, after) in [(0, 2), (2, 5), (100, 2)] {
         let mut world = World::new();
         let first = Config { partitions: 2, ttl_s: before, retention_age_s: 3_600, ..Config::default() };
-        tell(&mut world, 2, &first);
-        tell(&mut world, 0, &Config { ttl_s: 1, ..Config::default() });
+        put_config(&mut world, 2, &first);
+        put_config(&mut world, 0, &Config { ttl_s: 1, ..Config::default() });
         world.publish(0, 0, 10, None, None);
         pass(&mut world, &[0, 1, 2]);
         world.now_ns += SECOND;
         let second = Config { ttl_s: after, ..first };
-        tell(&mut world, 2, &second);
+        put_config(&mut world, 2, &second);
         for _ in 0..6 {
             world.publish(0, 2, 10, None, None);
             pass(&mut world, &[0, 1]);
@@ -1876,7 +1881,7 @@ fn batches_on_disk(node: &Node) -> Vec<(u64, Vec<StoredBatch>, Lifespans)> {
 }
 
 /// Sets a topic's configuration on node 0.
-fn tell(world: &mut World, topic: usize, config: &Config) {
+fn put_config(world: &mut World, topic: usize, config: &Config) {
     world.configure(0, topic, |log, name, now_ns| {
         log.put_topic(name, config, now_ns).unwrap();
     });
@@ -1915,7 +1920,7 @@ fn ttl_change_does_not_revive_expired_messages() {
     world.now_ns += 10 * SECOND;
     sweep(&mut world);
     clean(&mut world.nodes[0]);
-    tell(&mut world, 0, &Config::default());
+    put_config(&mut world, 0, &Config::default());
     world.heal();
     for node in 1..NODES {
         world.crash(node);
@@ -1932,12 +1937,12 @@ fn ttl_change_does_not_revive_expired_messages() {
 /// configuration.
 fn configured_late(before: &Config, after: &Config, away_s: i64) -> World {
     let mut world = World::new();
-    tell(&mut world, 2, before);
+    put_config(&mut world, 2, before);
     world.heal();
     for step in 0..70_u8 {
         world.now_ns += SECOND / 100;
         if step == 60 {
-            tell(&mut world, 2, after);
+            put_config(&mut world, 2, after);
         }
         let is_late = step >= 60;
         // Publishes alternate between partitions, so adjust the counter to pick one.
@@ -1954,7 +1959,7 @@ fn configured_late(before: &Config, after: &Config, away_s: i64) -> World {
 #[test]
 fn replicas_remove_expired_idempotency_keys() {
     let mut world = World::new();
-    tell(&mut world, 0, &Config { dedup_window_s: 5, ..Config::default() });
+    put_config(&mut world, 0, &Config { dedup_window_s: 5, ..Config::default() });
     world.heal();
     for key in 0..200_u8 {
         world.now_ns += SECOND;

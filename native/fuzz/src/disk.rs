@@ -1,8 +1,8 @@
 //! Fuzzes the disk formats: no panics, lookups stay in bounds, and scan events cover the log
 //! without gaps.
 use sprawl_core::disk::{
-    self, bloom_place, check_value, snapshot_entries, Bloom, Event, Header, Key, PartitionEntries, Piece,
-    Scan, SlotEntries, Thin,
+    self, bloom_place, check_value, snapshot_entries, Bloom, Event, Fragment, Header, Key, PartitionEntries,
+    Scan, SlotEntries, Sparse,
 };
 
 /// Treats `data` as each kind of value, as log bytes, and as a series of fragments.
@@ -21,13 +21,13 @@ fn values(data: &[u8]) {
         } else {
             assert!(!is_whole);
         }
-        if let Ok(piece) = Piece::parse(key, value) {
-            assert_eq!(piece.bytes, &value[16..]);
+        if let Ok(fragment) = Fragment::parse(key, value) {
+            assert_eq!(fragment.bytes, &value[16..]);
         }
-        if let Some(thin) = Thin::parse(key, value) {
-            for (lsn, bytes) in thin.runs() {
-                let (end, at) = thin.at(lsn);
-                assert!(thin.lsn <= lsn && end == lsn + bytes.len() as u64 && end <= thin.end);
+        if let Some(sparse) = Sparse::parse(key, value) {
+            for (lsn, bytes) in sparse.runs() {
+                let (end, at) = sparse.at(lsn);
+                assert!(sparse.lsn <= lsn && end == lsn + bytes.len() as u64 && end <= sparse.end);
                 assert!(value[at.expect("it begins a run")..].starts_with(bytes));
             }
         }
@@ -62,7 +62,7 @@ fn log_bytes(data: &[u8]) {
     if let Ok(pairs) = disk::cut(77, &parts) {
         let mut whole = Vec::new();
         for pair in &pairs {
-            whole.extend_from_slice(Piece::parse(&pair.key, &pair.value).expect("our own piece").bytes);
+            whole.extend_from_slice(Fragment::parse(&pair.key, &pair.value).expect("our own fragment").bytes);
         }
         assert_eq!(whole, data);
     }
@@ -79,16 +79,16 @@ fn log_bytes(data: &[u8]) {
 fn scan(data: &[u8]) {
     let (mut scan, mut events) = (Scan::new(0, true), Vec::new());
     let (mut lsn, mut bytes) = (0_u64, 0_u64);
-    for piece in data.chunks(200) {
-        let length = piece.len() as u64;
-        let oddity = piece[0] >> 4;
+    for fragment in data.chunks(200) {
+        let length = fragment.len() as u64;
+        let oddity = fragment[0] >> 4;
         let lsn_stated = if oddity == 9 { lsn + 1 } else { lsn };
         let mut value = vec![if oddity == 10 { 2 } else { 1 }];
-        let first = u32::from(piece[piece.len() - 1]).min(length as u32 - 1);
+        let first = u32::from(fragment[fragment.len() - 1]).min(length as u32 - 1);
         value.extend_from_slice(&first.to_le_bytes()[..3]);
         value.extend_from_slice(&(length as u32).to_le_bytes());
         value.extend_from_slice(&lsn_stated.to_le_bytes());
-        value.extend_from_slice(piece);
+        value.extend_from_slice(fragment);
         scan.feed(&lsn.to_be_bytes(), &value, &mut events, |_, _, whole| bytes += whole.len() as u64);
         lsn += length;
     }
@@ -103,7 +103,7 @@ fn scan(data: &[u8]) {
             }
             Event::Damaged { start, end, .. }
             | Event::Torn { start, end, .. }
-            | Event::Thin { start, end }
+            | Event::Sparse { start, end }
             | Event::Cleaned { start, end } => {
                 assert!(start == at && end > start, "{events:?}");
                 at = end;

@@ -1,4 +1,4 @@
-//! What the instruction counts and benchmarks share: an engine on fixed input. Not an example itself.
+//! The engine and fixed input shared by the instruction counts and benchmarks. Not an example.
 #![allow(dead_code)] // each program uses its part
 
 use sprawl_core::batch::{Builder, Record};

@@ -3,7 +3,7 @@
 //!
 //! Numbers are LEB128 unless a size is given. The body has three sections:
 //! 1. The entry count, then runs of consecutive partitions: topic id (8 bytes), first partition,
-//! length.
+//!    length.
 //! 2. The epochs, in blocks.
 //! 3. The offsets, in blocks.
 //!

@@ -77,7 +77,7 @@ mod tests {
         let bytes = record(SALT, 7, &[b"ab", b"", b"cde"]);
         assert_eq!(bytes.len(), RECORD_HEADER_LEN + 5);
         assert_eq!(read(SALT, &bytes), Some((7, &b"abcde"[..])));
-        let more = [&bytes[..], b"what lay there before"].concat();
+        let more = [&bytes[..], b"stale trailing bytes"].concat();
         assert_eq!(read(SALT, &more), Some((7, &b"abcde"[..])));
     }
 

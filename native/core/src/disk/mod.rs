@@ -12,10 +12,10 @@ mod bloom;
 mod check;
 mod dedup_index;
 mod entries;
+mod fragment;
 mod header;
 mod index;
 mod journal;
-mod piece;
 mod scan;
 mod snapshot;
 mod sparse;
@@ -29,15 +29,15 @@ pub use dedup_index::{key_entries, producer_entries, KeyEntry, ProducerEntry, PR
 pub use entries::{
     lifetime_entries, LifetimeEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry,
 };
+pub use fragment::{cut, Fragment, FRAGMENT_BYTES_MAX, FRAGMENT_HEADER_LEN};
 pub use header::Header;
 pub use index::{Key, Section};
 pub use journal::{begun as journal_begun, read as journal_read, record as journal_record};
 pub use journal::{PAGE_LEN as JOURNAL_PAGE_LEN, RECORD_HEADER_LEN as JOURNAL_RECORD_HEADER_LEN};
-pub use piece::{cut, Piece, PIECE_BYTES_MAX, PIECE_HEADER_LEN};
 pub use scan::{Claim, Event, Scan};
 pub use snapshot::{entries as snapshot_entries, pack as snapshot_pack, State};
-pub use sparse::{has_slot, reshape, Reshaped, SlotBits, Thin};
-pub(crate) use truncations::voided;
+pub use sparse::{has_slot, reshape, Reshaped, SlotBits, Sparse};
+pub(crate) use truncations::truncated_ranges;
 pub(crate) use window::verify_all;
 pub use window::{build, find_key, seal, Window};
 

@@ -8,8 +8,8 @@
 //!
 //! At most two envelopes are buffered, and a length contradicted by two later fragments is rejected
 //! at once, so each byte is hashed only a few times.
-use super::piece::{self, Piece};
-use super::sparse::Thin;
+use super::fragment::{self, Fragment};
+use super::sparse::Sparse;
 use super::window::verify_all;
 use super::{u32_at, Damage};
 use crate::envelope::{Envelope, ENVELOPE_BYTES_MAX, ENVELOPE_LEN};
@@ -65,7 +65,7 @@ pub enum Event {
         end: u64,
     },
     /// Verified envelopes, with gaps where batches were pruned because other nodes store them.
-    Thin {
+    Sparse {
         /// First position.
         start: u64,
         /// LSN of the next envelope.
@@ -94,14 +94,14 @@ pub enum Event {
 }
 
 /// A buffered fragment's LSN range and the first envelope boundary that it records.
-struct Mark {
+struct FragmentBounds {
     lsn: u64,
     end: u64,
     first: Option<u64>,
     is_met: bool,
 }
 
-struct Lost {
+struct CorruptRange {
     from: u64,
     reason: String,
     claim: Option<Claim>,
@@ -121,8 +121,8 @@ pub struct Scan {
     at: u64,
     held: Vec<u8>,
     done: usize,
-    marks: VecDeque<Mark>,
-    lost: Option<Lost>,
+    marks: VecDeque<FragmentBounds>,
+    lost: Option<CorruptRange>,
     run: u64,
     /// The cleaned range declared by the last value. It is unconfirmed until the next value, which
     /// may start earlier.
@@ -171,27 +171,30 @@ impl Scan {
         mut whole: impl FnMut(u64, &Envelope, &[u8]),
     ) {
         self.end_cleaned(<[u8; 8]>::try_from(key).ok().map(u64::from_be_bytes), events);
-        let cleaned = piece::cleaned(key, value);
+        let cleaned = fragment::cleaned(key, value);
         if let Some(range) = cleaned.filter(|range| range.start >= self.next) {
             self.end_before(range.start, events, &mut whole);
             self.cleaned = Some(range);
             return;
         }
-        if let Some(thin) = Thin::parse(key, value).filter(|thin| thin.lsn >= self.next) {
-            self.end_before(thin.lsn, events, &mut whole);
-            return self.read_thin(&thin, events, &mut whole);
+        if let Some(sparse) = Sparse::parse(key, value).filter(|sparse| sparse.lsn >= self.next) {
+            self.end_before(sparse.lsn, events, &mut whole);
+            return self.scan_sparse(&sparse, events, &mut whole);
         }
-        let piece = match Piece::parse(key, value) {
-            Ok(piece) if piece.lsn >= self.next => piece,
+        let fragment = match Fragment::parse(key, value) {
+            Ok(fragment) if fragment.lsn >= self.next => fragment,
             // The first fragment may start before the scan, because a window can end mid-fragment.
-            Ok(piece) if self.next == self.begin && piece.end() > self.begin => piece.from(self.begin),
+            Ok(fragment) if self.next == self.begin && fragment.end() > self.begin => {
+                fragment.from(self.begin)
+            }
             refused => {
                 let reason = match refused {
-                    Ok(piece) => format!("log value at {} begins before {}", piece.lsn, self.next),
+                    Ok(fragment) => format!("log value at {} begins before {}", fragment.lsn, self.next),
                     Err(damage) => damage.reason,
                 };
                 let start = <[u8; 8]>::try_from(key).map_or(self.next, u64::from_be_bytes);
-                let size = value.len().saturating_sub(super::PIECE_HEADER_LEN).min(super::PIECE_BYTES_MAX);
+                let size =
+                    value.len().saturating_sub(super::FRAGMENT_HEADER_LEN).min(super::FRAGMENT_BYTES_MAX);
                 let end = start.saturating_add(size as u64);
                 if i64::try_from(start).is_ok() {
                     self.seen = self.seen.max(end);
@@ -200,19 +203,19 @@ impl Scan {
                 return;
             }
         };
-        if piece.lsn > self.next {
+        if fragment.lsn > self.next {
             self.walk(true, events, &mut whole);
-            self.leap(piece.lsn, events);
+            self.skip_hole(fragment.lsn, events);
         }
         self.held.drain(..self.done);
         self.done = 0;
-        self.held.extend_from_slice(piece.bytes);
-        self.next = piece.end();
+        self.held.extend_from_slice(fragment.bytes);
+        self.next = fragment.end();
         self.seen = self.seen.max(self.next);
-        let first = piece.first.map(|first| piece.lsn + u64::from(first));
-        self.marks.push_back(Mark { lsn: piece.lsn, end: piece.end(), first, is_met: false });
+        let first = fragment.first.map(|first| fragment.lsn + u64::from(first));
+        self.marks.push_back(FragmentBounds { lsn: fragment.lsn, end: fragment.end(), first, is_met: false });
         self.walk(false, events, &mut whole);
-        self.tell_whole(events);
+        self.emit_valid_range(events);
     }
 
     /// Ends the scan and reports any trailing bytes as torn.
@@ -220,12 +223,12 @@ impl Scan {
         self.end_cleaned(None, events);
         self.walk(true, events, &mut whole);
         if self.seen > self.next {
-            self.leap(self.seen, events);
+            self.skip_hole(self.seen, events);
         }
-        self.tell_whole(events);
+        self.emit_valid_range(events);
         if let Some(lost) = self.lost.take() {
             self.run = self.next;
-            let Lost { from: start, reason, claim, .. } = lost;
+            let CorruptRange { from: start, reason, claim, .. } = lost;
             events.push(Event::Torn { start, end: self.next, reason, claim });
         }
     }
@@ -240,24 +243,24 @@ impl Scan {
     ) {
         self.walk(true, events, whole);
         if start > self.next {
-            self.leap(start, events);
+            self.skip_hole(start, events);
         }
-        self.tell_whole(events);
-        if let Some(Lost { from, reason, claim, .. }) = self.lost.take() {
+        self.emit_valid_range(events);
+        if let Some(CorruptRange { from, reason, claim, .. }) = self.lost.take() {
             events.push(Event::Damaged { start: from, end: start, reason, claim });
         }
     }
 
     /// Verifies each run of a sparse fragment separately. A corrupt range extends to the valid
     /// envelope that its length points to, or else to the end of the run.
-    fn read_thin(
+    fn scan_sparse(
         &mut self,
-        thin: &Thin<'_>,
+        sparse: &Sparse<'_>,
         events: &mut Vec<Event>,
         whole: &mut impl FnMut(u64, &Envelope, &[u8]),
     ) {
-        let mut sound = thin.lsn;
-        for (mut lsn, mut bytes) in thin.runs() {
+        let mut sound = sparse.lsn;
+        for (mut lsn, mut bytes) in sparse.runs() {
             while !bytes.is_empty() {
                 let length = match self.verified(bytes) {
                     Ok((envelope, length)) => {
@@ -271,7 +274,7 @@ impl Scan {
                             bytes.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
                         let is_right = bytes.get(stated..).is_some_and(|rest| self.verified(rest).is_ok());
                         let length = if is_right { stated } else { bytes.len() };
-                        events.extend((sound < lsn).then_some(Event::Thin { start: sound, end: lsn }));
+                        events.extend((sound < lsn).then_some(Event::Sparse { start: sound, end: lsn }));
                         sound = lsn + length as u64;
                         events.push(Event::Damaged { start: lsn, end: sound, reason, claim: None });
                         length
@@ -280,10 +283,10 @@ impl Scan {
                 (lsn, bytes) = (lsn + length as u64, &bytes[length..]);
             }
         }
-        events.extend((sound < thin.end).then_some(Event::Thin { start: sound, end: thin.end }));
-        self.forget(thin.end);
-        self.seen = self.seen.max(thin.end);
-        self.run = thin.end;
+        events.extend((sound < sparse.end).then_some(Event::Sparse { start: sound, end: sparse.end }));
+        self.reset_buffer(sparse.end);
+        self.seen = self.seen.max(sparse.end);
+        self.run = sparse.end;
     }
 
     /// Verifies the complete envelope at the start of `bytes` and returns it with its length.
@@ -307,23 +310,23 @@ impl Scan {
             events.push(Event::Value { start, end, reason });
         }
         events.push(Event::Cleaned { start, end });
-        self.forget(end);
+        self.reset_buffer(end);
         self.seen = self.seen.max(end);
         self.run = end;
     }
 
     /// Reports the missing bytes up to `to` as a hole and skips them.
-    fn leap(&mut self, to: u64, events: &mut Vec<Event>) {
-        self.tell_whole(events);
+    fn skip_hole(&mut self, to: u64, events: &mut Vec<Event>) {
+        self.emit_valid_range(events);
         events.push(Event::Hole { start: self.next, end: to });
         let from = self.at;
         let reason = format!("{} bytes at {} are missing", to - self.next, self.next);
-        self.lost.get_or_insert(Lost { from, reason, claim: None, ends: Vec::new() }).ends.clear();
-        self.forget(to);
+        self.lost.get_or_insert(CorruptRange { from, reason, claim: None, ends: Vec::new() }).ends.clear();
+        self.reset_buffer(to);
     }
 
     /// Discards the buffer and continues at `to`.
-    fn forget(&mut self, to: u64) {
+    fn reset_buffer(&mut self, to: u64) {
         self.held.clear();
         self.done = 0;
         self.marks.clear();
@@ -331,7 +334,7 @@ impl Scan {
         self.next = to;
     }
 
-    fn tell_whole(&mut self, events: &mut Vec<Event>) {
+    fn emit_valid_range(&mut self, events: &mut Vec<Event>) {
         let end = self.lost.as_ref().map_or(self.at, |lost| lost.from);
         if end > self.run {
             events.push(Event::Whole { start: self.run, end });
@@ -343,7 +346,7 @@ impl Scan {
     fn walk(&mut self, is_end: bool, events: &mut Vec<Event>, whole: &mut impl FnMut(u64, &Envelope, &[u8])) {
         loop {
             if self.lost.is_some() {
-                if !self.resume(is_end, events) {
+                if !self.resynchronize(is_end, events) {
                     return;
                 }
                 continue;
@@ -351,25 +354,25 @@ impl Scan {
             if self.done == self.held.len() {
                 return;
             }
-            match self.whole_at(self.at) {
+            match self.verify_at(self.at) {
                 Ok(Some((envelope, length))) => {
-                    self.meet(self.at, events);
+                    self.check_first_boundary(self.at, events);
                     whole(self.at, &envelope, &self.held[self.done..self.done + length]);
                     self.batches += 1;
                     self.records += u64::from(envelope.records_count);
                     self.done += length;
                     self.at += length as u64;
-                    self.pass(self.at, events);
+                    self.drop_fragments_before(self.at, events);
                 }
                 Ok(None) if !is_end => return,
-                Ok(None) => self.lose("envelope is incomplete".into()),
-                Err(damage) => self.lose(damage.reason),
+                Ok(None) => self.begin_corrupt_range("envelope is incomplete".into()),
+                Err(damage) => self.begin_corrupt_range(damage.reason),
             }
         }
     }
 
     /// Verifies the buffered envelope at `lsn`. Returns `None` if it is incomplete.
-    fn whole_at(&self, lsn: u64) -> Result<Option<(Envelope, usize)>, Damage> {
+    fn verify_at(&self, lsn: u64) -> Result<Option<(Envelope, usize)>, Damage> {
         let bytes = &self.held[self.done + (lsn - self.at) as usize..];
         let parsed = Envelope::parse(bytes).map_err(|error| Damage::new(error.to_string()))?;
         let Some((_, length)) = parsed else { return Ok(None) };
@@ -389,13 +392,13 @@ impl Scan {
     /// Returns whether two fragments record envelope boundaries inside `start..end`. One is not
     /// enough, as it could itself be corrupt.
     fn is_contradicted(&self, start: u64, end: u64) -> bool {
-        let inside = |mark: &&Mark| mark.first.is_some_and(|first| start < first && first < end);
+        let inside = |mark: &&FragmentBounds| mark.first.is_some_and(|first| start < first && first < end);
         self.marks.iter().filter(inside).nth(1).is_some()
     }
 
     /// Starts a corrupt range at the current position.
     #[cold]
-    fn lose(&mut self, reason: String) {
+    fn begin_corrupt_range(&mut self, reason: String) {
         let bytes = &self.held[self.done..];
         let mut ends = Vec::new();
         let mut end = |length: usize| {
@@ -419,12 +422,12 @@ impl Scan {
             });
         }
         ends.sort_unstable();
-        self.lost = Some(Lost { from: self.at, reason, claim, ends });
+        self.lost = Some(CorruptRange { from: self.at, reason, claim, ends });
     }
 
     /// Tries to resynchronize at a valid envelope or a recorded boundary. Returns `false` if more
     /// bytes are needed.
-    fn resume(&mut self, is_end: bool, events: &mut Vec<Event>) -> bool {
+    fn resynchronize(&mut self, is_end: bool, events: &mut Vec<Event>) -> bool {
         let held_end = self.at + (self.held.len() - self.done) as u64;
         let lost = self.lost.as_ref().expect("called when something is lost");
         let from = lost.from.max(self.at);
@@ -436,7 +439,7 @@ impl Scan {
                     break;
                 }
             } else {
-                match self.whole_at(end) {
+                match self.verify_at(end) {
                     Ok(Some(_)) => {
                         found = Some(end);
                         break;
@@ -459,12 +462,12 @@ impl Scan {
         let Some(found) = found else {
             self.lost.as_mut().expect("still lost").ends = rest;
             if !is_waiting {
-                self.forget(self.next);
+                self.reset_buffer(self.next);
             }
             return false;
         };
-        self.tell_whole(events);
-        let Lost { from: start, reason, claim, .. } = self.lost.take().expect("still lost");
+        self.emit_valid_range(events);
+        let CorruptRange { from: start, reason, claim, .. } = self.lost.take().expect("still lost");
         events.push(Event::Damaged { start, end: found, reason, claim });
         self.done += (found - self.at) as usize;
         self.at = found;
@@ -481,7 +484,7 @@ impl Scan {
 
     /// If the envelope at `lsn` is the first in its fragment, checks that the fragment header
     /// agrees.
-    fn meet(&mut self, lsn: u64, events: &mut Vec<Event>) {
+    fn check_first_boundary(&mut self, lsn: u64, events: &mut Vec<Event>) {
         let Some(mark) = self.marks.front_mut() else { return };
         debug_assert!((mark.lsn..mark.end).contains(&lsn));
         if !mark.is_met && mark.first != Some(lsn) {
@@ -492,7 +495,7 @@ impl Scan {
 
     /// Drops the fragments that end at or before `lsn`, reporting recorded boundaries that had no
     /// envelope.
-    fn pass(&mut self, lsn: u64, events: &mut Vec<Event>) {
+    fn drop_fragments_before(&mut self, lsn: u64, events: &mut Vec<Event>) {
         while let Some(mark) = self.marks.front().filter(|mark| mark.end <= lsn) {
             if !mark.is_met && mark.first.is_some() {
                 events.push(wrong_first(mark, None));
@@ -503,7 +506,7 @@ impl Scan {
 }
 
 #[cold]
-fn wrong_first(mark: &Mark, found: Option<u64>) -> Event {
+fn wrong_first(mark: &FragmentBounds, found: Option<u64>) -> Event {
     let name = |lsn: Option<u64>| lsn.map_or_else(|| "none".into(), |lsn| format!("one at {lsn}"));
     let reason = format!("its first envelope is {}, not {}", name(found), name(mark.first));
     Event::Value { start: mark.lsn, end: mark.end, reason }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 const ENTRY_HEAD_LEN: usize = 6;
-const FORGOTTEN: u32 = u32::MAX;
+const TOMBSTONE: u32 = u32::MAX;
 
 /// A key and its latest value. `None` is a tombstone.
 pub type State<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -86,7 +86,7 @@ impl States {
         let mut write = |&(count, bytes): &(usize, usize)| {
             put(tail, Section::Snapshot, count, bytes, |mut out| {
                 for (key, value) in states.by_ref().take(count) {
-                    let length = value.as_ref().map_or(FORGOTTEN, |value| value.len() as u32);
+                    let length = value.as_ref().map_or(TOMBSTONE, |value| value.len() as u32);
                     out[0..2].copy_from_slice(&(key.len() as u16).to_le_bytes());
                     out[2..6].copy_from_slice(&length.to_le_bytes());
                     let (own, rest) = out[ENTRY_HEAD_LEN..].split_at_mut(key.len());
@@ -128,9 +128,9 @@ pub fn entries(value: &[u8]) -> Result<Vec<State<'_>>, Damage> {
         let (head, after) = rest.split_at_checked(ENTRY_HEAD_LEN).ok_or_else(damage)?;
         let (key, after) = after.split_at_checked(u16_at(head, 0) as usize).ok_or_else(damage)?;
         let length = u32_at(head, 2);
-        let size = if length == FORGOTTEN { 0 } else { length as usize };
+        let size = if length == TOMBSTONE { 0 } else { length as usize };
         let (state, after) = after.split_at_checked(size).ok_or_else(damage)?;
-        out.push((key, (length != FORGOTTEN).then_some(state)));
+        out.push((key, (length != TOMBSTONE).then_some(state)));
         rest = after;
     }
     if !rest.is_empty() {

@@ -3,7 +3,7 @@
 //! [`reshape`] prunes slots or restores batches while covering the same LSN range. Only complete
 //! client batches are pruned. Every kept or restored envelope is verified and keeps its bytes and
 //! LSN. A sparse fragment and each of its runs start and end on envelope boundaries.
-use super::piece::{self, Piece, PIECE_HEADER_LEN};
+use super::fragment::{self, Fragment, FRAGMENT_HEADER_LEN};
 use super::{u32_at, u64_at, Damage, VERSION};
 use crate::envelope::{Envelope, KIND_BATCH};
 use crate::limits::{DISK_VALUE_BYTES_MAX, SLOTS_COUNT};
@@ -11,9 +11,9 @@ use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Version byte of a sparse fragment.
-const THIN: u8 = 3;
+const SPARSE: u8 = 3;
 /// Offset of the run table. It follows the fragment header and a checksum over header and table.
-const TABLE_AT: usize = PIECE_HEADER_LEN + 8;
+const TABLE_AT: usize = FRAGMENT_HEADER_LEN + 8;
 const RUN_LEN: usize = 8;
 /// Longer runs are stored as ordinary fragments, where the unused part of the last LMDB page is
 /// negligible.
@@ -30,7 +30,7 @@ pub fn has_slot(slots: &SlotBits, slot: u16) -> bool {
 
 /// A sparse fragment: runs of complete envelopes separated by pruned gaps.
 #[derive(Clone, Copy, Debug)]
-pub struct Thin<'a> {
+pub struct Sparse<'a> {
     /// First position.
     pub lsn: u64,
     /// Position after the last.
@@ -39,16 +39,17 @@ pub struct Thin<'a> {
     bytes: &'a [u8],
 }
 
-impl<'a> Thin<'a> {
+impl<'a> Sparse<'a> {
     /// Parses a sparse fragment. Returns `None` for another kind of value, or a corrupt header or
     /// run table.
     #[must_use]
     pub fn parse(key: &[u8], value: &'a [u8]) -> Option<Self> {
         let lsn = u64::from_be_bytes(key.try_into().ok()?);
-        let head = value.first_chunk::<TABLE_AT>().filter(|head| head[0] == THIN)?;
+        let head = value.first_chunk::<TABLE_AT>().filter(|head| head[0] == SPARSE)?;
         let (table, bytes) = value[TABLE_AT..].split_at_checked((u32_at(head, 0) >> 8) as usize * RUN_LEN)?;
         let end = lsn.checked_add(u64::from(u32_at(head, 4))).filter(|&end| i64::try_from(end).is_ok())?;
-        if u64_at(head, 8) != lsn || lsn == end || checksum(head, table) != u64_at(head, PIECE_HEADER_LEN) {
+        if u64_at(head, 8) != lsn || lsn == end || checksum(head, table) != u64_at(head, FRAGMENT_HEADER_LEN)
+        {
             return None;
         }
         let (mut free, mut taken) = (0, 0);
@@ -94,7 +95,7 @@ impl<'a> Thin<'a> {
 }
 
 fn checksum(head: &[u8], table: &[u8]) -> u64 {
-    xxh3_64_with_seed(table, xxh3_64_with_seed(&head[..PIECE_HEADER_LEN], 0))
+    xxh3_64_with_seed(table, xxh3_64_with_seed(&head[..FRAGMENT_HEADER_LEN], 0))
 }
 
 /// The replacement values produced by [`reshape`].
@@ -128,14 +129,14 @@ pub fn reshape(
         match span {
             Span::Cleaned(range) => packer.cleaned(range)?,
             Span::Shed(range) => rest = packer.fill(range, rest)?,
-            Span::Bytes(lsn, bytes) => is_changed |= packer.sift(*lsn, bytes, shed)?,
+            Span::Bytes(lsn, bytes) => is_changed |= packer.add_pruning(*lsn, bytes, shed)?,
         }
     }
     if let Some((lsn, _)) = rest.first() {
         return Err(Damage::new(format!("nothing was pruned at {lsn}")));
     }
     packer.end_run()?;
-    packer.end_piece()?;
+    packer.end_fragment()?;
     packer.done.values.extend(after);
     Ok(is_changed.then_some(packer.done))
 }
@@ -159,14 +160,14 @@ impl Outline {
     fn of(values: &[(&[u8], &[u8])], range: &Range<u64>) -> Result<Self, Damage> {
         let (mut outline, mut at) = (Self::default(), range.start);
         for &(key, value) in values {
-            let covered = if let Some(cleaned) = piece::cleaned(key, value) {
+            let covered = if let Some(cleaned) = fragment::cleaned(key, value) {
                 outline.spans.push(Span::Cleaned(cleaned.clone()));
                 cleaned
-            } else if let Some(thin) = Thin::parse(key, value) {
-                outline.take_thin(&thin);
-                thin.lsn..thin.end
+            } else if let Some(sparse) = Sparse::parse(key, value) {
+                outline.add_sparse(&sparse);
+                sparse.lsn..sparse.end
             } else {
-                outline.take_piece(&Piece::parse(key, value)?, range)
+                outline.add_fragment(&Fragment::parse(key, value)?, range)
             };
             if covered.start != at || covered.is_empty() || covered.end > range.end {
                 return Err(Damage::new(format!("no log value starts at {at} and ends by {}", range.end)));
@@ -180,37 +181,37 @@ impl Outline {
     }
 
     /// Adds a fragment and returns the part of its LSN range that overlaps `range`.
-    fn take_piece(&mut self, piece: &Piece<'_>, range: &Range<u64>) -> Range<u64> {
-        let inside = piece.lsn.max(range.start)..piece.end().min(range.end);
+    fn add_fragment(&mut self, fragment: &Fragment<'_>, range: &Range<u64>) -> Range<u64> {
+        let inside = fragment.lsn.max(range.start)..fragment.end().min(range.end);
         if inside.is_empty() {
             return inside;
         }
-        let (from, to) = ((inside.start - piece.lsn) as usize, (inside.end - piece.lsn) as usize);
+        let (from, to) = ((inside.start - fragment.lsn) as usize, (inside.end - fragment.lsn) as usize);
         if from > 0 {
-            let first = piece.first.filter(|&first| (first as usize) < from);
-            self.before = Some(plain(piece.lsn, first, &piece.bytes[..from]));
+            let first = fragment.first.filter(|&first| (first as usize) < from);
+            self.before = Some(plain(fragment.lsn, first, &fragment.bytes[..from]));
         }
-        if to < piece.bytes.len() {
-            self.after = Some(plain(inside.end, Some(0), &piece.bytes[to..]));
+        if to < fragment.bytes.len() {
+            self.after = Some(plain(inside.end, Some(0), &fragment.bytes[to..]));
         }
-        self.take_bytes(inside.start, &piece.bytes[from..to]);
+        self.add_bytes(inside.start, &fragment.bytes[from..to]);
         inside
     }
 
-    fn take_thin(&mut self, thin: &Thin<'_>) {
-        let mut at = thin.lsn;
-        for (lsn, bytes) in thin.runs().chain([(thin.end, &[][..])]) {
+    fn add_sparse(&mut self, sparse: &Sparse<'_>) {
+        let mut at = sparse.lsn;
+        for (lsn, bytes) in sparse.runs().chain([(sparse.end, &[][..])]) {
             if at < lsn {
                 self.spans.push(Span::Shed(at..lsn));
             }
             if !bytes.is_empty() {
-                self.take_bytes(lsn, bytes);
+                self.add_bytes(lsn, bytes);
             }
             at = lsn + bytes.len() as u64;
         }
     }
 
-    fn take_bytes(&mut self, lsn: u64, bytes: &[u8]) {
+    fn add_bytes(&mut self, lsn: u64, bytes: &[u8]) {
         match self.spans.last_mut() {
             Some(Span::Bytes(_, held)) => held.extend_from_slice(bytes),
             _ => self.spans.push(Span::Bytes(lsn, bytes.to_vec())),
@@ -225,7 +226,7 @@ fn header(version: u8, number: u32, length: u64, lsn: u64) -> Vec<u8> {
 }
 
 fn plain(lsn: u64, first: Option<u32>, bytes: &[u8]) -> (u64, Vec<u8>) {
-    let mut value = header(VERSION, first.unwrap_or(piece::NONE), bytes.len() as u64, lsn);
+    let mut value = header(VERSION, first.unwrap_or(fragment::NONE), bytes.len() as u64, lsn);
     value.extend_from_slice(bytes);
     (lsn, value)
 }
@@ -252,13 +253,13 @@ struct Packer {
 
 impl Packer {
     /// Adds envelopes, omitting the batches of the `shed` slots. Returns whether any were omitted.
-    fn sift(&mut self, lsn: u64, bytes: &[u8], shed: &SlotBits) -> Result<bool, Damage> {
+    fn add_pruning(&mut self, lsn: u64, bytes: &[u8], shed: &SlotBits) -> Result<bool, Damage> {
         let (mut at, before) = (0, self.done.shed_bytes);
         while at < bytes.len() {
             let begin = lsn + at as u64;
             let (envelope, length) = checked(begin, &bytes[at..])?;
             if envelope.kind == KIND_BATCH && has_slot(shed, envelope.slot) {
-                self.pass(begin..begin + length as u64)?;
+                self.add_gap(begin..begin + length as u64)?;
                 self.done.shed_bytes += i64::try_from(length).expect("an envelope is bounded");
             } else {
                 self.keep(begin, &bytes[at..at + length]);
@@ -281,12 +282,12 @@ impl Packer {
             if lsn < at || end > range.end || checked(lsn, bytes)?.1 != bytes.len() {
                 return Err(Damage::new(format!("no batch of {} bytes was pruned at {lsn}", bytes.len())));
             }
-            self.pass(at..lsn)?;
+            self.add_gap(at..lsn)?;
             self.keep(lsn, bytes);
             self.done.shed_bytes -= i64::try_from(bytes.len()).expect("an envelope is bounded");
             at = end;
         }
-        self.pass(at..range.end)?;
+        self.add_gap(at..range.end)?;
         Ok(rest)
     }
 
@@ -297,7 +298,7 @@ impl Packer {
         self.run.extend_from_slice(envelope);
     }
 
-    fn pass(&mut self, range: Range<u64>) -> Result<(), Damage> {
+    fn add_gap(&mut self, range: Range<u64>) -> Result<(), Damage> {
         if !range.is_empty() {
             self.end_run()?;
             self.cover(range);
@@ -307,8 +308,8 @@ impl Packer {
 
     fn cleaned(&mut self, range: &Range<u64>) -> Result<(), Damage> {
         self.end_run()?;
-        self.end_piece()?;
-        let value = header(piece::CLEANED, 0, range.end - range.start, range.start);
+        self.end_fragment()?;
+        let value = header(fragment::CLEANED, 0, range.end - range.start, range.start);
         self.done.values.push((range.start, value));
         Ok(())
     }
@@ -324,7 +325,7 @@ impl Packer {
         }
         let size = TABLE_AT + self.table.len() + RUN_LEN + self.bytes.len() + run.len();
         if run.len() > RUN_BYTES_MAX || size > DISK_VALUE_BYTES_MAX {
-            self.end_piece()?;
+            self.end_fragment()?;
         }
         if run.len() > RUN_BYTES_MAX {
             return self.cut(self.run_lsn, &run);
@@ -336,7 +337,7 @@ impl Packer {
         Ok(())
     }
 
-    fn end_piece(&mut self) -> Result<(), Damage> {
+    fn end_fragment(&mut self) -> Result<(), Damage> {
         let Range { start, end } = std::mem::take(&mut self.covered);
         let (table, bytes) = (std::mem::take(&mut self.table), std::mem::take(&mut self.bytes));
         if start == end {
@@ -345,7 +346,7 @@ impl Packer {
         if bytes.len() as u64 == end - start {
             return self.cut(start, &bytes);
         }
-        let head = header(THIN, (table.len() / RUN_LEN) as u32, end - start, start);
+        let head = header(SPARSE, (table.len() / RUN_LEN) as u32, end - start, start);
         let sum = checksum(&head, &table).to_le_bytes();
         self.done.values.push((start, [&head[..], &sum, &table, &bytes].concat()));
         Ok(())
@@ -353,7 +354,7 @@ impl Packer {
 
     /// Emits `bytes` as ordinary fragments.
     fn cut(&mut self, lsn: u64, bytes: &[u8]) -> Result<(), Damage> {
-        for pair in piece::cut(lsn, &[bytes])? {
+        for pair in fragment::cut(lsn, &[bytes])? {
             self.done.values.push((u64::from_be_bytes(super::field(&pair.key, 0)), pair.value.to_vec()));
         }
         Ok(())

@@ -4,7 +4,7 @@
 //! envelopes of its slot whose sequence is at or above its own. See `docs/design/replication.md`.
 use super::stream::Stream;
 use super::Damage;
-use crate::envelope::KIND_CUT;
+use crate::envelope::KIND_TRUNCATION;
 use std::collections::HashMap;
 
 /// An envelope's slot sequence and LSN range.
@@ -12,7 +12,7 @@ type Stored = (u64, (u64, u64));
 
 /// Returns the ascending LSN ranges of envelopes invalidated by a later truncation marker. `parts`
 /// holds complete envelopes starting at `first_lsn`, except in the `skip` ranges.
-pub(crate) fn voided(
+pub(crate) fn truncated_ranges(
     first_lsn: u64,
     parts: &[&[u8]],
     skip: &[(u64, u64)],
@@ -31,7 +31,7 @@ pub(crate) fn voided(
         let (envelope, length) = stream.envelope(at, &mut scratch)?;
         let end = at + length as u64;
         let known = slots.entry(envelope.slot).or_default();
-        if envelope.kind == KIND_CUT {
+        if envelope.kind == KIND_TRUNCATION {
             let first = known.partition_point(|(sequence, _)| *sequence < envelope.sequence);
             void.extend(known.drain(first..).map(|(_, range)| range));
         } else {

@@ -13,7 +13,8 @@ use super::{bloom, pairs, truncations, Damage, Pair};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, HOME_SLOT, KIND_BATCH, KIND_CUT, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
+    Envelope, ENVELOPE_LEN, HOME_SLOT, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
+    KIND_TRUNCATION,
 };
 use crate::limits::WINDOW_BYTES_MAX;
 
@@ -96,17 +97,17 @@ fn build_with(
         }
         let (envelope, length) = stream.envelope(at, &mut scratch)?;
         if builder.batches.is_empty() {
-            builder.expect((stream.left() as usize / length).min(EXPECTED_MAX));
+            builder.reserve((stream.left() as usize / length).min(EXPECTED_MAX));
         }
-        if envelope.kind == KIND_CUT && !is_without_void {
-            let mut skip = [skip, &truncations::voided(first_lsn, parts, skip)?].concat();
+        if envelope.kind == KIND_TRUNCATION && !is_without_void {
+            let mut skip = [skip, &truncations::truncated_ranges(first_lsn, parts, skip)?].concat();
             skip.sort_unstable();
             return build_with(first_lsn, parts, verify, &skip, keys, true);
         }
         let lsn_rel = (at - first_lsn) as u32;
         let may_have_keys = match &mut keyed {
             Some(keyed) => {
-                while keyed.next_if(|&&voided| voided < lsn_rel).is_some() {}
+                while keyed.next_if(|&&position| position < lsn_rel).is_some() {}
                 keyed.next_if_eq(&&lsn_rel).is_some()
             }
             None => true,
@@ -120,7 +121,7 @@ fn build_with(
         if verify {
             verify_all(bytes).map_err(|damage| in_window(first_lsn, at, &damage))?;
         }
-        if envelope.kind != KIND_CUT {
+        if envelope.kind != KIND_TRUNCATION {
             builder
                 .take(lsn_rel, &envelope, length, bytes, may_have_keys)
                 .map_err(|damage| in_window(first_lsn, at, &damage))?;
@@ -146,7 +147,7 @@ struct Builder {
     states: States,
     /// Subscription records from slots other than 0. Older versions wrote some keys there and later
     /// in slot 0, which takes precedence.
-    apart: States,
+    other_slot_states: States,
     lifetimes: Vec<LifetimeEntry>,
     keys: Vec<KeyEntry>,
     producers: Vec<ProducerEntry>,
@@ -155,7 +156,7 @@ struct Builder {
 
 impl Builder {
     /// Preallocates for `count` batches, which the caller estimates from the size of the first.
-    fn expect(&mut self, count: usize) {
+    fn reserve(&mut self, count: usize) {
         self.batches.reserve(count);
         self.streams.reserve(count);
     }
@@ -179,7 +180,7 @@ impl Builder {
                 self.producers.extend(ProducerEntry::of(envelope, lsn_rel, &bytes[ENVELOPE_LEN..]));
             }
             KIND_SUBSCRIPTIONS if envelope.slot != HOME_SLOT => {
-                self.apart.take(&bytes[ENVELOPE_LEN..])?;
+                self.other_slot_states.take(&bytes[ENVELOPE_LEN..])?;
             }
             KIND_TOPICS | KIND_MANIFEST | KIND_SUBSCRIPTIONS => self.states.take(&bytes[ENVELOPE_LEN..])?,
             kind => return Err(Damage::new(format!("kind {kind} is not known"))),
@@ -213,7 +214,7 @@ impl Builder {
         ProducerEntry::keep_newest(&mut self.producers);
         let (by_partition, filter) = self.by_partition()?;
         let by_slot = self.by_slot()?;
-        self.states.add_missing(self.apart);
+        self.states.add_missing(self.other_slot_states);
         let states = self.states.values();
         let mut header = Header {
             first_lsn,

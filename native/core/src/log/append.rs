@@ -1,7 +1,7 @@
 //! Appending: single records that share a batch per tick, and whole batches.
 
-use super::dedup::{Producer, Producers, Remembered, Verdict};
-use super::durable::{Level, Shows};
+use super::dedup::{DedupEntry, Producer, Producers, SequenceCheck};
+use super::durable::{Level, VisibilityUpdate};
 use super::partition::{Entry, NOT_PENDING};
 use super::time::{millis, seconds};
 use super::{Log, Pending, PENDING_BYTES};
@@ -135,8 +135,8 @@ impl Log {
         is_admitted: bool,
     ) -> Result<Receipt, Problem> {
         let now_ns = self.advance(now_ns);
-        let handle = self.choose(topic, record, options)?;
-        self.check_place(handle)?;
+        let handle = self.choose_partition(topic, record, options)?;
+        self.check_partition_leader(handle)?;
         let number = u32::from(self.part(handle).number);
         let stored = |offset: u64, append_ms: i64, duplicate: bool| Receipt {
             topic,
@@ -158,7 +158,9 @@ impl Log {
             self.keys.reserve(now_ns)?;
             remember = Some((key, content));
         }
-        if let Some(Verdict::Duplicate { base, append_ms }) = self.judge(handle, options.producer, 1)? {
+        if let Some(SequenceCheck::Duplicate { base, append_ms }) =
+            self.check_sequence(handle, options.producer, 1)?
+        {
             self.counters.duplicates += 1;
             return Ok(stored(base, append_ms, true));
         }
@@ -173,7 +175,7 @@ impl Log {
         let append_ms = millis(append_ns);
         if let Some((key, content)) = remember {
             let until_ns = append_ns + seconds(window_s);
-            self.keys.insert(Remembered { key, part: handle, content, offset, append_ms, until_ns });
+            self.keys.insert(DedupEntry { key, part: handle, content, offset, append_ms, until_ns });
         }
         if let Some(producer) = options.producer {
             self.producers(handle).record(producer, 1, offset, append_ms);
@@ -201,7 +203,7 @@ impl Log {
         let mut trial = Builder::default();
         let mut keyed: HashMap<u128, u64> = HashMap::new();
         for (at, record) in records.iter().enumerate() {
-            let handle = self.choose(topic, record, options)?;
+            let handle = self.choose_partition(topic, record, options)?;
             if *chosen.get_or_insert(handle) != handle {
                 let detail = "messages of an atomic publish belong to different partitions; give them one key or partition=";
                 return Err(Problem::new(Code::InvalidMember, detail).at(format!("/messages/{at}")));
@@ -225,7 +227,7 @@ impl Log {
             largest = largest.max(record.value.len());
         }
         let Some(handle) = chosen else { return Ok(Vec::new()) };
-        self.check_place(handle)?;
+        self.check_partition_leader(handle)?;
         let new_keys = keyed.keys().filter(|key| self.keys.find(**key, handle, now_ns).is_none()).count();
         self.keys.reserve_many(new_keys, now_ns)?;
         // A retry gets its original receipts, regardless of what has been appended since.
@@ -257,22 +259,22 @@ impl Log {
             sequence: header.base_sequence,
         });
         let options = Options { producer, ..*options };
-        let handle = self.choose(topic, &NewRecord::default(), &options)?;
-        self.check_place(handle)?;
+        let handle = self.choose_partition(topic, &NewRecord::default(), &options)?;
+        self.check_partition_leader(handle)?;
         let count = u32::try_from(header.records_count).unwrap_or_default();
         let receipt = |offset: u64, append_ms: i64, duplicate: bool| {
             let partition = u32::from(self.parts[handle as usize].number);
             BatchReceipt { first: Receipt { topic, partition, offset, append_ms, duplicate }, count }
         };
-        if let Some(Verdict::Duplicate { base, append_ms }) =
-            self.judge(handle, producer, header.records_count)?
+        if let Some(SequenceCheck::Duplicate { base, append_ms }) =
+            self.check_sequence(handle, producer, header.records_count)?
         {
             let receipt = receipt(base, append_ms, true);
             self.counters.duplicates += 1;
             return Ok(receipt);
         }
         let keys = if verified.has_keys { batch::keyed(bytes, &mut Vec::new())? } else { Vec::new() };
-        if let Some(first) = self.stored_keys(handle, &keys, count, now_ns)? {
+        if let Some(first) = self.find_duplicate_batch(handle, &keys, count, now_ns)? {
             let receipt = receipt(first.offset, first.append_ms, true);
             self.counters.duplicates += 1;
             return Ok(receipt);
@@ -307,7 +309,7 @@ impl Log {
         let until_ns = now_ns + seconds(window_s);
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);
-            self.keys.insert(Remembered { key, part: handle, content, offset, append_ms, until_ns });
+            self.keys.insert(DedupEntry { key, part: handle, content, offset, append_ms, until_ns });
         }
         self.counters.records += u64::from(count);
         self.counters.value_bytes += bytes.len() as u64;
@@ -319,13 +321,13 @@ impl Log {
     /// # Errors
     /// `idempotency_conflict` if a key was used for a different message, appears twice in the
     /// batch, or only some records are duplicates. Batches are stored atomically.
-    fn stored_keys(
+    fn find_duplicate_batch(
         &self,
         handle: u32,
         keys: &[Keyed],
         count: u32,
         now_ns: i64,
-    ) -> Result<Option<Remembered>, Problem> {
+    ) -> Result<Option<DedupEntry>, Problem> {
         let conflict = |detail: String| Err(Problem::new(Code::IdempotencyConflict, detail));
         let (mut first, mut known) = (None, 0);
         let mut seen = HashSet::new();
@@ -361,8 +363,8 @@ impl Log {
 
     /// Advances the clock to a replicated envelope's append time. A large jump counts as downtime,
     /// so one node's wrong clock cannot make another delete data.
-    pub(super) fn catch_up(&mut self, append_ns: i64) {
-        if let Some(noted_ns) = self.difference(self.last_ns, append_ns) {
+    pub(super) fn sync_clock(&mut self, append_ns: i64) {
+        if let Some(noted_ns) = self.unrecorded_skew(self.last_ns, append_ns) {
             self.add_lapse(noted_ns, append_ns);
         }
         self.advance(append_ns);
@@ -370,13 +372,18 @@ impl Log {
 
     /// Returns the start of the part of a clock skew that is not yet recorded as downtime, or
     /// `None` if that part is below `CLOCK_STEP_S_MAX`.
-    pub(super) fn difference(&self, start_ns: i64, end_ns: i64) -> Option<i64> {
+    pub(super) fn unrecorded_skew(&self, start_ns: i64, end_ns: i64) -> Option<i64> {
         let noted_ns = self.lapses.spans().last().map_or(start_ns, |(_, end_ns)| start_ns.max(*end_ns));
         // Skew often grows with every batch, and recording it visits every idempotency key.
         (end_ns.saturating_sub(noted_ns) >= seconds(CLOCK_STEP_S_MAX)).then_some(noted_ns)
     }
 
-    fn choose(&self, topic: u32, record: &NewRecord<'_>, options: &Options) -> Result<u32, Problem> {
+    fn choose_partition(
+        &self,
+        topic: u32,
+        record: &NewRecord<'_>,
+        options: &Options,
+    ) -> Result<u32, Problem> {
         let bound = self.bound_part(topic, record, options)?;
         Ok(bound.unwrap_or_else(|| self.free_part(topic, options.sticky)))
     }
@@ -432,7 +439,12 @@ impl Log {
         parts[pick(parts.len())]
     }
 
-    fn judge(&self, handle: u32, producer: Option<Producer>, count: i32) -> Result<Option<Verdict>, Problem> {
+    fn check_sequence(
+        &self,
+        handle: u32,
+        producer: Option<Producer>,
+        count: i32,
+    ) -> Result<Option<SequenceCheck>, Problem> {
         let Some(producer) = producer else { return Ok(None) };
         self.parts[handle as usize].producers.as_ref().map(|p| p.check(producer, count)).transpose()
     }
@@ -612,7 +624,7 @@ impl Log {
         let part = &self.parts[handle as usize];
         let (slot, number, topic) = (part.slot, part.number, part.topic);
         let epoch = self.slots.epoch(slot);
-        let sequence = self.ends.give(slot, epoch);
+        let sequence = self.ends.assign_sequence(slot, epoch);
         let envelope = Envelope {
             kind: KIND_BATCH,
             slot,
@@ -649,17 +661,17 @@ impl Log {
             if is_hidden && !is_replicated {
                 part.hidden_bytes += total as u64;
                 let length = u32::try_from(total).expect("a batch is bounded");
-                disk.hide(self.ring.head_lsn(), Shows { part: handle, length, end });
+                disk.hide(self.ring.head_lsn(), VisibilityUpdate { part: handle, length, end });
             }
         }
         if is_replicated {
-            self.enter_own(handle, &envelope, position, is_hidden);
+            self.replicate_local_batch(handle, &envelope, position, is_hidden);
         }
         self.schedule(handle, base, expiry_ns);
         self.counters.batches += 1;
         self.work.add(slot, u64::from(count), total);
         if !is_hidden {
-            self.retire_shown(handle);
+            self.retire_after_visible(handle);
         }
     }
 }

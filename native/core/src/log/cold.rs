@@ -4,7 +4,7 @@
 //! counts in exactly one tier, a move leaves the totals unchanged, and records below the log start
 //! offset do not count.
 
-use super::lifetimes::Dated;
+use super::lifetimes::Expiring;
 use super::partition::{Cold, Tier};
 use super::retention::Excess;
 use super::stored::{Lifespans, StoredBatch};
@@ -80,27 +80,27 @@ impl Log {
             }
         }
         for batch in batches {
-            self.cool(batch, lifespans, oldest_ns);
+            self.move_batch_to_cloud(batch, lifespans, oldest_ns);
         }
         Ok(())
     }
 
-    fn cool(&mut self, batch: &StoredBatch, lifespans: &Lifespans, oldest_ns: i64) {
+    fn move_batch_to_cloud(&mut self, batch: &StoredBatch, lifespans: &Lifespans, oldest_ns: i64) {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return };
         let part = self.part(handle);
         let start = batch.base.max(part.low).max(part.cold_end());
         if batch.end() <= start {
             return;
         }
-        let weight = self.weigh(handle, batch, lifespans, start);
-        self.lose(handle, &weight);
+        let weight = self.usage_of(handle, batch, lifespans, start);
+        self.remove_disk_usage(handle, &weight);
         let number = self.part(handle).cold.as_ref().map_or(start + 1, |cold| cold.number);
         for &(at_ns, records) in &weight.dates {
-            self.lifetimes.add_date(at_ns, handle, number, Dated { records, bytes: 0 });
+            self.lifetimes.schedule_evicted(at_ns, handle, number, Expiring { records, bytes: 0 });
         }
         if weight.last_ns != 0 {
-            let dated = Dated { records: 0, bytes: weight.bytes };
-            self.lifetimes.add_date(weight.last_ns, handle, number, dated);
+            let dated = Expiring { records: 0, bytes: weight.bytes };
+            self.lifetimes.schedule_evicted(weight.last_ns, handle, number, dated);
         }
         let part = &mut self.parts[handle as usize];
         part.moved.oldest_ns = oldest_ns.max(batch.append_ns);
@@ -114,7 +114,7 @@ impl Log {
         if self.topics.get(self.part(handle).topic).deleted_ns == 0 {
             self.cold_records += weight.records;
         }
-        self.doubt(handle, Tier::Disk);
+        self.mark_oldest_stale(handle, Tier::Disk);
     }
 
     /// Recovers a partition's cloud totals from its ascending ranges in one segment.
@@ -130,7 +130,7 @@ impl Log {
         let Some(handle) = self.known_part(first.topic_id, first.partition) else { return };
         // Every range carries the append time of the first record, which may be gone.
         if (first.first + 1..last.end).contains(&self.part(handle).low) {
-            self.doubt(handle, Tier::Cloud);
+            self.mark_oldest_stale(handle, Tier::Cloud);
         }
     }
 
@@ -154,10 +154,10 @@ impl Log {
         cold.held.add(held.records, held.bytes, (range.oldest_ns, range.newest_ns));
         cold.end = range.end;
         self.has_cloud = true;
-        if let Some(at_ns) = range.over_ns() {
-            self.lifetimes.add_date(at_ns, handle, cold.number, held);
+        if let Some(at_ns) = range.expiry_ns() {
+            self.lifetimes.schedule_evicted(at_ns, handle, cold.number, held);
         }
-        self.lifetimes.add_over(handle, gap + (range.end - start) - held.records);
+        self.lifetimes.add_unreadable(handle, gap + (range.end - start) - held.records);
         self.counters.restored_records += held.records;
         if self.topics.get(self.part(handle).topic).deleted_ns == 0 {
             self.cold_records += held.records;
@@ -176,18 +176,18 @@ impl Log {
         for range in ranges {
             let Some((handle, low)) = self.reaches_cold(range) else { continue };
             let excess = self.excess(handle, self.last_ns);
-            let held = self.held_of(handle, range, low);
-            let is_newest = held.records >= self.shown_records(handle);
+            let held = self.live_from(handle, range, low);
+            let is_newest = held.records >= self.visible_records(handle);
             let goes = range.newest_ns < excess.before_ns
                 || (excess.records > 0 && held.records <= excess.records)
                 || (excess.bytes > 0 && held.bytes <= excess.bytes && !is_newest);
             let to = if goes { range.end } else { range.cut(low, held, &excess, is_newest) };
             let to = to.min(excess.end);
-            self.counters.retired_records += self.pass_range(handle, range, to);
+            self.counters.retired_records += self.trim_cloud_range(handle, range, to);
             self.notify_if_trimmed(handle, low);
             if to < range.end {
                 if let Some(cold) = &mut self.parts[handle as usize].cold {
-                    cold.held.begins(range.oldest_ns);
+                    cold.held.raise_oldest(range.oldest_ns);
                 }
                 return false;
             }
@@ -200,7 +200,7 @@ impl Log {
         self.expire(self.last_ns);
         for range in ranges {
             if let Some((handle, _)) = self.reaches_cold(range) {
-                self.counters.retired_records += self.pass_range(handle, range, range.end);
+                self.counters.retired_records += self.trim_cloud_range(handle, range, range.end);
             }
         }
     }
@@ -214,10 +214,10 @@ impl Log {
     }
 
     /// Returns the unexpired records and bytes of a range from offset `from`.
-    fn held_of(&self, handle: u32, range: &ColdRange, from: u64) -> Dated {
-        let is_over = range.over_ns().is_some_and(|at_ns| at_ns <= self.lifetimes.moved_until_ns(handle));
+    fn live_from(&self, handle: u32, range: &ColdRange, from: u64) -> Expiring {
+        let is_over = range.expiry_ns().is_some_and(|at_ns| at_ns <= self.lifetimes.moved_until_ns(handle));
         if is_over {
-            Dated::default()
+            Expiring::default()
         } else {
             range.from(from)
         }
@@ -225,13 +225,13 @@ impl Log {
 
     /// Advances the log start offset to `to`, within or at the end of the oldest cloud range.
     /// Returns the number of readable records removed.
-    fn pass_range(&mut self, handle: u32, range: &ColdRange, to: u64) -> u64 {
-        let (low, over) = (self.part(handle).low, self.lifetimes.over(handle));
-        let (before, after) = (self.held_of(handle, range, low), self.held_of(handle, range, to));
+    fn trim_cloud_range(&mut self, handle: u32, range: &ColdRange, to: u64) -> u64 {
+        let (low, over) = (self.part(handle).low, self.lifetimes.unreadable_count(handle));
+        let (before, after) = (self.live_from(handle, range, low), self.live_from(handle, range, to));
         let part = &mut self.parts[handle as usize];
         let Some(cold) = part.cold.as_mut().filter(|_| to > low) else { return 0 };
         if to >= cold.end {
-            return self.pass_cold(handle);
+            return self.trim_cloud(handle);
         }
         let (span, left) = (to - low, cold.end - to);
         // Counts from a version 1 manifest are estimates. Clamp them so that expired records do not
@@ -242,32 +242,32 @@ impl Log {
             .min(span)
             .min(cold.held.records);
         let bytes = (before.bytes - after.bytes).min(cold.held.bytes);
-        if let Some(at_ns) = range.over_ns() {
-            self.lifetimes.take_date(at_ns, handle, cold.number, Dated { records: live, bytes });
+        if let Some(at_ns) = range.expiry_ns() {
+            self.lifetimes.unschedule_evicted(at_ns, handle, cold.number, Expiring { records: live, bytes });
         }
         cold.held.records -= live;
         cold.held.bytes -= bytes;
-        cold.held.begins(range.oldest_ns);
+        cold.held.raise_oldest(range.oldest_ns);
         part.bytes -= bytes;
         part.low = to;
         if self.topics.get(self.part(handle).topic).deleted_ns == 0 {
             self.cold_records -= live;
         }
         self.account(handle, span, live);
-        self.note_low(handle);
-        self.doubt(handle, Tier::Cloud);
+        self.mark_low_dirty(handle);
+        self.mark_oldest_stale(handle, Tier::Cloud);
         live
     }
 
     /// Advances the log start offset past all cloud-only data. Returns the number of readable
     /// records removed.
-    pub(super) fn pass_cold(&mut self, handle: u32) -> u64 {
+    pub(super) fn trim_cloud(&mut self, handle: u32) -> u64 {
         let (low, end) = (self.part(handle).low, self.part(handle).cold_end());
         let live = self.drop_cold(handle);
         if end > low {
             self.parts[handle as usize].low = end;
             self.account(handle, end - low, live);
-            self.note_low(handle);
+            self.mark_low_dirty(handle);
         }
         live
     }
@@ -284,7 +284,7 @@ impl Log {
     }
 
     /// Subtracts expired records from the cloud totals, unless generation `number` is stale.
-    pub(super) fn expire_cold(&mut self, handle: u32, number: u64, dated: Dated) {
+    pub(super) fn expire_cold(&mut self, handle: u32, number: u64, dated: Expiring) {
         let part = &mut self.parts[handle as usize];
         let Some(cold) = part.cold.as_mut().filter(|cold| cold.number == number) else { return };
         let records = dated.records.min(cold.held.records);
@@ -295,30 +295,30 @@ impl Log {
         if self.topics.get(self.part(handle).topic).deleted_ns == 0 {
             self.cold_records -= records;
         }
-        self.count_out(handle, records);
-        self.doubt(handle, Tier::Cloud);
+        self.count_expired(handle, records);
+        self.mark_oldest_stale(handle, Tier::Cloud);
     }
 }
 
 impl ColdRange {
     /// Returns the last record's expiry rounded up to a second, or `None` if it never expires.
-    fn over_ns(&self) -> Option<i64> {
+    fn expiry_ns(&self) -> Option<i64> {
         (self.last_expiry_ns != 0).then(|| whole_second(self.last_expiry_ns))
     }
 
     /// Estimates the records and bytes from `offset` to the end, assuming a uniform distribution
     /// and rounding up.
-    fn from(&self, offset: u64) -> Dated {
+    fn from(&self, offset: u64) -> Expiring {
         let (all, span) =
             (u128::from(self.end - self.first), self.end.saturating_sub(offset.max(self.first)));
         let share =
             |count: u64| u64::try_from((u128::from(count) * u128::from(span)).div_ceil(all)).unwrap_or(count);
-        Dated { records: share(self.records).min(span), bytes: share(self.bytes) }
+        Expiring { records: share(self.records).min(span), bytes: share(self.bytes) }
     }
 
     /// Returns the new start offset when retention removes only part of this range. `held` is the
     /// range's size from `low`. The byte limit never removes a partition's newest record.
-    fn cut(&self, low: u64, held: Dated, excess: &Excess, is_newest: bool) -> u64 {
+    fn cut(&self, low: u64, held: Expiring, excess: &Excess, is_newest: bool) -> u64 {
         let start = low.max(self.first);
         let span = self.end - start;
         let behind = |count: u64, all: u64| {

@@ -13,7 +13,7 @@ const EXPIRED_MORE_COUNT: usize = 8;
 
 /// The deduplication entry for one idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Remembered {
+pub struct DedupEntry {
     /// Hash of the key.
     pub key: u128,
     /// Partition handle.
@@ -34,7 +34,7 @@ const TABLES_COUNT: usize = 256;
 /// The node's idempotency keys, each kept for its topic's deduplication window.
 pub struct Keys {
     /// Sharded by one byte of the hash, because resizing a table blocks publishes.
-    tables: Box<[HashTable<Remembered>]>,
+    tables: Box<[HashTable<DedupEntry>]>,
     count: usize,
     /// Min-heap of (expiry, key, partition). Windows differ by topic, so insertion order is not
     /// expiry order.
@@ -78,16 +78,16 @@ impl Keys {
 
     /// Returns the unexpired entry for a key in one partition.
     #[must_use]
-    pub fn find(&self, key: u128, part: u32, now_ns: i64) -> Option<Remembered> {
-        let known = |e: &Remembered| e.key == key && e.part == part && e.until_ns > now_ns;
+    pub fn find(&self, key: u128, part: u32, now_ns: i64) -> Option<DedupEntry> {
+        let known = |e: &DedupEntry| e.key == key && e.part == part && e.until_ns > now_ns;
         let hash = table_hash(self.seed, key);
         self.tables[table_of(hash)].find(hash, known).copied()
     }
 
     /// Returns an unexpired entry for a key in any partition.
     #[must_use]
-    pub fn find_anywhere(&self, key: u128, now_ns: i64) -> Option<Remembered> {
-        let known = |e: &Remembered| e.key == key && e.until_ns > now_ns;
+    pub fn find_anywhere(&self, key: u128, now_ns: i64) -> Option<DedupEntry> {
+        let known = |e: &DedupEntry| e.key == key && e.until_ns > now_ns;
         let hash = table_hash(self.seed, key);
         self.tables[table_of(hash)].find(hash, known).copied()
     }
@@ -116,7 +116,7 @@ impl Keys {
     }
 
     /// Inserts a key after a successful [`Keys::reserve`].
-    pub fn insert(&mut self, entry: Remembered) {
+    pub fn insert(&mut self, entry: DedupEntry) {
         self.by_end.push(Reverse((entry.until_ns, entry.key, entry.part)));
         let seed = self.seed;
         let hash = table_hash(seed, entry.key);
@@ -128,11 +128,11 @@ impl Keys {
     ///
     /// The limit is not enforced, so acknowledged keys are never lost. New keys are rejected until
     /// there is capacity.
-    pub fn restore(&mut self, entry: Remembered, now_ns: i64) {
+    pub fn restore(&mut self, entry: DedupEntry, now_ns: i64) {
         if entry.until_ns <= now_ns {
             return;
         }
-        let same = |e: &Remembered| e.key == entry.key && e.part == entry.part;
+        let same = |e: &DedupEntry| e.key == entry.key && e.part == entry.part;
         let hash = table_hash(self.seed, entry.key);
         match self.tables[table_of(hash)].find_mut(hash, same) {
             Some(known) if known.offset >= entry.offset => {}
@@ -146,7 +146,7 @@ impl Keys {
 
     /// Removes the key of a truncated record.
     pub(super) fn remove(&mut self, key: u128, part: u32, offset: u64) {
-        let same = |e: &Remembered| e.key == key && e.part == part && e.offset == offset;
+        let same = |e: &DedupEntry| e.key == key && e.part == part && e.offset == offset;
         let hash = table_hash(self.seed, key);
         if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
             slot.remove();
@@ -156,7 +156,7 @@ impl Keys {
 
     /// Extends all keys that are live at `start_ns` by the length of the downtime
     /// `start_ns..end_ns`.
-    pub fn lengthen(&mut self, start_ns: i64, end_ns: i64) {
+    pub fn extend_by_downtime(&mut self, start_ns: i64, end_ns: i64) {
         self.retain(|entry| entry.until_ns > start_ns);
         for entry in self.tables.iter_mut().flatten() {
             entry.until_ns = entry.until_ns.saturating_add((end_ns - start_ns).max(0));
@@ -185,14 +185,14 @@ impl Keys {
         }
     }
 
-    fn retain(&mut self, stays: impl Fn(&Remembered) -> bool) {
+    fn retain(&mut self, stays: impl Fn(&DedupEntry) -> bool) {
         self.tables.iter_mut().for_each(|table| table.retain(|entry| stays(entry)));
         self.count = self.tables.iter().map(HashTable::len).sum();
     }
 
     /// Removes slightly more than `count` expired keys ahead of replicated keys, which bypass
     /// [`Keys::reserve`].
-    pub(super) fn make_way(&mut self, count: usize, now_ns: i64) {
+    pub(super) fn expire_for_replicated(&mut self, count: usize, now_ns: i64) {
         self.expire(now_ns, count + EXPIRED_MORE_COUNT);
     }
 
@@ -204,7 +204,7 @@ impl Keys {
                 break;
             }
             self.by_end.pop();
-            let same = |e: &Remembered| e.key == key && e.part == part && e.until_ns == until;
+            let same = |e: &DedupEntry| e.key == key && e.part == part && e.until_ns == until;
             let hash = table_hash(self.seed, key);
             if let Ok(slot) = self.tables[table_of(hash)].find_entry(hash, same) {
                 slot.remove();
@@ -248,12 +248,12 @@ struct State {
 }
 
 /// A producer's state before a batch, kept for rollback.
-pub(super) struct Before {
+pub(super) struct ProducerSnapshot {
     id: i64,
     state: Option<State>,
 }
 
-impl Before {
+impl ProducerSnapshot {
     /// Returns the snapshot of a producer that has no state.
     pub(super) fn unknown(id: i64) -> Self {
         Self { id, state: None }
@@ -269,7 +269,7 @@ pub struct Producers {
 
 /// The result of checking a batch's producer sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceCheck {
     /// It is the next one: append it.
     New,
     /// It was stored before.
@@ -291,8 +291,8 @@ impl Producers {
     ///
     /// # Errors
     /// `sequence_gap`, `sequence_too_old` or `producer_fenced`, each with the expected value.
-    pub fn check(&self, producer: Producer, count: i32) -> Result<Verdict, Problem> {
-        let Some(state) = self.states.get(&producer.id) else { return Ok(Verdict::New) };
+    pub fn check(&self, producer: Producer, count: i32) -> Result<SequenceCheck, Problem> {
+        let Some(state) = self.states.get(&producer.id) else { return Ok(SequenceCheck::New) };
         if producer.epoch < state.epoch {
             let detail =
                 format!("producer epoch {} is below the newest one, {}", producer.epoch, state.epoch);
@@ -303,18 +303,22 @@ impl Producers {
             Err(Problem::new(Code::SequenceGap, detail))
         };
         if producer.epoch > state.epoch {
-            return if producer.sequence == 0 || state.may_have_lost { Ok(Verdict::New) } else { gap(0) };
+            return if producer.sequence == 0 || state.may_have_lost {
+                Ok(SequenceCheck::New)
+            } else {
+                gap(0)
+            };
         }
         if producer.sequence == state.next {
-            return Ok(Verdict::New);
+            return Ok(SequenceCheck::New);
         }
         let known = state.window.iter().find(|b| b.sequence == producer.sequence && b.count == count);
         if let Some(batch) = known {
-            return Ok(Verdict::Duplicate { base: batch.base, append_ms: batch.append_ms });
+            return Ok(SequenceCheck::Duplicate { base: batch.base, append_ms: batch.append_ms });
         }
         // Serial number arithmetic on 31 bits: a distance under half the range means ahead.
         if producer.sequence.wrapping_sub(state.next) & i32::MAX < 1 << 30 {
-            return if state.may_have_lost { Ok(Verdict::New) } else { gap(state.next) };
+            return if state.may_have_lost { Ok(SequenceCheck::New) } else { gap(state.next) };
         }
         let detail = format!(
             "sequence {} is too old to deduplicate; the next expected sequence is {}",
@@ -324,12 +328,12 @@ impl Producers {
     }
 
     /// Returns a snapshot of a producer's state.
-    pub(super) fn before(&self, id: i64) -> Before {
-        Before { id, state: self.states.get(&id).cloned() }
+    pub(super) fn snapshot(&self, id: i64) -> ProducerSnapshot {
+        ProducerSnapshot { id, state: self.states.get(&id).cloned() }
     }
 
     /// Rolls a producer's state back to a snapshot.
-    pub(super) fn put_back(&mut self, before: Before) {
+    pub(super) fn roll_back(&mut self, before: ProducerSnapshot) {
         match before.state {
             Some(state) => drop(self.states.insert(before.id, state)),
             None => drop(self.states.remove(&before.id)),
@@ -397,12 +401,12 @@ mod tests {
         let mut producers = Producers::default();
         producers.record(numbered(0, 0), 10, 100, 5);
         producers.record(numbered(0, 10), 5, 110, 6);
-        assert_eq!(producers.check(numbered(0, 15), 1), Ok(Verdict::New));
-        let first = Verdict::Duplicate { base: 100, append_ms: 5 };
+        assert_eq!(producers.check(numbered(0, 15), 1), Ok(SequenceCheck::New));
+        let first = SequenceCheck::Duplicate { base: 100, append_ms: 5 };
         assert_eq!(producers.check(numbered(0, 0), 10), Ok(first));
         assert_eq!(producers.check(numbered(0, 16), 1).unwrap_err().code, Code::SequenceGap);
         assert_eq!(producers.check(numbered(0, 3), 2).unwrap_err().code, Code::SequenceTooOld);
-        assert_eq!(producers.check(numbered(1, 0), 1), Ok(Verdict::New));
+        assert_eq!(producers.check(numbered(1, 0), 1), Ok(SequenceCheck::New));
         producers.record(numbered(1, 0), 1, 115, 7);
         assert_eq!(producers.check(numbered(0, 15), 1).unwrap_err().code, Code::ProducerFenced);
     }
@@ -413,10 +417,10 @@ mod tests {
         producers.restore(numbered(0, 0), 10, 100, 5, false);
         producers.restore(numbered(0, 10), 5, 110, 6, true);
         producers.restore(numbered(0, 0), 10, 100, 5, false); // listed in two windows
-        let known = Verdict::Duplicate { base: 110, append_ms: 6 };
+        let known = SequenceCheck::Duplicate { base: 110, append_ms: 6 };
         assert_eq!(producers.check(numbered(0, 10), 5), Ok(known));
-        assert_eq!(producers.check(numbered(0, 40), 1), Ok(Verdict::New));
-        assert_eq!(producers.check(numbered(1, 7), 1), Ok(Verdict::New));
+        assert_eq!(producers.check(numbered(0, 40), 1), Ok(SequenceCheck::New));
+        assert_eq!(producers.check(numbered(1, 7), 1), Ok(SequenceCheck::New));
         producers.record(numbered(0, 40), 1, 1 << 30, 7);
         assert_eq!(producers.check(numbered(0, 42), 1).unwrap_err().code, Code::SequenceGap);
         assert_eq!(producers.check(numbered(1, 7), 1).unwrap_err().code, Code::SequenceGap);
@@ -425,7 +429,7 @@ mod tests {
     #[test]
     fn restored_keys_may_exceed_the_limit_and_keep_their_window() {
         let mut keys = Keys::new(1);
-        let entry = |name: &[u8], offset, until_ns| Remembered {
+        let entry = |name: &[u8], offset, until_ns| DedupEntry {
             key: key_hash(name),
             part: 0,
             content: 1,
@@ -439,7 +443,7 @@ mod tests {
         keys.restore(entry(b"over", 7, 10), 10);
         assert_eq!((keys.len(), keys.find(key_hash(b"a"), 0, 0)), (2, Some(entry(b"a", 6, 70))));
         assert_eq!(keys.reserve(50).unwrap_err().code, Code::TooManyRequests);
-        keys.lengthen(55, 1_055);
+        keys.extend_by_downtime(55, 1_055);
         assert!(keys.find(key_hash(b"b"), 0, 1_059).is_some() && keys.reserve(1_059).is_err());
         assert_eq!(keys.find(key_hash(b"b"), 0, 1_060), None);
         assert_eq!(keys.reserve(1_070), Ok(()));
@@ -448,7 +452,7 @@ mod tests {
     #[test]
     fn reserve_removes_expired_keys_incrementally() {
         let mut keys = Keys::new(1_000);
-        let entry = |number: u64, until_ns| Remembered {
+        let entry = |number: u64, until_ns| DedupEntry {
             key: key_hash(&number.to_le_bytes()),
             part: 0,
             content: 1,
@@ -472,7 +476,7 @@ mod tests {
         assert_eq!((keys.len(), keys.find(entry(999, 20).key, 0, 19)), (2, Some(entry(999, 20))));
         // Downtime does not revive expired keys.
         keys.insert(entry(1, 15));
-        keys.lengthen(15, 1_000);
+        keys.extend_by_downtime(15, 1_000);
         assert_eq!((keys.len(), keys.find(entry(1, 15).key, 0, 15)), (2, None));
     }
 
@@ -488,7 +492,7 @@ mod tests {
         producers.record(numbered(0, i32::MAX - 3), 2, 0, 0);
         assert_eq!(producers.check(numbered(0, 3), 1).unwrap_err().code, Code::SequenceGap);
         producers.record(numbered(0, i32::MAX - 1), 4, 2, 0);
-        assert_eq!(producers.check(numbered(0, 2), 1), Ok(Verdict::New));
+        assert_eq!(producers.check(numbered(0, 2), 1), Ok(SequenceCheck::New));
         assert_eq!(producers.check(numbered(0, i32::MAX), 1).unwrap_err().code, Code::SequenceTooOld);
     }
 
@@ -498,7 +502,7 @@ mod tests {
         for (name, until_ns) in [(b"a", 1000), (b"b", 10)] {
             keys.reserve(0).unwrap();
             let key = key_hash(name);
-            keys.insert(Remembered { key, part: 0, content: 1, offset: 4, append_ms: 0, until_ns });
+            keys.insert(DedupEntry { key, part: 0, content: 1, offset: 4, append_ms: 0, until_ns });
         }
         keys.reserve(10).unwrap();
         assert_eq!((keys.len(), keys.find_anywhere(key_hash(b"a"), 10).is_some()), (1, true));
@@ -508,7 +512,7 @@ mod tests {
     fn full_key_table_rejects_until_keys_expire() {
         let mut keys = Keys::new(1);
         let key = key_hash(b"k");
-        let entry = Remembered { key, part: 3, content: 1, offset: 4, append_ms: 0, until_ns: 100 };
+        let entry = DedupEntry { key, part: 3, content: 1, offset: 4, append_ms: 0, until_ns: 100 };
         keys.reserve(0).unwrap();
         keys.insert(entry);
         assert_eq!(keys.find(key, 3, 99), Some(entry));

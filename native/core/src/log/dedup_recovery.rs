@@ -5,7 +5,7 @@
 //! topic's deduplication window, excluding downtime. A producer never gets `sequence_gap` where the
 //! log itself may have lost a batch.
 
-use super::dedup::{Producer, Remembered};
+use super::dedup::{DedupEntry, Producer};
 use super::durable::Level;
 use super::time::{millis, seconds};
 use super::Log;
@@ -29,7 +29,7 @@ pub struct Unindexed {
 impl Log {
     /// Records that the batch just appended, of `size` bytes, has idempotency keys.
     pub(super) fn note_keyed(&mut self, size: usize) {
-        self.pass_keyed(self.let_go_lsn);
+        self.pass_keyed(self.evicted_lsn);
         self.keyed.push_back(self.ring.head_lsn() - size as u64);
     }
 
@@ -51,7 +51,7 @@ impl Log {
     /// Returns the newest unindexed batches with idempotency keys below `below_lsn`, or `None` if
     /// there are none.
     pub fn unindexed(&mut self, below_lsn: u64) -> Option<Unindexed> {
-        self.pass_keyed(self.let_go_lsn);
+        self.pass_keyed(self.evicted_lsn);
         let end = self.keyed.partition_point(|&at| at < below_lsn);
         let end_lsn = self.keyed.get(end).copied().unwrap_or_else(|| self.ring.head_lsn());
         let last_lsn = *self.keyed.get(end.checked_sub(1)?)?;
@@ -68,7 +68,7 @@ impl Log {
     pub fn add_lapse(&mut self, start_ns: i64, end_ns: i64) {
         let start_ns = self.lapses.add(start_ns, end_ns);
         if start_ns < end_ns {
-            self.keys.lengthen(start_ns, end_ns);
+            self.keys.extend_by_downtime(start_ns, end_ns);
         }
     }
 
@@ -84,7 +84,7 @@ impl Log {
         let Some(part) = self.known_part(entry.topic_id, entry.partition) else { return };
         let window_s = self.topics.get(self.part(part).topic).config().dedup_window_s;
         let until_ns = self.lapses.kept_until(entry.append_ns, entry.append_ns + seconds(window_s));
-        let known = Remembered {
+        let known = DedupEntry {
             key: entry.key,
             part,
             content: entry.content,

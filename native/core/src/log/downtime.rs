@@ -7,9 +7,9 @@ use crate::limits::LAPSES_COUNT_MAX;
 
 /// Spans `[start, end)` of node time, ns since the Unix epoch.
 #[derive(Clone, Debug, Default)]
-pub struct Lapses(Vec<(i64, i64)>);
+pub struct Downtime(Vec<(i64, i64)>);
 
-impl Lapses {
+impl Downtime {
     /// The spans, oldest first.
     #[must_use]
     pub fn spans(&self) -> &[(i64, i64)] {
@@ -68,8 +68,8 @@ mod tests {
     use proptest::prelude::*;
 
     /// Builds intervals from (uptime, downtime) lengths and returns them with the end time.
-    fn lapses_of(lengths: &[(i64, i64)]) -> (Lapses, i64) {
-        let (mut lapses, mut now_ns) = (Lapses::default(), 0);
+    fn lapses_of(lengths: &[(i64, i64)]) -> (Downtime, i64) {
+        let (mut lapses, mut now_ns) = (Downtime::default(), 0);
         for (ran, lapsed) in lengths {
             lapses.add(now_ns + ran, now_ns + ran + lapsed);
             now_ns += ran + lapsed;
@@ -79,13 +79,13 @@ mod tests {
 
     #[test]
     fn deadlines_are_unchanged_without_downtime() {
-        let none = Lapses::default();
+        let none = Downtime::default();
         assert_eq!((none.kept_since(100, 30), none.kept_until(50, 70)), (70, 70));
     }
 
     #[test]
     fn downtime_extends_only_records_that_were_live() {
-        let mut lapses = Lapses::default();
+        let mut lapses = Downtime::default();
         lapses.add(100, 1_100);
         assert_eq!(lapses.kept_until(90, 110), 1_110);
         assert_eq!(lapses.kept_until(80, 90), 90, "it expired before the downtime");
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn overlapping_downtime_counts_once() {
-        let mut lapses = Lapses::default();
+        let mut lapses = Downtime::default();
         assert_eq!(lapses.add(100, 200), 100);
         assert_eq!(lapses.add(110, 200), 200, "nothing of it is new");
         assert_eq!(lapses.add(120, 230), 200);

@@ -1,7 +1,7 @@
 //! Durability tracking: hands log bytes to the commit thread and makes them visible after fsync.
 //!
 //! A *mark* is the tick number that a response waits for. A response at level `disk` can be sent
-//! once [`Log::synced`] reports its mark. A response at `quorum` has [`SPREAD`] set in its mark and
+//! once [`Log::synced`] reports its mark. A response at `quorum` has [`QUORUM_FLAG`] set in its mark and
 //! waits for in-memory replication instead. See `docs/design/storage.md` and
 //! `docs/design/replication.md`.
 
@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 const STEP_LOOKS_MAX: usize = 512;
 
 /// Flag bit in the mark of a response at `quorum`.
-const SPREAD: u64 = 1 << 63;
+const QUORUM_FLAG: u64 = 1 << 63;
 
 /// Combines two marks of the same tick into the stricter one. 0 means no wait.
 #[must_use]
@@ -110,12 +110,12 @@ impl Room {
 
 struct Unsynced {
     end_lsn: u64,
-    shows: Shows,
+    shows: VisibilityUpdate,
 }
 
 /// The visibility update to apply when a batch reaches its durability level.
 #[derive(Clone, Copy)]
-pub(super) struct Shows {
+pub(super) struct VisibilityUpdate {
     /// The partition.
     pub part: u32,
     /// Bytes of the batch with its envelope.
@@ -152,7 +152,7 @@ pub(super) struct Disk {
     /// During recovery, the end LSN of each partition's newest batch.
     pub(super) newest_lsn: Vec<u64>,
     /// During recovery, a topic that has batches but no topic record.
-    pub(super) nameless: Option<u64>,
+    pub(super) topic_without_record: Option<u64>,
     /// The offset at which each partition resumed after recovery. Missing offsets below it are
     /// reported as gaps.
     pub(super) restored_ends: Box<[u64]>,
@@ -161,7 +161,7 @@ pub(super) struct Disk {
     pub(super) skipped_from: Box<[u64]>,
     /// Partitions whose persisted start offset is beyond their indexed data: (indexed end, start
     /// offset).
-    pub(super) ahead: HashMap<u32, (u64, u64)>,
+    pub(super) start_beyond_index: HashMap<u32, (u64, u64)>,
     /// Start offsets of partitions whose topic record is still in the unindexed log tail.
     pub(super) early_lows: Vec<(u64, u16, u64)>,
     /// LSNs below which a batch's successors may be lost: for `memory` topics, and for all topics.
@@ -188,10 +188,10 @@ impl Disk {
             lows: HashSet::new(),
             forgotten: Vec::new(),
             newest_lsn: Vec::new(),
-            nameless: None,
+            topic_without_record: None,
             restored_ends: Box::default(),
             skipped_from: Box::default(),
-            ahead: HashMap::new(),
+            start_beyond_index: HashMap::new(),
             early_lows: Vec::new(),
             lost_lsns: (0, 0),
             internal_offsets: [(); 3].map(|()| vec![0; SLOTS_COUNT].into_boxed_slice()),
@@ -219,10 +219,13 @@ impl Disk {
     /// with nothing appended since recovery.
     pub(super) fn is_below_low(&self, part: u32, from: u64, end: u64) -> bool {
         self.is_restored(part, end)
-            && self.ahead.get(&part).is_some_and(|(known_end, low)| (*known_end..*low).contains(&from))
+            && self
+                .start_beyond_index
+                .get(&part)
+                .is_some_and(|(known_end, low)| (*known_end..*low).contains(&from))
     }
 
-    pub(super) fn hide(&mut self, end_lsn: u64, shows: Shows) {
+    pub(super) fn hide(&mut self, end_lsn: u64, shows: VisibilityUpdate) {
         self.hidden.push_back(Unsynced { end_lsn, shows });
     }
 
@@ -282,7 +285,7 @@ impl Log {
     /// log's first entry header as damaged.
     pub fn exempt_from_restore_jump(&mut self, created_ns: i64) {
         let Some(disk) = &mut self.disk else { return };
-        for topic in self.topics.behind(Some((created_ns, u64::MAX))) {
+        for topic in self.topics.created_after(Some((created_ns, u64::MAX))) {
             for handle in topic.parts.as_slice() {
                 disk.note_newest(*handle, ENVELOPE_LEN as u64);
             }
@@ -376,7 +379,7 @@ impl Log {
             (Level::Quorum, Some(replicas)) => {
                 let tick = self.disk.as_ref().map_or(0, Disk::tick);
                 replicas.await_spread(tick);
-                self.mark() | SPREAD
+                self.mark() | QUORUM_FLAG
             }
             _ => self.mark(),
         }
@@ -394,13 +397,13 @@ impl Log {
     #[must_use]
     pub fn spread_mark(&self) -> u64 {
         let ended = self.disk.as_ref().map_or(0, |disk| disk.tick - 1);
-        SPREAD | self.replicas.as_ref().map_or(0, |replicas| ended.min(replicas.spread_tick()))
+        QUORUM_FLAG | self.replicas.as_ref().map_or(0, |replicas| ended.min(replicas.spread_tick()))
     }
 
     /// Returns whether a response waiting on `mark` can be sent.
     #[must_use]
     pub fn has_reached(&self, mark: u64) -> bool {
-        mark <= if mark & SPREAD == 0 { self.synced_mark() } else { self.spread_mark() }
+        mark <= if mark & QUORUM_FLAG == 0 { self.synced_mark() } else { self.spread_mark() }
     }
 
     /// Returns whether the log below `end_lsn` is fsynced. Always true without a disk tier.
@@ -432,7 +435,7 @@ impl Log {
     /// Ends the open tick after everything in it was sealed.
     pub(super) fn end_disk_tick(&mut self) {
         if self.replicas.is_some() {
-            self.carry();
+            self.relocate_if_blocking();
         }
         let head = self.ring.head_lsn();
         if let Some(disk) = &mut self.disk {
@@ -486,7 +489,7 @@ impl Log {
         if let Some(replicas) = &mut self.replicas {
             replicas.synced(end_lsn, &self.ends, &mut shown);
         }
-        self.show(&shown)
+        self.make_visible(&shown)
     }
 
     /// Sets whether writes are failing because the disk is full.

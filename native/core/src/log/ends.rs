@@ -37,7 +37,7 @@ impl Ends {
     }
 
     /// Assigns the slot's next sequence to an envelope of `epoch`.
-    pub fn give(&mut self, slot: u16, epoch: u32) -> u64 {
+    pub fn assign_sequence(&mut self, slot: u16, epoch: u32) -> u64 {
         let sequence = self.ends[usize::from(slot)].next;
         self.put(slot, epoch, sequence);
         sequence
@@ -68,7 +68,7 @@ impl Ends {
     }
 
     /// Truncates a slot's history so that `from` is its next sequence.
-    pub fn cut(&mut self, slot: u16, from: u64) {
+    pub fn truncate(&mut self, slot: u16, from: u64) {
         while let Some((key, _)) = self.newest(slot).filter(|(_, first)| *first >= from) {
             self.epochs.remove(&key);
         }
@@ -95,7 +95,7 @@ impl Ends {
     }
 
     /// Returns the sequence after the last envelope whose epoch is at most `epoch`.
-    pub fn behind(&self, slot: u16, epoch: u32) -> u64 {
+    pub fn end_of_epoch(&self, slot: u16, epoch: u32) -> u64 {
         let Some(next) = epoch.checked_add(1) else { return self.next(slot) };
         let mut later = self.epochs.range((slot, next)..=(slot, u32::MAX));
         later.next().map_or_else(|| self.next(slot), |(_, first)| *first)
@@ -110,14 +110,14 @@ mod tests {
     fn epoch_history_follows_appends_and_truncations() {
         let mut ends = Ends::default();
         for epoch in [1, 1, 3, 3, 4] {
-            ends.give(7, epoch);
+            ends.assign_sequence(7, epoch);
         }
         let epochs = |ends: &Ends| (0..6).map(|sequence| ends.epoch_at(7, sequence)).collect::<Vec<_>>();
         assert_eq!(epochs(&ends), [1, 1, 3, 3, 4, 0]);
-        assert_eq!([0, 1, 2, 3, 4, 9].map(|epoch| ends.behind(7, epoch)), [0, 2, 2, 4, 5, 5]);
-        ends.cut(7, 3);
+        assert_eq!([0, 1, 2, 3, 4, 9].map(|epoch| ends.end_of_epoch(7, epoch)), [0, 2, 2, 4, 5, 5]);
+        ends.truncate(7, 3);
         assert_eq!((epochs(&ends), ends.next(7), ends.epoch(7)), (vec![1, 1, 3, 0, 0, 0], 3, 3));
-        ends.cut(7, 0);
+        ends.truncate(7, 0);
         assert_eq!((ends.next(7), ends.epoch(7), ends.first_of(7, 1)), (0, 0, None));
         assert_eq!((ends.next(6), ends.next(8)), (0, 0));
     }

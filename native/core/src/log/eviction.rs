@@ -27,8 +27,8 @@ impl Log {
     /// limited to half of the tier, so the ring exceeds its limit by at most one chunk.
     pub(super) fn make_room(&mut self, size: usize) {
         // Evict as much as is appended, so that no single publish pays for a whole chunk.
-        let end_lsn = self.let_go_lsn + size as u64;
-        while self.ring.is_full() && self.let_go_lsn < end_lsn && self.evict_oldest(1) {}
+        let end_lsn = self.evicted_lsn + size as u64;
+        while self.ring.is_full() && self.evicted_lsn < end_lsn && self.evict_oldest(1) {}
         for _ in 0..self.ring.sealed_count() {
             if !self.ring.must_evict(size) {
                 break;
@@ -49,8 +49,8 @@ impl Log {
         let Some((number, chunk)) = self.ring.oldest() else { return false };
         let (chunk, base_lsn) = (Arc::clone(chunk), self.ring.memory_tail());
         let (bytes, mut looks) = (chunk.bytes(), 0);
-        while self.let_go_lsn < base_lsn + bytes.len() as u64 {
-            let byte = u32::try_from(self.let_go_lsn - base_lsn).expect("chunks are below 4 GiB");
+        while self.evicted_lsn < base_lsn + bytes.len() as u64 {
+            let byte = u32::try_from(self.evicted_lsn - base_lsn).expect("chunks are below 4 GiB");
             let (envelope, total) = parsed(&bytes[byte as usize..]);
             let bytes = &bytes[byte as usize..byte as usize + total];
             assert!(total > ENVELOPE_LEN, "the ring holds whole envelopes only");
@@ -60,7 +60,7 @@ impl Log {
                 return true;
             }
             self.drop_batch(&envelope, bytes, Position { chunk: number, byte });
-            self.let_go_lsn += total as u64;
+            self.evicted_lsn += total as u64;
         }
         self.ring.evict();
         true
@@ -83,8 +83,8 @@ impl Log {
         }
         if self.is_pinned(topic) {
             // Pinned batches are copied to the head of the ring.
-            self.pass_keyed(self.let_go_lsn);
-            let has_keys = self.keyed.front() == Some(&self.let_go_lsn);
+            self.pass_keyed(self.evicted_lsn);
+            let has_keys = self.keyed.front() == Some(&self.evicted_lsn);
             let position = self.ring.append(bytes.len(), |out| out.copy_from_slice(bytes));
             if has_keys {
                 self.note_keyed(bytes.len());
@@ -104,7 +104,7 @@ impl Log {
         let part = self.part(handle);
         let entry = part.index.get(0).expect("the caller checked that the batch exists");
         let (envelope, total, bytes) = self.stored_at(entry.position);
-        let rest = self.rest(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(part.low..u64::MAX));
+        let rest = self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(part.low..u64::MAX));
         (self.pop_oldest(handle, envelope.records_count, total, rest), total as u64)
     }
 
@@ -142,7 +142,7 @@ impl Log {
     }
 
     /// Applies the byte and count limits to a partition with newly visible records.
-    pub(super) fn retire_shown(&mut self, handle: u32) {
+    pub(super) fn retire_after_visible(&mut self, handle: u32) {
         let config = self.topics.get(self.part(handle).topic).config.as_deref();
         if config.is_some_and(|config| config.retention_bytes > 0 || config.retention_count > 0) {
             self.retire_part(handle, self.last_ns);
@@ -160,7 +160,7 @@ impl Log {
             let Some(oldest) = part.index.get(0).filter(|_| !excess.is_none()) else { break };
             let (envelope, total, bytes) = self.stored_at(oldest.position);
             let is_newest = part.index.get(1).is_none_or(|next| next.base >= part.visible);
-            let rest = self.rest(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(part.low..u64::MAX));
+            let rest = self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(part.low..u64::MAX));
             let takes = excess.takes(envelope.append_ns, rest.live, is_newest);
             if takes && oldest.base + u64::from(envelope.records_count) <= excess.end {
                 let left = self.pop_oldest(handle, envelope.records_count, total, rest);
@@ -171,7 +171,7 @@ impl Log {
                 continue;
             }
             if takes || excess.records > 0 {
-                let low = if takes { excess.end } else { self.offset_behind(handle, excess.records) };
+                let low = if takes { excess.end } else { self.offset_after(handle, excess.records) };
                 let low = low.min(excess.end);
                 self.counters.retired_records += self.raise_low(handle, low);
             }
@@ -203,7 +203,7 @@ impl Log {
         let now_ns = self.advance(now_ns);
         if let Some(disk) = self.disk.as_mut().filter(|_| self.replicas.is_none()) {
             // An unreplicated log is fully indexed after recovery, so nothing will be replayed.
-            disk.ahead = HashMap::new();
+            disk.start_beyond_index = HashMap::new();
             disk.early_lows = Vec::new();
         }
         self.expire(now_ns);
@@ -239,29 +239,29 @@ impl Log {
         let all = std::mem::take(&mut self.hidden);
         let is_over = |topic: &u32| {
             let is_late = self.topics.get(*topic).deleted_ns < kept_since_ns;
-            is_late && self.has_all_of(*topic) && !self.may_be_cut(*topic)
+            is_late && self.has_all_of(*topic) && !self.has_uncommitted_config(*topic)
         };
         let (over, hidden): (Vec<_>, _) = all.into_iter().partition(is_over);
         self.hidden = hidden;
-        self.forget(&over);
+        self.purge_topics(&over);
         false
     }
 
     /// Returns whether another replica may have purged a deleted topic. Ignores downtime, which is
     /// local to each node.
-    pub(super) fn may_be_forgotten(&self, topic: u32) -> bool {
+    pub(super) fn may_be_purged(&self, topic: u32) -> bool {
         let age_ns = self.last_ns.saturating_sub(self.topics.get(topic).deleted_ns);
         self.replicas.is_some() && age_ns > seconds(self.setup.delete_grace_s)
     }
 
     /// Purges deleted topics and frees their table entries and partition handles.
-    fn forget(&mut self, topics: &[u32]) {
+    fn purge_topics(&mut self, topics: &[u32]) {
         let mut freed = Vec::new();
         for &topic in topics {
             let handles = self.topics.get(topic).parts.as_slice().to_vec();
             for handle in handles {
                 debug_assert_eq!(self.part(handle).pending, NOT_PENDING);
-                self.counters.retired_records += self.pass_all(handle);
+                self.counters.retired_records += self.trim_evicted(handle);
                 while !self.part(handle).index.is_empty() {
                     self.counters.retired_records += self.drop_oldest(handle).0;
                 }
@@ -269,7 +269,7 @@ impl Log {
                 self.parts[handle as usize].producers = None;
             }
             self.note_forgotten(topic);
-            freed.extend(self.forget_topic(topic));
+            freed.extend(self.purge_topic(topic));
         }
         if !freed.is_empty() {
             let handles = freed.iter().copied().collect();

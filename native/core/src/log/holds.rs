@@ -76,7 +76,7 @@ impl Log {
         if self.holds.holders == 0 {
             return u64::MAX;
         }
-        if !self.born.is_empty() {
+        if !self.new_topics.is_empty() {
             // Holds on a new topic are registered at the end of the tick.
             return 0;
         }

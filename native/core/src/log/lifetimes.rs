@@ -53,7 +53,7 @@ fn lifetimes_of(recorded: &[(i64, u64)], ttl_s: u64) -> Vec<(i64, u64)> {
 
 /// Records and bytes that expire in the same second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Dated {
+pub(super) struct Expiring {
     pub records: u64,
     pub bytes: u64,
 }
@@ -64,12 +64,12 @@ pub(super) struct Lifetimes {
     /// In-memory batches with pending expiries: (next expiry, partition handle, base offset).
     pub(super) due: BTreeSet<(i64, u32, u64)>,
     /// Per partition, the number of retained offsets that have no readable record.
-    over: HashMap<u32, u64>,
+    unreadable: HashMap<u32, u64>,
     /// Expiry schedule of evicted data, keyed by (second, partition, generation). The generation is
     /// 0 on disk, or else the number of the [`super::partition::Cold`].
-    dates: BTreeMap<(i64, u32, u64), Dated>,
+    evicted_schedule: BTreeMap<(i64, u32, u64), Expiring>,
     /// TTL history per topic, as (effective from, seconds). It is also stored in the topic record.
-    changes: HashMap<u32, Vec<(i64, u64)>>,
+    ttl_history: HashMap<u32, Vec<(i64, u64)>>,
     /// Time up to which in-memory expiry has been applied.
     pub(super) until_ns: i64,
     /// Expiry progress on disk and in the cloud: all earlier seconds, and partitions below this
@@ -81,60 +81,62 @@ pub(super) struct Lifetimes {
 
 impl Lifetimes {
     /// Returns the number of retained offsets in a partition that have no readable record.
-    pub(super) fn over(&self, handle: u32) -> u64 {
-        self.over.get(&handle).copied().unwrap_or_default()
+    pub(super) fn unreadable_count(&self, handle: u32) -> u64 {
+        self.unreadable.get(&handle).copied().unwrap_or_default()
     }
 
     /// Adds to a partition's count of unreadable offsets.
-    pub(super) fn add_over(&mut self, handle: u32, count: u64) {
+    pub(super) fn add_unreadable(&mut self, handle: u32, count: u64) {
         if count > 0 {
-            *self.over.entry(handle).or_default() += count;
+            *self.unreadable.entry(handle).or_default() += count;
         }
     }
 
     /// Sets a partition's count of unreadable offsets.
-    pub(super) fn set_over(&mut self, handle: u32, count: u64) {
+    pub(super) fn set_unreadable(&mut self, handle: u32, count: u64) {
         if count > 0 {
-            self.over.insert(handle, count);
+            self.unreadable.insert(handle, count);
         } else {
-            self.over.remove(&handle);
+            self.unreadable.remove(&handle);
         }
     }
 
     /// Schedules evicted records and bytes to expire at `at_ns`.
-    pub(super) fn add_date(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Dated) {
-        let sum = self.dates.entry((at_ns, handle, cold)).or_default();
+    pub(super) fn schedule_evicted(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Expiring) {
+        let sum = self.evicted_schedule.entry((at_ns, handle, cold)).or_default();
         sum.records += dated.records;
         sum.bytes += dated.bytes;
     }
 
     /// Cancels the scheduled expiry of records and bytes that were removed or changed tier.
-    pub(super) fn take_date(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Dated) {
+    pub(super) fn unschedule_evicted(&mut self, at_ns: i64, handle: u32, cold: u64, dated: Expiring) {
         let key = (at_ns, handle, cold);
         // The amounts may not match if the window's index was rebuilt after corruption.
-        let Some(sum) = self.dates.get_mut(&key) else { return };
+        let Some(sum) = self.evicted_schedule.get_mut(&key) else { return };
         sum.records = sum.records.saturating_sub(dated.records);
         sum.bytes = sum.bytes.saturating_sub(dated.bytes);
-        if *sum == Dated::default() {
-            self.dates.remove(&key);
+        if *sum == Expiring::default() {
+            self.evicted_schedule.remove(&key);
         }
     }
 
     /// Removes the state of purged topics and their partitions.
     pub(super) fn forget(&mut self, topics: &[u32], handles: &HashSet<u32>) {
         for topic in topics {
-            self.changes.remove(topic);
+            self.ttl_history.remove(topic);
         }
-        self.dates.retain(|(_, handle, _), _| !handles.contains(handle));
+        self.evicted_schedule.retain(|(_, handle, _), _| !handles.contains(handle));
         self.ahead.1.retain(|handle| !handles.contains(handle));
     }
 
     /// Returns a partition's evicted data that expires in the current second, and so may have
     /// expired already.
-    pub(super) fn of_this_second(&self, handle: u32, cold: u64, now_ns: i64) -> Dated {
-        let of = |cold| self.dates.get(&(whole_second(now_ns), handle, cold)).copied().unwrap_or_default();
-        let (disk, cloud) = (of(0), if cold == 0 { Dated::default() } else { of(cold) });
-        Dated { records: disk.records + cloud.records, bytes: disk.bytes + cloud.bytes }
+    pub(super) fn expiring_this_second(&self, handle: u32, cold: u64, now_ns: i64) -> Expiring {
+        let of = |cold| {
+            self.evicted_schedule.get(&(whole_second(now_ns), handle, cold)).copied().unwrap_or_default()
+        };
+        let (disk, cloud) = (of(0), if cold == 0 { Expiring::default() } else { of(cold) });
+        Expiring { records: disk.records + cloud.records, bytes: disk.bytes + cloud.bytes }
     }
 
     /// Returns the second through which a partition's disk and cloud expiry has been applied.
@@ -162,7 +164,7 @@ impl Lifetimes {
 
 /// The unexpired part of a batch.
 #[derive(Clone, Copy)]
-pub(super) struct Rest {
+pub(super) struct Unexpired {
     /// Unexpired records within the requested offsets.
     pub live: u64,
     /// Next expiry time in the whole batch, or 0 for never.
@@ -173,7 +175,7 @@ impl Log {
     /// Returns the topic's TTL in seconds that applied at `append_ns`, or 0 for none.
     #[must_use]
     pub fn topic_ttl_s(&self, topic: u32, append_ns: i64) -> u64 {
-        let changes = self.lifetimes.changes.get(&topic);
+        let changes = self.lifetimes.ttl_history.get(&topic);
         let found = changes.and_then(|c| c.iter().rev().find(|(since_ns, _)| *since_ns <= append_ns));
         found.map_or_else(
             || self.topics.get(topic).config.as_deref().map_or(0, |c| c.ttl_s),
@@ -191,7 +193,7 @@ impl Log {
 
     /// If `record` changes a topic's TTL history, returns its partly expired in-memory batches as
     /// (partition, base offset, unexpired part).
-    pub(super) fn looked_at(&self, topic: u32, record: &TopicRecord) -> Vec<(u32, u64, Rest)> {
+    pub(super) fn batches_to_recount(&self, topic: u32, record: &TopicRecord) -> Vec<(u32, u64, Unexpired)> {
         let mut found = Vec::new();
         if self.topic_lifetimes(topic) == lifetimes_of(&record.lifetimes, record.config.ttl_s) {
             return found;
@@ -200,7 +202,7 @@ impl Log {
             let index = &self.part(handle).index;
             for entry in (0..index.len()).filter_map(|at| index.get(at)) {
                 if (1..=self.lifetimes.until_ns).contains(&self.envelope_at(entry).0.expiry_ns) {
-                    found.push((handle, entry.base, self.rest_at(handle, entry.position)));
+                    found.push((handle, entry.base, self.unexpired_at(handle, entry.position)));
                 }
             }
         }
@@ -209,20 +211,21 @@ impl Log {
 
     /// Recomputes the expiry of batches after a TTL change. Replicated batches can arrive before
     /// the topic record that sets their TTL.
-    pub(super) fn look_again(&mut self, looked_at: Vec<(u32, u64, Rest)>) {
+    pub(super) fn recount_expiry(&mut self, looked_at: Vec<(u32, u64, Unexpired)>) {
         for (handle, base, before) in looked_at {
             let index = &self.part(handle).index;
             let entry = index.get(index.find(base)).expect("applying a topic record removes no batch");
-            let now = self.rest_at(handle, entry.position);
+            let now = self.unexpired_at(handle, entry.position);
             if before.next_ns != 0 {
                 self.lifetimes.due.remove(&(before.next_ns, handle, base));
             }
             self.schedule(handle, base, now.next_ns);
             if now.live <= before.live {
-                self.count_out(handle, before.live - now.live);
+                self.count_expired(handle, before.live - now.live);
             } else {
                 let back = now.live - before.live;
-                self.lifetimes.set_over(handle, self.lifetimes.over(handle).saturating_sub(back));
+                self.lifetimes
+                    .set_unreadable(handle, self.lifetimes.unreadable_count(handle).saturating_sub(back));
                 self.counters.expired_records -= back;
                 if self.topics.get(self.part(handle).topic).deleted_ns != 0 {
                     self.hidden_records += back;
@@ -230,28 +233,28 @@ impl Log {
             }
             if now.live == 0 {
                 self.drop_empty(handle, &[base]);
-                self.end_second(handle);
+                self.expire_current_second(handle);
             }
         }
     }
 
     /// Returns the unexpired part of the in-memory batch at `position`.
-    fn rest_at(&self, handle: u32, position: Position) -> Rest {
+    fn unexpired_at(&self, handle: u32, position: Position) -> Unexpired {
         let (envelope, total, bytes) = self.stored_at(position);
-        self.rest(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(self.part(handle).low..u64::MAX))
+        self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(self.part(handle).low..u64::MAX))
     }
 
     /// Records of a partition that can be read, those of the open tick included.
     #[must_use]
     pub fn readable(&self, handle: u32) -> u64 {
         let part = self.part(handle);
-        part.end - part.low - self.lifetimes.over.get(&handle).copied().unwrap_or_default()
+        part.end - part.low - self.lifetimes.unreadable.get(&handle).copied().unwrap_or_default()
     }
 
     /// Returns the TTL history to store in the topic record. Empty if all retained records use the
     /// current TTL.
     pub(super) fn recorded_lifetimes(&self, topic: u32) -> Vec<(i64, u64)> {
-        self.lifetimes.changes.get(&topic).cloned().unwrap_or_default()
+        self.lifetimes.ttl_history.get(&topic).cloned().unwrap_or_default()
     }
 
     /// Loads the TTL history from a topic's newest record.
@@ -259,9 +262,9 @@ impl Log {
         if let Some((since_ns, _)) = lifetimes.last() {
             // New appends must sort after the change, even if the clock moved backward.
             self.last_ns = self.last_ns.max(*since_ns);
-            self.lifetimes.changes.insert(topic, lifetimes.to_vec());
+            self.lifetimes.ttl_history.insert(topic, lifetimes.to_vec());
         } else {
-            self.lifetimes.changes.remove(&topic);
+            self.lifetimes.ttl_history.remove(&topic);
         }
     }
 
@@ -273,7 +276,7 @@ impl Log {
     pub(super) fn admit_ttl(&mut self, topic: u32) -> Result<(), Problem> {
         self.seal(self.last_ns);
         let oldest_ns = self.kept_since(topic).unwrap_or(i64::MAX);
-        let Some(changes) = self.lifetimes.changes.get_mut(&topic) else { return Ok(()) };
+        let Some(changes) = self.lifetimes.ttl_history.get_mut(&topic) else { return Ok(()) };
         let first = changes.iter().rposition(|(since_ns, _)| *since_ns <= oldest_ns);
         changes.drain(..first.unwrap_or_default());
         if changes.len() < TOPIC_LIFETIMES_MAX {
@@ -307,11 +310,11 @@ impl Log {
         self.last_ns += 1;
         let since_ns = self.last_ns;
         if self.kept_since(topic).is_none() {
-            self.lifetimes.changes.remove(&topic);
+            self.lifetimes.ttl_history.remove(&topic);
             return;
         }
         let changes =
-            self.lifetimes.changes.entry(topic).or_insert_with(|| Vec::from([(i64::MIN, old_ttl_s)]));
+            self.lifetimes.ttl_history.entry(topic).or_insert_with(|| Vec::from([(i64::MIN, old_ttl_s)]));
         changes.push((since_ns, new_ttl_s));
     }
 
@@ -323,7 +326,8 @@ impl Log {
     pub(super) fn record_growth(&mut self, topic: u32, ttl_s: u64, now_ns: i64) {
         self.seal(now_ns);
         self.last_ns = self.last_ns.max(now_ns) + 1;
-        let changes = self.lifetimes.changes.entry(topic).or_insert_with(|| Vec::from([(i64::MIN, ttl_s)]));
+        let changes =
+            self.lifetimes.ttl_history.entry(topic).or_insert_with(|| Vec::from([(i64::MIN, ttl_s)]));
         // Subscriptions need only the first and the latest growth.
         if let Some(second) = (1..changes.len()).filter(|at| changes[at - 1].1 == changes[*at].1).nth(1) {
             changes.remove(second);
@@ -336,7 +340,7 @@ impl Log {
     /// Returns the append times at which a topic first and last gained partitions, in ascending
     /// order.
     pub(crate) fn growth_times(&self, topic: u32) -> impl DoubleEndedIterator<Item = i64> + '_ {
-        let changes = self.lifetimes.changes.get(&topic).map_or(&[][..], Vec::as_slice);
+        let changes = self.lifetimes.ttl_history.get(&topic).map_or(&[][..], Vec::as_slice);
         changes.windows(2).filter(|pair| pair[0].1 == pair[1].1).map(|pair| pair[1].0)
     }
 
@@ -348,21 +352,21 @@ impl Log {
     }
 
     /// Returns a batch's next expiry and its number of unexpired records within `offsets`.
-    pub(super) fn rest(
+    pub(super) fn unexpired(
         &self,
         handle: u32,
         envelope: &Envelope,
         batch: &[u8],
         offsets: &std::ops::Range<u64>,
-    ) -> Rest {
+    ) -> Unexpired {
         let base = base_offset(batch);
         let until_ns = self.lifetimes.until_ns;
         if envelope.expiry_ns == 0 || envelope.expiry_ns > until_ns {
             let end = base + u64::from(envelope.records_count);
             let live = offsets.end.min(end).saturating_sub(offsets.start.max(base));
-            return Rest { live, next_ns: envelope.expiry_ns };
+            return Unexpired { live, next_ns: envelope.expiry_ns };
         }
-        let mut rest = Rest { live: 0, next_ns: 0 };
+        let mut rest = Unexpired { live: 0, next_ns: 0 };
         self.each_expiry(handle, envelope, batch, |offset, expiry_ns| {
             if expiry_ns == 0 || expiry_ns > until_ns {
                 rest.live += u64::from(offsets.contains(&offset));
@@ -398,7 +402,7 @@ impl Log {
 
     /// Removes a partition's oldest in-memory batch and advances the start offset past it. Returns
     /// the number of readable records removed.
-    pub(super) fn pop_oldest(&mut self, handle: u32, count: u32, total: usize, rest: Rest) -> u64 {
+    pub(super) fn pop_oldest(&mut self, handle: u32, count: u32, total: usize, rest: Unexpired) -> u64 {
         let part = &mut self.parts[handle as usize];
         let base = part.index.pop().expect("the caller checked that the batch exists").base;
         let end = base + u64::from(count);
@@ -409,15 +413,15 @@ impl Log {
             self.lifetimes.due.remove(&(rest.next_ns, handle, base));
         }
         self.account(handle, span, rest.live);
-        self.note_low(handle);
+        self.mark_low_dirty(handle);
         rest.live
     }
 
     /// Returns the offset after the first `count` readable records of the oldest in-memory batch,
     /// which must have more.
-    pub(super) fn offset_behind(&self, handle: u32, count: u64) -> u64 {
+    pub(super) fn offset_after(&self, handle: u32, count: u64) -> u64 {
         let part = self.part(handle);
-        if !self.lifetimes.over.contains_key(&handle) {
+        if !self.lifetimes.unreadable.contains_key(&handle) {
             return part.low + count;
         }
         let entry = part.index.get(0).expect("the caller checked that the batch exists");
@@ -440,29 +444,29 @@ impl Log {
         if offsets.is_empty() {
             return 0;
         }
-        let live = if self.lifetimes.over.contains_key(&handle) {
+        let live = if self.lifetimes.unreadable.contains_key(&handle) {
             part.index.get(0).map_or(0, |entry| {
                 let (envelope, total, bytes) = self.stored_at(entry.position);
-                self.rest(handle, &envelope, &bytes[ENVELOPE_LEN..total], &offsets).live
+                self.unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &offsets).live
             })
         } else {
             to - part.low
         };
         self.parts[handle as usize].low = to;
         self.account(handle, offsets.end - offsets.start, live);
-        self.note_low(handle);
+        self.mark_low_dirty(handle);
         live
     }
 
     /// Updates the totals after the start offset advanced by `span` offsets, of which `live` were
     /// readable.
     pub(super) fn account(&mut self, handle: u32, span: u64, live: u64) {
-        let over = self.lifetimes.over(handle);
+        let over = self.lifetimes.unreadable_count(handle);
         if over > 0 {
             // Clamp the count: records in a mixed-TTL batch depend on the topic's TTL, which a
             // replica may learn late.
             let left = self.part(handle).end - self.part(handle).low;
-            self.lifetimes.set_over(handle, over.saturating_sub(span.saturating_sub(live)).min(left));
+            self.lifetimes.set_unreadable(handle, over.saturating_sub(span.saturating_sub(live)).min(left));
         }
         if self.topics.get(self.part(handle).topic).deleted_ns != 0 {
             self.hidden_records -= live;
@@ -497,7 +501,7 @@ impl Log {
         for (handle, mut bases) in empty {
             bases.sort_unstable();
             self.drop_empty(handle, &bases);
-            self.end_second(handle);
+            self.expire_current_second(handle);
         }
     }
 
@@ -510,7 +514,7 @@ impl Log {
         self.lifetimes.due.remove(&(expiry_ns, handle, base));
         if self.expire_batch(handle, base, expiry_ns) {
             self.drop_empty(handle, &[base]);
-            self.end_second(handle);
+            self.expire_current_second(handle);
         }
     }
 
@@ -542,7 +546,9 @@ impl Log {
     pub(super) fn expire_moved(&mut self, now_ns: i64) {
         let until_ns = now_ns.div_euclid(SECOND_NS) * SECOND_NS;
         let mut looked = 0;
-        while let Some(first) = self.lifetimes.dates.first_entry().filter(|first| first.key().0 <= until_ns) {
+        while let Some(first) =
+            self.lifetimes.evicted_schedule.first_entry().filter(|first| first.key().0 <= until_ns)
+        {
             let (second_ns, handle, cold) = *first.key();
             // Never split one partition's second across passes.
             let counted = (second_ns, handle + 1);
@@ -552,24 +558,24 @@ impl Log {
             looked += 1;
             self.lifetimes.moved_until = self.lifetimes.moved_until.max(counted);
             let dated = first.remove();
-            self.expire_dated(handle, cold, dated);
+            self.apply_expiry(handle, cold, dated);
         }
         self.lifetimes.moved_until = self.lifetimes.moved_until.max((until_ns + SECOND_NS, 0));
     }
 
     /// Expires a partition's evicted data through the second that in-memory expiry has reached, so
     /// that the tiers agree about batches that have since been evicted.
-    pub(super) fn end_second(&mut self, handle: u32) {
+    pub(super) fn expire_current_second(&mut self, handle: u32) {
         let second_ns = whole_second(self.lifetimes.until_ns);
         if self.disk.is_none() || self.lifetimes.moved_until_ns(handle) >= second_ns {
             return;
         }
         let of_partition = (second_ns, handle, 0)..=(second_ns, handle, u64::MAX);
         let ending: Vec<_> =
-            self.lifetimes.dates.range(of_partition).map(|(key, dated)| (*key, *dated)).collect();
+            self.lifetimes.evicted_schedule.range(of_partition).map(|(key, dated)| (*key, *dated)).collect();
         for (key, dated) in ending {
-            self.lifetimes.dates.remove(&key);
-            self.expire_dated(handle, key.2, dated);
+            self.lifetimes.evicted_schedule.remove(&key);
+            self.apply_expiry(handle, key.2, dated);
         }
         if self.lifetimes.ahead.0 != second_ns {
             self.lifetimes.ahead = (second_ns, HashSet::new());
@@ -578,19 +584,19 @@ impl Log {
     }
 
     /// Applies one scheduled expiry to the disk or cloud totals.
-    fn expire_dated(&mut self, handle: u32, cold: u64, dated: Dated) {
+    fn apply_expiry(&mut self, handle: u32, cold: u64, dated: Expiring) {
         if cold != 0 {
             self.expire_cold(handle, cold, dated);
             return;
         }
         let gone = self.take_moved(handle, dated);
-        self.count_out(handle, gone.records);
-        self.doubt(handle, Tier::Disk);
+        self.count_expired(handle, gone.records);
+        self.mark_oldest_stale(handle, Tier::Disk);
     }
 
     /// Counts `count` more records of a partition as expired.
-    pub(super) fn count_out(&mut self, handle: u32, count: u64) {
-        self.lifetimes.add_over(handle, count);
+    pub(super) fn count_expired(&mut self, handle: u32, count: u64) {
+        self.lifetimes.add_unreadable(handle, count);
         self.counters.expired_records += count;
         if self.topics.get(self.part(handle).topic).deleted_ns != 0 {
             self.hidden_records -= count;
@@ -616,7 +622,7 @@ impl Log {
                 over += 1;
             }
         });
-        self.count_out(handle, over);
+        self.count_expired(handle, over);
         if live > 0 {
             self.schedule(handle, base, next_ns);
         }

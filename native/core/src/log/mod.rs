@@ -59,7 +59,7 @@ use partition::{Partition, NOT_PENDING};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use topics::{name_hash, Config, Parts, Topic, Topics};
-use visibility::Shown;
+use visibility::VisibilityFeed;
 
 /// Limits and startup parameters of a log. The values come from the settings and
 /// `sprawl/limits.py`.
@@ -137,7 +137,7 @@ pub struct Log {
     ring: Ring,
     /// All batches below this LSN are evicted. It points into the oldest chunk during incremental
     /// eviction.
-    let_go_lsn: u64,
+    evicted_lsn: u64,
     disk: Option<Disk>,
     topics: Topics,
     parts: Vec<Partition>,
@@ -145,7 +145,7 @@ pub struct Log {
     free_parts: Vec<u32>,
     /// Handles of partitions whose creation was rolled back. Readers may still hold them, so only
     /// the same topic can reuse them.
-    void_parts: Vec<u32>,
+    rolled_back_parts: Vec<u32>,
     pending: Vec<Pending>,
     spare: Vec<Builder>,
     slots: Arc<SlotTable>,
@@ -160,7 +160,7 @@ pub struct Log {
     /// them all, as in older versions.
     pub delivers_by_name: bool,
     /// Time of the first request for a leaderless slot since the last routing change, or 0.
-    vacant_ns: i64,
+    leaderless_since_ns: i64,
     routes: RouteCache,
     ends: ends::Ends,
     work: activity::SlotWork,
@@ -187,10 +187,10 @@ pub struct Log {
     /// last sweep.
     longer_windows: HashMap<u32, u64>,
     woken: Vec<u32>,
-    shown: Shown,
+    shown: VisibilityFeed,
     retained: Vec<u32>,
     hidden: Vec<u32>,
-    born: Vec<u32>,
+    new_topics: Vec<u32>,
     /// Bytes, envelopes included, that live topics with `discard=new` hold or are about to seal.
     pinned_bytes: u64,
     /// Records in deleted topics that an undelete would make readable.
@@ -209,7 +209,7 @@ pub struct Log {
     lifetimes: lifetimes::Lifetimes,
     oldest: oldest::Oldest,
     /// Downtime intervals, which do not count toward data removal.
-    pub lapses: downtime::Lapses,
+    pub lapses: downtime::Downtime,
     last_ns: i64,
     /// Time of the newest append.
     appended_ns: i64,
@@ -224,12 +224,12 @@ impl Log {
     pub fn new(setup: Setup, slots: Arc<SlotTable>) -> Self {
         Self {
             ring: Ring::new(setup.memory_bytes_max, setup.chunk_bytes, setup.disk_lsn.unwrap_or(0)),
-            let_go_lsn: setup.disk_lsn.unwrap_or(0),
+            evicted_lsn: setup.disk_lsn.unwrap_or(0),
             disk: setup.disk_lsn.map(Disk::new),
             topics: Topics::default(),
             parts: Vec::new(),
             free_parts: Vec::new(),
-            void_parts: Vec::new(),
+            rolled_back_parts: Vec::new(),
             pending: Vec::new(),
             spare: Vec::new(),
             slots,
@@ -238,7 +238,7 @@ impl Log {
             slots_changes: 0,
             delivering: None,
             delivers_by_name: false,
-            vacant_ns: 0,
+            leaderless_since_ns: 0,
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             ends: ends::Ends::default(),
             work: activity::SlotWork::default(),
@@ -253,10 +253,10 @@ impl Log {
             dedup_window_s_max: Config::default().dedup_window_s,
             longer_windows: HashMap::new(),
             woken: Vec::new(),
-            shown: Shown::default(),
+            shown: VisibilityFeed::default(),
             retained: Vec::new(),
             hidden: Vec::new(),
-            born: Vec::new(),
+            new_topics: Vec::new(),
             pinned_bytes: 0,
             hidden_records: 0,
             moved_records: 0,
@@ -267,7 +267,7 @@ impl Log {
             retire_from: 0,
             lifetimes: lifetimes::Lifetimes::default(),
             oldest: oldest::Oldest::default(),
-            lapses: downtime::Lapses::default(),
+            lapses: downtime::Downtime::default(),
             last_ns: 0,
             appended_ns: 0,
             random: setup.seed,
@@ -283,7 +283,7 @@ impl Log {
         self.here = slots.member(node_id).unwrap_or(NO_MEMBER);
         self.leads_all = (0u16..).take(limits::SLOTS_COUNT).all(|slot| slots.leader(slot) == self.here);
         self.slots = slots;
-        self.vacant_ns = 0;
+        self.leaderless_since_ns = 0;
         self.slots_changes += 1;
     }
 
@@ -295,7 +295,7 @@ impl Log {
             delivering[usize::from(*slot) % limits::SLOTS_COUNT] = true;
         }
         self.delivering = Some(delivering).filter(|delivering| delivering.contains(&false));
-        self.vacant_ns = 0;
+        self.leaderless_since_ns = 0;
         self.slots_changes += 1;
     }
 
@@ -320,10 +320,10 @@ impl Log {
     /// Returns whether a request should wait for a leader election. This is true for
     /// `LEADER_WAIT_NS` from the first call after a routing change.
     pub fn expects_leader(&mut self, now_ns: i64) -> bool {
-        if self.vacant_ns == 0 {
-            self.vacant_ns = now_ns;
+        if self.leaderless_since_ns == 0 {
+            self.leaderless_since_ns = now_ns;
         }
-        now_ns < self.vacant_ns + limits::LEADER_WAIT_NS
+        now_ns < self.leaderless_since_ns + limits::LEADER_WAIT_NS
     }
 
     /// The table by which this node routes.
@@ -371,7 +371,7 @@ impl Log {
     }
 
     /// Fails with `no_leader` unless this node leads the partition.
-    fn check_place(&self, handle: u32) -> Result<(), Problem> {
+    fn check_partition_leader(&self, handle: u32) -> Result<(), Problem> {
         if self.leads(handle) {
             return Ok(());
         }
@@ -387,7 +387,7 @@ impl Log {
     ///
     /// # Errors
     /// `no_leader`.
-    pub fn check_makes(&self, name: &[u8]) -> Result<(), Problem> {
+    pub fn check_topic_leader(&self, name: &[u8]) -> Result<(), Problem> {
         let slot = ids::slot_of(name, 0);
         if self.place(slot) == Place::Here {
             return self.check_leads(slot);
@@ -457,7 +457,7 @@ impl Log {
     }
 
     fn create(&mut self, name: &[u8], config: Option<Box<Config>>, now_ns: i64) -> Result<u32, Problem> {
-        self.check_makes(name)?;
+        self.check_topic_leader(name)?;
         let bound = self.setup.topics_max;
         if self.topics.known() >= bound {
             return Err(Problem::new(
@@ -483,7 +483,7 @@ impl Log {
         let topic = Topic { name: name.into(), id, parts, config, created_ns, deleted_ns: 0 };
         let index = self.topics.insert(topic);
         debug_assert_eq!(index, at);
-        self.born.push(index);
+        self.new_topics.push(index);
         self.unrecorded = Some(index);
         Ok(index)
     }
@@ -498,7 +498,11 @@ impl Log {
                     let part = self.part(*handle);
                     (part.topic, part.number) == (topic, number)
                 };
-                let void = self.void_parts.iter().position(is_own).map(|at| self.void_parts.swap_remove(at));
+                let void = self
+                    .rolled_back_parts
+                    .iter()
+                    .position(is_own)
+                    .map(|at| self.rolled_back_parts.swap_remove(at));
                 if let Some(handle) = void.or_else(|| self.free_parts.pop()) {
                     // Readers of the purged topic may still be counted until they unregister.
                     let watchers = self.parts[handle as usize].watchers;
@@ -518,7 +522,7 @@ impl Log {
     }
 
     /// Grows a topic to at least `count` partitions.
-    fn widen(&mut self, index: u32, count: u32) {
+    fn grow_partitions(&mut self, index: u32, count: u32) {
         let topic = self.topics.get(index);
         let have = u32::try_from(topic.parts.as_slice().len()).expect("partitions_max is below 2^32");
         if count > have {
@@ -530,7 +534,7 @@ impl Log {
 
     /// Removes empty trailing partitions beyond the configured count, after their creation was
     /// rolled back.
-    fn narrow(&mut self, index: u32) {
+    fn drop_rolled_back_partitions(&mut self, index: u32) {
         let topic = self.topics.get(index);
         let (parts, wanted) = (topic.parts.as_slice(), topic.config().partitions as usize);
         if parts.len() <= wanted {
@@ -539,16 +543,16 @@ impl Log {
         let used = parts.iter().rposition(|handle| self.part(*handle).end > 0).map_or(0, |at| at + 1);
         let (left, void) = parts.split_at(used.max(wanted));
         let left = if let [one] = left { Parts::One(*one) } else { Parts::Many(left.into()) };
-        self.void_parts.extend(void);
+        self.rolled_back_parts.extend(void);
         self.topics.get_mut(index).parts = left;
     }
 
     /// Purges a deleted topic and returns all its partition handles.
-    fn forget_topic(&mut self, index: u32) -> Vec<u32> {
+    fn purge_topic(&mut self, index: u32) -> Vec<u32> {
         let is_own = |handle: &u32| self.part(*handle).topic == index;
-        let (mut parts, others): (Vec<u32>, _) = self.void_parts.iter().copied().partition(is_own);
-        self.void_parts = others;
-        parts.extend(self.topics.forget(index).as_slice());
+        let (mut parts, others): (Vec<u32>, _) = self.rolled_back_parts.iter().copied().partition(is_own);
+        self.rolled_back_parts = others;
+        parts.extend(self.topics.purge(index).as_slice());
         parts
     }
 
@@ -570,7 +574,7 @@ impl Log {
     pub fn put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<Put, Problem> {
         ids::valid_topic(name)?;
         topics::check_config(config)?;
-        self.check_makes(name)?;
+        self.check_topic_leader(name)?;
         self.dedup_window_s_max = self.dedup_window_s_max.max(config.dedup_window_s);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
         let Some(index) = self.topic(name) else {
@@ -610,8 +614,8 @@ impl Log {
         }
         if config.partitions > old.partitions {
             self.record_growth(index, config.ttl_s, now_ns);
-            self.widen(index, config.partitions);
-            self.born.push(index);
+            self.grow_partitions(index, config.partitions);
+            self.new_topics.push(index);
         }
         if config.has_retention() && !self.retained.contains(&index) {
             self.retained.push(index);
@@ -637,18 +641,18 @@ impl Log {
             }
             return true;
         }
-        self.unmake_topic(index);
+        self.roll_back_creation(index);
         false
     }
 
     /// Rolls back the creation of an empty topic.
-    fn unmake_topic(&mut self, index: u32) {
+    fn roll_back_creation(&mut self, index: u32) {
         let name = self.topics.get(index).name.clone();
         self.routes.remove(&name, name_hash(&name));
         self.topics.hide(index, 1);
-        let parts = self.forget_topic(index);
+        let parts = self.purge_topic(index);
         self.free_parts.extend(parts);
-        self.born.retain(|at| *at != index);
+        self.new_topics.retain(|at| *at != index);
         self.unrecorded = self.unrecorded.filter(|at| *at != index);
         self.retained.retain(|at| *at != index);
     }
@@ -663,7 +667,7 @@ impl Log {
         if self.is_pinned(index) {
             self.pinned_bytes -= self.held_bytes(index);
         }
-        self.count_hidden(index);
+        self.count_as_deleted(index);
         self.topics.hide(index, now_ns);
         self.record_topic(index, now_ns);
         self.hidden.push(index);
@@ -672,17 +676,17 @@ impl Log {
     }
 
     /// Moves a topic's records from the live totals to the deleted total.
-    fn count_hidden(&mut self, index: u32) {
+    fn count_as_deleted(&mut self, index: u32) {
         self.hidden_records += self.readable_of(index);
-        let (moved, cold) = self.moved_of(index);
+        let (moved, cold) = self.evicted_records_of(index);
         self.moved_records -= moved;
         self.cold_records -= cold;
     }
 
     /// Moves a topic's records from the deleted total back to the live totals.
-    fn count_shown(&mut self, index: u32) {
+    fn count_as_live(&mut self, index: u32) {
         self.hidden_records -= self.readable_of(index);
-        let (moved, cold) = self.moved_of(index);
+        let (moved, cold) = self.evicted_records_of(index);
         self.moved_records += moved;
         self.cold_records += cold;
     }
@@ -708,7 +712,7 @@ impl Log {
     }
 
     /// Returns a topic's disk-only and cloud-only record counts.
-    fn moved_of(&self, topic: u32) -> (u64, u64) {
+    fn evicted_records_of(&self, topic: u32) -> (u64, u64) {
         let parts = || self.topics.get(topic).parts.as_slice().iter().map(|p| &self.parts[*p as usize]);
         (parts().map(|p| p.moved.records).sum(), parts().map(|p| p.in_cloud().records).sum())
     }
@@ -725,12 +729,12 @@ impl Log {
     /// Returns the topics created, grown or undeleted since the last call, so that readers can pick
     /// them up.
     pub fn take_born(&mut self) -> Vec<u32> {
-        std::mem::take(&mut self.born)
+        std::mem::take(&mut self.new_topics)
     }
 
     /// Returns the feed of partitions with newly visible records, for consumers that poll.
     #[must_use]
-    pub fn shown(&self) -> &Shown {
+    pub fn shown(&self) -> &VisibilityFeed {
         &self.shown
     }
 

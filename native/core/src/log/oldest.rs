@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// The partitions of one tier whose oldest-record time is stale.
 #[derive(Default)]
-struct Doubts {
+struct StaleTimes {
     /// Ordered by their reported time.
     by_time: BTreeSet<(i64, u32)>,
     handles: HashSet<u32>,
@@ -24,12 +24,12 @@ struct Doubts {
 /// The stale partitions of both tiers.
 #[derive(Default)]
 pub(super) struct Oldest {
-    disk: Doubts,
-    cloud: Doubts,
+    disk: StaleTimes,
+    cloud: StaleTimes,
 }
 
 impl Oldest {
-    fn of(&mut self, tier: Tier) -> &mut Doubts {
+    fn of(&mut self, tier: Tier) -> &mut StaleTimes {
         match tier {
             Tier::Disk => &mut self.disk,
             Tier::Cloud => &mut self.cloud,
@@ -48,7 +48,7 @@ impl Oldest {
 
 /// A request to find a partition's oldest readable record in offsets `[from, end)` of a tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InDoubt {
+pub struct OldestLookup {
     /// Id of the topic.
     pub topic_id: u64,
     /// Partition number.
@@ -61,7 +61,7 @@ pub struct InDoubt {
 
 impl Log {
     /// Marks a partition's oldest-record time in a tier as stale.
-    pub(super) fn doubt(&mut self, handle: u32, tier: Tier) {
+    pub(super) fn mark_oldest_stale(&mut self, handle: u32, tier: Tier) {
         let part = self.part(handle);
         let held = if tier == Tier::Disk { part.moved } else { part.in_cloud() };
         let doubts = self.oldest.of(tier);
@@ -73,29 +73,29 @@ impl Log {
     /// Requeues a partition whose oldest-record lookup did not finish.
     pub fn doubt_again(&mut self, topic_id: u64, partition: u16, tier: Tier) {
         if let Some(handle) = self.known_part(topic_id, partition) {
-            self.doubt(handle, tier);
+            self.mark_oldest_stale(handle, tier);
         }
     }
 
     /// Dequeues up to `count_max` partitions with a stale oldest-record time, oldest first. The
     /// caller must look up each one.
-    pub fn take_doubts(&mut self, tier: Tier, count_max: usize) -> Vec<InDoubt> {
+    pub fn take_doubts(&mut self, tier: Tier, count_max: usize) -> Vec<OldestLookup> {
         let mut found = Vec::new();
         for _ in 0..count_max {
             let Some((_, handle)) = self.oldest.of(tier).by_time.pop_first() else { break };
             self.oldest.of(tier).handles.remove(&handle);
-            let offsets = self.in_doubt(handle, tier);
+            let offsets = self.offsets_to_search(handle, tier);
             if !offsets.is_empty() {
                 let part = self.part(handle);
                 let (topic_id, partition) = (self.topics.get(part.topic).id, part.number);
-                found.push(InDoubt { topic_id, partition, from: offsets.start, end: offsets.end });
+                found.push(OldestLookup { topic_id, partition, from: offsets.start, end: offsets.end });
             }
         }
         found
     }
 
     /// The offsets of a partition in a tier that may have its oldest record.
-    fn in_doubt(&mut self, handle: u32, tier: Tier) -> std::ops::Range<u64> {
+    fn offsets_to_search(&mut self, handle: u32, tier: Tier) -> std::ops::Range<u64> {
         let passed = self.oldest.of(tier).passed.get(&handle).copied().unwrap_or_default();
         let part = self.part(handle);
         match tier {
@@ -109,14 +109,14 @@ impl Log {
     pub fn find_on_disk(&mut self, batches: &[StoredBatch], lifespans: &Lifespans) -> bool {
         for batch in batches {
             let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return true };
-            let offsets = self.in_doubt(handle, Tier::Disk);
+            let offsets = self.offsets_to_search(handle, Tier::Disk);
             if batch.base >= offsets.end {
                 return true; // the rest is in memory
             }
             if batch.end() <= offsets.start {
                 continue;
             }
-            if self.weigh(handle, batch, lifespans, offsets.start).records > 0 {
+            if self.usage_of(handle, batch, lifespans, offsets.start).records > 0 {
                 self.parts[handle as usize].moved.oldest_ns = batch.append_ns;
                 return true;
             }
@@ -135,7 +135,7 @@ impl Log {
         end: u64,
     ) -> bool {
         let Some(handle) = self.known_part(topic_id, partition) else { return true };
-        let offsets = self.in_doubt(handle, Tier::Cloud);
+        let offsets = self.offsets_to_search(handle, Tier::Cloud);
         // Use the same cutoff as the record counts.
         let until_ns = self.lifetimes.moved_until_ns(handle);
         for batch in batches {

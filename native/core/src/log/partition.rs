@@ -189,7 +189,7 @@ impl Moved {
     }
 
     /// Raises the oldest append time to at least `ns`.
-    pub(super) fn begins(&mut self, ns: i64) {
+    pub(super) fn raise_oldest(&mut self, ns: i64) {
         self.oldest_ns = self.oldest_ns.max(ns);
     }
 }

@@ -162,7 +162,7 @@ impl Log {
         let size = builder.encoded_len();
         self.make_room(ENVELOPE_LEN + size);
         let epoch = self.slots.epoch(slot);
-        let sequence = self.ends.give(slot, epoch);
+        let sequence = self.ends.assign_sequence(slot, epoch);
         let topic_id = internal_id(kind).expect("an internal envelope kind");
         let envelope = Envelope {
             kind,
@@ -187,7 +187,7 @@ impl Log {
             envelope.seal(out);
         });
         if self.is_replicated(slot) {
-            self.enter_own_states(&envelope, ENVELOPE_LEN + size, before);
+            self.replicate_local_states(&envelope, ENVELOPE_LEN + size, before);
         }
     }
 
@@ -200,15 +200,15 @@ impl Log {
     }
 
     /// Applies a replicated or rolled-back topic record to the running log.
-    pub(super) fn adopt_topic(&mut self, record: &TopicRecord) {
+    pub(super) fn apply_topic_record(&mut self, record: &TopicRecord) {
         let known = self.topics.find_id(record.id);
         let was_live = known.is_some_and(|index| self.topics.get(index).deleted_ns == 0);
         match known {
-            Some(index) if was_live && record.deleted_ns != 0 => self.count_hidden(index),
-            Some(index) if !was_live && record.deleted_ns == 0 => self.count_shown(index),
+            Some(index) if was_live && record.deleted_ns != 0 => self.count_as_deleted(index),
+            Some(index) if !was_live && record.deleted_ns == 0 => self.count_as_live(index),
             _ => {}
         }
-        let looked_at = known.map(|index| self.looked_at(index, record)).unwrap_or_default();
+        let looked_at = known.map(|index| self.batches_to_recount(index, record)).unwrap_or_default();
         let window_s = record.config.dedup_window_s;
         if let Some(index) = known.filter(|it| self.topics.get(*it).config().dedup_window_s < window_s) {
             // Batches in other slots may have arrived before this record. Their leader used the new
@@ -217,9 +217,9 @@ impl Log {
                 .extend(self.topics.get(index).parts.as_slice().iter().map(|part| (*part, window_s)));
         }
         self.restore_topic(record);
-        self.look_again(looked_at);
+        self.recount_expiry(looked_at);
         let index = self.topics.find_id(record.id).expect("the topic was just applied");
-        self.born.push(index);
+        self.new_topics.push(index);
         self.wake_all(index);
     }
 
@@ -228,7 +228,7 @@ impl Log {
         self.dedup_window_s_max = self.dedup_window_s_max.max(record.config.dedup_window_s);
         if let Some(index) = self.topics.find_id(record.id) {
             self.topics.rename(index, &record.name);
-            self.widen(index, record.config.partitions);
+            self.grow_partitions(index, record.config.partitions);
             let boxed = (record.config != Config::default()).then(|| Box::new(record.config.clone()));
             self.topics.get_mut(index).config = boxed;
             match (self.topics.get(index).deleted_ns, record.deleted_ns) {
@@ -284,7 +284,7 @@ impl Log {
         let index = self.topics.find_id(batch.topic_id);
         let parts = index.map_or(&[][..], |index| self.topics.get(index).parts.as_slice());
         let Some(&handle) = parts.get(batch.partition as usize) else {
-            disk.nameless.get_or_insert(batch.topic_id);
+            disk.topic_without_record.get_or_insert(batch.topic_id);
             return;
         };
         disk.note_newest(handle, batch.end_lsn);
@@ -293,7 +293,7 @@ impl Log {
         // Skip offsets below the start offset or already restored from the cloud.
         let start = batch.base.max(part.end);
         if end <= start {
-            if let Some((known_end, _)) = disk.ahead.get_mut(&handle) {
+            if let Some((known_end, _)) = disk.start_beyond_index.get_mut(&handle) {
                 *known_end = end.max(*known_end);
             }
             return;
@@ -302,15 +302,15 @@ impl Log {
         let (gap, live) = (start - part.end, end - start);
         part.end = end;
         part.visible = part.end;
-        self.lifetimes.add_over(handle, gap);
+        self.lifetimes.add_unreadable(handle, gap);
         self.counters.restored_records += live;
         if self.topics.get(self.part(handle).topic).deleted_ns != 0 {
             self.hidden_records += live;
         }
         // Expiry has not run yet. The first pass will subtract expired records.
-        let weight = self.weigh(handle, batch, lifespans, start);
+        let weight = self.usage_of(handle, batch, lifespans, start);
         debug_assert_eq!(weight.records, live);
-        self.gain(handle, &weight, batch.append_ns);
+        self.add_disk_usage(handle, &weight, batch.append_ns);
     }
 
     /// Records that a slot has used `sequence` in `epoch`. Epoch 0 means unknown.
@@ -332,7 +332,7 @@ impl Log {
         };
         let part = &mut self.parts[handle as usize];
         if let Some(disk) = self.disk.as_mut().filter(|_| low > part.end) {
-            disk.ahead.insert(handle, (part.end, low));
+            disk.start_beyond_index.insert(handle, (part.end, low));
         }
         part.low = part.low.max(low);
         part.end = part.end.max(low);
@@ -348,8 +348,8 @@ impl Log {
     /// skipped offsets from its leader (`replica/apply.rs`).
     pub fn finish_restore(&mut self, unclean: &[(u64, u64)], damaged_lsns: &[u64]) -> Option<u64> {
         let disk = self.disk.as_mut()?;
-        let nameless = disk.nameless.take();
-        disk.ahead.retain(|handle, (_, low)| self.parts[*handle as usize].end == *low);
+        let nameless = disk.topic_without_record.take();
+        disk.start_beyond_index.retain(|handle, (_, low)| self.parts[*handle as usize].end == *low);
         let newest = std::mem::take(&mut disk.newest_lsn);
         let newest_of = |lsns: &mut dyn Iterator<Item = u64>| lsns.max().unwrap_or_default();
         disk.lost_lsns = (
@@ -371,7 +371,7 @@ impl Log {
             part.end += count * LOST_TAIL_OFFSETS;
             part.visible = part.end;
             let handle = u32::try_from(handle).expect("fewer than 2^32 partitions");
-            self.lifetimes.add_over(handle, count * LOST_TAIL_OFFSETS);
+            self.lifetimes.add_unreadable(handle, count * LOST_TAIL_OFFSETS);
             ends.push(part.end);
         }
         if let Some(disk) = &mut self.disk {

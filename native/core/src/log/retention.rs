@@ -133,7 +133,7 @@ impl Log {
 
     /// Returns an upper bound on a partition's visible records. Retention ignores records that
     /// could still be lost or truncated.
-    pub(super) fn shown_records(&self, handle: u32) -> u64 {
+    pub(super) fn visible_records(&self, handle: u32) -> u64 {
         let part = self.part(handle);
         let has_hidden = part.hidden_bytes > 0 || part.pending != NOT_PENDING;
         let hidden = if has_hidden { part.end - part.visible } else { 0 };
@@ -162,7 +162,7 @@ impl Log {
             excess.before_ns = self.lapses.kept_since(now_ns, seconds(age));
         }
         if (config.retention_bytes > 0 || config.retention_count > 0) && !self.lifetimes.is_behind(now_ns) {
-            let ending = self.lifetimes.of_this_second(
+            let ending = self.lifetimes.expiring_this_second(
                 handle,
                 part.cold.as_ref().map_or(0, |cold| cold.number),
                 now_ns,
@@ -171,13 +171,13 @@ impl Log {
             let bytes = part.bytes.saturating_sub(part.hidden_bytes);
             excess.bytes = over(bytes.saturating_sub(ending.bytes), config.retention_bytes);
             excess.records =
-                over(self.shown_records(handle).saturating_sub(ending.records), config.retention_count);
+                over(self.visible_records(handle).saturating_sub(ending.records), config.retention_count);
         }
         excess
     }
 
     /// Marks a partition's start offset as needing to be persisted.
-    pub(super) fn note_low(&mut self, handle: u32) {
+    pub(super) fn mark_low_dirty(&mut self, handle: u32) {
         if let Some(disk) = &mut self.disk {
             disk.lows.insert(handle);
         }
@@ -233,7 +233,7 @@ impl Log {
     /// manifest records depend on earlier ones; subscription records are snapshotted when the
     /// window is sealed.
     #[must_use]
-    pub fn stays(topic_id: u64) -> bool {
+    pub fn is_kept_with_window(topic_id: u64) -> bool {
         matches!(topic_id, CONFIGS_ID | MANIFESTS_ID)
     }
 

@@ -3,7 +3,7 @@
 //! The totals are exact: a batch subtracts on expiry, upload or removal what it added on eviction
 //! or recovery. Expiry times on disk are rounded up to whole seconds.
 
-use super::lifetimes::{expiry_ns, Dated};
+use super::lifetimes::{expiry_ns, Expiring};
 use super::parse::base_offset;
 use super::partition::Tier;
 use super::time::whole_second;
@@ -134,7 +134,7 @@ impl Lifespans {
 
 /// A stored batch's contribution to the tier totals.
 #[derive(Default)]
-pub(super) struct Weight {
+pub(super) struct Usage {
     /// Records that can be read.
     pub records: u64,
     /// The batch size, or 0 if it has no readable records.
@@ -147,9 +147,15 @@ pub(super) struct Weight {
 
 impl Log {
     /// Computes an evicted batch's contribution to the totals, starting at offset `from`.
-    pub(super) fn weigh(&self, handle: u32, batch: &StoredBatch, lifespans: &Lifespans, from: u64) -> Weight {
+    pub(super) fn usage_of(
+        &self,
+        handle: u32,
+        batch: &StoredBatch,
+        lifespans: &Lifespans,
+        from: u64,
+    ) -> Usage {
         let offsets = from.max(batch.base)..batch.end();
-        let mut weight = Weight { records: offsets.end.saturating_sub(offsets.start), ..Weight::default() };
+        let mut weight = Usage { records: offsets.end.saturating_sub(offsets.start), ..Usage::default() };
         let until_ns = self.lifetimes.moved_until_ns(handle);
         let mut dated = 0;
         for run in lifespans.of(batch.topic_id, batch.partition, &offsets) {
@@ -194,16 +200,16 @@ impl Log {
     }
 
     /// Adds a batch to the disk totals and schedules its expiry.
-    pub(super) fn gain(&mut self, handle: u32, weight: &Weight, append_ns: i64) {
+    pub(super) fn add_disk_usage(&mut self, handle: u32, weight: &Usage, append_ns: i64) {
         if weight.records == 0 {
             return;
         }
         for &(at_ns, records) in &weight.dates {
-            self.lifetimes.add_date(at_ns, handle, 0, Dated { records, bytes: 0 });
+            self.lifetimes.schedule_evicted(at_ns, handle, 0, Expiring { records, bytes: 0 });
         }
         if weight.last_ns != 0 {
-            let dated = Dated { records: 0, bytes: weight.bytes };
-            self.lifetimes.add_date(weight.last_ns, handle, 0, dated);
+            let dated = Expiring { records: 0, bytes: weight.bytes };
+            self.lifetimes.schedule_evicted(weight.last_ns, handle, 0, dated);
         }
         let part = &mut self.parts[handle as usize];
         part.bytes += weight.bytes;
@@ -213,19 +219,24 @@ impl Log {
         }
     }
 
-    /// Reverses [`Log::gain`] for the unexpired part of a batch.
-    pub(super) fn lose(&mut self, handle: u32, weight: &Weight) {
+    /// Reverses [`Log::add_disk_usage`] for the unexpired part of a batch.
+    pub(super) fn remove_disk_usage(&mut self, handle: u32, weight: &Usage) {
         for &(at_ns, records) in &weight.dates {
-            self.lifetimes.take_date(at_ns, handle, 0, Dated { records, bytes: 0 });
+            self.lifetimes.unschedule_evicted(at_ns, handle, 0, Expiring { records, bytes: 0 });
         }
         if weight.last_ns != 0 {
-            self.lifetimes.take_date(weight.last_ns, handle, 0, Dated { records: 0, bytes: weight.bytes });
+            self.lifetimes.unschedule_evicted(
+                weight.last_ns,
+                handle,
+                0,
+                Expiring { records: 0, bytes: weight.bytes },
+            );
         }
-        self.take_moved(handle, Dated { records: weight.records, bytes: weight.bytes });
+        self.take_moved(handle, Expiring { records: weight.records, bytes: weight.bytes });
     }
 
     /// Subtracts up to `gone` from a partition's disk totals and returns the amount subtracted.
-    pub(super) fn take_moved(&mut self, handle: u32, gone: Dated) -> Dated {
+    pub(super) fn take_moved(&mut self, handle: u32, gone: Expiring) -> Expiring {
         let part = &mut self.parts[handle as usize];
         let records = gone.records.min(part.moved.records);
         let bytes = gone.bytes.min(part.moved.bytes);
@@ -235,13 +246,13 @@ impl Log {
         if self.topics.get(self.part(handle).topic).deleted_ns == 0 {
             self.moved_records -= records;
         }
-        Dated { records, bytes }
+        Expiring { records, bytes }
     }
 
     /// Moves an evicted batch from the in-memory index to the disk totals.
     pub(super) fn move_out(&mut self, handle: u32, envelope: &Envelope, total: usize, batch: &[u8]) {
         let (low, base) = (self.part(handle).low, base_offset(batch));
-        let rest = self.rest(handle, envelope, batch, &(low..u64::MAX));
+        let rest = self.unexpired(handle, envelope, batch, &(low..u64::MAX));
         if rest.next_ns != 0 {
             self.lifetimes.due.remove(&(rest.next_ns, handle, base));
         }
@@ -258,14 +269,14 @@ impl Log {
             end_lsn: 0,
         };
         let lifespans = Lifespans::of_batch(envelope, batch);
-        let mut weight = self.weigh(handle, &stored, &lifespans, low);
+        let mut weight = self.usage_of(handle, &stored, &lifespans, low);
         if weight.records > rest.live {
             // In-memory expiry has already counted some records in this second.
-            self.end_second(handle);
-            weight = self.weigh(handle, &stored, &lifespans, low);
+            self.expire_current_second(handle);
+            weight = self.usage_of(handle, &stored, &lifespans, low);
         }
-        self.count_out(handle, rest.live - weight.records);
-        self.gain(handle, &weight, envelope.append_ns);
+        self.count_expired(handle, rest.live - weight.records);
+        self.add_disk_usage(handle, &weight, envelope.append_ns);
     }
 
     /// Applies retention to disk batches that follow the log start offset. Returns `true` if all
@@ -286,36 +297,36 @@ impl Log {
                 return false;
             }
             if self.excess(handle, self.last_ns).is_none() {
-                self.parts[handle as usize].moved.begins(batch.append_ns);
+                self.parts[handle as usize].moved.raise_oldest(batch.append_ns);
                 return false;
             }
             // Offsets missing from the index count toward the excess, so remove them first.
-            self.counters.retired_records += self.pass(handle, batch, lifespans, batch.base);
+            self.counters.retired_records += self.trim_disk(handle, batch, lifespans, batch.base);
             let excess = self.excess(handle, self.last_ns);
             let part = self.part(handle);
-            let weight = self.weigh(handle, batch, lifespans, part.low);
-            let is_newest = weight.records >= self.shown_records(handle);
+            let weight = self.usage_of(handle, batch, lifespans, part.low);
+            let is_newest = weight.records >= self.visible_records(handle);
             let to = if excess.takes(batch.append_ns, weight.records, is_newest) {
                 batch.end()
             } else if excess.records > 0 {
-                self.stored_offset_behind(handle, batch, lifespans, excess.records)
+                self.stored_offset_after(handle, batch, lifespans, excess.records)
             } else {
                 part.low
             };
             let to = to.min(excess.end);
-            self.counters.retired_records += self.pass(handle, batch, lifespans, to);
-            self.parts[handle as usize].moved.begins(batch.append_ns);
+            self.counters.retired_records += self.trim_disk(handle, batch, lifespans, to);
+            self.parts[handle as usize].moved.raise_oldest(batch.append_ns);
             if to < batch.end() {
                 return false;
             }
-            self.doubt(handle, Tier::Disk);
+            self.mark_oldest_stale(handle, Tier::Disk);
         }
         true
     }
 
     /// Returns the offset after the first `count` readable records of a batch, which must have
     /// more.
-    fn stored_offset_behind(
+    fn stored_offset_after(
         &self,
         handle: u32,
         batch: &StoredBatch,
@@ -343,13 +354,13 @@ impl Log {
         if batch.end() <= self.part(handle).low {
             return;
         }
-        self.counters.evicted_records += self.pass(handle, batch, lifespans, batch.end());
+        self.counters.evicted_records += self.trim_disk(handle, batch, lifespans, batch.end());
         let part = &mut self.parts[handle as usize];
         part.moved.oldest_ns = oldest_ns;
         if part.watchers > 0 {
             self.woken.push(handle);
         }
-        self.doubt(handle, Tier::Disk);
+        self.mark_oldest_stale(handle, Tier::Disk);
     }
 
     /// Records a partition's oldest remaining batch between the steps of deleting a window.
@@ -359,14 +370,14 @@ impl Log {
         if batch.end() > part.low.max(part.cold_end()) {
             // Earlier steps set the time to the start of the next window.
             part.moved.oldest_ns = part.moved.oldest_ns.min(batch.append_ns);
-            self.doubt(handle, Tier::Disk);
+            self.mark_oldest_stale(handle, Tier::Disk);
         }
     }
 
     /// Returns whether a disk-only batch can be deleted because it is unneeded or fully expired.
     /// Expiry during downtime hides records but does not allow deletion.
     #[must_use]
-    pub fn is_over(&self, batch: &StoredBatch, lifespans: &Lifespans) -> bool {
+    pub fn is_deletable(&self, batch: &StoredBatch, lifespans: &Lifespans) -> bool {
         let Some(handle) = self.known_part(batch.topic_id, batch.partition) else { return true };
         let part = self.part(handle);
         let is_stored = batch.end() <= part.memory_low() && part.cold.is_none();
@@ -375,7 +386,7 @@ impl Log {
         };
         batch.end() <= part.low
             || (is_stored
-                && self.weigh(handle, batch, lifespans, part.low).records == 0
+                && self.usage_of(handle, batch, lifespans, part.low).records == 0
                 && lifespans
                     .of(batch.topic_id, batch.partition, &(part.low.max(batch.base)..batch.end()))
                     .all(has_lived))
@@ -388,43 +399,43 @@ impl Log {
         if batch.base > low || batch.end() <= low {
             return;
         }
-        if self.is_over(batch, lifespans) {
-            self.pass(handle, batch, lifespans, batch.end());
-            self.doubt(handle, Tier::Disk);
+        if self.is_deletable(batch, lifespans) {
+            self.trim_disk(handle, batch, lifespans, batch.end());
+            self.mark_oldest_stale(handle, Tier::Disk);
         } else if self.part(handle).cold.is_none() {
-            self.parts[handle as usize].moved.begins(batch.append_ns);
+            self.parts[handle as usize].moved.raise_oldest(batch.append_ns);
         }
     }
 
     /// Advances the start offset to `to`, within or at the end of the oldest disk batch, dropping
     /// cloud-only data first. Returns the number of readable records removed.
-    fn pass(&mut self, handle: u32, batch: &StoredBatch, lifespans: &Lifespans, to: u64) -> u64 {
-        let cooled = self.pass_cold(handle);
+    fn trim_disk(&mut self, handle: u32, batch: &StoredBatch, lifespans: &Lifespans, to: u64) -> u64 {
+        let cooled = self.trim_cloud(handle);
         let low = self.part(handle).low;
         if to <= low {
             return cooled;
         }
-        let weight = self.weigh(handle, batch, lifespans, low);
-        self.lose(handle, &weight);
-        let rest = self.weigh(handle, batch, lifespans, to);
-        self.gain(handle, &rest, batch.append_ns);
+        let weight = self.usage_of(handle, batch, lifespans, low);
+        self.remove_disk_usage(handle, &weight);
+        let rest = self.usage_of(handle, batch, lifespans, to);
+        self.add_disk_usage(handle, &rest, batch.append_ns);
         let (span, live) = (to - low, weight.records - rest.records);
         // Also subtract batches that were counted but are missing from an index rebuilt after
         // corruption.
-        let unnamed = span.saturating_sub(self.lifetimes.over(handle)).saturating_sub(live);
-        self.take_moved(handle, Dated { records: unnamed, bytes: 0 });
+        let unnamed = span.saturating_sub(self.lifetimes.unreadable_count(handle)).saturating_sub(live);
+        self.take_moved(handle, Expiring { records: unnamed, bytes: 0 });
         let live = live + unnamed;
         self.parts[handle as usize].low = to;
         self.account(handle, span, live);
-        self.note_low(handle);
+        self.mark_low_dirty(handle);
         self.notify_if_trimmed(handle, low);
         cooled + live
     }
 
     /// Drops a partition's disk and cloud data from the totals when its topic is purged. Returns
     /// the number of readable records removed.
-    pub(super) fn pass_all(&mut self, handle: u32) -> u64 {
-        let cooled = self.pass_cold(handle);
+    pub(super) fn trim_evicted(&mut self, handle: u32) -> u64 {
+        let cooled = self.trim_cloud(handle);
         let part = &mut self.parts[handle as usize];
         let (low, end, held) = (part.low, part.memory_low(), std::mem::take(&mut part.moved));
         part.low = end;

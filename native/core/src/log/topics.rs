@@ -206,7 +206,7 @@ impl Topics {
     }
 
     /// Iterates over topics in creation order, starting after `after` and including deleted topics.
-    pub fn behind(&self, after: Option<Creation>) -> impl Iterator<Item = &Topic> {
+    pub fn created_after(&self, after: Option<Creation>) -> impl Iterator<Item = &Topic> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let found = self.by_creation.range((start, Bound::Unbounded));
         found.map(|(_, id)| self.get(self.find_id(*id).expect("the creation index lists only known topics")))
@@ -234,7 +234,7 @@ impl Topics {
     }
 
     /// Marks a topic as deleted and frees its name. Its id and partitions remain until
-    /// [`Topics::forget`].
+    /// [`Topics::purge`].
     pub fn hide(&mut self, index: u32, now_ns: i64) {
         let hash = name_hash(&self.entries[index as usize].name);
         if let Ok(slot) = self.by_name.find_entry(hash, |&at| at == index) {
@@ -278,7 +278,7 @@ impl Topics {
     }
 
     /// Purges a deleted topic, frees its entry and returns its partition handles.
-    pub fn forget(&mut self, index: u32) -> Parts {
+    pub fn purge(&mut self, index: u32) -> Parts {
         let Topic { id, created_ns, .. } = self.entries[index as usize];
         if let Ok(slot) = self.by_id.find_entry(id, |&at| at == index) {
             slot.remove();
@@ -347,7 +347,7 @@ mod tests {
         topics.unhide(first);
         topics.hide(second, 6);
         assert_eq!(topics.find(b"a", hash), Some(first));
-        topics.forget(second);
+        topics.purge(second);
         assert_eq!((topics.find_id(8), topics.known(), topics.len()), (None, 1, 2));
         assert_eq!(topics.insert(topic("b", 9)), second);
         assert_eq!((topics.find_id(9), topics.known(), topics.len()), (Some(second), 2, 2));
@@ -360,14 +360,14 @@ mod tests {
             topics.insert(Topic { created_ns, ..topic(name, id) });
         }
         let names = |topics: &Topics, after| {
-            topics.behind(after).map(|t| t.name_str().to_owned()).collect::<String>()
+            topics.created_after(after).map(|t| t.name_str().to_owned()).collect::<String>()
         };
         assert_eq!((names(&topics, None), names(&topics, Some((20, 4)))), ("abcd".into(), "cd".into()));
         assert_eq!((topics.creation_ns(40), topics.creation_ns(50)), (41, 50));
         // A list position stays valid after its topic is purged and the entry is reused.
         let index = topics.find_id(4).unwrap();
         topics.hide(index, 60);
-        topics.forget(index);
+        topics.purge(index);
         assert_eq!(topics.insert(Topic { created_ns: 50, ..topic("e", 5) }), index);
         assert_eq!((names(&topics, None), names(&topics, Some((20, 4)))), ("acde".into(), "cde".into()));
     }

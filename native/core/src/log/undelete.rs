@@ -31,7 +31,7 @@ impl Log {
         self.topics.unhide(index);
         self.hidden.retain(|at| *at != index);
         self.record_topic(index, self.last_ns);
-        self.count_shown(index);
+        self.count_as_live(index);
         if self.is_pinned(index) {
             self.trim(index, self.pinned_bytes_max().saturating_sub(self.pinned_bytes));
             self.pinned_bytes += self.held_bytes(index);
@@ -40,7 +40,7 @@ impl Log {
             self.retained.push(index);
         }
         // Streams that were opened after the deletion do not have the topic yet.
-        self.born.push(index);
+        self.new_topics.push(index);
         self.wake_all(index);
         Ok(index)
     }
@@ -52,7 +52,7 @@ impl Log {
             None => *topic.name == *name,
         });
         let newest = matching.max_by_key(|(_, topic)| (topic.deleted_ns, topic.created_ns));
-        newest.map(|(index, _)| index).filter(|index| !self.may_be_forgotten(*index)).ok_or_else(|| {
+        newest.map(|(index, _)| index).filter(|index| !self.may_be_purged(*index)).ok_or_else(|| {
             let name = String::from_utf8_lossy(name);
             let with_id = topic_id.map(|id| format!(" with id {}", id_text(id))).unwrap_or_default();
             let detail = format!("no topic {name}{with_id} was deleted within the grace period");

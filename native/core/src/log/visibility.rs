@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 
 /// The most recent visibility changes, with one entry per change.
 #[derive(Default)]
-pub struct Shown {
+pub struct VisibilityFeed {
     parts: VecDeque<u32>,
     end: u64,
 }
 
-impl Shown {
+impl VisibilityFeed {
     pub(super) fn push(&mut self, part: u32) {
         if self.parts.len() >= SHOWN_PARTITIONS_MAX {
             self.parts.pop_front();
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn lagging_consumer_detects_dropped_changes() {
-        let mut shown = Shown::default();
+        let mut shown = VisibilityFeed::default();
         (0..SHOWN_PARTITIONS_MAX as u32).for_each(|part| shown.push(part));
         assert_eq!(shown.since(0).map(|parts| parts.len()), Some(SHOWN_PARTITIONS_MAX));
         shown.push(7);

@@ -371,7 +371,7 @@ impl Encoder {
         let append_ns = rows.append_us[index].saturating_mul(1_000).saturating_add(rest_ns);
         let row =
             Common { epoch: rows.epochs[index], append_ns, producer: rows.producer(index), base: offset };
-        if !self.goes_on(&row) {
+        if !self.continues_batch(&row) {
             self.finish()?;
         }
         let ttl_s = rows.ttl_s[index].map(u32::try_from).transpose();
@@ -402,7 +402,7 @@ impl Encoder {
     }
 
     /// Returns whether a row can be appended to the current batch.
-    fn goes_on(&self, row: &Common) -> bool {
+    fn continues_batch(&self, row: &Common) -> bool {
         let Some(common) = &self.common else { return true };
         let count = self.builder.count();
         let producer = common

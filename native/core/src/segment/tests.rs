@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use super::*;
 use crate::batch::{self, Builder, Codec, Producer, Record, HEADER_LEN};
 use crate::edge::page::{Page, Want};
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_CUT, KIND_MANIFEST, KIND_TOPICS};
+use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION};
 use crate::ids;
 use crate::log::whole_second;
 
@@ -535,7 +535,7 @@ fn fully_truncated_topic_need_not_be_listed() {
     let mut log = window(&[piece(0, 3), piece(1, 3)]);
     let (mut envelope, length) = Envelope::check(&log).unwrap().unwrap();
     let batch = log[ENVELOPE_LEN..length].to_vec();
-    envelope.kind = KIND_CUT;
+    envelope.kind = KIND_TRUNCATION;
     envelope.write_into(&batch, &mut log);
     let segments = build(&[&log], &topics()[1..], &Bounds::default()).unwrap();
     assert_eq!((segments.covers.len(), segments.segments.len()), (1, 1));
@@ -607,7 +607,7 @@ fn uploaded_sequences_are_omitted() {
     let log = window(&[piece(0, 3), piece(0, 2), piece(1, 4)]);
     let slots: Vec<u16> = (0..2).map(|name| ids::slot_of(NAMES[name].as_bytes(), 0)).collect();
     let build_of = |covered: &[(u16, u64)], epoch: u64| {
-        build_under(&[&log], &topics(), &Under { epoch, covered }, &Bounds::default()).unwrap()
+        build_replicated(&[&log], &topics(), &UploadContext { epoch, covered }, &Bounds::default()).unwrap()
     };
     let all = build_of(&[], 0);
     assert_eq!(all.segments[0].manifest.records, 9);
@@ -626,8 +626,8 @@ fn uploaded_sequences_are_omitted() {
 fn object_keys_differ_between_leader_epochs() {
     let log = window(&[piece(0, 3)]);
     let built = |epoch: u64| {
-        let under = Under { epoch, covered: &[] };
-        let mut segments = build_under(&[&log], &topics(), &under, &Bounds::default()).unwrap().segments;
+        let under = UploadContext { epoch, covered: &[] };
+        let mut segments = build_replicated(&[&log], &topics(), &under, &Bounds::default()).unwrap().segments;
         let Segment { data, manifest } = segments.remove(0);
         (manifest.key, data)
     };

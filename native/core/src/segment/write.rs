@@ -13,9 +13,9 @@ use super::manifest::{Cover, Group, Manifest, PartitionRange};
 use super::schema::{properties, schema};
 use super::{SegmentError, VERSION};
 use crate::batch::{self, Header};
-use crate::disk::voided;
+use crate::disk::truncated_ranges;
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_CUT, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
+    Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION,
 };
 use crate::ids;
 use crate::limits::{
@@ -48,7 +48,7 @@ impl Topic<'_> {
 
 /// The leader epoch and upload progress for building a replicated window.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Under<'a> {
+pub struct UploadContext<'a> {
     /// The leader epoch, which makes object keys unique per leader. 0 if there was no earlier
     /// leader.
     pub epoch: u64,
@@ -56,7 +56,7 @@ pub struct Under<'a> {
     pub covered: &'a [(u16, u64)],
 }
 
-impl Under<'_> {
+impl UploadContext<'_> {
     fn has(&self, slot: u16, sequence: u64) -> bool {
         let found = self.covered.binary_search_by_key(&slot, |(slot, _)| *slot);
         found.is_ok_and(|at| sequence <= self.covered[at].1)
@@ -123,15 +123,15 @@ struct Source {
 /// A corrupt envelope or batch, an unlisted topic, out-of-order offsets or sequences, or more than
 /// `SEGMENT_PARTS_MAX` files.
 pub fn build(parts: &[&[u8]], topics: &[Topic<'_>], bounds: &Bounds) -> Result<Segments, SegmentError> {
-    build_under(parts, topics, &Under::default(), bounds)
+    build_replicated(parts, topics, &UploadContext::default(), bounds)
 }
 
 /// Like [`build`], but includes the leader epoch in the keys and omits data that is already
 /// uploaded.
-pub fn build_under(
+pub fn build_replicated(
     parts: &[&[u8]],
     topics: &[Topic<'_>],
-    under: &Under<'_>,
+    under: &UploadContext<'_>,
     bounds: &Bounds,
 ) -> Result<Segments, SegmentError> {
     let log = parts.concat();
@@ -171,7 +171,7 @@ pub fn build_under(
 fn sources(
     log: &[u8],
     topics: &[&Topic<'_>],
-    under: &Under<'_>,
+    under: &UploadContext<'_>,
     void: Option<&[(u64, u64)]>,
 ) -> Result<(Vec<Source>, Vec<Cover>), SegmentError> {
     let ranks: HashMap<u64, u32> = topics.iter().enumerate().map(|(rank, t)| (t.id, rank as u32)).collect();
@@ -183,12 +183,12 @@ fn sources(
         let Envelope { slot, epoch, sequence, .. } = envelope;
         // A fully truncated topic is not listed, and its truncation marker comes later.
         let is_unnamed = envelope.kind == KIND_BATCH && !ranks.contains_key(&envelope.topic_id);
-        if void.is_none() && (envelope.kind == KIND_CUT || is_unnamed) {
-            let void = voided(0, &[log], &[]).map_err(|damage| fault(&damage.reason))?;
+        if void.is_none() && (envelope.kind == KIND_TRUNCATION || is_unnamed) {
+            let void = truncated_ranges(0, &[log], &[]).map_err(|damage| fault(&damage.reason))?;
             return self::sources(log, topics, under, Some(&void));
         }
         let is_void = |void: &[(u64, u64)]| void.binary_search(&(at as u64, (at + length) as u64)).is_ok();
-        if envelope.kind == KIND_CUT || void.is_some_and(is_void) || under.has(slot, sequence) {
+        if envelope.kind == KIND_TRUNCATION || void.is_some_and(is_void) || under.has(slot, sequence) {
             at += length;
             continue;
         }

@@ -101,7 +101,7 @@ pub(in crate::log) fn sync(log: &mut Log, now_ns: i64) {
 
 /// Returns the start offset, total records, cloud (records, bytes), disk (records, bytes) and total
 /// bytes.
-fn figures(log: &Log) -> (u64, u64, (u64, u64), (u64, u64), u64) {
+fn totals(log: &Log) -> (u64, u64, (u64, u64), (u64, u64), u64) {
     let at = handle(log);
     let part = log.part(at);
     let (cold, moved) = (part.in_cloud(), part.moved);
@@ -114,7 +114,7 @@ fn figures(log: &Log) -> (u64, u64, (u64, u64), (u64, u64), u64) {
 #[test]
 fn a_record_counts_in_the_one_tier_that_has_it() {
     let log = two_tiers(&Config::default());
-    assert_eq!(figures(&log), (0, 20, (10, 100), (10, 100), 200));
+    assert_eq!(totals(&log), (0, 20, (10, 100), (10, 100), 200));
     assert_eq!(log.time_range(handle(&log)), Some((0, 15 * SECOND)));
     assert!(log.is_cold(ID, 0) && !log.is_cold(ID, 1) && !log.is_cold(9, 0) && log.has_cloud());
 }
@@ -123,16 +123,16 @@ fn a_record_counts_in_the_one_tier_that_has_it() {
 fn moving_to_the_cloud_preserves_totals() {
     let mut log = two_tiers(&Config::default());
     log.move_to_cloud(&[batch(10, 15)], &forever(), 15 * SECOND).unwrap();
-    assert_eq!(figures(&log), (0, 20, (15, 150), (5, 50), 200));
+    assert_eq!(totals(&log), (0, 20, (15, 150), (5, 50), 200));
     assert_eq!(
         (log.part(handle(&log)).cold_end(), log.part(handle(&log)).moved.oldest_ns),
         (15, 15 * SECOND)
     );
     // Already moved batches and unknown topics are ignored.
     log.move_to_cloud(&[batch(10, 15), StoredBatch { topic_id: 9, ..batch(15, 20) }], &forever(), 0).unwrap();
-    assert_eq!(figures(&log), (0, 20, (15, 150), (5, 50), 200));
+    assert_eq!(totals(&log), (0, 20, (15, 150), (5, 50), 200));
     log.move_to_cloud(&[batch(15, 20)], &forever(), 0).unwrap();
-    assert_eq!(figures(&log), (0, 20, (20, 200), (0, 0), 200));
+    assert_eq!(totals(&log), (0, 20, (20, 200), (0, 0), 200));
     assert_eq!(log.time_range(handle(&log)), Some((0, 15 * SECOND)));
 }
 
@@ -145,7 +145,7 @@ fn in_memory_batches_cannot_move_to_the_cloud() {
     log.end_tick(30 * SECOND);
     let problem = log.move_to_cloud(&[batch(10, 15), batch(20, 21)], &forever(), 0).unwrap_err();
     assert_eq!(problem.code, Code::InvalidParameter);
-    assert_eq!(figures(&log).2, (10, 100), "nothing of the value was counted");
+    assert_eq!(totals(&log).2, (10, 100), "nothing of the value was counted");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn recovery_ignores_repeated_ranges_and_removed_offsets() {
     log.restore_batch(&batch(15, 20), &forever());
     log.restore_batch(&batch(20, 25), &forever());
     assert_eq!(log.finish_restore(&[], &[]), None);
-    assert_eq!(figures(&log), (7, 16, (11, 110), (5, 50), 160));
+    assert_eq!(totals(&log), (7, 16, (11, 110), (5, 50), 160));
     let part = log.part(handle(&log));
     assert_eq!((part.end, part.visible, part.cold_end()), (25, 25, 20));
     assert_eq!((log.counters().restored_records, log.now_ns()), (16, 20 * SECOND));
@@ -177,12 +177,12 @@ fn start_offset_inside_a_sparse_range_prorates_its_counts() {
     let cold = ColdRange { records: 10, bytes: 7, ..range(0, 100) };
     log.restore_cold(&[cold], 500);
     log.finish_restore(&[], &[]);
-    assert_eq!(figures(&log), (25, 8, (8, 6), (0, 0), 6));
+    assert_eq!(totals(&log), (25, 8, (8, 6), (0, 0), 6));
     log.put_topic(b"t", &Config { retention_count: 1, ..Config::default() }, 99 * SECOND).unwrap();
     assert!(!log.retire_cold(&[cold]));
-    assert_eq!(figures(&log), (91, 1, (1, 1), (0, 0), 1));
+    assert_eq!(totals(&log), (91, 1, (1, 1), (0, 0), 1));
     log.pass_over_cold(&[cold]);
-    assert_eq!(figures(&log), (100, 0, (0, 0), (0, 0), 0));
+    assert_eq!(totals(&log), (100, 0, (0, 0), (0, 0), 0));
 }
 
 #[test]
@@ -212,18 +212,18 @@ fn expiry_is_subtracted_from_the_right_tier() {
     log.restore_batch(&long, &living(&long, 0));
     log.finish_restore(&[], &[]);
     log.expire(30 * SECOND - 1);
-    assert_eq!(figures(&log), (0, 30, (10, 100), (20, 200), 300));
+    assert_eq!(totals(&log), (0, 30, (10, 100), (20, 200), 300));
     log.expire(30 * SECOND);
-    assert_eq!(figures(&log), (0, 20, (10, 100), (10, 100), 200));
+    assert_eq!(totals(&log), (0, 20, (10, 100), (10, 100), 200));
     log.expire(104 * SECOND);
-    assert_eq!(figures(&log), (0, 15, (5, 50), (10, 100), 150));
+    assert_eq!(totals(&log), (0, 15, (5, 50), (10, 100), 150));
     // Moving records does not change their expiry.
     log.move_to_cloud(&[short], &living(&short, 20), 0).unwrap();
     log.move_to_cloud(&[long], &living(&long, 0), 0).unwrap();
     log.expire(109 * SECOND);
-    assert_eq!(figures(&log), (0, 10, (10, 100), (0, 0), 100));
+    assert_eq!(totals(&log), (0, 10, (10, 100), (0, 0), 100));
     log.expire(120 * SECOND);
-    assert_eq!(figures(&log), (0, 0, (0, 0), (0, 0), 0));
+    assert_eq!(totals(&log), (0, 0, (0, 0), (0, 0), 0));
     assert_eq!((log.counters().expired_records, log.time_range(handle(&log))), (30, None));
 }
 
@@ -237,11 +237,11 @@ fn records_that_retention_took_do_not_expire_again() {
     log.restore_batch(&stored, &living(&stored, 0));
     log.finish_restore(&[], &[]);
     log.pass_over_cold(&[cold]);
-    assert_eq!(figures(&log), (10, 10, (0, 0), (10, 100), 100));
+    assert_eq!(totals(&log), (10, 10, (0, 0), (10, 100), 100));
     log.expire(109 * SECOND);
-    assert_eq!(figures(&log).1, 10, "this expiry belonged to removed records");
+    assert_eq!(totals(&log).1, 10, "this expiry belonged to removed records");
     log.expire(110 * SECOND);
-    assert_eq!(figures(&log).1, 0);
+    assert_eq!(totals(&log).1, 0);
 }
 
 /// Offsets 0 to 4 and 5 to 9 on disk; the second five live for ten seconds.
@@ -263,11 +263,11 @@ fn expired_disk_records_do_not_count_toward_retention() {
     assert_eq!(log.overdue(10, 14 * SECOND).len(), 1, "ten records exceed the limit of six");
     assert!(log.overdue(10, 15 * SECOND).is_empty(), "five records remain");
     assert!(!log.retire_stored(&batches, &lifespans));
-    assert_eq!(figures(&log), (0, 5, (0, 0), (5, 50), 50));
+    assert_eq!(totals(&log), (0, 5, (0, 0), (5, 50), 50));
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 3, ..Config::default() });
     log.expire(15 * SECOND);
     assert!(!log.retire_stored(&batches, &lifespans));
-    assert_eq!(figures(&log), (2, 3, (0, 0), (3, 50), 50));
+    assert_eq!(totals(&log), (2, 3, (0, 0), (3, 50), 50));
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn expired_disk_bytes_do_not_count_toward_retention() {
     assert_eq!(log.overdue(10, 14 * SECOND)[0].bytes, 40);
     assert!(log.overdue(10, 15 * SECOND).is_empty());
     assert!(!log.retire_stored(&batches, &lifespans));
-    assert_eq!(figures(&log), (0, 5, (0, 0), (5, 50), 50));
+    assert_eq!(totals(&log), (0, 5, (0, 0), (5, 50), 50));
 }
 
 #[test]
@@ -285,16 +285,16 @@ fn retention_ignores_records_expiring_in_this_second() {
     // Five records expire at some point in this second.
     assert!(log.overdue(10, 15 * SECOND - 1).is_empty());
     assert!(!log.retire_stored(&batches, &lifespans));
-    assert_eq!(figures(&log).0, 0);
+    assert_eq!(totals(&log).0, 0);
 }
 
 #[test]
 fn partly_removed_batch_keeps_its_expiry_schedule() {
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 2, ..Config::default() });
     assert!(!log.retire_stored(&batches, &lifespans));
-    assert_eq!(figures(&log), (8, 2, (0, 0), (2, 50), 50));
+    assert_eq!(totals(&log), (8, 2, (0, 0), (2, 50), 50));
     log.expire(15 * SECOND);
-    assert_eq!(figures(&log), (8, 0, (0, 0), (0, 0), 0));
+    assert_eq!(totals(&log), (8, 0, (0, 0), (0, 0), 0));
     assert_eq!((log.counters().retired_records, log.counters().expired_records), (8, 2));
 }
 
@@ -302,7 +302,7 @@ fn partly_removed_batch_keeps_its_expiry_schedule() {
 fn batch_missing_from_a_rebuilt_index_is_removed_with_the_next() {
     let (mut log, batches, lifespans) = mixed(&Config { retention_count: 1, ..Config::default() });
     assert!(!log.retire_stored(&batches[1..], &lifespans));
-    assert_eq!((figures(&log).0, figures(&log).1), (9, 1));
+    assert_eq!((totals(&log).0, totals(&log).1), (9, 1));
 }
 
 #[test]
@@ -328,19 +328,19 @@ fn retention_takes_from_the_cloud_then_from_the_disk() {
     let config = Config { retention_count: 12, ..Config::default() };
     let mut log = two_tiers(&config);
     assert!(!log.retire_cold(&[range(0, 5), range(5, 10)]));
-    assert_eq!(figures(&log), (8, 12, (2, 20), (10, 100), 120));
+    assert_eq!(totals(&log), (8, 12, (2, 20), (10, 100), 120));
     assert!(log.overdue(10, 30 * SECOND).is_empty());
     // A range reports the append time of its first record.
     assert_eq!(log.time_range(handle(&log)).unwrap().0, 5 * SECOND);
     assert_eq!(log.take_lows(10), [(ID, 0, 8)]);
     // Stop at the end of the cloud-only data: a manifest may list data that is still on disk.
     log.pass_over_cold(&[range(5, 10), range(10, 15)]);
-    assert_eq!(figures(&log), (10, 10, (0, 0), (10, 100), 100));
+    assert_eq!(totals(&log), (10, 10, (0, 0), (10, 100), 100));
     log.pass_over_cold(&[range(10, 15)]);
-    assert_eq!(figures(&log).0, 10, "the cloud tier is empty");
+    assert_eq!(totals(&log).0, 10, "the cloud tier is empty");
     log.put_topic(b"t", &Config { retention_count: 5, ..Config::default() }, 30 * SECOND).unwrap();
     assert!(!log.retire_stored(&[batch(10, 15), batch(15, 20)], &forever()));
-    assert_eq!(figures(&log), (15, 5, (0, 0), (5, 50), 50));
+    assert_eq!(totals(&log), (15, 5, (0, 0), (5, 50), 50));
     assert_eq!(log.counters().retired_records, 15);
 }
 
@@ -372,7 +372,7 @@ fn retention_cuts_ranges_in_the_cloud() {
         log.finish_restore(&[], &[]);
         log.expire(30 * SECOND);
         assert!(!log.retire_cold(&ranges));
-        assert_eq!(figures(&log), (low, 30 - low, (30 - low, 300 - 10 * low), (0, 0), 300 - 10 * low));
+        assert_eq!(totals(&log), (low, 30 - low, (30 - low, 300 - 10 * low), (0, 0), 300 - 10 * low));
     }
 }
 
@@ -388,12 +388,12 @@ fn expired_cloud_records_do_not_count_toward_retention() {
     }
     log.finish_restore(&[], &[]);
     log.expire(20 * SECOND);
-    assert_eq!(figures(&log), (0, 10, (10, 100), (0, 0), 100));
+    assert_eq!(totals(&log), (0, 10, (10, 100), (0, 0), 100));
     assert!(!log.retire_cold(&ranges));
-    assert_eq!(figures(&log), (4, 6, (6, 60), (0, 0), 60));
+    assert_eq!(totals(&log), (4, 6, (6, 60), (0, 0), 60));
     log.put_topic(b"t", &Config { retention_count: 3, ..Config::default() }, 20 * SECOND).unwrap();
     assert!(!log.retire_cold(&ranges));
-    assert_eq!(figures(&log), (12, 3, (3, 30), (0, 0), 30));
+    assert_eq!(totals(&log), (12, 3, (3, 30), (0, 0), 30));
     assert_eq!((log.counters().retired_records, log.counters().expired_records), (7, 10));
 }
 
@@ -401,10 +401,10 @@ fn expired_cloud_records_do_not_count_toward_retention() {
 fn discard_removes_cloud_data_before_disk_data() {
     let mut log = two_tiers(&Config::default());
     log.discard_stored(&batch(10, 15), &forever(), 15 * SECOND);
-    assert_eq!(figures(&log), (15, 5, (0, 0), (5, 50), 50));
+    assert_eq!(totals(&log), (15, 5, (0, 0), (5, 50), 50));
     log.discard_stored(&batch(10, 15), &forever(), 15 * SECOND);
     log.discard_stored(&batch(15, 20), &forever(), 0);
-    assert_eq!(figures(&log), (20, 0, (0, 0), (0, 0), 0));
+    assert_eq!(totals(&log), (20, 0, (0, 0), (0, 0), 0));
     assert_eq!(log.counters().evicted_records, 20);
 }
 
@@ -434,7 +434,7 @@ fn a_deleted_topic_is_in_no_tier_until_it_is_back() {
     log.move_to_cloud(&[batch(10, 15)], &forever(), 15 * SECOND).unwrap();
     log.pass_over_cold(&[range(0, 5)]);
     assert!(log.undelete_topic(b"t"));
-    assert_eq!(figures(&log), (5, 15, (10, 100), (5, 50), 150));
+    assert_eq!(totals(&log), (5, 15, (10, 100), (5, 50), 150));
     assert!(log.delete_topic(b"t", 31 * SECOND));
     let at = handle(&log);
     log.sweep(100 * SECOND);
@@ -456,7 +456,7 @@ fn in_memory_retention_resumes_when_cloud_data_has_expired() {
         log.publish(index, &record, &Options::default(), 30 * SECOND).unwrap();
         sync(&mut log, 30 * SECOND);
     }
-    let (low, readable, cold, ..) = figures(&log);
+    let (low, readable, cold, ..) = totals(&log);
     assert_eq!((low, readable, cold), (11, 2, (0, 0)));
 }
 
@@ -621,7 +621,7 @@ enum Op {
     Publish { ttls: Vec<Option<u32>> },
     Ttl { ttl_s: u64 },
     Evict,
-    LetGo { batches: usize },
+    EvictBatches { batches: usize },
     Move { batches: usize },
     Wait { seconds: u8 },
     PassCold { share: u8 },
@@ -639,7 +639,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         8 => proptest::collection::vec(ttl_s(), 1..6).prop_map(|ttls| Op::Publish { ttls }),
         1 => prop_oneof![Just(0), 1..40_u64].prop_map(|ttl_s| Op::Ttl { ttl_s }),
         2 => Just(Op::Evict),
-        3 => (1..4_usize).prop_map(|batches| Op::LetGo { batches }),
+        3 => (1..4_usize).prop_map(|batches| Op::EvictBatches { batches }),
         1 => (1..4_usize).prop_map(|batches| Op::Move { batches }),
         2 => (0..15_u8).prop_map(|seconds| Op::Wait { seconds }),
         1 => any::<u8>().prop_map(|share| Op::PassCold { share }),
@@ -730,13 +730,13 @@ impl World {
     }
 
     /// Evicts the oldest batches, leaving the rest of their chunk in memory.
-    fn let_go(&mut self, batches: usize) {
+    fn evict_batches(&mut self, batches: usize) {
         self.seal();
         self.log.ring.seal();
         for _ in 0..batches {
             self.log.evict_oldest(1);
         }
-        let left = self.stored[self.moved..].iter().take_while(|one| one.lsn < self.log.let_go_lsn);
+        let left = self.stored[self.moved..].iter().take_while(|one| one.lsn < self.log.evicted_lsn);
         self.moved += left.count();
     }
 
@@ -942,15 +942,15 @@ fn records_expired_in_memory_stay_expired_on_disk() {
     // Mid-second, which disk expiry cannot resolve.
     world.now_ns = 2_600_000_000;
     world.log.expire(world.now_ns);
-    assert_eq!(figures(&world.log).1, 2);
+    assert_eq!(totals(&world.log).1, 2);
     world.evict();
     for now_ns in [2_600_000_000, 3 * SECOND, 10 * SECOND] {
         world.log.expire(now_ns);
-        assert_eq!((figures(&world.log).1, world.log.part(handle(&world.log)).moved.records), (2, 2));
+        assert_eq!((totals(&world.log).1, world.log.part(handle(&world.log)).moved.records), (2, 2));
         assert_eq!(world.log.counters().expired_records, 1);
     }
     world.log.expire(11 * SECOND);
-    assert_eq!((figures(&world.log).1, world.log.counters().expired_records), (1, 2));
+    assert_eq!((totals(&world.log).1, world.log.counters().expired_records), (1, 2));
 }
 
 #[test]
@@ -966,7 +966,7 @@ fn batch_that_expires_during_upload_is_counted_once() {
         world.move_oldest(2);
     }
     world.log.expire(4 * SECOND);
-    assert_eq!((figures(&world.log).1, world.log.part(handle(&world.log)).in_cloud().records), (2, 2));
+    assert_eq!((totals(&world.log).1, world.log.part(handle(&world.log)).in_cloud().records), (2, 2));
     assert_eq!(world.log.counters().expired_records, 2);
 }
 
@@ -981,9 +981,9 @@ fn old_window_without_a_ttl_index_uses_the_topic_ttl() {
         log.restore_batch(&world.stored[0].as_indexed(), &opened(&world.batches));
         log.finish_restore(&[], &[]);
         log.expire(6 * SECOND - 1);
-        assert_eq!(figures(&log).1, 2);
+        assert_eq!(totals(&log).1, 2);
         log.expire(6 * SECOND);
-        assert_eq!(figures(&log).1, left);
+        assert_eq!(totals(&log).1, left);
     }
 }
 
@@ -1007,7 +1007,7 @@ proptest! {
                     }
                 }
                 Op::Evict => world.evict(),
-                Op::LetGo { batches } => world.let_go(batches),
+                Op::EvictBatches { batches } => world.evict_batches(batches),
                 Op::Move { batches } => world.move_oldest(batches),
                 Op::Wait { seconds } => world.now_ns += i64::from(seconds) * SECOND,
                 Op::PassCold { share } => world.pass_cold(share),

@@ -161,8 +161,8 @@ fn lookups_run_oldest_first_and_skip_purged_topics() {
     let other = log.topic_to_publish(b"other", 0).unwrap();
     let (id, at) = (log.topics().get(other).id, log.topics().get(other).parts.as_slice()[0]);
     log.restore_batch(&StoredBatch { topic_id: id, ..stored(3, 5) }, &forever());
-    log.doubt(handle(&log), Tier::Disk);
-    log.doubt(at, Tier::Disk);
+    log.mark_oldest_stale(handle(&log), Tier::Disk);
+    log.mark_oldest_stale(at, Tier::Disk);
     let first = log.take_doubts(Tier::Disk, 1);
     assert_eq!((first.len(), first[0].topic_id), (1, id));
     assert!(log.delete_topic(b"t", 30 * SECOND));

@@ -11,17 +11,17 @@
 //! an offset are removed again if replayed, or kept until the next retention pass if sent by a
 //! leader.
 
-use super::super::dedup::{Before, Producer, Remembered};
-use super::super::durable::{Level, Shows};
+use super::super::dedup::{DedupEntry, Producer, ProducerSnapshot};
+use super::super::durable::{Level, VisibilityUpdate};
 use super::super::internal_topics::internal_id;
 use super::super::parse::{base_offset, parsed};
 use super::super::partition::Entry;
 use super::super::time::{millis, seconds};
 use super::super::{Log, TopicRecord};
-use super::{made, Held, Open, Role, Stream, OPEN_BYTES_MAX};
+use super::{finish_creation, Location, Role, Stream, Uncommitted, OPEN_BYTES_MAX};
 use crate::batch::{self, Builder, Header, Keyed, Record};
 use crate::disk::verify_all;
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_CUT, KIND_TOPICS};
+use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION};
 use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX, PARTITIONS_MAX, TOPIC_STATE_BYTES_MAX};
 use crate::problem::{Code, Problem};
 use crate::ring::Position;
@@ -33,7 +33,7 @@ const CARRY_SHARE: u64 = 4;
 /// The state needed to roll back an envelope.
 pub(super) enum Undo {
     /// A client batch: its partition, and the previous end offset and producer state.
-    Batch { handle: u32, end: u64, producer: Option<Box<Before>> },
+    Batch { handle: u32, end: u64, producer: Option<Box<ProducerSnapshot>> },
     /// An internal-topic batch: the previous end offset and the previous records of the affected
     /// topics.
     States { offset: u64, topics: Vec<(u64, Option<TopicRecord>)> },
@@ -49,7 +49,7 @@ impl Log {
         self.await_holders(true);
         let streams = self.replicas.as_deref_mut().map(|replicas| &mut replicas.streams);
         for stream in streams.into_iter().flatten().flatten() {
-            stream.is_doubtful = !was_clean;
+            stream.may_have_lost_acked = !was_clean;
         }
         let skipped = self.disk.as_ref().map_or(&[][..], |disk| &disk.skipped_from);
         for (part, known_end) in self.parts.iter_mut().zip(skipped) {
@@ -59,13 +59,13 @@ impl Log {
         while !rest.is_empty() {
             let (envelope, length) = verify_all(rest)?;
             let whole = &rest[..length];
-            if envelope.kind == KIND_CUT {
-                let first_lsn = self.take_back(envelope.slot, envelope.sequence);
+            if envelope.kind == KIND_TRUNCATION {
+                let first_lsn = self.roll_back(envelope.slot, envelope.sequence);
                 self.append_whole(whole);
-                self.note_cut(first_lsn);
+                self.track_truncation(first_lsn);
             } else {
                 self.widen_for(&envelope);
-                self.adopt(&envelope, whole, false)?;
+                self.apply_envelope(&envelope, whole, false)?;
             }
             rest = &rest[length..];
         }
@@ -85,7 +85,7 @@ impl Log {
         let count = u32::from(envelope.partition) + 1;
         if envelope.kind == KIND_BATCH && count <= PARTITIONS_MAX {
             if let Some(index) = self.topics.find_id(envelope.topic_id) {
-                self.widen(index, count);
+                self.grow_partitions(index, count);
             }
         }
     }
@@ -98,7 +98,7 @@ impl Log {
         let early =
             early.into_iter().filter_map(|(id, number, low)| Some((self.known_part(id, number)?, low)));
         let is_below = |(handle, low): &(u32, u64)| self.part(*handle).low < *low;
-        let lows = disk.ahead.iter().map(|(handle, (_, low))| (*handle, *low));
+        let lows = disk.start_beyond_index.iter().map(|(handle, (_, low))| (*handle, *low));
         for (handle, low) in lows.chain(early).filter(is_below).collect::<Vec<_>>() {
             self.retire_again(handle, low.min(self.part(handle).end));
             let part = &mut self.parts[handle as usize];
@@ -128,13 +128,18 @@ impl Log {
 
     /// Appends a verified envelope and applies it to the log state. `is_new` means that the leader
     /// has just appended it.
-    pub(super) fn adopt(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
+    pub(super) fn apply_envelope(
+        &mut self,
+        envelope: &Envelope,
+        bytes: &[u8],
+        is_new: bool,
+    ) -> Result<(), Problem> {
         // Advance the clock first, because the records carry times too.
-        self.catch_up(envelope.append_ns);
+        self.sync_clock(envelope.append_ns);
         if envelope.kind == KIND_BATCH {
-            self.adopt_batch(envelope, bytes, is_new)
+            self.apply_batch(envelope, bytes, is_new)
         } else {
-            self.adopt_states(envelope, bytes)
+            self.apply_states(envelope, bytes)
         }
     }
 
@@ -153,7 +158,7 @@ impl Log {
         self.append_whole(bytes)
     }
 
-    fn adopt_batch(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
+    fn apply_batch(&mut self, envelope: &Envelope, bytes: &[u8], is_new: bool) -> Result<(), Problem> {
         let Some(handle) = self.known_part(envelope.topic_id, envelope.partition) else {
             let (id, partition) = (envelope.topic_id, envelope.partition);
             let detail = format!("partition {partition} of topic id {id:#x} is not known yet");
@@ -175,7 +180,7 @@ impl Log {
         let keys = batch::keyed(batch, &mut Vec::new())?;
         let header = Header::parse(batch)?.expect("it was verified");
         if base < before && !is_cold {
-            self.go_back(handle, base);
+            self.rewind_partition(handle, base);
         }
         if is_below_low {
             before = base;
@@ -184,7 +189,7 @@ impl Log {
         let position = self.append_next(envelope, bytes);
         if !is_cold {
             self.count_batch(handle, envelope, Entry { base, position }, bytes.len());
-            self.lifetimes.add_over(handle, base.saturating_sub(before));
+            self.lifetimes.add_unreadable(handle, base.saturating_sub(before));
         }
         self.work.add(envelope.slot, u64::from(envelope.records_count), bytes.len());
         let topic = self.part(handle).topic;
@@ -199,10 +204,10 @@ impl Log {
             // window may have just grown.
             until_ns = until_ns.max(self.last_ns + seconds(window_s));
         }
-        self.keys.make_way(keys.len(), self.last_ns);
+        self.keys.expire_for_replicated(keys.len(), self.last_ns);
         for Keyed { delta, key, content } in keys {
             let offset = base + u64::from(delta);
-            let known = Remembered { key, part: handle, content, offset, append_ms, until_ns };
+            let known = DedupEntry { key, part: handle, content, offset, append_ms, until_ns };
             self.keys.restore(known, self.last_ns);
         }
         if header.producer_id >= 0 {
@@ -212,7 +217,7 @@ impl Log {
         // could lose.
         let is_replicated = self.is_replicated(envelope.slot);
         let is_late = self.disk.is_some() && (is_replicated || self.level_of(topic) != Level::Memory);
-        self.enter_batch(handle, envelope, bytes.len(), end, is_late, undo);
+        self.track_batch(handle, envelope, bytes.len(), end, is_late, undo);
         Ok(())
     }
 
@@ -234,12 +239,13 @@ impl Log {
 
     /// Rewinds a partition's end to `to`, to accept offsets that recovery skipped or that are below
     /// the start offset.
-    fn go_back(&mut self, handle: u32, to: u64) {
+    fn rewind_partition(&mut self, handle: u32, to: u64) {
         let part = &mut self.parts[handle as usize];
         let skipped = part.end - part.low.max(to);
         let is_below_low = to < part.low;
         (part.low, part.end, part.visible) = (part.low.min(to), to, part.visible.min(to));
-        self.lifetimes.set_over(handle, self.lifetimes.over(handle).saturating_sub(skipped));
+        self.lifetimes
+            .set_unreadable(handle, self.lifetimes.unreadable_count(handle).saturating_sub(skipped));
         if let Some(disk) = &mut self.disk {
             disk.restored_ends[handle as usize] = to;
             if is_below_low {
@@ -252,16 +258,16 @@ impl Log {
     fn undo_batch(&self, handle: u32, end: u64, header: &Header) -> Undo {
         let producer = (header.producer_id >= 0).then(|| {
             let producers = self.part(handle).producers.as_ref();
-            Box::new(
-                producers
-                    .map_or_else(|| Before::unknown(header.producer_id), |p| p.before(header.producer_id)),
-            )
+            Box::new(producers.map_or_else(
+                || ProducerSnapshot::unknown(header.producer_id),
+                |p| p.snapshot(header.producer_id),
+            ))
         });
         Undo::Batch { handle, end, producer }
     }
 
     /// Starts replicating the batch that this node has just appended as leader.
-    pub(in crate::log) fn enter_own(
+    pub(in crate::log) fn replicate_local_batch(
         &mut self,
         handle: u32,
         envelope: &Envelope,
@@ -273,12 +279,12 @@ impl Log {
         let base = base_offset(&bytes[ENVELOPE_LEN..]);
         let undo = self.undo_batch(handle, base, &header);
         let end = base + u64::from(envelope.records_count);
-        self.enter_batch(handle, envelope, length, end, is_late, undo);
+        self.track_batch(handle, envelope, length, end, is_late, undo);
         self.await_newest(envelope.slot);
     }
 
     /// Registers an appended batch. It becomes visible on commit if `is_late`, or else immediately.
-    fn enter_batch(
+    fn track_batch(
         &mut self,
         handle: u32,
         envelope: &Envelope,
@@ -289,21 +295,31 @@ impl Log {
     ) {
         let end_lsn = self.ring.head_lsn();
         self.parts[handle as usize].hidden_bytes += length as u64;
-        let shows = Shows { part: handle, length: u32::try_from(length).expect("a batch is bounded"), end };
+        let shows = VisibilityUpdate {
+            part: handle,
+            length: u32::try_from(length).expect("a batch is bounded"),
+            end,
+        };
         if self.is_replicated(envelope.slot) {
-            self.enter(envelope, length, is_late.then_some(shows), undo);
+            self.track_envelope(envelope, length, is_late.then_some(shows), undo);
         } else if is_late {
             if let Some(disk) = &mut self.disk {
                 disk.hide(end_lsn, shows);
             }
         }
         if !is_late {
-            let woken = self.show(&[shows]);
+            let woken = self.make_visible(&[shows]);
             self.woken.extend(woken);
         }
     }
 
-    fn enter(&mut self, envelope: &Envelope, length: usize, shows: Option<Shows>, undo: Undo) {
+    fn track_envelope(
+        &mut self,
+        envelope: &Envelope,
+        length: usize,
+        shows: Option<VisibilityUpdate>,
+        undo: Undo,
+    ) {
         let lsn = self.ring.head_lsn() - length as u64;
         let sequence = envelope.sequence;
         let length = u32::try_from(length).expect("an envelope is bounded");
@@ -314,11 +330,11 @@ impl Log {
             Undo::Batch { .. } => None,
         };
         if let Some(replicas) = &mut self.replicas {
-            let held = Held { sequence, lsn, length };
-            replicas.enter(
+            let held = Location { sequence, lsn, length };
+            replicas.track_envelope(
                 envelope.slot,
                 held,
-                Open { sequence, tick: 0, is_spread: false, shows, undo, makes },
+                Uncommitted { sequence, tick: 0, is_on_majority: false, shows, undo, creates_topic: makes },
             );
         }
     }
@@ -333,14 +349,14 @@ impl Log {
     fn await_newest(&mut self, slot: u16) {
         let (Some(disk), Some(replicas)) = (&self.disk, &mut self.replicas) else { return };
         let tick = disk.tick();
-        let newest = replicas.stream(slot).and_then(|stream| stream.open.back_mut());
+        let newest = replicas.stream(slot).and_then(|stream| stream.uncommitted.back_mut());
         if let Some(open) = newest.filter(|open| open.tick == 0) {
             open.tick = tick;
             replicas.wait_for(tick);
         }
     }
 
-    fn adopt_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
+    fn apply_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
         let records = read_states(envelope.kind, &bytes[ENVELOPE_LEN..])?;
         let (base, kind, slot) = (base_offset(&bytes[ENVELOPE_LEN..]), envelope.kind, envelope.slot);
         let is_place = (internal_id(kind), slot) == (Some(envelope.topic_id), envelope.partition);
@@ -358,30 +374,30 @@ impl Log {
         for record in &records {
             let known = self.topics.find_id(record.id).map(|index| self.topic_record(index));
             topics.push((record.id, known));
-            self.adopt_topic(record);
+            self.apply_topic_record(record);
         }
         self.append_next(envelope, bytes);
         if self.is_replicated(slot) {
-            self.enter(envelope, bytes.len(), None, Undo::States { offset: before, topics });
+            self.track_envelope(envelope, bytes.len(), None, Undo::States { offset: before, topics });
         }
         Ok(())
     }
 
     /// Starts replicating the internal-topic batch that this node has just appended as leader.
-    pub(in crate::log) fn enter_own_states(&mut self, envelope: &Envelope, length: usize, before: u64) {
+    pub(in crate::log) fn replicate_local_states(&mut self, envelope: &Envelope, length: usize, before: u64) {
         let topics = self.changed_topic.take().into_iter().map(|changed| *changed).collect();
-        self.enter(envelope, length, None, Undo::States { offset: before, topics });
+        self.track_envelope(envelope, length, None, Undo::States { offset: before, topics });
         self.await_newest(envelope.slot);
     }
 
     /// Truncates a slot from sequence `from` and appends a truncation marker.
-    pub(super) fn cut(&mut self, slot: u16, from: u64) {
-        let first_lsn = self.take_back(slot, from);
-        self.append_cut(slot, from);
-        self.note_cut(first_lsn);
+    pub(super) fn truncate(&mut self, slot: u16, from: u64) {
+        let first_lsn = self.roll_back(slot, from);
+        self.append_truncation(slot, from);
+        self.track_truncation(first_lsn);
     }
 
-    fn append_cut(&mut self, slot: u16, from: u64) {
+    fn append_truncation(&mut self, slot: u16, from: u64) {
         let mut builder = Builder::default();
         let empty = Record {
             timestamp_ms: millis(self.last_ns),
@@ -396,7 +412,7 @@ impl Log {
         let headers = std::iter::empty::<(&[u8], &[u8])>();
         builder.push_with(&empty, headers).expect("an empty record fits a batch");
         let envelope = Envelope {
-            kind: KIND_CUT,
+            kind: KIND_TRUNCATION,
             slot,
             epoch: self.slots.epoch(slot),
             partition: slot,
@@ -414,16 +430,16 @@ impl Log {
 
     /// Registers the truncation marker just appended, so that no window boundary separates it from
     /// the envelopes it invalidates.
-    fn note_cut(&mut self, first_lsn: Option<u64>) {
+    fn track_truncation(&mut self, first_lsn: Option<u64>) {
         let head = self.ring.head_lsn();
         if let (Some(first), Some(replicas)) = (first_lsn, &mut self.replicas) {
-            replicas.cuts.push_back((first, head));
+            replicas.truncations.push_back((first, head));
         }
     }
 
     /// Rolls back a slot's envelopes from sequence `from`, newest first. Returns the LSN of the
     /// oldest.
-    fn take_back(&mut self, slot: u16, from: u64) -> Option<u64> {
+    fn roll_back(&mut self, slot: u16, from: u64) -> Option<u64> {
         let (mut first_lsn, mut void_lsns) = (None, Vec::new());
         while let Some((held, open)) = self.pop_newest(slot, from) {
             first_lsn = Some(held.lsn);
@@ -431,11 +447,11 @@ impl Log {
             let (envelope, _) = parsed(&bytes);
             match open.undo {
                 Undo::Batch { handle, end, producer } => {
-                    self.take_back_batch(handle, end, &envelope, &bytes);
+                    self.roll_back_batch(handle, end, &envelope, &bytes);
                     if let Some(before) = producer {
-                        self.producers(handle).put_back(*before);
+                        self.producers(handle).roll_back(*before);
                     }
-                    self.narrow(self.part(handle).topic);
+                    self.drop_rolled_back_partitions(self.part(handle).topic);
                     void_lsns.push(held.lsn);
                 }
                 Undo::States { offset, topics } => {
@@ -448,8 +464,10 @@ impl Log {
                     for (id, before) in topics.into_iter().rev() {
                         match before {
                             Some(record) => {
-                                self.adopt_topic(&record);
-                                self.narrow(self.topics.find_id(id).expect("the topic was just applied"));
+                                self.apply_topic_record(&record);
+                                self.drop_rolled_back_partitions(
+                                    self.topics.find_id(id).expect("the topic was just applied"),
+                                );
                             }
                             None => self.forget_new_topic(id),
                         }
@@ -461,7 +479,7 @@ impl Log {
             void_lsns.sort_unstable();
             self.keyed.retain(|lsn| void_lsns.binary_search(lsn).is_err());
         }
-        self.ends.cut(slot, from);
+        self.ends.truncate(slot, from);
         if let Some(replicas) = &mut self.replicas {
             replicas.unsynced.retain(|unsynced| unsynced.slot != slot || unsynced.next <= from);
             if let Some(stream) = replicas.stream(slot) {
@@ -477,7 +495,7 @@ impl Log {
         let parts = self.topics.get(index).parts.as_slice();
         if parts.iter().all(|handle| self.part(*handle).end == 0) {
             self.hidden.retain(|at| *at != index);
-            self.unmake_topic(index);
+            self.roll_back_creation(index);
         } else {
             // Partitions in other slots have data, so keep the topic. The next leader supplies its
             // record.
@@ -485,24 +503,24 @@ impl Log {
         }
     }
 
-    fn pop_newest(&mut self, slot: u16, from: u64) -> Option<(Held, Open)> {
+    fn pop_newest(&mut self, slot: u16, from: u64) -> Option<(Location, Uncommitted)> {
         let replicas = self.replicas.as_deref_mut()?;
         let stream = replicas.stream(slot)?;
-        stream.open.back().filter(|open| open.sequence >= from)?;
-        let open = stream.open.pop_back()?;
+        stream.uncommitted.back().filter(|open| open.sequence >= from)?;
+        let open = stream.uncommitted.pop_back()?;
         let held = stream.held.pop_back().expect("uncommitted envelopes are in memory");
-        if !matches!(stream.role, Role::Resting) {
+        if !matches!(stream.role, Role::Leaderless) {
             replicas.awaited_bytes -= u64::from(held.length);
         }
         debug_assert_eq!(held.sequence, open.sequence);
         if open.tick != 0 {
-            replicas.void_ticks.push((open.tick, open.is_spread));
+            replicas.aborted_ticks.push((open.tick, open.is_on_majority));
         }
-        made(&mut replicas.unmade, open.makes);
+        finish_creation(&mut replicas.pending_creations, open.creates_topic);
         Some((held, open))
     }
 
-    fn take_back_batch(&mut self, handle: u32, end: u64, envelope: &Envelope, bytes: &[u8]) {
+    fn roll_back_batch(&mut self, handle: u32, end: u64, envelope: &Envelope, bytes: &[u8]) {
         let batch = &bytes[ENVELOPE_LEN..];
         let (base, readable) = (base_offset(batch), self.readable(handle));
         let part = self.part(handle);
@@ -510,7 +528,7 @@ impl Log {
         let mut live = 0;
         // A batch that expired or was removed by retention is no longer in the totals.
         if part.index.last().is_some_and(|newest| newest.base == base) {
-            let rest = self.rest(handle, envelope, batch, &(low..u64::MAX));
+            let rest = self.unexpired(handle, envelope, batch, &(low..u64::MAX));
             live = rest.live;
             if rest.next_ns != 0 {
                 self.lifetimes.due.remove(&(rest.next_ns, handle, base));
@@ -535,7 +553,7 @@ impl Log {
             }
         }
         let over = part.end - part.low - (readable - live);
-        self.lifetimes.set_over(handle, over);
+        self.lifetimes.set_unreadable(handle, over);
         self.counters.cut_records += live;
         if self.topics.get(topic).deleted_ns != 0 {
             self.hidden_records -= live;
@@ -552,19 +570,23 @@ impl Log {
     ///
     /// The copies follow one truncation marker per slot and keep their order, since a batch must
     /// follow its topic record. All are in one tick, so the move is crash-atomic.
-    pub(in crate::log) fn carry(&mut self) {
+    pub(in crate::log) fn relocate_if_blocking(&mut self) {
         let bound = (self.setup.memory_bytes_max as u64 / CARRY_SHARE).min(OPEN_BYTES_MAX);
         let head = self.ring.head_lsn();
         if self.disk.as_ref().is_none_or(|disk| head - disk.sealed_lsn() <= bound) {
             return;
         }
         let Some(replicas) = &self.replicas else { return };
-        let Some(oldest_lsn) = replicas.open_lsn().filter(|lsn| head - lsn > bound) else { return };
+        let Some(oldest_lsn) = replicas.first_uncommitted_lsn().filter(|lsn| head - lsn > bound) else {
+            return;
+        };
         let streams = replicas.streams.iter().flatten();
-        let bytes: u64 =
-            streams.flat_map(|stream| stream.open_held()).map(|held| u64::from(held.length)).sum();
+        let bytes: u64 = streams
+            .flat_map(|stream| stream.uncommitted_locations())
+            .map(|held| u64::from(held.length))
+            .sum();
         if head - oldest_lsn > 2 * bytes {
-            self.append_open_again();
+            self.relocate_uncommitted();
         }
     }
 
@@ -575,38 +597,41 @@ impl Log {
         self.seal(now_ns);
         let Some(replicas) = self.replicas.as_deref() else { return true };
         let may_count = |stream: &Stream| {
-            let Some(open) = stream.open.front() else { return false };
+            let Some(open) = stream.uncommitted.front() else { return false };
             let Role::Leading(followers) = &stream.role else { return true };
             let follower = followers.iter().find(|follower| follower.peer == peer);
             // A follower that has not reported in this epoch may have everything from earlier
             // epochs.
-            follower.is_none_or(|follower| follower.reach.unwrap_or(stream.begun) > open.sequence)
+            follower
+                .is_none_or(|follower| follower.max_reported.unwrap_or(stream.initial_end) > open.sequence)
         };
-        !replicas.streams.iter().flatten().any(|stream| may_count(stream)) && self.append_open_again()
+        !replicas.streams.iter().flatten().any(|stream| may_count(stream)) && self.relocate_uncommitted()
     }
 
     /// Re-appends all uncommitted envelopes. Returns `false` if they cannot be moved yet.
-    fn append_open_again(&mut self) -> bool {
+    fn relocate_uncommitted(&mut self) -> bool {
         let Some(replicas) = &self.replicas else { return true };
-        let mut open: Vec<(u16, Held)> = Vec::new();
+        let mut open: Vec<(u16, Location)> = Vec::new();
         for (slot, stream) in (0_u16..).zip(&replicas.streams) {
-            open.extend(stream.iter().flat_map(|stream| stream.open_held()).map(|held| (slot, *held)));
+            open.extend(
+                stream.iter().flat_map(|stream| stream.uncommitted_locations()).map(|held| (slot, *held)),
+            );
         }
         open.sort_unstable_by_key(|(_, held)| held.lsn);
         let Some(&(_, oldest)) = open.first() else { return true };
-        if replicas.unmade.iter().any(|id| self.is_used_elsewhere(*id)) {
+        if replicas.pending_creations.iter().any(|id| self.is_used_elsewhere(*id)) {
             return false; // a topic record would follow its batches; its commit notice is due
         }
         let mut cut = Vec::new();
         for (slot, held) in &open {
             if !cut.contains(slot) {
                 cut.push(*slot);
-                self.append_cut(*slot, held.sequence);
+                self.append_truncation(*slot, held.sequence);
             }
         }
-        self.note_cut(Some(oldest.lsn));
+        self.track_truncation(Some(oldest.lsn));
         for (slot, held) in open {
-            self.carry_one(slot, held);
+            self.relocate_envelope(slot, held);
         }
         true
     }
@@ -615,11 +640,11 @@ impl Log {
     fn is_used_elsewhere(&self, topic_id: u64) -> bool {
         let Some(index) = self.topics.find_id(topic_id) else { return false };
         let mut parts = self.topics.get(index).parts.as_slice().iter().map(|handle| self.part(*handle));
-        let home = parts.next().map(|part| part.slot);
-        parts.any(|part| part.end > 0 && Some(part.slot) != home)
+        let config_slot = parts.next().map(|part| part.slot);
+        parts.any(|part| part.end > 0 && Some(part.slot) != config_slot)
     }
 
-    fn carry_one(&mut self, slot: u16, held: Held) {
+    fn relocate_envelope(&mut self, slot: u16, held: Location) {
         let bytes = self.ring.range(held.lsn, held.lsn + u64::from(held.length)).swap_remove(0);
         let lsn = self.ring.head_lsn();
         let position = self.append_whole(&bytes);

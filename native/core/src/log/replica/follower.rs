@@ -1,13 +1,13 @@
 //! Follower side of replication: reports log positions, checks for divergence and applies
 //! envelopes.
 
-use super::super::durable::Shows;
+use super::super::durable::VisibilityUpdate;
 use super::super::parse::base_offset;
 use super::super::Log;
-use super::wire::{self, Entry, Kind, Run, FLAG_END, FLAG_GAPS, FLAG_HURRY};
-use super::{note_took, Following, Role, Stream};
+use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS};
+use super::{queue_ack, Following, Role, Stream};
 use crate::disk::verify_all;
-use crate::envelope::{ENVELOPE_LEN, KIND_CUT};
+use crate::envelope::{ENVELOPE_LEN, KIND_TRUNCATION};
 use crate::problem::{Code, Problem};
 use crate::slots::NO_LEADER;
 
@@ -16,7 +16,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// The result of handling a replication message.
 #[derive(Debug, Default)]
-pub struct Heard {
+pub struct MessageOutcome {
     /// Watched partitions with newly visible records.
     pub woken: Vec<u32>,
     /// Send [`Log::have`] to the leader now.
@@ -37,7 +37,7 @@ impl Log {
     #[must_use]
     pub fn have(&self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref()?;
-        let mut out = wire::begin(Kind::Have);
+        let mut out = wire::begin(Kind::Positions);
         for (slot, stream) in (0_u16..).zip(&replicas.streams) {
             let Some(stream) = stream else { continue };
             let Role::Following(following) = &stream.role else { continue };
@@ -45,11 +45,11 @@ impl Log {
                 continue;
             }
             let next = self.ends.next(slot);
-            let end = following.asked.map_or(next, |asked| asked.min(next));
+            let end = following.retry_from.map_or(next, |asked| asked.min(next));
             let last = end.checked_sub(1).map_or(0, |last| self.ends.epoch_at(slot, last));
             // If the epoch is unknown, send the maximum and let the leader compare.
             let last = if last == 0 && end > 0 { u32::MAX } else { last };
-            wire::put(&mut out, Kind::Have, &Entry { slot, epoch: stream.epoch, end, last, synced: 0 });
+            wire::put(&mut out, Kind::Positions, &Entry { slot, epoch: stream.epoch, end, last, synced: 0 });
         }
         (!wire::is_empty(&out)).then_some(out)
     }
@@ -58,18 +58,18 @@ impl Log {
     /// call, if any.
     pub fn took(&mut self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref_mut()?;
-        let changed = std::mem::take(&mut replicas.peers.get_mut(&peer)?.took);
-        let mut out = wire::begin(Kind::Took);
+        let changed = std::mem::take(&mut replicas.peers.get_mut(&peer)?.ack_queue);
+        let mut out = wire::begin(Kind::Acks);
         for slot in changed {
             let Some(stream) = replicas.stream(slot) else { continue };
             let (epoch, synced) = (stream.epoch, stream.synced);
             let Role::Following(following) = &mut stream.role else { continue };
-            if following.leader != peer || !following.is_changed {
+            if following.leader != peer || !following.is_ack_queued {
                 continue;
             }
-            following.is_changed = false;
+            following.is_ack_queued = false;
             let end = following.matched;
-            wire::put(&mut out, Kind::Took, &Entry { slot, epoch, end, last: 0, synced: synced.min(end) });
+            wire::put(&mut out, Kind::Acks, &Entry { slot, epoch, end, last: 0, synced: synced.min(end) });
         }
         (!wire::is_empty(&out)).then_some(out)
     }
@@ -78,15 +78,15 @@ impl Log {
     ///
     /// # Errors
     /// `invalid_batch` if the message is malformed.
-    pub fn hear(&mut self, peer: u16, message: &[u8], now_ns: i64) -> Result<Heard, Problem> {
+    pub fn hear(&mut self, peer: u16, message: &[u8], now_ns: i64) -> Result<MessageOutcome, Problem> {
         let (kind, rest) = wire::open(message)?;
-        let (mut heard, mut shown) = (Heard::default(), Vec::new());
+        let (mut heard, mut shown) = (MessageOutcome::default(), Vec::new());
         match kind {
-            Kind::Have => self.hear_have(peer, &wire::entries(kind, rest)?),
-            Kind::Took => self.hear_took(peer, &wire::entries(kind, rest)?, &mut shown),
+            Kind::Positions => self.handle_positions(peer, &wire::entries(kind, rest)?),
+            Kind::Acks => self.handle_acks(peer, &wire::entries(kind, rest)?, &mut shown),
             Kind::Committed => {
                 for Entry { slot, epoch, end, .. } in wire::entries(kind, rest)? {
-                    self.hear_committed(peer, (slot, epoch), end, &mut shown);
+                    self.handle_high_watermark(peer, (slot, epoch), end, &mut shown);
                 }
             }
             Kind::Runs => {
@@ -97,8 +97,8 @@ impl Log {
                     runs.push(run);
                 }
                 for (run, envelopes) in &runs {
-                    let taken = self.take_run(peer, run, envelopes, &mut heard);
-                    self.hear_committed(peer, (run.slot, run.epoch), run.committed, &mut shown);
+                    let taken = self.apply_run(peer, run, envelopes, &mut heard);
+                    self.handle_high_watermark(peer, (run.slot, run.epoch), run.committed, &mut shown);
                     let Err(problem) = taken else { continue };
                     if let Some(following) = self.following(peer, run.slot, run.epoch) {
                         following.is_started = false;
@@ -110,13 +110,13 @@ impl Log {
                         heard.faults.push((run.slot, problem));
                     }
                 }
-                let is_awaited = runs.iter().any(|(run, _)| run.flags & FLAG_HURRY != 0);
+                let is_awaited = runs.iter().any(|(run, _)| run.flags & FLAG_ACK_EARLY != 0);
                 if let Some(replicas) = self.replicas.as_deref_mut().filter(|_| is_awaited) {
-                    replicas.hurry(peer);
+                    replicas.ack_unsynced(peer);
                 }
             }
         }
-        heard.woken = self.show(&shown);
+        heard.woken = self.make_visible(&shown);
         Ok(heard)
     }
 
@@ -132,22 +132,24 @@ impl Log {
     /// leader.
     pub(in crate::log) fn knows_config(&self, topic: u32) -> bool {
         let Some(replicas) = self.replicas.as_deref() else { return true };
-        let home = self.part(self.topics.get(topic).parts.as_slice()[0]).slot;
-        let is_led = self.slots().leader(home) != NO_LEADER;
-        replicas.streams[usize::from(home)].as_deref().is_none_or(|stream| !is_led || stream.is_in_sync())
+        let config_slot = self.part(self.topics.get(topic).parts.as_slice()[0]).slot;
+        let is_led = self.slots().leader(config_slot) != NO_LEADER;
+        replicas.streams[usize::from(config_slot)]
+            .as_deref()
+            .is_none_or(|stream| !is_led || stream.is_in_sync())
     }
 
     /// Returns whether a topic has an uncommitted record, such as a deletion, that could be rolled
     /// back.
-    pub(in crate::log) fn may_be_cut(&self, topic: u32) -> bool {
+    pub(in crate::log) fn has_uncommitted_config(&self, topic: u32) -> bool {
         let topic = self.topics.get(topic);
         let slot = self.part(topic.parts.as_slice()[0]).slot;
         let stream = self.replicas.as_deref().and_then(|it| it.streams[usize::from(slot)].as_deref());
-        let is_of = |open: &super::Open| match &open.undo {
+        let is_of = |open: &super::Uncommitted| match &open.undo {
             super::Undo::States { topics, .. } => topics.iter().any(|(id, _)| *id == topic.id),
             super::Undo::Batch { .. } => false,
         };
-        stream.is_some_and(|stream| stream.open.iter().any(is_of))
+        stream.is_some_and(|stream| stream.uncommitted.iter().any(is_of))
     }
 
     /// Returns whether all replicated slots have caught up to their last reported high watermark.
@@ -197,27 +199,33 @@ impl Log {
     }
 
     /// Advances the local high watermark to the leader's, but not beyond the prefix known to match.
-    fn hear_committed(
+    fn handle_high_watermark(
         &mut self,
         peer: u16,
         (slot, epoch): (u16, u32),
         committed: u64,
-        shown: &mut Vec<Shows>,
+        shown: &mut Vec<VisibilityUpdate>,
     ) {
         let Some(following) = self.following(peer, slot, epoch) else { return };
-        following.told = following.told.max(committed);
-        let to = following.told.min(following.matched);
+        following.leader_high_watermark = following.leader_high_watermark.max(committed);
+        let to = following.leader_high_watermark.min(following.matched);
         if let Some(replicas) = &mut self.replicas {
             replicas.commit(slot, to, shown);
         }
     }
 
     /// Appends the new envelopes of a run, first truncating the local log where it diverges.
-    fn take_run(&mut self, peer: u16, run: &Run, envelopes: &[u8], heard: &mut Heard) -> Result<(), Problem> {
+    fn apply_run(
+        &mut self,
+        peer: u16,
+        run: &Run,
+        envelopes: &[u8],
+        heard: &mut MessageOutcome,
+    ) -> Result<(), Problem> {
         let slot = run.slot;
         let committed = self.replicas.as_deref_mut().and_then(|r| r.stream(slot)).map_or(0, |s| s.committed);
         let Some(following) = self.following(peer, slot, run.epoch) else { return Ok(()) };
-        let (was_started, is_new) = (following.is_started, following.is_started && following.is_level);
+        let (was_started, is_new) = (following.is_started, following.is_started && following.is_caught_up);
         let end = self.ends.next(slot);
         if run.from > end {
             // An earlier run was lost or rejected.
@@ -227,18 +235,18 @@ impl Log {
             }
             return Ok(());
         }
-        if !self.agrees(run, committed)? {
+        if !self.prefix_matches(run, committed)? {
             let mine = self.ends.epoch_at(slot, run.from - 1);
             let back = self.ends.first_of(slot, mine).unwrap_or_default().max(committed);
             let following = self.following(peer, slot, run.epoch).expect("checked above");
-            (following.asked, following.is_started) = (Some(back), false);
+            (following.retry_from, following.is_started) = (Some(back), false);
             heard.asks = true;
             return Ok(());
         }
         let (mut next, mut rest) = (run.from, envelopes);
         let mut taken = Ok(());
         while !rest.is_empty() {
-            taken = self.take_next(run, &mut next, &mut rest, committed, is_new);
+            taken = self.apply_next(run, &mut next, &mut rest, committed, is_new);
             if taken.is_err() {
                 break;
             }
@@ -246,23 +254,24 @@ impl Log {
         // Envelopes from earlier epochs beyond the leader's log end can never commit.
         let is_void = |epoch: u32| (1..run.epoch).contains(&epoch);
         if taken.is_ok() && run.flags & FLAG_END != 0 && is_void(self.ends.epoch_at(slot, next)) {
-            taken = self.cut_back(slot, next, committed);
+            taken = self.truncate_divergent(slot, next, committed);
         }
         let replicas = self.replicas.as_deref_mut().expect("the slot is replicated");
         let stream = replicas.streams[usize::from(slot)].as_deref_mut().expect("the slot is replicated");
         // Reaching the leader's log end also restores anything acknowledged before a restart.
         let lacks = taken.is_err() || run.flags & FLAG_END == 0;
-        (stream.is_doubtful, stream.is_behind) = (stream.is_doubtful && lacks, stream.is_behind && lacks);
+        (stream.may_have_lost_acked, stream.is_behind) =
+            (stream.may_have_lost_acked && lacks, stream.is_behind && lacks);
         if let Role::Following(following) = &mut stream.role {
             following.matched = following.matched.max(next);
-            (following.is_started, following.asked) = (true, None);
-            following.is_level = is_new || !lacks;
-            if following.is_level && !is_new {
-                stream.begun = next;
+            (following.is_started, following.retry_from) = (true, None);
+            following.is_caught_up = is_new || !lacks;
+            if following.is_caught_up && !is_new {
+                stream.initial_end = next;
             }
             // Ack unsynced data only if a `quorum` publish is waiting. Otherwise ack after fsync.
-            if run.flags & FLAG_HURRY != 0 || stream.synced >= following.matched {
-                note_took(&mut replicas.peers, slot, following);
+            if run.flags & FLAG_ACK_EARLY != 0 || stream.synced >= following.matched {
+                queue_ack(&mut replicas.peers, slot, following);
             }
         }
         taken
@@ -270,7 +279,7 @@ impl Log {
 
     /// Checks Raft's log matching property: the envelope before the run must have the same epoch on
     /// both nodes.
-    fn agrees(&self, run: &Run, committed: u64) -> Result<bool, Problem> {
+    fn prefix_matches(&self, run: &Run, committed: u64) -> Result<bool, Problem> {
         let Some(last) = run.from.checked_sub(1).filter(|_| run.from > committed) else { return Ok(true) };
         let mine = self.ends.epoch_at(run.slot, last);
         if run.before == 0 || mine == 0 {
@@ -284,7 +293,7 @@ impl Log {
     }
 
     /// Consumes the first envelope of `rest` and appends it unless the log already has it.
-    fn take_next(
+    fn apply_next(
         &mut self,
         run: &Run,
         next: &mut u64,
@@ -296,7 +305,8 @@ impl Log {
         let (envelope, length) = verify_all(rest)?;
         let sequence = envelope.sequence;
         let is_next = sequence == *next || (sequence > *next && run.flags & FLAG_GAPS != 0);
-        if envelope.slot != slot || envelope.epoch > run.epoch || envelope.kind == KIND_CUT || !is_next {
+        if envelope.slot != slot || envelope.epoch > run.epoch || envelope.kind == KIND_TRUNCATION || !is_next
+        {
             let detail = format!(
                 "slot {slot}: expected sequence {}, got kind {}, slot {}, epoch {}, sequence {sequence}",
                 *next, envelope.kind, envelope.slot, envelope.epoch
@@ -320,31 +330,31 @@ impl Log {
                     (*next, *rest) = (sequence + 1, &rest[length..]);
                     return Ok(());
                 }
-                self.cut_back(slot, sequence, committed)?;
+                self.truncate_divergent(slot, sequence, committed)?;
             }
             self.fits_replica(length)?;
             if is_new {
                 // If the leader's clock is behind, its new records would look old here.
-                if let Some(noted_ns) = self.difference(envelope.append_ns, self.last_ns) {
+                if let Some(noted_ns) = self.unrecorded_skew(envelope.append_ns, self.last_ns) {
                     // The local clock did not jump, so idempotency keys are not extended.
                     self.lapses.add(noted_ns, self.last_ns);
                 }
             }
-            self.adopt(&envelope, &rest[..length], is_new)?;
+            self.apply_envelope(&envelope, &rest[..length], is_new)?;
         }
         (*next, *rest) = (sequence + 1, &rest[length..]);
         Ok(())
     }
 
     /// Truncates a divergent suffix. Fails if that would remove committed envelopes.
-    fn cut_back(&mut self, slot: u16, from: u64, committed: u64) -> Result<(), Problem> {
+    fn truncate_divergent(&mut self, slot: u16, from: u64, committed: u64) -> Result<(), Problem> {
         if from < committed {
             let detail = format!(
                 "slot {slot}: sequence {from} differs from the leader's, below the high watermark {committed}"
             );
             return Err(fault(detail));
         }
-        self.cut(slot, from);
+        self.truncate(slot, from);
         Ok(())
     }
 }

@@ -1,10 +1,10 @@
 //! Leader side of replication: sends envelopes and tracks each follower's progress.
 
-use super::super::durable::Shows;
+use super::super::durable::VisibilityUpdate;
 use super::super::ends::Ends;
 use super::super::Log;
-use super::wire::{self, Entry, Kind, Run, FLAG_END, FLAG_GAPS, FLAG_HURRY, RUN_LEN};
-use super::{tell, Follower, Role, Stream};
+use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, RUN_LEN};
+use super::{queue_send, Follower, Role, Stream};
 
 /// Key of the no-op record that a leader appends to start its epoch.
 const BEGIN_KEY: &[u8] = b"e";
@@ -28,10 +28,10 @@ impl Follower {
             next: None,
             end: 0,
             synced: 0,
-            reach: None,
-            has_news: false,
-            told: 0,
-            is_late: false,
+            max_reported: None,
+            is_send_queued: false,
+            high_watermark: 0,
+            is_watermark_queued: false,
         }
     }
 }
@@ -39,7 +39,7 @@ impl Follower {
 /// Returns the sequence from which to stream, given a follower's log end and last epoch. The
 /// follower reports back if the prefix does not match.
 fn begin(ends: &Ends, entry: &Entry) -> u64 {
-    entry.end.min(ends.behind(entry.slot, entry.last))
+    entry.end.min(ends.end_of_epoch(entry.slot, entry.last))
 }
 
 impl Stream {
@@ -55,13 +55,13 @@ impl Log {
     pub fn feed(&mut self, peer: u16, bytes_max: usize) -> Option<Vec<u8>> {
         let memory_lsn = self.ring.memory_tail();
         let replicas = self.replicas.as_deref_mut()?;
-        let hurry = if replicas.hurries() { FLAG_HURRY } else { 0 };
+        let hurry = if replicas.has_quorum_waiters() { FLAG_ACK_EARLY } else { 0 };
         let mut out = wire::begin(Kind::Runs);
         let state = replicas.peers.get_mut(&peer)?;
         while out.len() < bytes_max {
-            let Some(slot) = state.news.pop_front() else { break };
+            let Some(slot) = state.send_queue.pop_front() else { break };
             let Some(stream) = replicas.streams[usize::from(slot)].as_deref_mut() else { continue };
-            let (epoch, committed) = (stream.epoch, stream.told_committed());
+            let (epoch, committed) = (stream.epoch, stream.advertised_high_watermark());
             while stream.held.front().is_some_and(|held| held.lsn < memory_lsn) {
                 stream.held.pop_front();
             }
@@ -69,7 +69,7 @@ impl Log {
             let Some(follower) = followers.iter_mut().find(|follower| follower.peer == peer) else {
                 continue;
             };
-            follower.has_news = false;
+            follower.is_send_queued = false;
             let Some(from) = follower.next else { continue };
             let end = self.ends.next(slot);
             let first = stream.held.front().map_or(end, |held| held.sequence);
@@ -98,10 +98,10 @@ impl Log {
             let gaps = if is_dense { 0 } else { FLAG_GAPS };
             let flags = gaps | hurry | if next == end { FLAG_END } else { 0 };
             Run { slot, flags, epoch, from, before, length, committed }.write(&mut out, head);
-            (follower.next, follower.told) = (Some(next), committed);
+            (follower.next, follower.high_watermark) = (Some(next), committed);
             if next < end {
-                follower.has_news = true;
-                state.news.push_back(slot);
+                follower.is_send_queued = true;
+                state.send_queue.push_back(slot);
             }
         }
         (!wire::is_empty(&out)).then_some(out)
@@ -111,15 +111,15 @@ impl Log {
     /// [`Log::feed`] messages, and lets the follower free memory for them.
     pub fn committed(&mut self, peer: u16) -> Option<Vec<u8>> {
         let replicas = self.replicas.as_deref_mut()?;
-        let late = std::mem::take(&mut replicas.peers.get_mut(&peer)?.late);
+        let late = std::mem::take(&mut replicas.peers.get_mut(&peer)?.watermark_queue);
         let mut out = wire::begin(Kind::Committed);
         for slot in late {
             let Some(stream) = replicas.stream(slot) else { continue };
-            let (epoch, committed) = (stream.epoch, stream.told_committed());
+            let (epoch, committed) = (stream.epoch, stream.advertised_high_watermark());
             let Some(follower) = stream.follower(peer) else { continue };
-            follower.is_late = false;
-            if follower.told < committed {
-                follower.told = committed;
+            follower.is_watermark_queued = false;
+            if follower.high_watermark < committed {
+                follower.high_watermark = committed;
                 let entry = Entry { slot, epoch, end: committed, last: 0, synced: 0 };
                 wire::put(&mut out, Kind::Committed, &entry);
             }
@@ -139,7 +139,7 @@ impl Log {
         let before = want.from.checked_sub(1).map_or(0, |before| self.ends.epoch_at(want.slot, before));
         let replicas = self.replicas.as_deref_mut()?;
         let stream = replicas.streams[usize::from(want.slot)].as_deref_mut()?;
-        let (epoch, committed) = (stream.epoch, stream.told_committed());
+        let (epoch, committed) = (stream.epoch, stream.advertised_high_watermark());
         let follower = stream.follower(peer).filter(|follower| follower.next.is_none())?;
         let mut out = wire::begin(Kind::Runs);
         let head = out.len();
@@ -148,13 +148,13 @@ impl Log {
         let length = u32::try_from(out.len() - head - RUN_LEN).expect("a message is bounded");
         let (slot, from) = (want.slot, want.from);
         Run { slot, flags: FLAG_GAPS, epoch, from, before, length, committed }.write(&mut out, head);
-        (follower.next, follower.told) = (Some(next), committed);
-        tell(&mut replicas.peers, slot, follower);
+        (follower.next, follower.high_watermark) = (Some(next), committed);
+        queue_send(&mut replicas.peers, slot, follower);
         Some(out)
     }
 
     /// Handles a follower's position report and restarts streaming from there.
-    pub(super) fn hear_have(&mut self, peer: u16, entries: &[Entry]) {
+    pub(super) fn handle_positions(&mut self, peer: u16, entries: &[Entry]) {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for entry in entries {
             let Some(stream) = replicas.streams[usize::from(entry.slot)].as_deref_mut() else { continue };
@@ -164,17 +164,17 @@ impl Log {
             let Some(follower) = stream.follower(peer) else { continue };
             let from = begin(&self.ends, entry);
             follower.next = Some(from);
-            follower.reach.get_or_insert(from);
+            follower.max_reported.get_or_insert(from);
             // The synced position moves back only if the follower lost its disk.
             follower.synced = follower.synced.min(entry.end);
             follower.end = follower.end.min(entry.end);
-            tell(&mut replicas.peers, entry.slot, follower);
-            replicas.shrink(entry.slot, &self.ends);
+            queue_send(&mut replicas.peers, entry.slot, follower);
+            replicas.restore_quorum_waits(entry.slot, &self.ends);
         }
     }
 
     /// Handles a follower's ack and advances the high watermarks.
-    pub(super) fn hear_took(&mut self, peer: u16, entries: &[Entry], shown: &mut Vec<Shows>) {
+    pub(super) fn handle_acks(&mut self, peer: u16, entries: &[Entry], shown: &mut Vec<VisibilityUpdate>) {
         let Some(replicas) = self.replicas.as_deref_mut() else { return };
         for entry in entries {
             let Some(stream) = replicas.stream(entry.slot).filter(|stream| stream.epoch == entry.epoch)
@@ -187,12 +187,12 @@ impl Log {
             let (end, synced) = (entry.end.min(next), entry.synced.min(next));
             let (had, had_synced) = (follower.end, follower.synced);
             (follower.end, follower.synced) = (end.max(had), synced.max(had_synced));
-            follower.reach = follower.reach.max(Some(end));
+            follower.max_reported = follower.max_reported.max(Some(end));
             if synced > had_synced {
-                replicas.advance(entry.slot, &self.ends, shown);
+                replicas.advance_high_watermark(entry.slot, &self.ends, shown);
             }
             if end > had {
-                replicas.spread(entry.slot, &self.ends);
+                replicas.release_quorum_waits(entry.slot, &self.ends);
             }
         }
     }

@@ -14,15 +14,15 @@ mod subscription_records;
 mod ticks;
 mod wire;
 
-pub use follower::Heard;
+pub use follower::MessageOutcome;
 pub use leader::Want;
 pub use subscription_records::{key_in_slot, State, Written, LEASES, PART, PROGRESS};
 
-use super::durable::Shows;
+use super::durable::VisibilityUpdate;
 use super::ends::Ends;
 use super::parse::parsed;
 use super::Log;
-use crate::envelope::KIND_CUT;
+use crate::envelope::KIND_TRUNCATION;
 use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
 use crate::problem::{Code, Problem};
 use apply::Undo;
@@ -47,7 +47,7 @@ pub enum Duty<'a> {
 
 /// A replica's log position in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stand {
+pub struct ReplicaPosition {
     /// The slot.
     pub slot: u16,
     /// The current epoch. Messages from lower epochs are ignored.
@@ -64,24 +64,24 @@ pub struct Stand {
 
 /// An envelope in memory.
 #[derive(Clone, Copy)]
-struct Held {
+struct Location {
     sequence: u64,
     lsn: u64,
     length: u32,
 }
 
 /// An uncommitted envelope, which may still be truncated.
-struct Open {
+struct Uncommitted {
     sequence: u64,
     /// The tick whose responses wait for it, or 0.
     tick: u64,
     /// Whether a majority of the replicas has it in memory.
-    is_spread: bool,
+    is_on_majority: bool,
     /// The visibility update to apply on commit.
-    shows: Option<Shows>,
+    shows: Option<VisibilityUpdate>,
     undo: Undo,
     /// The topic for which it creates partitions, if any.
-    makes: Option<u64>,
+    creates_topic: Option<u64>,
 }
 
 struct Follower {
@@ -96,11 +96,11 @@ struct Follower {
     synced: u64,
     /// The highest log end that the follower has reported in this epoch, across reconnects. Its
     /// acks cannot have counted toward anything later. `None` before its first report.
-    reach: Option<u64>,
-    has_news: bool,
+    max_reported: Option<u64>,
+    is_send_queued: bool,
     /// The last high watermark sent to the follower.
-    told: u64,
-    is_late: bool,
+    high_watermark: u64,
+    is_watermark_queued: bool,
 }
 
 struct Following {
@@ -108,18 +108,18 @@ struct Following {
     /// The local log matches the leader's below this sequence.
     matched: u64,
     /// The leader's high watermark, which may be ahead of `matched`.
-    told: u64,
+    leader_high_watermark: u64,
     /// Whether a run from this epoch has been accepted.
     is_started: bool,
     /// Whether this follower has reached the leader's log end, so that further envelopes are fresh.
-    is_level: bool,
+    is_caught_up: bool,
     /// The sequence to request after detecting divergence.
-    asked: Option<u64>,
-    is_changed: bool,
+    retry_from: Option<u64>,
+    is_ack_queued: bool,
 }
 
 enum Role {
-    Resting,
+    Leaderless,
     Following(Following),
     Leading(Vec<Follower>),
 }
@@ -132,25 +132,25 @@ struct Stream {
     committed: u64,
     /// End of the prefix written before the slot was replicated. It counts as committed, but
     /// followers learn that only after fsync.
-    alone: u64,
+    unreplicated_end: u64,
     synced: u64,
     /// The log end when this node became leader or last caught up with its leader.
-    begun: u64,
+    initial_end: u64,
     /// Whether a crash may have lost acknowledged but unsynced envelopes that no leader has resent.
-    is_doubtful: bool,
+    may_have_lost_acked: bool,
     /// Whether the initial catch-up after assignment or startup is unfinished.
     is_behind: bool,
     /// Ascending by sequence and position.
-    held: VecDeque<Held>,
+    held: VecDeque<Location>,
     /// The uncommitted suffix of `held`.
-    open: VecDeque<Open>,
+    uncommitted: VecDeque<Uncommitted>,
 }
 
 impl Stream {
     /// Returns the high watermark to send to followers. It excludes unsynced data that only this
     /// node has, which a power failure could lose.
-    fn told_committed(&self) -> u64 {
-        if self.synced < self.alone {
+    fn advertised_high_watermark(&self) -> u64 {
+        if self.synced < self.unreplicated_end {
             self.committed.min(self.synced)
         } else {
             self.committed
@@ -161,19 +161,21 @@ impl Stream {
     fn is_in_sync(&self) -> bool {
         match &self.role {
             Role::Leading(_) => true,
-            Role::Following(following) => following.is_started && following.matched >= following.told,
-            Role::Resting => false,
+            Role::Following(following) => {
+                following.is_started && following.matched >= following.leader_high_watermark
+            }
+            Role::Leaderless => false,
         }
     }
 
     /// Returns the locations of the uncommitted envelopes.
-    fn open_held(&self) -> impl Iterator<Item = &Held> {
-        self.held.range(self.held.len() - self.open.len()..)
+    fn uncommitted_locations(&self) -> impl Iterator<Item = &Location> {
+        self.held.range(self.held.len() - self.uncommitted.len()..)
     }
 
     /// Returns the LSN of the first uncommitted envelope.
-    fn open_lsn(&self) -> Option<u64> {
-        self.open_held().next().map(|held| held.lsn)
+    fn first_uncommitted_lsn(&self) -> Option<u64> {
+        self.uncommitted_locations().next().map(|held| held.lsn)
     }
 
     /// Returns the sequence up to which a majority has fsynced, or `None` if this node is not the
@@ -194,10 +196,10 @@ impl Stream {
 
     /// Returns the uncommitted bytes, or 0 if the slot has no leader.
     fn awaited_bytes(&self) -> u64 {
-        if matches!(self.role, Role::Resting) {
+        if matches!(self.role, Role::Leaderless) {
             0
         } else {
-            self.open_held().map(|held| u64::from(held.length)).sum()
+            self.uncommitted_locations().map(|held| u64::from(held.length)).sum()
         }
     }
 }
@@ -205,14 +207,14 @@ impl Stream {
 #[derive(Default)]
 struct Peer {
     /// Slots with envelopes to send to the peer.
-    news: VecDeque<u16>,
+    send_queue: VecDeque<u16>,
     /// Slots with a new high watermark to send to the peer.
-    late: VecDeque<u16>,
+    watermark_queue: VecDeque<u16>,
     wants: Vec<Want>,
     /// Slots with an ack to send to the peer.
-    took: Vec<u16>,
+    ack_queue: Vec<u16>,
     /// LSN up to which acks have been queued before fsync, for `quorum` publishes.
-    hurried_lsn: u64,
+    early_ack_lsn: u64,
 }
 
 struct Unsynced {
@@ -231,24 +233,24 @@ pub(super) struct Replicas {
     /// Ticks waiting for envelopes to commit.
     uncommitted: Ticks,
     /// Ticks waiting for envelopes to reach the memory of a majority.
-    unspread: Ticks,
+    awaiting_majority: Ticks,
     /// The newest tick with a `quorum` response.
     quorum_tick: u64,
     /// Ticks whose envelopes were truncated, each with whether a majority had received it. Their
     /// responses must not be sent.
-    void_ticks: Vec<(u64, bool)>,
+    aborted_ticks: Vec<(u64, bool)>,
     /// Unsealed truncations in log order: (LSN of the first truncated envelope, end LSN of the
     /// marker).
-    cuts: VecDeque<(u64, u64)>,
+    truncations: VecDeque<(u64, u64)>,
     /// Topics whose partition creation is uncommitted. Their partitions in other slots reject
     /// writes.
-    unmade: Vec<u64>,
+    pending_creations: Vec<u64>,
     /// Committed internal-topic envelopes not yet scanned for subscription records.
-    unread: Vec<Held>,
+    unread: Vec<Location>,
     /// Committed subscription records waiting for [`Log::take_told`].
-    told: Vec<State>,
+    subscription_records: Vec<State>,
     /// Slots for which a subscription shard record has been reported.
-    parted: std::collections::BTreeSet<u16>,
+    reported_shard_slots: std::collections::BTreeSet<u16>,
     /// Replication factor of the slots that this node leads.
     copies: u8,
 }
@@ -262,14 +264,14 @@ impl Replicas {
             unsynced: VecDeque::new(),
             awaited_bytes: 0,
             uncommitted: Ticks::default(),
-            unspread: Ticks::default(),
+            awaiting_majority: Ticks::default(),
             quorum_tick: 0,
-            void_ticks: Vec::new(),
-            cuts: VecDeque::new(),
-            unmade: Vec::new(),
+            aborted_ticks: Vec::new(),
+            truncations: VecDeque::new(),
+            pending_creations: Vec::new(),
             unread: Vec::new(),
-            told: Vec::new(),
-            parted: std::collections::BTreeSet::new(),
+            subscription_records: Vec::new(),
+            reported_shard_slots: std::collections::BTreeSet::new(),
             copies: 1,
         }
     }
@@ -285,13 +287,13 @@ impl Replicas {
 
     /// Returns the newest tick that a majority has in memory, capped at the newest `quorum` tick.
     pub fn spread_tick(&self) -> u64 {
-        let cut = self.void_ticks.iter().map(|(tick, _)| tick - 1).min().unwrap_or(u64::MAX);
-        self.unspread.done().min(self.quorum_tick).min(cut)
+        let cut = self.aborted_ticks.iter().map(|(tick, _)| tick - 1).min().unwrap_or(u64::MAX);
+        self.awaiting_majority.done().min(self.quorum_tick).min(cut)
     }
 
     /// Returns whether a `quorum` response is waiting for follower acks.
-    fn hurries(&self) -> bool {
-        self.unspread.done() < self.quorum_tick
+    fn has_quorum_waiters(&self) -> bool {
+        self.awaiting_majority.done() < self.quorum_tick
     }
 
     /// Records that a `quorum` response waits for `tick`.
@@ -301,7 +303,7 @@ impl Replicas {
 
     fn wait_for(&mut self, tick: u64) {
         self.uncommitted.add(tick);
-        self.unspread.add(tick);
+        self.awaiting_majority.add(tick);
     }
 
     /// Releases a tick's wait for one committed or truncated envelope. `was_spread` means that its
@@ -309,21 +311,21 @@ impl Replicas {
     fn settle(&mut self, tick: u64, was_spread: bool) {
         self.uncommitted.remove(tick);
         if !was_spread {
-            self.unspread.remove(tick);
+            self.awaiting_majority.remove(tick);
         }
     }
 
     /// Returns the lowest LSN of any uncommitted envelope.
-    fn open_lsn(&self) -> Option<u64> {
-        self.streams.iter().flatten().filter_map(|stream| stream.open_lsn()).min()
+    fn first_uncommitted_lsn(&self) -> Option<u64> {
+        self.streams.iter().flatten().filter_map(|stream| stream.first_uncommitted_lsn()).min()
     }
 
     /// Returns the LSN up to which windows can be sealed. Every envelope below it is committed, or
     /// truncated by a marker that is also below it.
     pub fn settled_lsn(&self, synced_lsn: u64) -> u64 {
-        let open_lsn = self.open_lsn().map_or(synced_lsn, |lsn| lsn.min(synced_lsn));
+        let open_lsn = self.first_uncommitted_lsn().map_or(synced_lsn, |lsn| lsn.min(synced_lsn));
         // Newest first: moving the boundary before one truncation can exclude an older marker too.
-        self.cuts
+        self.truncations
             .iter()
             .rev()
             .fold(open_lsn, |lsn, &(start, end)| if end > lsn { lsn.min(start) } else { lsn })
@@ -332,8 +334,8 @@ impl Replicas {
     /// Drops the truncations covered by a window ending at `end_lsn`, and the locations of
     /// envelopes evicted below `memory_lsn`.
     pub fn sealed(&mut self, end_lsn: u64, memory_lsn: u64) {
-        while self.cuts.front().is_some_and(|(_, end)| *end <= end_lsn) {
-            self.cuts.pop_front();
+        while self.truncations.front().is_some_and(|(_, end)| *end <= end_lsn) {
+            self.truncations.pop_front();
         }
         for stream in self.streams.iter_mut().flatten() {
             let gone = stream.held.partition_point(|held| held.lsn < memory_lsn);
@@ -345,21 +347,21 @@ impl Replicas {
     }
 
     /// Tracks a newly appended envelope and queues it for the followers.
-    fn enter(&mut self, slot: u16, held: Held, open: Open) {
+    fn track_envelope(&mut self, slot: u16, held: Location, open: Uncommitted) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let sequence = held.sequence;
         let end_lsn = held.lsn + u64::from(held.length);
         let tick = open.tick;
-        self.unmade.extend(open.makes);
-        if !matches!(stream.role, Role::Resting) {
+        self.pending_creations.extend(open.creates_topic);
+        if !matches!(stream.role, Role::Leaderless) {
             self.awaited_bytes += u64::from(held.length);
         }
         stream.held.push_back(held);
-        stream.open.push_back(open);
+        stream.uncommitted.push_back(open);
         self.unsynced.push_back(Unsynced { end_lsn, slot, next: sequence + 1 });
         if let Role::Leading(followers) = &mut stream.role {
             for follower in followers.iter_mut().filter(|follower| follower.next.is_some()) {
-                tell(&mut self.peers, slot, follower);
+                queue_send(&mut self.peers, slot, follower);
             }
         }
         if tick != 0 {
@@ -368,37 +370,39 @@ impl Replicas {
     }
 
     /// Handles a local fsync up to `end_lsn`, adding the resulting visibility updates to `shown`.
-    pub fn synced(&mut self, end_lsn: u64, ends: &Ends, shown: &mut Vec<Shows>) {
+    pub fn synced(&mut self, end_lsn: u64, ends: &Ends, shown: &mut Vec<VisibilityUpdate>) {
         while self.unsynced.front().is_some_and(|unsynced| unsynced.end_lsn <= end_lsn) {
             let Some(Unsynced { slot, next, .. }) = self.unsynced.pop_front() else { break };
             let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { continue };
-            let was_alone = stream.synced < stream.alone;
+            let was_alone = stream.synced < stream.unreplicated_end;
             stream.synced = stream.synced.max(next);
             if let Role::Leading(followers) = &mut stream.role {
-                for follower in followers.iter_mut().filter(|follower| was_alone && !follower.is_late) {
-                    follower.is_late = true;
-                    self.peers.entry(follower.peer).or_default().late.push_back(slot);
+                for follower in
+                    followers.iter_mut().filter(|follower| was_alone && !follower.is_watermark_queued)
+                {
+                    follower.is_watermark_queued = true;
+                    self.peers.entry(follower.peer).or_default().watermark_queue.push_back(slot);
                 }
             }
             match &mut stream.role {
-                Role::Following(following) => note_took(&mut self.peers, slot, following),
-                Role::Leading(_) => self.advance(slot, ends, shown),
-                Role::Resting => {}
+                Role::Following(following) => queue_ack(&mut self.peers, slot, following),
+                Role::Leading(_) => self.advance_high_watermark(slot, ends, shown),
+                Role::Leaderless => {}
             }
         }
     }
 
     /// Queues acks for all unsynced envelopes from `leader`. A `quorum` response also depends on
     /// everything the leader sent earlier.
-    fn hurry(&mut self, leader: u16) {
+    fn ack_unsynced(&mut self, leader: u16) {
         let Some(newest) = self.unsynced.back() else { return };
         let state = self.peers.entry(leader).or_default();
-        let known_lsn = std::mem::replace(&mut state.hurried_lsn, newest.end_lsn);
+        let known_lsn = std::mem::replace(&mut state.early_ack_lsn, newest.end_lsn);
         for unsynced in self.unsynced.iter().rev().take_while(|unsynced| unsynced.end_lsn > known_lsn) {
             let Some(stream) = self.streams[usize::from(unsynced.slot)].as_deref_mut() else { continue };
             match &mut stream.role {
                 Role::Following(following) if following.leader == leader => {
-                    note_took(&mut self.peers, unsynced.slot, following);
+                    queue_ack(&mut self.peers, unsynced.slot, following);
                 }
                 _ => {}
             }
@@ -406,7 +410,7 @@ impl Replicas {
     }
 
     /// Advances a led slot's high watermark to the position that a majority has fsynced.
-    fn advance(&mut self, slot: u16, ends: &Ends, shown: &mut Vec<Shows>) {
+    fn advance_high_watermark(&mut self, slot: u16, ends: &Ends, shown: &mut Vec<VisibilityUpdate>) {
         let Some(stream) = self.stream(slot) else { return };
         let Some(to) = stream.majority() else { return };
         if ends.first_of(slot, stream.epoch).is_some_and(|first| first < to) {
@@ -415,54 +419,54 @@ impl Replicas {
     }
 
     /// Releases the `quorum` waits for envelopes that a majority now has in memory.
-    fn spread(&mut self, slot: u16, ends: &Ends) {
+    fn release_quorum_waits(&mut self, slot: u16, ends: &Ends) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let Some(to) = stream.majority_of(ends.next(slot), |follower| follower.end) else { return };
         if ends.first_of(slot, stream.epoch).is_none_or(|first| first >= to) {
             return;
         }
-        let first = stream.open.partition_point(|open| open.is_spread);
-        for open in stream.open.range_mut(first..).take_while(|open| open.sequence < to) {
-            open.is_spread = true;
-            self.unspread.remove(open.tick);
+        let first = stream.uncommitted.partition_point(|open| open.is_on_majority);
+        for open in stream.uncommitted.range_mut(first..).take_while(|open| open.sequence < to) {
+            open.is_on_majority = true;
+            self.awaiting_majority.remove(open.tick);
         }
     }
 
     /// Reinstates `quorum` waits after a follower lost data or was replaced, so that a retried
     /// publish waits for a current majority.
-    fn shrink(&mut self, slot: u16, ends: &Ends) {
+    fn restore_quorum_waits(&mut self, slot: u16, ends: &Ends) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         let Some(to) = stream.majority_of(ends.next(slot), |follower| follower.end) else { return };
-        let first = stream.open.partition_point(|open| open.sequence < to);
-        for open in stream.open.range_mut(first..).take_while(|open| open.is_spread) {
-            open.is_spread = false;
-            self.unspread.restore(open.tick);
+        let first = stream.uncommitted.partition_point(|open| open.sequence < to);
+        for open in stream.uncommitted.range_mut(first..).take_while(|open| open.is_on_majority) {
+            open.is_on_majority = false;
+            self.awaiting_majority.restore(open.tick);
         }
     }
 
     /// Commits a slot's envelopes below sequence `to`.
-    fn commit(&mut self, slot: u16, to: u64, shown: &mut Vec<Shows>) {
+    fn commit(&mut self, slot: u16, to: u64, shown: &mut Vec<VisibilityUpdate>) {
         let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { return };
         if to <= stream.committed {
             return;
         }
         stream.committed = to;
         let mut ticks = Vec::new();
-        while stream.open.front().is_some_and(|open| open.sequence < to) {
-            let Some(&held) = stream.open_held().next() else { break };
-            let Some(open) = stream.open.pop_front() else { break };
+        while stream.uncommitted.front().is_some_and(|open| open.sequence < to) {
+            let Some(&held) = stream.uncommitted_locations().next() else { break };
+            let Some(open) = stream.uncommitted.pop_front() else { break };
             self.awaited_bytes -= u64::from(held.length);
             if matches!(open.undo, Undo::States { .. }) {
                 self.unread.push(held);
             }
             shown.extend(open.shows);
-            ticks.push((open.tick, open.is_spread));
-            made(&mut self.unmade, open.makes);
+            ticks.push((open.tick, open.is_on_majority));
+            finish_creation(&mut self.pending_creations, open.creates_topic);
         }
         if let Role::Leading(followers) = &mut stream.role {
-            for follower in followers.iter_mut().filter(|follower| !follower.is_late) {
-                follower.is_late = true;
-                self.peers.entry(follower.peer).or_default().late.push_back(slot);
+            for follower in followers.iter_mut().filter(|follower| !follower.is_watermark_queued) {
+                follower.is_watermark_queued = true;
+                self.peers.entry(follower.peer).or_default().watermark_queue.push_back(slot);
             }
         }
         for (tick, was_spread) in ticks {
@@ -472,25 +476,25 @@ impl Replicas {
 }
 
 /// Clears a pending partition creation after its record is committed or truncated.
-fn made(unmade: &mut Vec<u64>, topic_id: Option<u64>) {
+fn finish_creation(unmade: &mut Vec<u64>, topic_id: Option<u64>) {
     if let Some(at) = unmade.iter().position(|id| Some(*id) == topic_id) {
         unmade.swap_remove(at);
     }
 }
 
 /// Queues a slot for sending to a follower.
-fn tell(peers: &mut BTreeMap<u16, Peer>, slot: u16, follower: &mut Follower) {
-    if !follower.has_news {
-        follower.has_news = true;
-        peers.entry(follower.peer).or_default().news.push_back(slot);
+fn queue_send(peers: &mut BTreeMap<u16, Peer>, slot: u16, follower: &mut Follower) {
+    if !follower.is_send_queued {
+        follower.is_send_queued = true;
+        peers.entry(follower.peer).or_default().send_queue.push_back(slot);
     }
 }
 
 /// Queues an ack to the slot's leader.
-fn note_took(peers: &mut BTreeMap<u16, Peer>, slot: u16, following: &mut Following) {
-    if following.is_started && !following.is_changed {
-        following.is_changed = true;
-        peers.entry(following.leader).or_default().took.push(slot);
+fn queue_ack(peers: &mut BTreeMap<u16, Peer>, slot: u16, following: &mut Following) {
+    if following.is_started && !following.is_ack_queued {
+        following.is_ack_queued = true;
+        peers.entry(following.leader).or_default().ack_queue.push(slot);
     }
 }
 
@@ -519,7 +523,7 @@ impl Log {
     /// Returns whether any partition creation is uncommitted.
     #[must_use]
     pub fn makes_topics(&self) -> bool {
-        self.replicas.as_deref().is_some_and(|replicas| !replicas.unmade.is_empty())
+        self.replicas.as_deref().is_some_and(|replicas| !replicas.pending_creations.is_empty())
     }
 
     /// Returns whether a multi-partition topic's creation or growth is uncommitted. Until it
@@ -528,7 +532,7 @@ impl Log {
     pub fn is_being_made(&self, topic: u32) -> bool {
         let topic = self.topics.get(topic);
         topic.parts.as_slice().len() > 1
-            && self.replicas.as_deref().is_some_and(|replicas| replicas.unmade.contains(&topic.id))
+            && self.replicas.as_deref().is_some_and(|replicas| replicas.pending_creations.contains(&topic.id))
     }
 
     /// Applies replication backpressure to a publish.
@@ -546,13 +550,13 @@ impl Log {
             let detail = format!("{awaited} bytes are waiting for replication; the limit is {bound}");
             return Err(Problem::new(Code::DiskBehind, detail));
         }
-        if replicas.unmade.is_empty() {
+        if replicas.pending_creations.is_empty() {
             return Ok(());
         }
         let part = self.part(handle);
         let topic = self.topics.get(part.topic);
-        let home = self.part(topic.parts.as_slice()[0]).slot;
-        if part.slot == home || !replicas.unmade.contains(&topic.id) {
+        let config_slot = self.part(topic.parts.as_slice()[0]).slot;
+        if part.slot == config_slot || !replicas.pending_creations.contains(&topic.id) {
             return Ok(());
         }
         let detail = format!("partition {} of topic {} is being created", part.number, topic.name_str());
@@ -586,45 +590,45 @@ impl Log {
                         } else {
                             // The peer may already have been a follower in this epoch.
                             let reach = Some(self.ends.next(slot));
-                            followers.push(Follower { reach, ..Follower::new(peer, counts) });
+                            followers.push(Follower { max_reported: reach, ..Follower::new(peer, counts) });
                         }
                     }
                 }
                 (Duty::Follow(leader), Role::Following(following))
                     if is_same && following.leader == *leader => {}
                 (Duty::Lead(peers), role) => {
-                    (stream.begun, stream.is_doubtful) = (self.ends.next(slot), false);
+                    (stream.initial_end, stream.may_have_lost_acked) = (self.ends.next(slot), false);
                     stream.is_behind = false;
                     *role = Role::Leading(
                         peers.iter().map(|(peer, counts)| Follower::new(*peer, *counts)).collect(),
                     );
                     // A retried publish gets its original offset, so its response must wait for the
                     // commit.
-                    for open in stream.open.iter_mut().filter(|open| open.tick == 0) {
-                        (open.tick, open.is_spread, waits) = (tick, false, waits + 1);
+                    for open in stream.uncommitted.iter_mut().filter(|open| open.tick == 0) {
+                        (open.tick, open.is_on_majority, waits) = (tick, false, waits + 1);
                     }
-                    if !stream.open.is_empty() {
+                    if !stream.uncommitted.is_empty() {
                         begun.push(slot);
                     }
                 }
                 (Duty::Follow(leader), role) => {
                     let leader = *leader;
-                    stream.begun = self.ends.next(slot);
+                    stream.initial_end = self.ends.next(slot);
                     *role = Role::Following(Following {
                         leader,
                         matched: 0,
-                        told: 0,
+                        leader_high_watermark: 0,
                         is_started: false,
-                        is_level: false,
-                        asked: None,
-                        is_changed: false,
+                        is_caught_up: false,
+                        retry_from: None,
+                        is_ack_queued: false,
                     });
                 }
-                (Duty::Rest, role) => *role = Role::Resting,
+                (Duty::Rest, role) => *role = Role::Leaderless,
             }
             replicas.awaited_bytes += stream.awaited_bytes();
             (0..waits).for_each(|_| replicas.wait_for(tick));
-            replicas.shrink(slot, &self.ends);
+            replicas.restore_quorum_waits(slot, &self.ends);
         }
         for slot in begun {
             self.begin_epoch(slot, now_ns);
@@ -643,32 +647,33 @@ impl Log {
                 Role::Leading(followers) => {
                     led.push(slot);
                     for follower in followers.iter_mut().filter(|follower| follower.peer == peer) {
-                        let Follower { counts, synced, reach, .. } = *follower;
-                        *follower = Follower { synced, reach, ..Follower::new(peer, counts) };
+                        let Follower { counts, synced, max_reported: reach, .. } = *follower;
+                        *follower = Follower { synced, max_reported: reach, ..Follower::new(peer, counts) };
                     }
                 }
                 Role::Following(following) if following.leader == peer => {
-                    (following.is_started, following.is_changed, following.asked) = (false, false, None);
+                    (following.is_started, following.is_ack_queued, following.retry_from) =
+                        (false, false, None);
                 }
                 _ => {}
             }
         }
         for slot in led {
-            replicas.shrink(slot, &self.ends);
+            replicas.restore_quorum_waits(slot, &self.ends);
         }
     }
 
     /// Returns this node's log position in each replicated slot, in slot order.
     #[must_use]
-    pub fn stands(&self) -> Vec<Stand> {
+    pub fn stands(&self) -> Vec<ReplicaPosition> {
         (0_u16..).take(SLOTS_COUNT).filter_map(|slot| self.stand(slot)).collect()
     }
 
     /// Returns this node's log position in a slot, or `None` if the slot is not replicated here.
     #[must_use]
-    pub fn stand(&self, slot: u16) -> Option<Stand> {
+    pub fn stand(&self, slot: u16) -> Option<ReplicaPosition> {
         let stream = self.replicas.as_deref()?.streams.get(usize::from(slot))?.as_deref()?;
-        Some(Stand {
+        Some(ReplicaPosition {
             slot,
             epoch: stream.epoch,
             last: self.ends.epoch(slot),
@@ -688,7 +693,7 @@ impl Log {
             return Vec::new();
         };
         let streams = (0_u16..).zip(&replicas.streams);
-        let is_doubtful = |stream: &Stream| stream.is_doubtful;
+        let is_doubtful = |stream: &Stream| stream.may_have_lost_acked;
         streams
             .filter(|(_, stream)| stream.as_deref().is_some_and(is_doubtful))
             .map(|(slot, _)| slot)
@@ -735,7 +740,7 @@ impl Log {
     pub fn unsettled(&self) -> Vec<u16> {
         let Some(replicas) = self.replicas.as_deref() else { return Vec::new() };
         let is_unsettled = |stream: &Stream| {
-            let is_open = stream.open.front().is_some_and(|open| open.sequence <= stream.begun);
+            let is_open = stream.uncommitted.front().is_some_and(|open| open.sequence <= stream.initial_end);
             is_open && matches!(stream.role, Role::Leading(_))
         };
         let streams = (0_u16..).zip(&replicas.streams);
@@ -768,7 +773,7 @@ impl Log {
     #[must_use]
     pub fn unconfirmed(&self) -> Vec<u16> {
         let Some(replicas) = self.replicas.as_deref() else { return Vec::new() };
-        let lacks = |stream: &Stream| stream.majority().is_some_and(|synced| synced < stream.begun);
+        let lacks = |stream: &Stream| stream.majority().is_some_and(|synced| synced < stream.initial_end);
         let streams = (0_u16..).zip(&replicas.streams);
         streams.filter(|(_, stream)| stream.as_deref().is_some_and(lacks)).map(|(slot, _)| slot).collect()
     }
@@ -780,10 +785,10 @@ impl Log {
         let Some(replicas) = self.replicas.as_deref() else { return Some(0) };
         replicas.streams.iter().flatten().try_fold(0, |sum, stream| match &stream.role {
             Role::Following(following) if following.is_started => {
-                Some(sum + following.told.saturating_sub(following.matched))
+                Some(sum + following.leader_high_watermark.saturating_sub(following.matched))
             }
             Role::Following(_) => None,
-            Role::Leading(_) | Role::Resting => Some(sum),
+            Role::Leading(_) | Role::Leaderless => Some(sum),
         })
     }
 
@@ -810,7 +815,7 @@ impl Log {
     /// fail them and then call [`Log::pass_void`].
     #[must_use]
     pub fn void_mark(&self) -> Option<u64> {
-        self.replicas.as_ref()?.void_ticks.iter().map(|(tick, _)| *tick).min()
+        self.replicas.as_ref()?.aborted_ticks.iter().map(|(tick, _)| *tick).min()
     }
 
     /// Abandons the responses waiting on slots that this node no longer leads, so that they do not
@@ -822,8 +827,8 @@ impl Log {
             if matches!(stream.role, Role::Leading(_)) {
                 continue;
             }
-            for open in stream.open.iter_mut().filter(|open| open.tick != 0) {
-                replicas.void_ticks.push((std::mem::take(&mut open.tick), open.is_spread));
+            for open in stream.uncommitted.iter_mut().filter(|open| open.tick != 0) {
+                replicas.aborted_ticks.push((std::mem::take(&mut open.tick), open.is_on_majority));
             }
         }
     }
@@ -831,15 +836,15 @@ impl Log {
     /// Unblocks later responses once the caller has failed those from [`Log::void_mark`] onward.
     pub fn pass_void(&mut self) {
         let Some(replicas) = &mut self.replicas else { return };
-        for (tick, was_spread) in std::mem::take(&mut replicas.void_ticks) {
+        for (tick, was_spread) in std::mem::take(&mut replicas.aborted_ticks) {
             replicas.settle(tick, was_spread);
         }
     }
 
     /// Makes batches visible, applies retention, and returns the watched partitions among them.
-    pub(super) fn show(&mut self, shown: &[Shows]) -> Vec<u32> {
+    pub(super) fn make_visible(&mut self, shown: &[VisibilityUpdate]) -> Vec<u32> {
         let mut woken = Vec::new();
-        for &Shows { part: handle, length, end } in shown {
+        for &VisibilityUpdate { part: handle, length, end } in shown {
             let part = &mut self.parts[handle as usize];
             part.visible = part.visible.max(end);
             part.hidden_bytes = part.hidden_bytes.saturating_sub(u64::from(length));
@@ -851,7 +856,7 @@ impl Log {
         // Apply retention once per partition, at its newest batch.
         for one in shown {
             if self.part(one.part).visible == one.end {
-                self.retire_shown(one.part);
+                self.retire_after_visible(one.part);
             }
         }
         woken
@@ -868,15 +873,15 @@ impl Log {
                 is_fresh |= self.ends.next(slot) > 0;
                 *stream = Some(Box::new(Stream {
                     epoch,
-                    role: Role::Resting,
+                    role: Role::Leaderless,
                     committed: self.ends.next(slot),
-                    alone: self.ends.next(slot),
+                    unreplicated_end: self.ends.next(slot),
                     synced: self.ends.next(slot),
-                    begun: 0,
-                    is_doubtful: false,
+                    initial_end: 0,
+                    may_have_lost_acked: false,
                     is_behind: true,
                     held: VecDeque::new(),
-                    open: VecDeque::new(),
+                    uncommitted: VecDeque::new(),
                 }));
             }
         }
@@ -892,11 +897,12 @@ impl Log {
                 let (envelope, length) = parsed(bytes);
                 let stream = replicas.streams[usize::from(envelope.slot)].as_deref_mut();
                 // Slots that were already tracked have their locations.
-                let is_new = |stream: &&mut Stream| stream.open.is_empty() && envelope.kind != KIND_CUT;
+                let is_new =
+                    |stream: &&mut Stream| stream.uncommitted.is_empty() && envelope.kind != KIND_TRUNCATION;
                 if let Some(stream) = stream.filter(is_new) {
                     if stream.held.back().is_none_or(|held| held.sequence < envelope.sequence) {
                         let (sequence, length) = (envelope.sequence, length as u32);
-                        stream.held.push_back(Held { sequence, lsn, length });
+                        stream.held.push_back(Location { sequence, lsn, length });
                         if lsn + u64::from(length) > synced_lsn {
                             stream.synced = stream.synced.min(sequence);
                             let (end_lsn, next) = (lsn + u64::from(length), sequence + 1);

@@ -6,7 +6,7 @@
 
 use super::super::parse::parsed;
 use super::super::Log;
-use super::{Held, Role, Stream};
+use super::{Location, Role, Stream};
 use crate::batch;
 use crate::envelope::{ENVELOPE_LEN, HOME_SLOT, KIND_SUBSCRIPTIONS};
 use std::collections::BTreeMap;
@@ -77,7 +77,10 @@ impl Log {
     /// record of each slot. Lease records are never included.
     pub fn take_told(&mut self) -> Vec<State> {
         self.read_committed();
-        self.replicas.as_mut().map(|replicas| std::mem::take(&mut replicas.told)).unwrap_or_default()
+        self.replicas
+            .as_mut()
+            .map(|replicas| std::mem::take(&mut replicas.subscription_records))
+            .unwrap_or_default()
     }
 
     /// Decodes newly committed subscription records into the queue for [`Log::take_told`].
@@ -85,13 +88,14 @@ impl Log {
         let Some(replicas) = self.replicas.as_mut().filter(|replicas| !replicas.unread.is_empty()) else {
             return;
         };
-        let (unread, mut told) = (std::mem::take(&mut replicas.unread), std::mem::take(&mut replicas.told));
-        let mut parted = std::mem::take(&mut replicas.parted);
+        let (unread, mut told) =
+            (std::mem::take(&mut replicas.unread), std::mem::take(&mut replicas.subscription_records));
+        let mut parted = std::mem::take(&mut replicas.reported_shard_slots);
         let mut may_hold = self.has_holders() || told.iter().any(|(key, _)| kind_of(key) == Some(CONFIG));
         for held in unread {
             self.read_states(held, |key, value| {
                 may_hold |= kind_of(key) == Some(CONFIG);
-                let is_told = match (kind_of(key), key) {
+                let is_reported = match (kind_of(key), key) {
                     (None | Some(LEASES), _) => false,
                     (Some(PROGRESS), _) => may_hold,
                     (Some(PART), &[_, high, low, ..]) => {
@@ -99,13 +103,13 @@ impl Log {
                     }
                     _ => true,
                 };
-                if is_told {
+                if is_reported {
                     told.push((key.to_vec(), value.map(<[u8]>::to_vec)));
                 }
             });
         }
         let replicas = self.replicas.as_mut().expect("checked above");
-        (replicas.told, replicas.parted) = (told, parted);
+        (replicas.subscription_records, replicas.reported_shard_slots) = (told, parted);
     }
 
     /// Returns whether this node has the committed state of every slot. It must lead the slot or
@@ -116,10 +120,10 @@ impl Log {
         let knows = |stream: &Stream| {
             let has_all = match &stream.role {
                 Role::Leading(_) => true,
-                Role::Following(following) => following.is_started && following.is_level,
-                Role::Resting => false,
+                Role::Following(following) => following.is_started && following.is_caught_up,
+                Role::Leaderless => false,
             };
-            has_all && stream.open.front().is_none_or(|open| open.sequence >= stream.begun)
+            has_all && stream.uncommitted.front().is_none_or(|open| open.sequence >= stream.initial_end)
         };
         replicas.streams.iter().all(|stream| stream.as_deref().is_some_and(knows))
     }
@@ -132,7 +136,8 @@ impl Log {
         if replicas.streams.iter().any(Option::is_none) {
             return None;
         }
-        let (mut lsn, mut apart, mut at_home) = (disk.sealed_lsn(), BTreeMap::new(), BTreeMap::new());
+        let (mut lsn, mut in_other_slots, mut in_slot_0) =
+            (disk.sealed_lsn(), BTreeMap::new(), BTreeMap::new());
         for slice in self.ring.range(lsn, self.ring.head_lsn()) {
             let mut bytes = &slice[..];
             while !bytes.is_empty() {
@@ -144,7 +149,8 @@ impl Log {
                         let at = stream.held.binary_search_by_key(&lsn, |held| held.lsn).ok()?;
                         Some(stream.held[at]).filter(|held| held.sequence < stream.committed)
                     });
-                    let states = if envelope.slot == HOME_SLOT { &mut at_home } else { &mut apart };
+                    let states =
+                        if envelope.slot == HOME_SLOT { &mut in_slot_0 } else { &mut in_other_slots };
                     if let Some(held) = held {
                         self.read_states(held, |key, value| {
                             if kind_of(key).is_some() {
@@ -158,8 +164,8 @@ impl Log {
             }
         }
         // Slot 0 takes precedence, as in a window snapshot.
-        apart.append(&mut at_home);
-        Some(apart.into_iter().collect())
+        in_other_slots.append(&mut in_slot_0);
+        Some(in_other_slots.into_iter().collect())
     }
 
     /// Like [`Log::unsealed_subscriptions`], for keys in `slots` that continue with one of `kinds`
@@ -171,7 +177,8 @@ impl Log {
         };
         let mut states = BTreeMap::new();
         for stream in slots.iter().filter_map(|&slot| replicas.streams.get(usize::from(slot))?.as_deref()) {
-            let is_open = |held: &&Held| held.lsn >= disk.sealed_lsn() && held.sequence < stream.committed;
+            let is_open =
+                |held: &&Location| held.lsn >= disk.sealed_lsn() && held.sequence < stream.committed;
             for &held in stream.held.iter().filter(is_open) {
                 self.read_states(held, |key, value| {
                     if matches!(key, [IN_SLOT, _, _, rest @ ..] if kinds.iter().any(|kind| rest.starts_with(kind))) {
@@ -184,7 +191,7 @@ impl Log {
     }
 
     /// Calls `take` for each record of an in-memory envelope if it belongs to `$sys.subscriptions`.
-    fn read_states(&self, held: Held, mut take: impl FnMut(&[u8], Option<&[u8]>)) {
+    fn read_states(&self, held: Location, mut take: impl FnMut(&[u8], Option<&[u8]>)) {
         let bytes = self.ring.range(held.lsn, held.lsn + u64::from(held.length)).swap_remove(0);
         if parsed(&bytes).0.kind != KIND_SUBSCRIPTIONS {
             return;

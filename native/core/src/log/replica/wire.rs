@@ -16,7 +16,7 @@ pub(super) const FLAG_GAPS: u16 = 1;
 /// The run reaches the end of the leader's log.
 pub(super) const FLAG_END: u16 = 2;
 /// A `quorum` publish is waiting, so the follower should ack before fsync.
-pub(super) const FLAG_HURRY: u16 = 4;
+pub(super) const FLAG_ACK_EARLY: u16 = 4;
 
 /// The message type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +24,9 @@ pub(super) enum Kind {
     /// Leader to follower: runs of envelopes.
     Runs = 1,
     /// Follower to leader: the positions from which to start streaming.
-    Have = 2,
+    Positions = 2,
     /// Follower to leader: the received and fsynced positions.
-    Took = 3,
+    Acks = 3,
     /// Leader to follower: high watermarks.
     Committed = 5,
 }
@@ -61,7 +61,7 @@ impl Run {
     }
 }
 
-/// One slot's entry in a control message. Only [`Kind::Have`] uses `last`, and only [`Kind::Took`]
+/// One slot's entry in a control message. Only [`Kind::Positions`] uses `last`, and only [`Kind::Acks`]
 /// uses `synced`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
@@ -90,7 +90,7 @@ pub(super) fn put(out: &mut Vec<u8>, kind: Kind, entry: &Entry) {
     out.extend_from_slice(&[0, 0]);
     out.extend_from_slice(&entry.epoch.to_le_bytes());
     out.extend_from_slice(&entry.end.to_le_bytes());
-    if kind == Kind::Have {
+    if kind == Kind::Positions {
         out.extend_from_slice(&entry.last.to_le_bytes());
         out.extend_from_slice(&[0; 4]);
     } else {
@@ -98,21 +98,21 @@ pub(super) fn put(out: &mut Vec<u8>, kind: Kind, entry: &Entry) {
     }
 }
 
-fn refused(what: &str) -> Problem {
+fn malformed(what: &str) -> Problem {
     Problem::new(Code::InvalidBatch, format!("invalid replication message: {what}"))
 }
 
 /// Parses a message header and returns the type and body.
 pub(super) fn open(message: &[u8]) -> Result<(Kind, &[u8]), Problem> {
     let Some((head, rest)) = message.split_first_chunk::<HEAD_LEN>() else {
-        return Err(refused("missing header"));
+        return Err(malformed("missing header"));
     };
     let kind = match *head {
         [VERSION, 1, 0, 0] => Kind::Runs,
-        [VERSION, 2, 0, 0] => Kind::Have,
-        [VERSION, 3, 0, 0] => Kind::Took,
+        [VERSION, 2, 0, 0] => Kind::Positions,
+        [VERSION, 3, 0, 0] => Kind::Acks,
         [VERSION, 5, 0, 0] => Kind::Committed,
-        _ => return Err(refused("unknown version or message type")),
+        _ => return Err(malformed("unknown version or message type")),
     };
     Ok((kind, rest))
 }
@@ -130,7 +130,7 @@ fn slot_at(bytes: &[u8]) -> Result<u16, Problem> {
     if usize::from(slot) < SLOTS_COUNT {
         Ok(slot)
     } else {
-        Err(refused(&format!("slot {slot} is not below {SLOTS_COUNT}")))
+        Err(malformed(&format!("slot {slot} is not below {SLOTS_COUNT}")))
     }
 }
 
@@ -140,7 +140,7 @@ pub(super) fn next_run<'a>(rest: &mut &'a [u8]) -> Result<Option<(Run, &'a [u8])
         return Ok(None);
     }
     let Some((head, behind)) = rest.split_at_checked(RUN_LEN) else {
-        return Err(refused("truncated run header"));
+        return Err(malformed("truncated run header"));
     };
     let run = Run {
         slot: slot_at(head)?,
@@ -152,10 +152,10 @@ pub(super) fn next_run<'a>(rest: &mut &'a [u8]) -> Result<Option<(Run, &'a [u8])
         committed: u64_at(head, 24),
     };
     let Some((envelopes, behind)) = behind.split_at_checked(run.length as usize) else {
-        return Err(refused("truncated run body"));
+        return Err(malformed("truncated run body"));
     };
-    if run.flags & !(FLAG_GAPS | FLAG_END | FLAG_HURRY) != 0 {
-        return Err(refused(&format!("flags {:#x} are not known", run.flags)));
+    if run.flags & !(FLAG_GAPS | FLAG_END | FLAG_ACK_EARLY) != 0 {
+        return Err(malformed(&format!("flags {:#x} are not known", run.flags)));
     }
     *rest = behind;
     Ok(Some((run, envelopes)))
@@ -164,10 +164,11 @@ pub(super) fn next_run<'a>(rest: &mut &'a [u8]) -> Result<Option<(Run, &'a [u8])
 /// The entries of a message of this kind.
 pub(super) fn entries(kind: Kind, bytes: &[u8]) -> Result<Vec<Entry>, Problem> {
     if bytes.len() % ENTRY_LEN != 0 || bytes.len() / ENTRY_LEN > SLOTS_COUNT {
-        return Err(refused(&format!("{} bytes of entries", bytes.len())));
+        return Err(malformed(&format!("{} bytes of entries", bytes.len())));
     }
     let read = |bytes: &[u8]| {
-        let (last, synced) = if kind == Kind::Have { (u32_at(bytes, 16), 0) } else { (0, u64_at(bytes, 16)) };
+        let (last, synced) =
+            if kind == Kind::Positions { (u32_at(bytes, 16), 0) } else { (0, u64_at(bytes, 16)) };
         Ok(Entry { slot: slot_at(bytes)?, epoch: u32_at(bytes, 4), end: u64_at(bytes, 8), last, synced })
     };
     bytes.chunks_exact(ENTRY_LEN).map(read).collect()

@@ -6,9 +6,9 @@ use crate::limits::DISK_VALUE_BYTES_MAX;
 use std::ops::Range;
 
 /// Size of a fragment header.
-pub const PIECE_HEADER_LEN: usize = 16;
+pub const FRAGMENT_HEADER_LEN: usize = 16;
 /// Maximum log bytes per fragment.
-pub const PIECE_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX - PIECE_HEADER_LEN;
+pub const FRAGMENT_BYTES_MAX: usize = DISK_VALUE_BYTES_MAX - FRAGMENT_HEADER_LEN;
 /// Sentinel for "no envelope starts in this fragment".
 pub(super) const NONE: u32 = 0xff_ffff;
 /// Version byte of a header-only value, which marks an LSN range as removed by the log cleaner.
@@ -16,7 +16,7 @@ pub(super) const CLEANED: u8 = 2;
 
 /// The log bytes stored in one LMDB value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece<'a> {
+pub struct Fragment<'a> {
     /// Position of the first byte.
     pub lsn: u64,
     /// Offset in `bytes` of the first envelope that starts in this fragment.
@@ -25,7 +25,7 @@ pub struct Piece<'a> {
     pub bytes: &'a [u8],
 }
 
-impl<'a> Piece<'a> {
+impl<'a> Fragment<'a> {
     /// Parses a fragment and validates its header. The log bytes are covered by envelope checksums
     /// and are not checked here.
     pub fn parse(key: &[u8], value: &'a [u8]) -> Result<Self, Damage> {
@@ -34,17 +34,17 @@ impl<'a> Piece<'a> {
         };
         let lsn = u64::from_be_bytes(key);
         let damage = |what: String| Err(Damage::new(format!("log value at {lsn}: {what}")));
-        let Some(head) = value.first_chunk::<PIECE_HEADER_LEN>() else {
-            return damage(format!("{} bytes are less than a header of {PIECE_HEADER_LEN}", value.len()));
+        let Some(head) = value.first_chunk::<FRAGMENT_HEADER_LEN>() else {
+            return damage(format!("{} bytes are less than a header of {FRAGMENT_HEADER_LEN}", value.len()));
         };
         if head[0] != VERSION {
             return damage(format!("version {} is not {VERSION}", head[0]));
         }
-        let bytes = &value[PIECE_HEADER_LEN..];
+        let bytes = &value[FRAGMENT_HEADER_LEN..];
         let stated = u32_at(head, 4) as usize;
-        if stated != bytes.len() || !(1..=PIECE_BYTES_MAX).contains(&stated) {
+        if stated != bytes.len() || !(1..=FRAGMENT_BYTES_MAX).contains(&stated) {
             let found = bytes.len();
-            return damage(format!("header length is {stated} and actual length is {found}; both must be equal and 1 to {PIECE_BYTES_MAX}"));
+            return damage(format!("header length is {stated} and actual length is {found}; both must be equal and 1 to {FRAGMENT_BYTES_MAX}"));
         }
         let own = u64_at(head, 8);
         if own != lsn {
@@ -64,7 +64,7 @@ impl<'a> Piece<'a> {
     /// Returns the suffix starting at `lsn`, which must be an envelope boundary.
     #[must_use]
     pub fn from(self, lsn: u64) -> Self {
-        assert!(self.lsn <= lsn && lsn < self.end(), "{lsn} is outside of the piece at {}", self.lsn);
+        assert!(self.lsn <= lsn && lsn < self.end(), "{lsn} is outside of the fragment at {}", self.lsn);
         Self { lsn, first: Some(0), bytes: &self.bytes[(lsn - self.lsn) as usize..] }
     }
 
@@ -79,7 +79,7 @@ impl<'a> Piece<'a> {
 #[must_use]
 pub fn cleaned(key: &[u8], value: &[u8]) -> Option<Range<u64>> {
     let lsn = u64::from_be_bytes(key.try_into().ok()?);
-    let head = <&[u8; PIECE_HEADER_LEN]>::try_from(value).ok()?;
+    let head = <&[u8; FRAGMENT_HEADER_LEN]>::try_from(value).ok()?;
     let end = lsn.checked_add(u64::from(u32_at(head, 4)))?;
     let holds = head[..4] == [CLEANED, 0, 0, 0] && u64_at(head, 8) == lsn && i64::try_from(end).is_ok();
     (holds && lsn < end).then_some(lsn..end)
@@ -96,13 +96,13 @@ pub fn cut(lsn: u64, parts: &[&[u8]]) -> Result<Vec<Pair>, Damage> {
         return Err(Damage::new(format!("cannot split {total} log bytes at position {lsn} into fragments")));
     }
     let end = lsn + total;
-    let count = total.div_ceil(PIECE_BYTES_MAX as u64) as usize;
-    let mut tail = Tail::new(total as usize + count * PIECE_HEADER_LEN);
+    let count = total.div_ceil(FRAGMENT_BYTES_MAX as u64) as usize;
+    let mut tail = Tail::new(total as usize + count * FRAGMENT_HEADER_LEN);
     let mut placed = Vec::with_capacity(count);
     let (mut source, mut walker, mut scratch) = (Stream::new(parts), Stream::new(parts), Vec::new());
     let (mut at, mut boundary) = (lsn, lsn);
     while at < end {
-        let length = (end - at).min(PIECE_BYTES_MAX as u64) as usize;
+        let length = (end - at).min(FRAGMENT_BYTES_MAX as u64) as usize;
         let after = at + length as u64;
         let first = if boundary < after { (boundary - at) as u32 } else { NONE };
         while boundary < after {
@@ -110,9 +110,9 @@ pub fn cut(lsn: u64, parts: &[&[u8]]) -> Result<Vec<Pair>, Damage> {
             walker.advance(size as u64);
             boundary += size as u64;
         }
-        let size = PIECE_HEADER_LEN + length;
+        let size = FRAGMENT_HEADER_LEN + length;
         let start = tail.append(size, |out| {
-            let (head, body) = out.split_at_mut(PIECE_HEADER_LEN);
+            let (head, body) = out.split_at_mut(FRAGMENT_HEADER_LEN);
             head[0..4].copy_from_slice(&(first << 8 | u32::from(VERSION)).to_le_bytes());
             head[4..8].copy_from_slice(&(length as u32).to_le_bytes());
             head[8..16].copy_from_slice(&at.to_le_bytes());
