@@ -167,7 +167,7 @@ def test_whatever_one_node_is_sent_the_cluster_goes_on(nodes: Nodes) -> None:
     log = first.log.read_text()
     assert "rejected: it has another cluster secret" in log
     assert "sends non-gossip datagrams" in log
-    assert "Link to node stranger is down: message between replicas: " in log
+    assert "Link to node stranger is down: invalid replication message: " in log
     assert sizes[-1] - sizes[1] < 4 * MIB, sizes
     assert [payloads(node, "t") for node in (first, *others)] == [sent] * 3
     for node in (first, *others):

@@ -98,7 +98,7 @@ def test_corruption_and_unknown_topics_are_rejected() -> None:
     at, length = manifest.locate(7, 3, 0, 0, 1, 1) or (0, 0)
     damaged = bytearray(data[at : at + length])
     damaged[length // 2] ^= 1
-    with pytest.raises(LogDamaged, match="does not hold"):
+    with pytest.raises(LogDamaged, match="fails its checksum"):
         manifest.page(data[manifest.footer_at :], at, bytes(damaged), 7, 3, 0, 0, 0, 1)
     with pytest.raises(LogDamaged, match="footer"):
         manifest.page(data[manifest.footer_at + 1 :], at, data[at : at + length], 7, 3, 0, 0, 0, 1)

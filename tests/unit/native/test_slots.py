@@ -79,7 +79,7 @@ def test_a_cluster_of_one_leads_every_slot() -> None:
 def test_a_right_checksum_does_not_excuse_a_broken_invariant() -> None:
     body = bytearray(SlotTable.single("n1", 3).encode()[:-8])
     struct.pack_into("<H", body, 16 + 3 + 4, 1)  # slot 0 is led by a member that is not there
-    with pytest.raises(ValueError, match="slot 0 is led by 1, which does not hold it"):
+    with pytest.raises(ValueError, match="slot 0 is led by 1, which is not one of its replicas"):
         SlotTable.decode(bytes(body) + struct.pack("<Q", xxhash.xxh3_64_intdigest(bytes(body))))
 
 
