@@ -160,7 +160,7 @@ def test_who_is_left_of_three_and_leads_nothing_says_what_it_can(nodes: Nodes) -
     for node in lost:
         node.kill()
     refused = until(lambda: _without_quorum(publish(left, "t", "y")))
-    assert "missing: node " in refused and "reads go on" not in refused
+    assert "missing: node " in refused and "reads are still served" not in refused
     assert _without_quorum(httpx.get(f"{left.url}/v1/topics/t/messages", timeout=60)) == refused
     assert list(ask(left, "/dht")["topics"]) == ["t"]
 

@@ -1,4 +1,4 @@
-//! Publishes that the node refuses before it looks at them: rates, and answers that wait for the disk.
+//! Publish admission: rate limits and the budget for responses that wait for a commit.
 
 use serde_json::Value;
 use sprawl_core::edge::admission::{Address, Admission};
@@ -40,12 +40,12 @@ fn batch(topic: &str, count: usize) -> Vec<u8> {
     post(&format!("/v1/topics/{topic}/messages"), "application/vnd.sprawl.messages+json", &body)
 }
 
-/// Status, head and body of the one answer that a request gets at once.
-fn ask(edge: &mut Edge, connection: &mut Connection, request: &[u8], now_ns: i64) -> (u16, String, String) {
+/// Sends a request and returns the status, head and body of its immediate response.
+fn call(edge: &mut Edge, connection: &mut Connection, request: &[u8], now_ns: i64) -> (u16, String, String) {
     let mut out = Vec::new();
     assert!(matches!(edge.receive(connection, request, now_ns, &mut out), Step::More));
     let text = String::from_utf8(out).unwrap();
-    let (head, body) = text.split_once("\r\n\r\n").expect("an answer");
+    let (head, body) = text.split_once("\r\n\r\n").expect("a response");
     (head[9..12].parse().unwrap(), head.to_owned(), body.to_owned())
 }
 
@@ -54,13 +54,13 @@ fn from(number: u64, address: &str) -> Connection {
 }
 
 #[test]
-fn an_address_above_its_rate_is_told_when_to_come_back() {
+fn a_rate_limited_address_gets_retry_after() {
     let mut edge = edge(None);
     edge.admission = Admission::new(2, 0);
     let (mut one, mut two) = (from(1, "10.0.0.1"), from(2, "10.0.0.1"));
-    assert_eq!(ask(&mut edge, &mut one, &raw("t"), NOW).0, 201);
-    assert_eq!(ask(&mut edge, &mut two, &raw("u"), NOW).0, 201);
-    let (status, head, body) = ask(&mut edge, &mut one, &raw("t"), NOW);
+    assert_eq!(call(&mut edge, &mut one, &raw("t"), NOW).0, 201);
+    assert_eq!(call(&mut edge, &mut two, &raw("u"), NOW).0, 201);
+    let (status, head, body) = call(&mut edge, &mut one, &raw("t"), NOW);
     assert_eq!(status, 429);
     assert!(head.contains("\r\nRetry-After: 1\r\n"), "{head}");
     assert!(head.contains("\r\nRateLimit-Policy: \"address\";q=2;qu=\"messages\";w=1\r\n"), "{head}");
@@ -68,40 +68,40 @@ fn an_address_above_its_rate_is_told_when_to_come_back() {
     let problem: Value = serde_json::from_str(&body).unwrap();
     assert_eq!(problem["code"], "too_many_requests");
     assert_eq!((&problem["retryable"], &problem["outcome"]), (&Value::from(true), &Value::from("none")));
-    // Nobody else is held up, and its time comes again.
-    assert_eq!(ask(&mut edge, &mut from(3, "10.0.0.2"), &raw("t"), NOW).0, 201);
-    assert_eq!(ask(&mut edge, &mut one, &raw("t"), NOW + SECOND).0, 201);
+    // Other addresses are unaffected, and the bucket refills.
+    assert_eq!(call(&mut edge, &mut from(3, "10.0.0.2"), &raw("t"), NOW).0, 201);
+    assert_eq!(call(&mut edge, &mut one, &raw("t"), NOW + SECOND).0, 201);
     assert_eq!((edge.stats.limited_publishes, edge.log.counters().records), (1, 4));
 }
 
 #[test]
-fn a_topic_above_its_rate_refuses_every_form() {
+fn the_topic_rate_limit_applies_to_every_format() {
     let mut edge = edge(None);
     edge.admission = Admission::new(0, 10);
-    assert_eq!(ask(&mut edge, &mut from(1, "10.0.0.1"), &batch("t", 30), NOW).0, 200);
+    assert_eq!(call(&mut edge, &mut from(1, "10.0.0.1"), &batch("t", 30), NOW).0, 200);
     let mut other = from(2, "10.0.0.2");
     for request in [raw("t"), batch("t", 1)] {
-        let (status, head, _) = ask(&mut edge, &mut other, &request, NOW);
+        let (status, head, _) = call(&mut edge, &mut other, &request, NOW);
         assert!(status == 429 && head.contains("Retry-After: 3\r\n"), "{head}");
         assert!(head.contains("RateLimit: \"topic\";r=0;t=3\r\n"), "{head}");
     }
-    let alias = post("/publish", "application/json", "{\"topic\":\"t\",\"payload\":\"x\"}");
-    let (status, head, body) = ask(&mut edge, &mut other, &alias, NOW);
+    let legacy = post("/publish", "application/json", "{\"topic\":\"t\",\"payload\":\"x\"}");
+    let (status, head, body) = call(&mut edge, &mut other, &legacy, NOW);
     assert!(status == 429 && head.contains("Retry-After: 3\r\n"), "{head}");
-    let answer: Value = serde_json::from_str(&body).unwrap();
-    assert_eq!((&answer["status"], &answer["retry_after"]), (&Value::from(429), &Value::from("3")));
-    assert_eq!(ask(&mut edge, &mut other, &raw("u"), NOW).0, 201, "another topic");
-    assert_eq!(ask(&mut edge, &mut other, &raw("t"), NOW + 3 * SECOND).0, 201);
+    let response: Value = serde_json::from_str(&body).unwrap();
+    assert_eq!((&response["status"], &response["retry_after"]), (&Value::from(429), &Value::from("3")));
+    assert_eq!(call(&mut edge, &mut other, &raw("u"), NOW).0, 201, "another topic");
+    assert_eq!(call(&mut edge, &mut other, &raw("t"), NOW + 3 * SECOND).0, 201);
 }
 
 #[test]
-fn lines_are_taken_one_by_one_up_to_the_rate() {
+fn ndjson_lines_are_rate_limited_individually() {
     let mut edge = edge(None);
     edge.admission = Admission::new(3, 0);
     let request = post("/v1/topics/t/messages", "application/x-ndjson", &"{\"payload\":\"x\"}\n".repeat(5));
     let mut client = from(1, "::1");
-    let (status, _, body) = ask(&mut edge, &mut client, &request, NOW);
-    // The request itself was admitted, so each line is answered for itself.
+    let (status, _, body) = call(&mut edge, &mut client, &request, NOW);
+    // The request was admitted, so each line gets its own result.
     assert_eq!(status, 200);
     let results: Vec<Value> = body.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let taken = results.iter().filter(|result| result.get("offset").is_some()).count();
@@ -118,7 +118,7 @@ fn sync(edge: &mut Edge) {
 }
 
 #[test]
-fn answers_that_wait_for_a_slow_disk_take_bounded_memory() {
+fn held_responses_use_bounded_memory() {
     let mut edge = edge(Some(0));
     let topic = "t".repeat(249); // each receipt names it
     let (mut request, mut out) = (raw(&topic), Vec::new());
@@ -131,15 +131,15 @@ fn answers_that_wait_for_a_slow_disk_take_bounded_memory() {
         waiting.push(connection);
     }
     let (stored, held) = (edge.log.counters().records, edge.held_answers());
-    // Whoever is new is refused at once; whoever waits for an answer is not asked for more.
+    // A new connection is rejected. One with held responses is paused.
     let mut newest = Connection::new(1_000, true);
-    let (status, head, _) = ask(&mut edge, &mut newest, &raw(&topic), NOW);
+    let (status, head, _) = call(&mut edge, &mut newest, &raw(&topic), NOW);
     assert!(status == 429 && head.contains("Retry-After: 1\r\n"), "{head}");
     assert!(head.contains("RateLimit-Policy: \"answers\";q=67108864;qu=\"content-bytes\"\r\n"), "{head}");
     edge.receive(&mut waiting[0], &raw(&topic), NOW, &mut out);
     assert!(out.is_empty());
     assert_eq!((edge.log.counters().records, edge.held_answers()), (stored, held));
-    // Everything that was taken is answered, then what waited is.
+    // The sync releases the held responses, and then the paused request is served.
     sync(&mut edge);
     for connection in waiting.iter_mut().rev() {
         out.clear();
@@ -148,7 +148,7 @@ fn answers_that_wait_for_a_slow_disk_take_bounded_memory() {
     }
     assert_eq!(edge.log.counters().records, stored + 1);
     assert!(waiting[0].holds());
-    // A client that leaves gives back what waited for it.
+    // Closing a connection returns its budget.
     edge.forget(&mut waiting[0]);
     assert_eq!(edge.held_answers(), 0);
     edge.receive(&mut newest, &raw(&topic), NOW, &mut out);
@@ -156,12 +156,12 @@ fn answers_that_wait_for_a_slow_disk_take_bounded_memory() {
 }
 
 #[test]
-fn what_a_node_publishes_itself_counts_against_nobody() {
+fn internal_publishes_are_not_rate_limited() {
     let mut edge = edge(None);
     edge.admission = Admission::new(1, 1);
     let mut own = from(1, "");
     for _ in 0..3 {
-        assert_eq!(ask(&mut edge, &mut own, &raw("t"), NOW).0, 201);
+        assert_eq!(call(&mut edge, &mut own, &raw("t"), NOW).0, 201);
     }
-    assert_eq!(ask(&mut edge, &mut from(2, "10.0.0.1"), &raw("t"), NOW).0, 201);
+    assert_eq!(call(&mut edge, &mut from(2, "10.0.0.1"), &raw("t"), NOW).0, 201);
 }

@@ -1,4 +1,4 @@
-//! The HTTP edge as a client sees it: bytes in, answers and steps out. How the bytes are cut must never matter.
+//! Publishing and reading through the HTTP state machine on a single node.
 
 use proptest::prelude::*;
 use serde_json::Value;
@@ -35,13 +35,13 @@ struct Client {
     now_ns: i64,
 }
 
-struct Answer {
+struct Response {
     status: u16,
     head: String,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|e| panic!("{e}: {}", String::from_utf8_lossy(&self.body)))
@@ -62,8 +62,8 @@ fn dechunk(body: &[u8]) -> Option<(Vec<u8>, usize)> {
     progress.done.then_some((out, progress.consumed))
 }
 
-/// Splits answers; every one must be whole.
-fn answers(mut bytes: &[u8]) -> Vec<Answer> {
+/// Parses consecutive responses, all of which must be complete.
+fn responses(mut bytes: &[u8]) -> Vec<Response> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
         let end = bytes.windows(4).position(|w| w == b"\r\n\r\n").expect("a whole head") + 4;
@@ -81,7 +81,7 @@ fn answers(mut bytes: &[u8]) -> Vec<Answer> {
             (bytes[end..].to_vec(), bytes.len() - end)
         };
         bytes = &bytes[end + used..];
-        found.push(Answer { status, head, body });
+        found.push(Response { status, head, body });
     }
     found
 }
@@ -98,27 +98,27 @@ impl Client {
         (out, step)
     }
 
-    /// One request that is answered at once.
-    fn ask(&mut self, request: &[u8]) -> Answer {
+    /// Sends one request and returns its immediate response.
+    fn call(&mut self, request: &[u8]) -> Response {
         let (out, step) = self.send(request);
         assert!(matches!(step, Step::More | Step::Close), "{step:?}");
-        let mut found = answers(&out);
+        let mut found = responses(&out);
         assert_eq!(found.len(), 1);
         found.remove(0)
     }
 
-    fn get(&mut self, target: &str) -> Answer {
-        self.ask(format!("GET /v1/topics/{target} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes())
+    fn get(&mut self, target: &str) -> Response {
+        self.call(format!("GET /v1/topics/{target} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes())
     }
 
-    fn post(&mut self, topic: &str, headers: &str, body: &[u8]) -> Answer {
-        self.ask(&post(topic, headers, body))
+    fn post(&mut self, topic: &str, headers: &str, body: &[u8]) -> Response {
+        self.call(&post(topic, headers, body))
     }
 
-    fn publish(&mut self, topic: &str, body: &str) -> Answer {
-        let answer = self.post(topic, "", body.as_bytes());
-        assert_eq!(answer.status, 201);
-        answer
+    fn publish(&mut self, topic: &str, body: &str) -> Response {
+        let response = self.post(topic, "", body.as_bytes());
+        assert_eq!(response.status, 201);
+        response
     }
 
     fn stream(&mut self, target: &str, accept: &str) -> (Vec<u8>, Box<Waiting>) {
@@ -169,7 +169,7 @@ const JSON: &str = "Content-Type: application/vnd.sprawl.messages+json\r\n";
 const LINES: &str = "Content-Type: application/x-ndjson\r\n";
 const BATCH: &str = "Content-Type: application/x-sprawl-batch\r\n";
 
-/// Pipelined requests of every kind, hot and cold; the last one closes.
+/// Builds pipelined fast-path and slow-path requests. The last one closes the connection.
 fn everything() -> Vec<u8> {
     let mut all = Vec::new();
     all.extend(post("a.b", "Sprawl-Key: k\r\nIdempotency-Key: i\r\nSprawl-Header-X: y\r\n", b"first"));
@@ -194,7 +194,7 @@ fn everything() -> Vec<u8> {
     all
 }
 
-/// Sends `pieces` and plays the driver; the transcript is what the client would read.
+/// Sends `pieces`, acts as the driver, and returns the bytes that the client would read.
 fn transcript<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut client = Client::new();
     let mut all = Vec::new();
@@ -218,7 +218,7 @@ fn transcript<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                     let done = client.edge.answer_fetch(&mut waiting, until_ns, true, &mut all);
                     assert_eq!(done, Progress::Answered);
                 }
-                Step::Stream(_) | Step::Split(_) => panic!("no stream was asked for, nor anybody else"),
+                Step::Stream(_) | Step::Split(_) => panic!("unexpected stream or split"),
             }
             step = client.edge.resume(&mut client.connection, NOW, &mut out);
         }
@@ -228,10 +228,10 @@ fn transcript<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 }
 
 #[test]
-fn where_the_bytes_are_cut_does_not_matter() {
+fn input_fragmentation_does_not_change_responses() {
     let stream = everything();
     let whole = transcript(std::iter::once(&stream[..]));
-    let found = answers(&whole);
+    let found = responses(&whole);
     let statuses: Vec<u16> = found.iter().map(|a| a.status).collect();
     assert_eq!(statuses, [201, 200, 299, 200, 412, 299, 201, 200, 200, 200, 200, 200]);
     assert_eq!(found[9].offsets(), [1, 2, 3]);
@@ -250,7 +250,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_cuts_do_not_matter(mut cuts in prop::collection::vec(any::<prop::sample::Index>(), 1..20)) {
+    fn random_fragmentation_does_not_change_responses(mut cuts in prop::collection::vec(any::<prop::sample::Index>(), 1..20)) {
         let stream = everything();
         let mut at: Vec<usize> = cuts.drain(..).map(|i| i.index(stream.len())).chain([0, stream.len()]).collect();
         at.sort_unstable();
@@ -259,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_leave_the_books_in_order(bytes in prop::collection::vec(any::<u8>(), 0..300), cut: prop::sample::Index) {
+    fn arbitrary_input_leaks_no_buffer_budget(bytes in prop::collection::vec(any::<u8>(), 0..300), cut: prop::sample::Index) {
         let mut client = Client::new();
         let at = cut.index(bytes.len() + 1);
         let (_, step) = client.send(&bytes[..at]);
@@ -280,7 +280,7 @@ fn lines_results(stream: &[u8], pieces: impl Iterator<Item = usize>) -> Vec<Valu
         out.append(&mut piece);
         at += size;
     }
-    let found = answers(&out);
+    let found = responses(&out);
     assert_eq!(found.len(), 2, "the stream of lines and the request after it");
     assert_eq!((found[0].status, found[1].status), (200, 201));
     let text = String::from_utf8(found[0].body.clone()).unwrap();
@@ -288,7 +288,7 @@ fn lines_results(stream: &[u8], pieces: impl Iterator<Item = usize>) -> Vec<Valu
 }
 
 #[test]
-fn lines_give_one_result_each_however_they_arrive() {
+fn each_ndjson_line_gets_one_result() {
     let body = "{\"payload\":\"1\"}\n\n{\"payload\":2}\r\n  {\"json\":{\"a\":[]}}\n{\"payload\":\"last\"}";
     let fixed = [post("t", LINES, body.as_bytes()), post("t", "", b"next")].concat();
     let mut chunked =
@@ -315,7 +315,7 @@ fn lines_give_one_result_each_however_they_arrive() {
 }
 
 #[test]
-fn lines_over_http_1_0_are_collected() {
+fn ndjson_over_http_1_0_is_buffered() {
     let body = b"{\"payload\":\"1\"}\n{\"payload\":\"2\"}\n";
     let request = format!(
         "POST /v1/topics/t/messages HTTP/1.0\r\nContent-Type: application/x-ndjson\r\nContent-Length: {}\r\n\r\n",
@@ -323,14 +323,14 @@ fn lines_over_http_1_0_are_collected() {
     );
     let mut client = Client::new();
     assert!(client.send(request.as_bytes()).0.is_empty());
-    let answer = client.ask(body);
-    assert_eq!((answer.status, answer.body.split(|b| *b == b'\n').count()), (200, 3), "two lines");
-    assert!(answer.head.contains("Content-Length") && answer.head.contains("Connection: close"));
+    let response = client.call(body);
+    assert_eq!((response.status, response.body.split(|b| *b == b'\n').count()), (200, 3), "two lines");
+    assert!(response.head.contains("Content-Length") && response.head.contains("Connection: close"));
 }
 
-/// Each line is answered, if only with why it was refused: that is a hundred times as long.
+/// Each invalid line would produce an error about a hundred times its size.
 #[test]
-fn a_body_of_very_many_lines_is_refused_as_a_whole() {
+fn a_buffered_body_with_too_many_lines_is_rejected() {
     let body = b"1\n".repeat(100_001);
     let request = format!(
         "POST /v1/topics/t/messages HTTP/1.0\r\nContent-Type: application/x-ndjson\r\nContent-Length: {}\r\n\r\n",
@@ -338,27 +338,27 @@ fn a_body_of_very_many_lines_is_refused_as_a_whole() {
     );
     let mut client = Client::new();
     assert!(client.send(request.as_bytes()).0.is_empty());
-    let answer = client.ask(&body);
-    assert_eq!(answer.status, 413);
-    assert!(String::from_utf8(answer.body).unwrap().contains("lines_count_max 100000"));
+    let response = client.call(&body);
+    assert_eq!(response.status, 413);
+    assert!(String::from_utf8(response.body).unwrap().contains("lines_count_max 100000"));
 }
 
 #[test]
-fn the_batches_of_one_body_inflate_to_a_bound() {
-    // Forty times smaller: below what one batch may do.
+fn the_decompressed_size_of_a_body_is_limited() {
+    // Compresses about 40:1, which is within the limit for one batch.
     let value: Vec<u8> = (0..7_500_000_u32)
         .map(|at| if at % 64 == 0 { (at.wrapping_mul(2_654_435_761) >> 24) as u8 } else { 0 })
         .collect();
     let records: Vec<_> = (0..2).map(|_| Record { value: Some(&value), ..Record::default() }).collect();
     let batch = batch_of(&records, Codec::Lz4);
     for (count, status) in [(8, 200), (9, 413)] {
-        let answer = Client::new().post("t", BATCH, &batch.repeat(count));
-        assert_eq!(answer.status, status, "{count} batches of {} bytes", batch.len());
+        let response = Client::new().post("t", BATCH, &batch.repeat(count));
+        assert_eq!(response.status, status, "{count} batches of {} bytes", batch.len());
     }
 }
 
 #[test]
-fn lines_and_json_refuse_what_cannot_hold_for_each() {
+fn json_and_ndjson_reject_inapplicable_options() {
     let numbers = "Producer-Id: 5\r\nProducer-Epoch: 0\r\nProducer-Seq: 0\r\n";
     let mut client = Client::new();
     let two = br#"{"messages":[{"payload":"1"},{"payload":"2"}]}"#;
@@ -369,19 +369,19 @@ fn lines_and_json_refuse_what_cannot_hold_for_each() {
     );
     let request = post("t", LINES, b"{\"payload\":\"1\"}");
     let request = String::from_utf8(request).unwrap().replace("/messages ", "/messages?atomic=true ");
-    assert_eq!(client.ask(request.as_bytes()).code(), "invalid_parameter");
+    assert_eq!(client.call(request.as_bytes()).code(), "invalid_parameter");
     assert!(client.edge.log.topic(b"t").is_none());
     let head = &request[..request.find("\r\n\r\n").unwrap() + 4];
     let (out, step) = client.send(head.as_bytes());
     assert!(matches!(step, Step::Close));
-    assert_eq!(answers(&out)[0].code(), "invalid_parameter");
+    assert_eq!(responses(&out)[0].code(), "invalid_parameter");
 }
 
 #[test]
-fn expect_continue_is_answered_once_and_only_when_the_body_is_missing() {
+fn continue_is_sent_once_and_only_when_the_body_is_missing() {
     let whole = post("t", "Expect: 100-continue\r\n", b"body");
     let mut client = Client::new();
-    assert_eq!(client.ask(&whole).status, 201);
+    assert_eq!(client.call(&whole).status, 201);
     let head = &whole[..whole.len() - 4];
     let (out, _) = client.send(&head[..head.len() - 2]);
     assert!(out.is_empty());
@@ -389,26 +389,26 @@ fn expect_continue_is_answered_once_and_only_when_the_body_is_missing() {
     assert_eq!(out, b"HTTP/1.1 100 Continue\r\n\r\n");
     assert_eq!(client.connection.inside(), Inside::Body);
     assert!(client.send(b"bo").0.is_empty());
-    assert_eq!(client.ask(b"dy").status, 201);
-    // Never continued: the deadline ends it, and gives back what it held.
+    assert_eq!(client.call(b"dy").status, 201);
+    // If the body never arrives, the timeout closes the connection and frees its buffer.
     client.send(head);
     assert!(client.edge.buffered() > 0);
     let mut out = Vec::new();
     client.edge.time_out(&mut client.connection, NOW, &mut out);
-    let answer = &answers(&out)[0];
-    assert_eq!((answer.status, answer.code().as_str()), (408, "request_timeout"));
-    assert!(answer.head.contains("Connection: close"));
+    let response = &responses(&out)[0];
+    assert_eq!((response.status, response.code().as_str()), (408, "request_timeout"));
+    assert!(response.head.contains("Connection: close"));
     assert_eq!((client.edge.buffered(), client.connection.inside()), (0, Inside::Nothing));
 }
 
 #[test]
-fn a_body_above_its_bound_is_refused_before_it_is_held() {
+fn an_oversized_body_is_rejected_before_it_is_buffered() {
     for (target, bound) in [("/v1/topics/t/messages", 16 * 1024 * 1024), ("/v1/cold", 1024 * 1024)] {
         let mut client = Client::new();
         let head = format!("POST {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n", bound + 1);
         let (out, step) = client.send(head.as_bytes());
         assert!(matches!(step, Step::Close));
-        assert_eq!((answers(&out)[0].status, client.connection.held()), (413, 0));
+        assert_eq!((responses(&out)[0].status, client.connection.held()), (413, 0));
         let mut client = Client::new();
         let head = format!(
             "POST {target} HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n{:x}\r\n",
@@ -416,12 +416,12 @@ fn a_body_above_its_bound_is_refused_before_it_is_held() {
         );
         let (out, step) = client.send(head.as_bytes());
         assert!(matches!(step, Step::Close));
-        assert_eq!((answers(&out)[0].status, client.connection.held()), (413, 0));
+        assert_eq!((responses(&out)[0].status, client.connection.held()), (413, 0));
     }
 }
 
 #[test]
-fn all_connections_together_hold_no_more_than_their_bound() {
+fn the_buffer_budget_is_shared_by_all_connections() {
     let mut edge = edge();
     let length = 15 * 1024 * 1024;
     let head = format!("POST /v1/topics/t/messages HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n\r\n");
@@ -438,7 +438,7 @@ fn all_connections_together_hold_no_more_than_their_bound() {
             assert!(edge.buffered() <= 64 << 20);
         }
     }
-    assert!(closed > 0 && answers(&out).iter().all(|a| a.status == 429 && a.code() == "too_many_requests"));
+    assert!(closed > 0 && responses(&out).iter().all(|a| a.status == 429 && a.code() == "too_many_requests"));
     for connection in &mut connections {
         edge.forget(connection);
     }
@@ -446,7 +446,7 @@ fn all_connections_together_hold_no_more_than_their_bound() {
 }
 
 #[test]
-fn what_follows_a_pending_answer_waits_for_it() {
+fn pipelined_requests_wait_for_a_slow_path_response() {
     let mut client = Client::new();
     let (out, step) = client.send(b"GET /x HTTP/1.1\r\nHost: h\r\n\r\nGET /v1/to");
     assert!(out.is_empty() && matches!(step, Step::Cold(_)) && client.connection.is_pending());
@@ -456,12 +456,12 @@ fn what_follows_a_pending_answer_waits_for_it() {
     assert_eq!(client.connection.held(), 10 + rest.len());
     let mut out = Vec::new();
     assert!(matches!(client.edge.resume(&mut client.connection, NOW, &mut out), Step::More));
-    assert_eq!(answers(&out)[0].status, 404);
+    assert_eq!(responses(&out)[0].status, 404);
     assert_eq!(client.edge.buffered(), 0);
 }
 
 #[test]
-fn connections_close_as_http_says() {
+fn keep_alive_follows_the_version_and_connection_header() {
     for (version, header, closes) in [
         ("1.1", "", false),
         ("1.1", "Connection: close\r\n", true),
@@ -474,9 +474,12 @@ fn connections_close_as_http_says() {
         );
         let (out, step) = client.send(format!("{request}{request}").as_bytes());
         assert_eq!(matches!(step, Step::Close), closes, "{version} {header}");
-        assert_eq!(answers(&out).len(), if closes { 1 } else { 2 });
+        assert_eq!(responses(&out).len(), if closes { 1 } else { 2 });
         if closes {
-            assert!(client.send(request.as_bytes()).0.is_empty(), "nothing is served after the last answer");
+            assert!(
+                client.send(request.as_bytes()).0.is_empty(),
+                "nothing is served after the last response"
+            );
         }
     }
 }
@@ -511,16 +514,16 @@ fn batches_are_checked_before_any_is_appended() {
             if bad.is_empty() && !prefix.is_empty() {
                 continue;
             }
-            let answer = client.post("t", BATCH, &body);
-            assert_eq!((answer.status, answer.code().as_str()), (status, code));
+            let response = client.post("t", BATCH, &body);
+            assert_eq!((response.status, response.code().as_str()), (status, code));
         }
     }
     assert!(client.edge.log.topic(b"t").is_none(), "nothing was stored, not even the topic");
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let body = [good.clone(), batch_of(&texts(&["z"; 20]), codec)].concat();
-        let answer = client.post("t", BATCH, &body);
-        assert_eq!(answer.status, 200);
-        assert_eq!(answer.json()["results"][1]["count"], 20);
+        let response = client.post("t", BATCH, &body);
+        assert_eq!(response.status, 200);
+        assert_eq!(response.json()["results"][1]["count"], 20);
     }
     assert_eq!(client.get("t/messages").offsets(), (0..110).collect::<Vec<_>>());
 }
@@ -528,9 +531,9 @@ fn batches_are_checked_before_any_is_appended() {
 #[test]
 fn an_atomic_publish_is_all_or_none() {
     let mut client = Client::new();
-    let ask = |client: &mut Client, body: &str| {
+    let call = |client: &mut Client, body: &str| {
         let request = String::from_utf8(post("t", JSON, body.as_bytes())).unwrap();
-        client.ask(request.replace("/messages ", "/messages?atomic=true ").as_bytes())
+        client.call(request.replace("/messages ", "/messages?atomic=true ").as_bytes())
     };
     for bad in [
         r#"{"messages":[{"payload":"1"},{"oops":"2"}]}"#,
@@ -538,23 +541,23 @@ fn an_atomic_publish_is_all_or_none() {
         r#"{"messages":[{"payload":"1"},{"payload":"2","delay_s":4}]}"#,
         r#"{"messages":[{"payload":"1","idempotency_key":"k"},{"payload":"2","idempotency_key":"k"}]}"#,
     ] {
-        let answer = ask(&mut client, bad);
-        assert!(answer.status >= 400, "{bad}");
-        assert_eq!(answer.json()["location"].as_str().unwrap().get(..11), Some("/messages/1"));
+        let response = call(&mut client, bad);
+        assert!(response.status >= 400, "{bad}");
+        assert_eq!(response.json()["location"].as_str().unwrap().get(..11), Some("/messages/1"));
     }
     assert_eq!(client.get("t/messages").status, 404);
-    let answer = ask(&mut client, r#"{"messages":[{"payload":"1"},{"payload":"2"}]}"#);
-    assert_eq!(answer.json()["results"][1]["offset"], 1);
+    let response = call(&mut client, r#"{"messages":[{"payload":"1"},{"payload":"2"}]}"#);
+    assert_eq!(response.json()["results"][1]["offset"], 1);
 }
 
 #[test]
-fn conditions_and_duplicates_answer_as_promised() {
+fn preconditions_and_duplicates_return_the_right_status() {
     let mut client = Client::new();
     assert_eq!(client.post("t", "If-None-Match: *\r\n", b"a").status, 201);
     assert_eq!(client.post("t", "If-None-Match: *\r\n", b"a").status, 412);
     assert_eq!(client.post("t", "If-Match: \"0\"\r\n", b"b").status, 201);
-    let refused = client.post("t", "If-Match: \"0\"\r\n", b"c");
-    assert!(refused.status == 412 && refused.json()["detail"].as_str().unwrap().contains('1'));
+    let rejected = client.post("t", "If-Match: \"0\"\r\n", b"c");
+    assert!(rejected.status == 412 && rejected.json()["detail"].as_str().unwrap().contains('1'));
     assert_eq!(client.post("t", "Prefer: respond-async\r\n", b"d").status, 202);
     let first = client.post("t", "Idempotency-Key: k\r\n", b"e");
     let again = client.post("t", "Idempotency-Key: k\r\n", b"e");
@@ -572,7 +575,7 @@ fn conditions_and_duplicates_answer_as_promised() {
 }
 
 #[test]
-fn reads_start_where_they_are_told() {
+fn the_from_parameter_sets_the_start_position() {
     let mut client = Client::new();
     for i in 0..5 {
         client.publish("t", &i.to_string());
@@ -599,11 +602,11 @@ fn reads_start_where_they_are_told() {
 }
 
 #[test]
-fn a_long_poll_waits_and_is_answered_by_its_driver() {
+fn a_long_poll_completes_when_a_message_arrives() {
     let mut client = Client::new();
     client.publish("t", "0");
     let (out, step) = client.send(b"GET /v1/topics/t/messages?from=latest HTTP/1.1\r\nHost: h\r\n\r\n");
-    let Step::Wait(mut waiting, until_ns) = step else { panic!("it waits") };
+    let Step::Wait(mut waiting, until_ns) = step else { panic!("expected a long poll") };
     assert_eq!((out.len(), until_ns), (0, NOW + 30 * SECOND));
     let progress = client.edge.answer_fetch(&mut waiting, NOW, false, &mut Vec::new());
     assert_eq!(progress, Progress::Waits);
@@ -612,16 +615,16 @@ fn a_long_poll_waits_and_is_answered_by_its_driver() {
     client.edge.receive(&mut other, &post("t", "", b"1"), NOW, &mut out);
     let mut out = Vec::new();
     client.edge.answer_fetch(&mut waiting, NOW, false, &mut out);
-    assert_eq!(answers(&out)[0].offsets(), [1]);
+    assert_eq!(responses(&out)[0].offsets(), [1]);
 }
 
 #[test]
-fn a_filtered_read_waits_for_a_match_and_looks_at_nothing_twice() {
+fn a_filtered_long_poll_scans_each_message_once() {
     let mut client = Client::new();
     client.post("t", "Sprawl-Key: other\r\n", b"0");
     let request = b"GET /v1/topics/t/messages?key=k&wait=5 HTTP/1.1\r\nHost: h\r\n\r\n";
     let (out, step) = client.send(request);
-    let Step::Wait(mut waiting, until_ns) = step else { panic!("it waits") };
+    let Step::Wait(mut waiting, until_ns) = step else { panic!("expected a long poll") };
     assert_eq!((out.len(), until_ns, waiting.reader.places()[0].next), (0, NOW + 5 * SECOND, 1));
     let mut other = Connection::new(2, true);
     let mut publish = |client: &mut Client, key: &str| {
@@ -634,20 +637,20 @@ fn a_filtered_read_waits_for_a_match_and_looks_at_nothing_twice() {
     assert_eq!((progress, out.len(), waiting.reader.places()[0].next), (Progress::Waits, 0, 2));
     publish(&mut client, "k");
     let progress = client.edge.answer_fetch(&mut waiting, NOW + SECOND, false, &mut out);
-    assert_eq!((progress, answers(&out)[0].offsets()), (Progress::Answered, vec![2]));
+    assert_eq!((progress, responses(&out)[0].offsets()), (Progress::Answered, vec![2]));
 }
 
 #[test]
-fn a_filtered_wait_that_ends_answers_an_empty_page_behind_what_it_saw() {
+fn an_expired_filtered_long_poll_returns_an_advanced_cursor() {
     let mut client = Client::new();
     client.post("t", "Sprawl-Key: other\r\n", b"0");
     let request = b"GET /v1/topics/t/messages?key=k&wait=5 HTTP/1.1\r\nHost: h\r\n\r\n";
-    let Step::Wait(mut waiting, until_ns) = client.send(request).1 else { panic!("it waits") };
+    let Step::Wait(mut waiting, until_ns) = client.send(request).1 else { panic!("expected a long poll") };
     let mut out = Vec::new();
     assert_eq!(client.edge.answer_fetch(&mut waiting, until_ns, true, &mut out), Progress::Answered);
-    let answer = answers(&out).remove(0).json();
+    let response = responses(&out).remove(0).json();
     assert_eq!(
-        (answer["messages"].as_array().unwrap().len(), &answer["up_to_date"]),
+        (response["messages"].as_array().unwrap().len(), &response["up_to_date"]),
         (0, &Value::from(true))
     );
     assert_eq!(waiting.reader.places()[0].next, 1);
@@ -664,7 +667,7 @@ fn haystack(client: &mut Client) -> u64 {
 }
 
 #[test]
-fn a_pull_that_finds_little_stops_after_its_share_and_goes_on_behind_it() {
+fn a_filtered_stream_yields_at_the_scan_limit() {
     for accept in ["application/x-ndjson", "application/x-sprawl-batch"] {
         let mut client = Client::new();
         let needle = haystack(&mut client);
@@ -673,8 +676,8 @@ fn a_pull_that_finds_little_stops_after_its_share_and_goes_on_behind_it() {
         loop {
             let pulled = client.edge.pull(&mut waiting.reader, 1 << 16, u64::MAX, NOW, &mut out);
             let next = waiting.reader.places()[0].next;
-            let looked = (next - before) * 1_000;
-            assert!(looked < READ_LOOK_BYTES_MAX as u64 + 11_000, "{looked} bytes in one pull");
+            let scanned = (next - before) * 1_000;
+            assert!(scanned < READ_LOOK_BYTES_MAX as u64 + 11_000, "{scanned} bytes in one pull");
             assert_eq!(pulled.messages > 0, next > needle, "only the last pull finds it");
             pulls += 1;
             before = next;
@@ -687,40 +690,40 @@ fn a_pull_that_finds_little_stops_after_its_share_and_goes_on_behind_it() {
 }
 
 #[test]
-fn a_plain_read_looks_on_in_slices_until_it_finds() {
+fn a_page_read_scans_in_steps_until_it_matches() {
     let mut client = Client::new();
     let needle = haystack(&mut client);
     let request = b"GET /v1/topics/hay/messages?key=k HTTP/1.1\r\nHost: h\r\n\r\n";
     let (mut out, step) = client.send(request);
-    let Step::Wait(mut waiting, until_ns) = step else { panic!("it looks on") };
+    let Step::Wait(mut waiting, until_ns) = step else { panic!("expected a continued scan") };
     assert_eq!((out.len(), until_ns), (0, NOW + SECOND));
     let mut turns = 0;
     while client.edge.answer_fetch(&mut waiting, NOW, false, &mut out) == Progress::Looks {
         assert_eq!(out.len(), 0);
         turns += 1;
     }
-    assert_eq!((answers(&out)[0].offsets(), turns > 1), (vec![needle], true));
-    // Without a match it ends at the end of the log, whatever its time.
+    assert_eq!((responses(&out)[0].offsets(), turns > 1), (vec![needle], true));
+    // Without a match, the read ends at the end of the log, before its deadline.
     client.connection = Connection::new(2, true);
     let Step::Wait(mut waiting, _) =
         client.send(b"GET /v1/topics/hay/messages?key=none HTTP/1.1\r\nHost: h\r\n\r\n").1
     else {
-        panic!("it looks on")
+        panic!("expected a continued scan")
     };
     out.clear();
     while client.edge.answer_fetch(&mut waiting, NOW, false, &mut out) == Progress::Looks {}
-    let answer = answers(&out).remove(0);
-    assert_eq!((answer.offsets().len(), &answer.json()["up_to_date"]), (0, &Value::from(true)));
+    let response = responses(&out).remove(0);
+    assert_eq!((response.offsets().len(), &response.json()["up_to_date"]), (0, &Value::from(true)));
 }
 
 #[test]
-fn a_plain_read_is_refused_while_clients_leave_too_much_lying() {
+fn page_reads_are_rejected_when_the_unsent_budget_is_exhausted() {
     let mut client = Client::new();
     client.publish("t", "0");
     client.edge.unsent.spend(UNSENT_BYTES_MAX as u64);
-    let answer = client.get("t/messages");
-    assert_eq!((answer.status, answer.code().as_str()), (503, "busy"));
-    assert!(answer.head.contains("Retry-After: 1\r\n"), "{}", answer.head);
+    let response = client.get("t/messages");
+    assert_eq!((response.status, response.code().as_str()), (503, "busy"));
+    assert!(response.head.contains("Retry-After: 1\r\n"), "{}", response.head);
     client.publish("t", "1");
     client.stream("t/messages", "text/event-stream");
     client.connection = Connection::new(2, true);
@@ -729,28 +732,28 @@ fn a_plain_read_is_refused_while_clients_leave_too_much_lying() {
 }
 
 #[test]
-fn a_refused_publish_makes_no_topic() {
-    let damaged = {
+fn a_rejected_publish_creates_no_topic() {
+    let corrupt = {
         let mut bytes = batch_of(&texts(&["v"]), Codec::None);
         bytes[30] ^= 1;
         bytes
     };
-    let refused: &[(&str, &str, &[u8])] = &[
+    let rejected: &[(&str, &str, &[u8])] = &[
         ("", "If-Match: \"0\"\r\n", b"x"),
         ("", "Sprawl-Partition: 3\r\n", b"x"),
         ("", JSON, b"{"),
         ("", JSON, br#"{"messages":[{"nope":1}]}"#),
         ("?atomic=true", JSON, br#"{"messages":[{"payload":"p"},{"nope":1}]}"#),
         ("", LINES, b"no json\n{}\n"),
-        ("", BATCH, &damaged),
+        ("", BATCH, &corrupt),
     ];
-    for (query, headers, body) in refused {
+    for (query, headers, body) in rejected {
         let mut client = Client::new();
         let length = body.len();
         let head = format!(
             "POST /v1/topics/t/messages{query} HTTP/1.1\r\nHost: h\r\n{headers}Content-Length: {length}\r\n\r\n"
         );
-        client.ask(&[head.as_bytes(), body].concat());
+        client.call(&[head.as_bytes(), body].concat());
         assert_eq!(client.edge.log.topics().known(), 0, "{headers}{}", String::from_utf8_lossy(body));
         assert!(client.edge.log.take_born().is_empty());
         client.publish("t", "then it is there");
@@ -762,13 +765,13 @@ fn a_refused_publish_makes_no_topic() {
 }
 
 #[test]
-fn lines_before_lost_framing_are_stored_and_answered() {
+fn lines_before_a_framing_error_are_stored_and_acknowledged() {
     let mut client = Client::new();
     let request = "POST /v1/topics/t/messages HTTP/1.1\r\nHost: h\r\nContent-Type: application/x-ndjson\r\n\
                    Transfer-Encoding: chunked\r\n\r\n11\r\n{\"payload\":\"one\"}\r\n1\r\n\n\r\nzz\r\n";
     let (out, step) = client.send(request.as_bytes());
     assert!(matches!(step, Step::Close));
-    let body = String::from_utf8(answers(&out).remove(0).body).unwrap();
+    let body = String::from_utf8(responses(&out).remove(0).body).unwrap();
     let lines: Vec<Value> = body.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     assert_eq!((lines.len(), &lines[0]["offset"], &lines[1]["code"]), (2, &0.into(), &"bad_request".into()));
     client.connection = Connection::new(2, true);
@@ -776,39 +779,43 @@ fn lines_before_lost_framing_are_stored_and_answered() {
 }
 
 #[test]
-fn a_header_of_a_single_message_is_refused_with_several() {
+fn single_message_headers_are_rejected_on_batches() {
     let mut client = Client::new();
     let json = br#"{"messages":[{"payload":"1"},{"payload":"2"}]}"#;
     let batch = batch_of(&texts(&["v"]), Codec::None);
     for header in ["Sprawl-Key: k", "Sprawl-TTL: 60", "Idempotency-Key: k", "Sprawl-Header-a: b"] {
         for (form, body) in [(JSON, &json[..]), (LINES, b"{\"payload\":\"1\"}"), (BATCH, &batch)] {
-            let answer = client.post("t", &format!("{form}{header}\r\n"), body);
-            assert_eq!((answer.status, answer.code().as_str()), (400, "invalid_header"), "{form}{header}");
+            let response = client.post("t", &format!("{form}{header}\r\n"), body);
+            assert_eq!(
+                (response.status, response.code().as_str()),
+                (400, "invalid_header"),
+                "{form}{header}"
+            );
         }
     }
     assert_eq!(client.edge.log.topics().known(), 0);
     for (form, body) in [(JSON, &json[..]), (LINES, b"{\"payload\":\"1\"}"), (BATCH, &batch)] {
-        let answer = client.post("t", &format!("{form}traceparent: 00-1-1-01\r\n"), body);
-        assert_eq!(answer.status, 200, "{form}: what a proxy adds to every request is not of one message");
+        let response = client.post("t", &format!("{form}traceparent: 00-1-1-01\r\n"), body);
+        assert_eq!(response.status, 200, "{form}: tracing headers are allowed on batches");
     }
 }
 
 #[test]
-fn a_binary_batch_refuses_what_it_would_not_heed() {
+fn a_binary_batch_rejects_inapplicable_options() {
     let mut client = Client::new();
     let one = batch_of(&texts(&["v"]), Codec::None);
     let numbered = format!("{BATCH}Producer-Id: 1\r\nProducer-Epoch: 0\r\nProducer-Seq: 0\r\n");
-    let answer = client.post("t", &numbered, &one);
-    assert_eq!((answer.status, answer.code().as_str()), (400, "invalid_header"));
+    let response = client.post("t", &numbered, &one);
+    assert_eq!((response.status, response.code().as_str()), (400, "invalid_header"));
     let atomic = |client: &mut Client, body: &[u8]| {
         let length = body.len();
         let head = format!(
             "POST /v1/topics/t/messages?atomic=true HTTP/1.1\r\nHost: h\r\n{BATCH}Content-Length: {length}\r\n\r\n"
         );
-        client.ask(&[head.as_bytes(), body].concat())
+        client.call(&[head.as_bytes(), body].concat())
     };
-    let answer = atomic(&mut client, &[&one[..], &one[..]].concat());
-    assert_eq!((answer.status, answer.code().as_str()), (400, "invalid_parameter"));
+    let response = atomic(&mut client, &[&one[..], &one[..]].concat());
+    assert_eq!((response.status, response.code().as_str()), (400, "invalid_parameter"));
     assert_eq!(client.edge.log.topics().known(), 0);
     assert_eq!(atomic(&mut client, &one).status, 200);
 }
@@ -829,7 +836,7 @@ fn eviction_is_never_silent() {
     client.connection = Connection::new(2, true);
     let mut waiting = {
         let request = b"GET /v1/topics/t/messages?from=latest HTTP/1.1\r\nHost: h\r\n\r\n";
-        let Step::Wait(waiting, _) = client.send(request).1 else { panic!("it waits") };
+        let Step::Wait(waiting, _) = client.send(request).1 else { panic!("expected a long poll") };
         waiting
     };
     client.connection = Connection::new(3, true);
@@ -857,41 +864,43 @@ fn eviction_is_never_silent() {
     );
     let mut out = Vec::new();
     client.edge.answer_fetch(&mut waiting, NOW, false, &mut out);
-    assert_eq!(answers(&out)[0].status, 410);
+    assert_eq!(responses(&out)[0].status, 410);
 }
 
 #[test]
-fn a_read_that_named_no_offset_goes_on_where_retention_has_left_something() {
+fn a_read_without_an_offset_skips_evicted_messages() {
     for (query, status) in
         [("from=earliest", 200), ("", 200), ("from=time:2001-01-01T00:00:00Z", 200), ("from=offset:0", 410)]
     {
         for accept in ["application/json", "application/x-sprawl-batch"] {
             let mut client = Client::new();
             client.publish("t", "0");
-            // It waits for a message with a key that none has yet.
+            // The read waits because no message has this key yet.
             let request = format!(
                 "GET /v1/topics/t/messages?wait=60&key=k&{query} HTTP/1.1\r\nHost: h\r\nAccept: {accept}\r\n\r\n"
             );
-            let Step::Wait(mut waiting, _) = client.send(request.as_bytes()).1 else { panic!("it waits") };
+            let Step::Wait(mut waiting, _) = client.send(request.as_bytes()).1 else {
+                panic!("expected a long poll")
+            };
             let first = waiting.reader.places()[0].next;
-            assert_eq!(first, 1, "it has looked at what there was");
+            assert_eq!(first, 1, "the existing message was scanned");
             client.connection = Connection::new(2, true);
             client.publish("t", "1");
             overrun(&mut client);
             client.post("t", "Sprawl-Key: k\r\n", b"2");
             let mut out = Vec::new();
             client.edge.answer_fetch(&mut waiting, client.now_ns, false, &mut out);
-            let answer = &answers(&out)[0];
-            assert_eq!(answer.status, status, "{query}");
+            let response = &responses(&out)[0];
+            assert_eq!(response.status, status, "{query}");
             if (status, accept) == (200, "application/json") {
-                assert_eq!(answer.offsets(), [2]);
+                assert_eq!(response.offsets(), [2]);
             }
         }
     }
 }
 
 #[test]
-fn expired_messages_are_left_out_in_every_form() {
+fn expired_messages_are_omitted_in_every_format() {
     let mut client = Client::new();
     let ttl = |s: u32| Record { timestamp_ms: 1, value: Some(b"v"), ttl_s: Some(s), ..Record::default() };
     let forever = Record { timestamp_ms: 1, value: Some(b"v"), ..Record::default() };
@@ -901,14 +910,15 @@ fn expired_messages_are_left_out_in_every_form() {
     assert_eq!(client.get("t/messages").offsets().len(), 10);
     client.now_ns += 5 * SECOND;
     assert_eq!(client.get("t/messages").offsets(), [1, 2, 4, 6, 7, 9]);
-    let answer = client
-        .ask(b"GET /v1/topics/t/messages HTTP/1.1\r\nHost: h\r\nAccept: application/x-sprawl-batch\r\n\r\n");
+    let response = client
+        .call(b"GET /v1/topics/t/messages HTTP/1.1\r\nHost: h\r\nAccept: application/x-sprawl-batch\r\n\r\n");
     let (mut at, mut offsets) = (0, Vec::new());
-    while at < answer.body.len() {
-        let header = batch::Header::parse(&answer.body[at..]).unwrap().unwrap();
-        assert!(header.has_valid_crc(&answer.body[at..at + header.length]));
+    while at < response.body.len() {
+        let header = batch::Header::parse(&response.body[at..]).unwrap().unwrap();
+        assert!(header.has_valid_crc(&response.body[at..at + header.length]));
         let mut scratch = Vec::new();
-        offsets.extend(batch::records(&answer.body[at..], &mut scratch).unwrap().map(|r| r.unwrap().offset));
+        offsets
+            .extend(batch::records(&response.body[at..], &mut scratch).unwrap().map(|r| r.unwrap().offset));
         at += header.length;
     }
     assert_eq!(offsets, [1, 2, 4, 6, 7, 9]);
@@ -931,13 +941,13 @@ fn a_filtered_binary_read_survives_records_that_do_not_fit_one_batch() {
     assert_eq!(client.post("t", BATCH, &body).status, 200);
     let request =
         b"GET /v1/topics/t/messages?key=k HTTP/1.1\r\nHost: h\r\nAccept: application/x-sprawl-batch\r\n\r\n";
-    let answer = client.ask(request);
+    let response = client.call(request);
     let mut offsets = Vec::new();
     let mut at = 0;
-    while at < answer.body.len() {
+    while at < response.body.len() {
         let mut scratch = Vec::new();
-        let header = batch::Header::parse(&answer.body[at..]).unwrap().unwrap();
-        let found = batch::records(&answer.body[at..], &mut scratch).unwrap();
+        let header = batch::Header::parse(&response.body[at..]).unwrap().unwrap();
+        let found = batch::records(&response.body[at..], &mut scratch).unwrap();
         offsets.extend(found.map(|r| (r.as_ref().unwrap().offset, r.unwrap().timestamp_ms)));
         at += header.length;
     }
@@ -946,7 +956,7 @@ fn a_filtered_binary_read_survives_records_that_do_not_fit_one_batch() {
 }
 
 #[test]
-fn filters_take_keys_and_headers() {
+fn filters_match_keys_and_headers() {
     let mut client = Client::new();
     client.post("t", "Sprawl-Key: a\r\nSprawl-Header-Kind: x\r\n", b"0");
     client.post("t", "Sprawl-Key: b\r\nSprawl-Header-Kind: x\r\n", b"1");
@@ -984,7 +994,7 @@ fn limits_end_streams_and_never_lose_or_repeat() {
 }
 
 #[test]
-fn last_event_id_goes_on_after_the_event() {
+fn last_event_id_resumes_after_the_event() {
     let mut client = Client::new();
     for i in 0..3 {
         client.publish("t", &i.to_string());
@@ -1004,7 +1014,7 @@ fn last_event_id_goes_on_after_the_event() {
 }
 
 #[test]
-fn several_partitions_give_each_message_once_and_all_their_turn() {
+fn partitions_are_read_fairly_and_without_duplicates() {
     let mut client = Client::new();
     client.edge.log.put_topic(b"t", &Config { partitions: 5, ..Config::default() }, NOW).unwrap();
     for i in 0..100 {
@@ -1015,16 +1025,16 @@ fn several_partitions_give_each_message_once_and_all_their_turn() {
         let mut seen = Vec::new();
         let mut from = "earliest".to_owned();
         loop {
-            let answer = client.get(&format!("t/messages?limit={limit}&from={from}")).json();
+            let response = client.get(&format!("t/messages?limit={limit}&from={from}")).json();
             seen.extend(
-                answer["messages"]
+                response["messages"]
                     .as_array()
                     .unwrap()
                     .iter()
                     .map(|m| m["payload"].as_str().unwrap().to_owned()),
             );
-            from = format!("cursor:{}", answer["cursor"].as_str().unwrap());
-            if answer["up_to_date"] == true {
+            from = format!("cursor:{}", response["cursor"].as_str().unwrap());
+            if response["up_to_date"] == true {
                 break;
             }
         }
@@ -1063,15 +1073,15 @@ fn a_deleted_topic_ends_its_stream_and_not_that_of_a_pattern() {
     client.connection = Connection::new(3, true);
     client.publish("a.z", "new");
     client.publish("b.z", "foreign");
-    let born = client.edge.log.take_born();
-    let adopted: Vec<bool> = born.iter().map(|t| pattern.reader.adopt(&client.edge.log, *t)).collect();
+    let created = client.edge.log.take_born();
+    let adopted: Vec<bool> = created.iter().map(|t| pattern.reader.adopt(&client.edge.log, *t)).collect();
     assert_eq!(adopted, [true, false]);
     let (text, _, ended) = client.pull(&mut pattern, 1 << 20);
     assert!(!ended && text.contains("\"topic\":\"a.z\"") && text.matches('\n').count() == 1);
-    // Its cursor is good although one of its topics is gone.
+    // The cursor stays valid although one of its topics was deleted.
     let cursor = pattern.reader.cursor();
-    let answer = client.get(&format!("a.*/messages?from=cursor:{cursor}"));
-    assert_eq!((answer.status, answer.offsets()), (200, vec![]));
+    let response = client.get(&format!("a.*/messages?from=cursor:{cursor}"));
+    assert_eq!((response.status, response.offsets()), (200, vec![]));
 }
 
 #[test]
@@ -1085,22 +1095,22 @@ fn a_pattern_that_matches_more_than_a_cursor_holds_ends_its_stream() {
     let mut adopt = |client: &mut Client| {
         client.connection = Connection::new(2, true);
         publish(client);
-        let born = client.edge.log.take_born();
-        pattern.reader.adopt(&client.edge.log, born[0])
+        let created = client.edge.log.take_born();
+        pattern.reader.adopt(&client.edge.log, created[0])
     };
-    // One that is deleted makes room for the next.
+    // Deleting a topic frees a cursor entry.
     assert!(client.edge.log.delete_topic(b"a.1", NOW));
     assert!(adopt(&mut client) && adopt(&mut client));
     assert_eq!(pattern.reader.places().len(), READ_TOPICS_MAX);
     let (text, _, ended) = client.pull(&mut pattern, 1 << 20);
     assert!(ended && text.matches('\n').count() == READ_TOPICS_MAX);
     let cursor = pattern.reader.cursor();
-    let answer = client.get(&format!("a.*/messages?from=cursor:{cursor}"));
-    assert_eq!((answer.status, answer.code().as_str()), (400, "too_many_partitions"));
+    let response = client.get(&format!("a.*/messages?from=cursor:{cursor}"));
+    assert_eq!((response.status, response.code().as_str()), (400, "too_many_partitions"));
 }
 
 #[test]
-fn readers_share_only_what_is_equal() {
+fn share_keys_match_only_for_identical_output() {
     let mut client = Client::new();
     client.publish("t", "0");
     let key = |client: &mut Client, target: &str, accept: &str| {
@@ -1126,11 +1136,11 @@ fn readers_share_only_what_is_equal() {
     assert_ne!(key(&mut client, "t/messages", sse), first, "there is more to read now");
     let second = key(&mut client, "t/messages", sse);
     client.now_ns += SECOND;
-    assert_ne!(key(&mut client, "t/messages", sse), second, "lifetimes go on");
+    assert_ne!(key(&mut client, "t/messages", sse), second, "messages may have expired");
 }
 
 #[test]
-fn foreign_pages_cannot_publish() {
+fn cross_origin_publishes_are_rejected() {
     let mut client = Client::new();
     for (header, status) in [
         ("Origin: http://evil\r\n", 403),
@@ -1144,12 +1154,12 @@ fn foreign_pages_cannot_publish() {
 }
 
 #[test]
-fn small_answers_that_cost_much_leave_others_their_turns() {
+fn expensive_reads_yield_to_other_connections() {
     let mut client = Client::new();
     let large = "y".repeat(100_000);
     let batch = batch_of(&texts(&["x", &large]), Codec::None);
-    let answer = client.post("t", "Content-Type: application/x-sprawl-batch\r\n", &batch);
-    assert_eq!(answer.status, 200, "{}", answer.head);
+    let response = client.post("t", "Content-Type: application/x-sprawl-batch\r\n", &batch);
+    assert_eq!(response.status, 200, "{}", response.head);
     let request = b"GET /v1/topics/t/messages?limit=1&from=earliest HTTP/1.1\r\nHost: h\r\n\r\n";
     let (mut out, mut step) = client.send(&request.repeat(100));
     let mut turns = 1;
@@ -1157,8 +1167,8 @@ fn small_answers_that_cost_much_leave_others_their_turns() {
         turns += 1;
         step = client.edge.resume(&mut client.connection, client.now_ns, &mut out);
     }
-    let found = answers(&out);
-    assert!(found.len() == 100 && found.iter().all(|answer| answer.offsets() == [0]));
+    let found = responses(&out);
+    assert!(found.len() == 100 && found.iter().all(|response| response.offsets() == [0]));
     assert!(turns > 2);
     let many = "&header.a=b".repeat(65);
     assert_eq!(client.get(&format!("t/messages?from=earliest{many}")).status, 400);

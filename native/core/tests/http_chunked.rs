@@ -1,4 +1,4 @@
-//! Chunked bodies: whatever the pieces they arrive in, and nothing but the strict form.
+//! Strict decoding of chunked bodies under any input fragmentation.
 
 use proptest::prelude::*;
 use sprawl_core::http::chunked::{Decoder, EXTENSIONS_BYTES_MAX, EXTENSION_BYTES_MAX, TRAILER_BYTES_MAX};
@@ -6,7 +6,7 @@ use sprawl_core::http::{response, HttpError};
 
 const LIMIT: usize = 1 << 20;
 
-/// Decodes in pieces of `piece` bytes: the body and the bytes it took, or `None` while it is incomplete.
+/// Decodes `piece` bytes at a time. Returns the body and bytes consumed, or `None` if incomplete.
 fn decode(bytes: &[u8], piece: usize, limit: usize) -> Result<Option<(Vec<u8>, usize)>, HttpError> {
     let mut decoder = Decoder::new();
     let mut out = Vec::new();
@@ -30,8 +30,8 @@ fn accept(text: &str) -> Vec<u8> {
     whole.0
 }
 
-/// Asserts that the body is refused, in one piece and byte by byte.
-fn refuse(bytes: impl AsRef<[u8]>) -> HttpError {
+/// Asserts that the body is rejected, both in one piece and byte by byte.
+fn reject(bytes: impl AsRef<[u8]>) -> HttpError {
     let bytes = bytes.as_ref();
     let error = decode(bytes, usize::MAX >> 1, LIMIT).expect_err(&String::from_utf8_lossy(bytes));
     assert_eq!(decode(bytes, 1, LIMIT), Err(error));
@@ -47,7 +47,7 @@ fn chunks_are_joined() {
 }
 
 #[test]
-fn what_follows_the_body_is_left() {
+fn bytes_after_the_body_are_not_consumed() {
     let bytes = b"1\r\na\r\n0\r\n\r\nGET / HTTP/1.1\r\n";
     assert_eq!(decode(bytes, 1000, LIMIT), Ok(Some((b"a".to_vec(), 11))));
 }
@@ -59,64 +59,64 @@ fn token_extensions_are_ignored() {
 }
 
 #[test]
-fn extensions_over_their_bounds_are_refused() {
-    refuse(format!("1;{}\r\nx\r\n0\r\n\r\n", "e".repeat(EXTENSION_BYTES_MAX + 1)));
+fn extensions_over_their_bounds_are_rejected() {
+    reject(format!("1;{}\r\nx\r\n0\r\n\r\n", "e".repeat(EXTENSION_BYTES_MAX + 1)));
     let chunk = format!("1;{}\r\nx\r\n", "e".repeat(EXTENSION_BYTES_MAX));
-    refuse(chunk.repeat(EXTENSIONS_BYTES_MAX / EXTENSION_BYTES_MAX + 1));
+    reject(chunk.repeat(EXTENSIONS_BYTES_MAX / EXTENSION_BYTES_MAX + 1));
 }
 
 #[test]
-fn extension_with_a_newline_is_refused() {
-    refuse("1;a\nx\r\n0\r\n\r\n");
-    refuse("1;a\rb\r\nx\r\n0\r\n\r\n");
-    refuse("1;\n\r\nx\r\n0\r\n\r\n");
-    refuse("1;a=\"\r\n\"\r\nx\r\n0\r\n\r\n");
+fn extension_with_a_newline_is_rejected() {
+    reject("1;a\nx\r\n0\r\n\r\n");
+    reject("1;a\rb\r\nx\r\n0\r\n\r\n");
+    reject("1;\n\r\nx\r\n0\r\n\r\n");
+    reject("1;a=\"\r\n\"\r\nx\r\n0\r\n\r\n");
 }
 
 #[test]
-fn extension_with_quotes_blanks_or_controls_is_refused() {
+fn extension_with_quotes_blanks_or_controls_is_rejected() {
     for extension in ["a=\"b\"", " a", "a b", "a\t", "\0", "a=\u{7f}", "\u{e9}"] {
-        refuse(format!("1;{extension}\r\nx\r\n0\r\n\r\n"));
+        reject(format!("1;{extension}\r\nx\r\n0\r\n\r\n"));
     }
-    refuse("1 ;a\r\nx\r\n0\r\n\r\n");
+    reject("1 ;a\r\nx\r\n0\r\n\r\n");
 }
 
 #[test]
-fn size_with_0x_is_refused() {
-    refuse("0x1\r\na\r\n0\r\n\r\n");
-    refuse("0X1\r\na\r\n0\r\n\r\n");
+fn size_with_0x_is_rejected() {
+    reject("0x1\r\na\r\n0\r\n\r\n");
+    reject("0X1\r\na\r\n0\r\n\r\n");
 }
 
 #[test]
-fn size_above_2_to_the_63_is_refused() {
+fn size_above_2_to_the_63_is_rejected() {
     for size in ["8000000000000000", "ffffffffffffffff", "10000000000000001", "00000000000000001"] {
-        assert!(matches!(refuse(format!("{size}\r\n")), HttpError::Malformed(_)), "{size}");
+        assert!(matches!(reject(format!("{size}\r\n")), HttpError::Malformed(_)), "{size}");
     }
-    // Two sizes whose sum passes 64 bits are over any limit before they overflow.
+    // A size that could overflow the total already exceeds the limit.
     let outcome = Decoder::new().decode(b"7fffffffffffffff\r\n", &mut Vec::new(), LIMIT);
     assert_eq!(outcome, Err(HttpError::BodyTooLarge { bytes: i64::MAX as u64, bytes_max: LIMIT as u64 }));
 }
 
 #[test]
-fn size_that_is_not_hexadecimal_alone_is_refused() {
+fn size_that_is_not_hexadecimal_alone_is_rejected() {
     for size in ["", "-1", "+1", " 1", "1 ", "g", "1_0", "\t1", "1,1", ";a"] {
-        refuse(format!("{size}\r\na\r\n0\r\n\r\n"));
+        reject(format!("{size}\r\na\r\n0\r\n\r\n"));
     }
 }
 
 #[test]
-fn line_feed_alone_is_refused() {
-    refuse("1\na\r\n0\r\n\r\n");
-    refuse("1\r\na\n0\r\n\r\n");
-    refuse("1\r\na\r\n0\n\r\n");
-    refuse("1\r\na\r\n0\r\n\n");
-    refuse("1\rx");
+fn line_feed_alone_is_rejected() {
+    reject("1\na\r\n0\r\n\r\n");
+    reject("1\r\na\n0\r\n\r\n");
+    reject("1\r\na\r\n0\n\r\n");
+    reject("1\r\na\r\n0\r\n\n");
+    reject("1\rx");
 }
 
 #[test]
-fn data_of_another_length_than_its_size_is_refused() {
-    refuse("1\r\nab\r\n0\r\n\r\n");
-    refuse("3\r\nab\r\n0\r\n\r\n");
+fn data_of_another_length_than_its_size_is_rejected() {
+    reject("1\r\nab\r\n0\r\n\r\n");
+    reject("3\r\nab\r\n0\r\n\r\n");
 }
 
 #[test]
@@ -125,9 +125,9 @@ fn missing_last_crlf_is_not_the_end() {
     for end in 0..body.len() {
         assert_eq!(decode(&body[..end], 1000, LIMIT), Ok(None), "at {end}");
     }
-    // The next request is not taken for a trailer.
-    refuse("1\r\na\r\n0\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    refuse("1\r\na\r\n0\r\n\rX");
+    // The next request must not be accepted as a trailer.
+    reject("1\r\na\r\n0\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    reject("1\r\na\r\n0\r\n\rX");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn harmless_trailers_are_dropped() {
 }
 
 #[test]
-fn forbidden_trailers_are_refused() {
+fn forbidden_trailers_are_rejected() {
     for name in [
         "Transfer-Encoding",
         "content-length",
@@ -165,12 +165,12 @@ fn forbidden_trailers_are_refused() {
         "Sec-Fetch-Site",
         "Cache-Control",
     ] {
-        refuse(format!("0\r\n{name}: 1\r\n\r\n"));
+        reject(format!("0\r\n{name}: 1\r\n\r\n"));
     }
 }
 
 #[test]
-fn malformed_trailers_are_refused() {
+fn malformed_trailers_are_rejected() {
     for line in [
         ": 1",
         "X Y: 1",
@@ -183,20 +183,20 @@ fn malformed_trailers_are_refused() {
         "X: a\u{7f}",
         "X: a\nb",
     ] {
-        refuse(format!("0\r\nX: 1\r\n{line}\r\n\r\n"));
+        reject(format!("0\r\nX: 1\r\n{line}\r\n\r\n"));
     }
 }
 
 #[test]
-fn trailers_over_their_bound_are_refused() {
+fn trailers_over_their_bound_are_rejected() {
     let line = |bytes: usize| format!("0\r\nX: {}\r\n\r\n", "a".repeat(bytes - 3));
     accept(&line(TRAILER_BYTES_MAX));
-    refuse(line(TRAILER_BYTES_MAX + 1));
-    refuse(format!("0\r\n{}", "X: 1\r\n".repeat(TRAILER_BYTES_MAX)));
+    reject(line(TRAILER_BYTES_MAX + 1));
+    reject(format!("0\r\n{}", "X: 1\r\n".repeat(TRAILER_BYTES_MAX)));
 }
 
 #[test]
-fn a_body_over_its_limit_is_refused_before_it_is_stored() {
+fn a_body_over_its_limit_is_rejected_before_it_is_stored() {
     let mut out = Vec::new();
     let error = Decoder::new().decode(b"4\r\nabcd\r\n7\r\nefghijk\r\n0\r\n\r\n", &mut out, 10).unwrap_err();
     assert_eq!(error, HttpError::BodyTooLarge { bytes: 11, bytes_max: 10 });
@@ -208,7 +208,7 @@ fn a_body_over_its_limit_is_refused_before_it_is_stored() {
 
 proptest! {
     #[test]
-    fn what_the_answer_side_writes_comes_back(
+    fn encoded_chunks_round_trip(
         chunks in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..300), 0..8),
         piece in 1_usize..64,
     ) {

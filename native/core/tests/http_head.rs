@@ -1,5 +1,4 @@
-//! What a request head may be: every form that two servers could read differently is refused, the rest comes
-//! out as sent.
+//! Request head parsing: ambiguous forms are rejected and valid ones are preserved.
 
 use proptest::prelude::*;
 use sprawl_core::http::head::{parse, Framing, Head, Method};
@@ -12,7 +11,7 @@ fn accept(bytes: &[u8]) -> Head<'_> {
     parse(bytes).expect("well-formed").expect("complete")
 }
 
-fn refuse(bytes: impl AsRef<[u8]>) -> HttpError {
+fn reject(bytes: impl AsRef<[u8]>) -> HttpError {
     let bytes = bytes.as_ref();
     match parse(bytes) {
         Err(error) => error,
@@ -20,9 +19,9 @@ fn refuse(bytes: impl AsRef<[u8]>) -> HttpError {
     }
 }
 
-/// A publish with these lines after `Host`; asserts the answer is 400.
-fn refuse_fields(fields: &str) -> HttpError {
-    let error = refuse(format!("POST /publish HTTP/1.1\r\nHost: a\r\n{fields}\r\n"));
+/// Asserts that a publish with these extra header lines fails with 400.
+fn reject_fields(fields: &str) -> HttpError {
+    let error = reject(format!("POST /publish HTTP/1.1\r\nHost: a\r\n{fields}\r\n"));
     assert_eq!(error.code().status(), 400, "{fields:?}");
     error
 }
@@ -31,10 +30,10 @@ fn framing(fields: &str) -> Framing {
     accept(format!("POST /publish HTTP/1.1\r\nHost: a\r\n{fields}\r\n").as_bytes()).framing
 }
 
-// What is accepted.
+// Valid requests.
 
 #[test]
-fn a_publish_of_curl_comes_out_as_sent() {
+fn a_curl_publish_is_parsed_exactly() {
     let bytes = b"POST /v1/topics/a%20b/messages?x=%zz&y HTTP/1.1\r\nHost: localhost:8080\r\nUser-Agent: curl/8.5.0\r\n\
         Accept: */*\r\nContent-Type:  text/plain; charset=utf-8 \t\r\nContent-Length: 5\r\nX-Empty:\r\n\r\nhello";
     let head = accept(bytes);
@@ -94,7 +93,7 @@ fn keep_alive_follows_version_and_connection() {
 }
 
 #[test]
-fn a_websocket_handshake_is_seen() {
+fn a_websocket_handshake_is_detected() {
     let upgrade = |method: &str, fields: &str| {
         accept(format!("{method} / HTTP/1.1\r\nHost: a\r\n{fields}\r\n").as_bytes()).upgrade_websocket
     };
@@ -105,7 +104,7 @@ fn a_websocket_handshake_is_seen() {
 }
 
 #[test]
-fn expect_continue_is_seen_where_a_body_follows() {
+fn expect_continue_requires_a_body() {
     let expect =
         |head: &str| accept(format!("{head}Expect: 100-Continue\r\n\r\n").as_bytes()).expect_continue;
     assert!(expect("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n"));
@@ -115,7 +114,7 @@ fn expect_continue_is_seen_where_a_body_follows() {
 }
 
 #[test]
-fn record_headers_are_announced() {
+fn record_headers_are_detected() {
     for field in ["Sprawl-Header-Tenant: 7", "ce-id: 1", "CE-Type: x"] {
         let bytes = format!("POST / HTTP/1.1\r\nHost: a\r\n{field}\r\n\r\n");
         assert!(accept(bytes.as_bytes()).has_record_headers, "{field}");
@@ -150,7 +149,7 @@ fn host_takes_names_addresses_and_ports() {
 }
 
 #[test]
-fn framing_headers_are_taken_in_their_one_spelling() {
+fn canonical_framing_headers_are_accepted() {
     assert_eq!(framing(""), Framing::None);
     assert_eq!(framing("Content-Length: 0\r\n"), Framing::Length(0));
     assert_eq!(framing("content-length:5\r\n"), Framing::Length(5));
@@ -165,185 +164,185 @@ fn lists_may_come_in_several_fields() {
     assert_eq!(head.get_str(Known::Accept), Some("a/b"));
 }
 
-// The smuggling list: one test an item.
+// Ambiguous or malformed requests, including known request smuggling forms.
 
 #[test]
-fn content_length_with_transfer_encoding_is_refused() {
-    refuse_fields("Content-Length: 5\r\nTransfer-Encoding: chunked\r\n");
-    refuse_fields("Transfer-Encoding: chunked\r\nContent-Length: 0\r\n");
+fn content_length_with_transfer_encoding_is_rejected() {
+    reject_fields("Content-Length: 5\r\nTransfer-Encoding: chunked\r\n");
+    reject_fields("Transfer-Encoding: chunked\r\nContent-Length: 0\r\n");
 }
 
 #[test]
-fn two_equal_content_lengths_are_refused() {
+fn two_equal_content_lengths_are_rejected() {
     assert_eq!(
-        refuse_fields("Content-Length: 5\r\nContent-Length: 5\r\n"),
+        reject_fields("Content-Length: 5\r\nContent-Length: 5\r\n"),
         HttpError::DuplicateHeader(Known::ContentLength)
     );
-    refuse_fields("Content-Length: 5, 5\r\n");
+    reject_fields("Content-Length: 5, 5\r\n");
 }
 
 #[test]
-fn two_different_content_lengths_are_refused() {
-    refuse_fields("Content-Length: 5\r\ncontent-length: 6\r\n");
-    refuse_fields("Content-Length: 5,6\r\n");
+fn two_different_content_lengths_are_rejected() {
+    reject_fields("Content-Length: 5\r\ncontent-length: 6\r\n");
+    reject_fields("Content-Length: 5,6\r\n");
 }
 
 #[test]
-fn content_length_with_a_sign_is_refused() {
-    refuse_fields("Content-Length: +5\r\n");
-    refuse_fields("Content-Length: -5\r\n");
+fn content_length_with_a_sign_is_rejected() {
+    reject_fields("Content-Length: +5\r\n");
+    reject_fields("Content-Length: -5\r\n");
 }
 
 #[test]
-fn content_length_with_a_blank_is_refused() {
+fn content_length_with_a_blank_is_rejected() {
     for value in [" 5 ", "  5", " 5 5", "\t5", " 5\t", " "] {
-        refuse_fields(&format!("Content-Length:{value}\r\n"));
+        reject_fields(&format!("Content-Length:{value}\r\n"));
     }
-    refuse_fields("Content-Length : 5\r\n");
+    reject_fields("Content-Length : 5\r\n");
 }
 
 #[test]
-fn content_length_in_hexadecimal_is_refused() {
-    refuse_fields("Content-Length: 0x5\r\n");
-    refuse_fields("Content-Length: f\r\n");
+fn content_length_in_hexadecimal_is_rejected() {
+    reject_fields("Content-Length: 0x5\r\n");
+    reject_fields("Content-Length: f\r\n");
 }
 
 #[test]
-fn content_length_empty_padded_or_overflowing_is_refused() {
+fn content_length_empty_padded_or_overflowing_is_rejected() {
     for value in ["", "05", "00", "5.0", "5;", "18446744073709551621", "9999999999999999999"] {
-        refuse_fields(&format!("Content-Length: {value}\r\n"));
+        reject_fields(&format!("Content-Length: {value}\r\n"));
     }
 }
 
 #[test]
-fn chunked_with_a_tab_is_refused() {
-    refuse_fields("Transfer-Encoding:\tchunked\r\n");
-    refuse_fields("Transfer-Encoding: chunked\t\r\n");
-    refuse_fields("Transfer-Encoding: \tchunked\r\n");
-    refuse_fields("Transfer-Encoding: chunked \r\n");
-    refuse_fields("Transfer-Encoding: \x0bchunked\r\n");
+fn chunked_with_a_tab_is_rejected() {
+    reject_fields("Transfer-Encoding:\tchunked\r\n");
+    reject_fields("Transfer-Encoding: chunked\t\r\n");
+    reject_fields("Transfer-Encoding: \tchunked\r\n");
+    reject_fields("Transfer-Encoding: chunked \r\n");
+    reject_fields("Transfer-Encoding: \x0bchunked\r\n");
 }
 
 #[test]
-fn chunked_with_capitals_is_refused() {
-    refuse_fields("Transfer-Encoding: Chunked\r\n");
-    refuse_fields("Transfer-Encoding: chunKed\r\n");
+fn chunked_with_capitals_is_rejected() {
+    reject_fields("Transfer-Encoding: Chunked\r\n");
+    reject_fields("Transfer-Encoding: chunKed\r\n");
 }
 
 #[test]
-fn chunked_twice_is_refused() {
-    refuse_fields("Transfer-Encoding: chunked, chunked\r\n");
-    refuse_fields("Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n");
+fn chunked_twice_is_rejected() {
+    reject_fields("Transfer-Encoding: chunked, chunked\r\n");
+    reject_fields("Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n");
 }
 
 #[test]
-fn chunked_with_a_prefix_is_refused() {
+fn chunked_with_a_prefix_is_rejected() {
     for value in ["xchunked", "gzip, chunked", "\"chunked\"", "chunked;q=1", "chunked, gzip", ""] {
-        refuse_fields(&format!("Transfer-Encoding: {value}\r\n"));
+        reject_fields(&format!("Transfer-Encoding: {value}\r\n"));
     }
 }
 
 #[test]
-fn transfer_encoding_identity_is_refused() {
-    refuse_fields("Transfer-Encoding: identity\r\n");
-    refuse_fields("Transfer-Encoding: chunked, identity\r\n");
+fn transfer_encoding_identity_is_rejected() {
+    reject_fields("Transfer-Encoding: identity\r\n");
+    reject_fields("Transfer-Encoding: chunked, identity\r\n");
 }
 
 #[test]
-fn transfer_encoding_in_http_1_0_is_refused() {
-    refuse("POST / HTTP/1.0\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n");
+fn transfer_encoding_in_http_1_0_is_rejected() {
+    reject("POST / HTTP/1.0\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n");
 }
 
 #[test]
-fn header_name_with_a_blank_is_refused() {
-    refuse_fields("X Y: 1\r\n");
-    refuse_fields("Transfer-Encoding : chunked\r\n");
-    refuse_fields("X-Y\t: 1\r\n");
-    refuse("GET / HTTP/1.1\r\n Host: a\r\n\r\n");
+fn header_name_with_a_blank_is_rejected() {
+    reject_fields("X Y: 1\r\n");
+    reject_fields("Transfer-Encoding : chunked\r\n");
+    reject_fields("X-Y\t: 1\r\n");
+    reject("GET / HTTP/1.1\r\n Host: a\r\n\r\n");
 }
 
 #[test]
 fn underscore_is_rejected_only_in_an_alias_of_a_known_header() {
-    refuse_fields("Content_Length: 5\r\n");
-    refuse_fields("Sprawl_Key: 1\r\n");
-    refuse_fields("Sprawl_Header_a: 1\r\n");
+    reject_fields("Content_Length: 5\r\n");
+    reject_fields("Sprawl_Key: 1\r\n");
+    reject_fields("Sprawl_Header_a: 1\r\n");
     assert!(!accept(b"GET / HTTP/1.1\r\nHost: a\r\nX_Y: 1\r\n\r\n").has_record_headers);
     assert!(accept(b"GET / HTTP/1.1\r\nHost: a\r\nSprawl-Header-a_b: 1\r\n\r\n").has_record_headers);
 }
 
 #[test]
-fn header_name_with_nul_is_refused() {
-    refuse_fields("X\0Y: 1\r\n");
-    refuse_fields("\0: 1\r\n");
+fn header_name_with_nul_is_rejected() {
+    reject_fields("X\0Y: 1\r\n");
+    reject_fields("\0: 1\r\n");
 }
 
 #[test]
-fn header_name_with_a_leading_colon_is_refused() {
-    refuse_fields(": 1\r\n");
-    refuse_fields(":Content-Length: 5\r\n");
-    refuse_fields("no colon\r\n");
+fn header_name_with_a_leading_colon_is_rejected() {
+    reject_fields(": 1\r\n");
+    reject_fields(":Content-Length: 5\r\n");
+    reject_fields("no colon\r\n");
 }
 
 #[test]
-fn folded_header_line_is_refused() {
-    refuse_fields("X: 1\r\n 2\r\n");
-    refuse_fields("X: 1\r\n\t2\r\n");
-    refuse_fields("Transfer-Encoding:\r\n chunked\r\n");
+fn folded_header_line_is_rejected() {
+    reject_fields("X: 1\r\n 2\r\n");
+    reject_fields("X: 1\r\n\t2\r\n");
+    reject_fields("Transfer-Encoding:\r\n chunked\r\n");
 }
 
 #[test]
-fn absolute_form_against_another_host_is_refused() {
+fn absolute_form_against_another_host_is_rejected() {
     for target in
         ["http://b/", "http://a:80/", "http://u@a/", "http:///x", "http://", "ftp://a/", "a/b", "a:80"]
     {
-        refuse(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"));
+        reject(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"));
     }
-    refuse("CONNECT a:80 HTTP/1.1\r\nHost: a:80\r\n\r\n");
-    refuse("GET * HTTP/1.1\r\nHost: a\r\n\r\n");
+    reject("CONNECT a:80 HTTP/1.1\r\nHost: a:80\r\n\r\n");
+    reject("GET * HTTP/1.1\r\nHost: a\r\n\r\n");
 }
 
 #[test]
-fn two_hosts_are_refused() {
-    refuse("GET / HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n");
-    refuse("GET / HTTP/1.0\r\nHost: a\r\nhost: b\r\n\r\n");
-    refuse("GET / HTTP/1.1\r\nHost: a, b\r\n\r\n");
+fn two_hosts_are_rejected() {
+    reject("GET / HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n");
+    reject("GET / HTTP/1.0\r\nHost: a\r\nhost: b\r\n\r\n");
+    reject("GET / HTTP/1.1\r\nHost: a, b\r\n\r\n");
 }
 
 #[test]
-fn missing_or_malformed_host_is_refused() {
-    refuse("GET / HTTP/1.1\r\n\r\n");
+fn missing_or_malformed_host_is_rejected() {
+    reject("GET / HTTP/1.1\r\n\r\n");
     for host in ["a b", "a/b", "u@a", "a:x", "[::1", "[::g]", ":80", "a:123456", "a\u{e9}"] {
-        refuse(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"));
+        reject(format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"));
     }
 }
 
 #[test]
-fn http_0_9_is_refused() {
-    refuse("GET /\r\n\r\n");
-    refuse("GET / \r\n\r\n");
-    refuse("GET / HTTP/0.9\r\nHost: a\r\n\r\n");
+fn http_0_9_is_rejected() {
+    reject("GET /\r\n\r\n");
+    reject("GET / \r\n\r\n");
+    reject("GET / HTTP/0.9\r\nHost: a\r\n\r\n");
 }
 
 #[test]
-fn other_versions_are_refused() {
-    refuse("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-    refuse("GET / HTTP/1.2\r\nHost: a\r\n\r\n");
-    refuse("GET / http/1.1\r\nHost: a\r\n\r\n");
-    refuse("GET / HTTP/1.1 \r\nHost: a\r\n\r\n");
+fn other_versions_are_rejected() {
+    reject("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+    reject("GET / HTTP/1.2\r\nHost: a\r\n\r\n");
+    reject("GET / http/1.1\r\nHost: a\r\n\r\n");
+    reject("GET / HTTP/1.1 \r\nHost: a\r\n\r\n");
 }
 
 #[test]
-fn get_with_a_body_is_refused() {
+fn get_with_a_body_is_rejected() {
     for method in ["GET", "HEAD"] {
-        refuse(format!("{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n"));
-        refuse(format!("{method} / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"));
+        reject(format!("{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n"));
+        reject(format!("{method} / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"));
     }
     assert_eq!(accept(b"GET / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").framing, Framing::Length(0));
 }
 
 #[test]
-fn expect_of_something_else_is_refused() {
-    refuse_fields("Content-Length: 5\r\nExpect: 200-ok\r\n");
+fn expect_of_something_else_is_rejected() {
+    reject_fields("Content-Length: 5\r\nExpect: 200-ok\r\n");
 }
 
 #[test]
@@ -353,48 +352,48 @@ fn upgrade_to_h2c_is_ignored() {
 }
 
 #[test]
-fn line_feed_alone_is_refused() {
-    refuse("GET / HTTP/1.1\nHost: a\n\n");
-    refuse("GET / HTTP/1.1\nHost: a\r\n\r\n");
-    refuse("GET / HTTP/1.1\r\nHost: a\n\r\n");
-    refuse("GET / HTTP/1.1\r\nHost: a \n\r\n");
-    refuse("GET / HTTP/1.1\r\nHost:\nX: a\r\n\r\n");
-    refuse("GET / HTTP/1.1\r\nHost: a\r\n\n");
-    refuse("\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    refuse("\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    refuse("GET / HTTP/1.1\r\nHost: a\rX: b\r\n\r\n");
+fn line_feed_alone_is_rejected() {
+    reject("GET / HTTP/1.1\nHost: a\n\n");
+    reject("GET / HTTP/1.1\nHost: a\r\n\r\n");
+    reject("GET / HTTP/1.1\r\nHost: a\n\r\n");
+    reject("GET / HTTP/1.1\r\nHost: a \n\r\n");
+    reject("GET / HTTP/1.1\r\nHost:\nX: a\r\n\r\n");
+    reject("GET / HTTP/1.1\r\nHost: a\r\n\n");
+    reject("\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    reject("\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    reject("GET / HTTP/1.1\r\nHost: a\rX: b\r\n\r\n");
 }
 
 #[test]
-fn control_characters_in_values_are_refused() {
+fn control_characters_in_values_are_rejected() {
     for byte in (0_u8..32).chain([127]).filter(|&byte| byte != b'\t') {
         let mut bytes = b"GET / HTTP/1.1\r\nHost: a\r\nX: 1".to_vec();
         bytes.push(byte);
         bytes.extend_from_slice(b"2\r\n\r\n");
-        refuse(bytes);
+        reject(bytes);
     }
 }
 
 #[test]
-fn characters_outside_rfc_3986_in_the_target_are_refused() {
+fn characters_outside_rfc_3986_in_the_target_are_rejected() {
     for target in
         ["/a\"b", "/a<b", "/a\\b", "/a`b", "/a{b}", "/a#b", "/a?x=#", "/a?x=\x7f", "/\u{e9}", "/\x7f"]
     {
-        refuse(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"));
+        reject(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"));
     }
-    refuse("GET  / HTTP/1.1\r\nHost: a\r\n\r\n");
-    refuse("GET\t/ HTTP/1.1\r\nHost: a\r\n\r\n");
+    reject("GET  / HTTP/1.1\r\nHost: a\r\n\r\n");
+    reject("GET\t/ HTTP/1.1\r\nHost: a\r\n\r\n");
 }
 
 #[test]
-fn malformed_percent_encoding_in_the_path_is_refused() {
+fn malformed_percent_encoding_in_the_path_is_rejected() {
     for target in ["/%", "/%4", "/%4g", "/a%zz/b", "/%?40"] {
-        refuse(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"));
+        reject(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"));
     }
 }
 
 #[test]
-fn request_line_over_its_bound_is_refused() {
+fn request_line_over_its_bound_is_rejected() {
     let line = |bytes: usize| {
         let target = "a".repeat(bytes - "GET / HTTP/1.1".len());
         format!("GET /{target} HTTP/1.1\r\n")
@@ -402,40 +401,40 @@ fn request_line_over_its_bound_is_refused() {
     let longest = line(REQUEST_LINE_BYTES_MAX) + "Host: a\r\n\r\n";
     assert_eq!(accept(longest.as_bytes()).path.len(), REQUEST_LINE_BYTES_MAX - "GET  HTTP/1.1".len());
     let over = line(REQUEST_LINE_BYTES_MAX + 1) + "Host: a\r\n\r\n";
-    assert_eq!(refuse(&over), HttpError::RequestLineTooLong);
-    assert_eq!(refuse(&over[..REQUEST_LINE_BYTES_MAX + 2]), HttpError::RequestLineTooLong);
+    assert_eq!(reject(&over), HttpError::RequestLineTooLong);
+    assert_eq!(reject(&over[..REQUEST_LINE_BYTES_MAX + 2]), HttpError::RequestLineTooLong);
     assert!(parse(&over.as_bytes()[..=REQUEST_LINE_BYTES_MAX]).unwrap().is_none());
     assert_eq!(HttpError::RequestLineTooLong.code(), Code::BadRequest);
 }
 
 #[test]
-fn head_over_its_bound_is_refused() {
+fn head_over_its_bound_is_rejected() {
     let head = |bytes: usize| {
         let fixed = "GET / HTTP/1.1\r\nHost: a\r\nX: \r\n\r\n";
         format!("GET / HTTP/1.1\r\nHost: a\r\nX: {}\r\n\r\n", "a".repeat(bytes - fixed.len()))
     };
     assert_eq!(accept(head(HEAD_BYTES_MAX).as_bytes()).consumed, HEAD_BYTES_MAX);
     let over = head(HEAD_BYTES_MAX + 1);
-    assert_eq!(refuse(&over), HttpError::HeadTooLarge);
+    assert_eq!(reject(&over), HttpError::HeadTooLarge);
     assert!(parse(&over.as_bytes()[..HEAD_BYTES_MAX - 1]).unwrap().is_none());
-    assert_eq!(refuse(&over[..HEAD_BYTES_MAX]), HttpError::HeadTooLarge);
+    assert_eq!(reject(&over[..HEAD_BYTES_MAX]), HttpError::HeadTooLarge);
     assert_eq!(HttpError::HeadTooLarge.code().status(), 431);
-    assert_eq!(refuse(head(10 * 1024 * 1024)), HttpError::HeadTooLarge);
+    assert_eq!(reject(head(10 * 1024 * 1024)), HttpError::HeadTooLarge);
 }
 
 #[test]
-fn fields_over_their_count_are_refused() {
+fn fields_over_their_count_are_rejected() {
     let head = |count: usize| {
         let fields: String = vec!["X: 1\r\n"; count - 1].concat();
         format!("GET / HTTP/1.1\r\nHost: a\r\n{fields}\r\n")
     };
     assert_eq!(accept(head(HEADERS_COUNT_MAX).as_bytes()).headers().count(), HEADERS_COUNT_MAX);
-    assert_eq!(refuse(head(HEADERS_COUNT_MAX + 1)), HttpError::TooManyHeaders);
-    assert_eq!(refuse(head(100_000)).code().status(), 431);
+    assert_eq!(reject(head(HEADERS_COUNT_MAX + 1)), HttpError::TooManyHeaders);
+    assert_eq!(reject(head(100_000)).code().status(), 431);
 }
 
 #[test]
-fn two_fields_of_one_meaning_are_refused() {
+fn duplicate_singleton_headers_are_rejected() {
     for &known in Known::ALL.iter().filter(|known| known.is_singleton()) {
         let fields = match known {
             Known::ContentLength => "Content-Length: 1\r\nContent-Length: 1\r\n".to_owned(),
@@ -444,13 +443,13 @@ fn two_fields_of_one_meaning_are_refused() {
             Known::Host => continue,
             _ => format!("{}: 1\r\n", known.name()).repeat(2),
         };
-        assert_eq!(refuse_fields(&fields), HttpError::DuplicateHeader(known));
+        assert_eq!(reject_fields(&fields), HttpError::DuplicateHeader(known));
     }
 }
 
-// Against httparse, which is more lenient everywhere and the oracle for what we accept.
+// Differential tests against httparse, which accepts a superset.
 
-/// Pieces of heads, good and bad, so that random strings of them come near the grammar.
+/// Generates nearly valid heads from valid and invalid fragments.
 fn near_head() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         Just("\r\n".to_owned()),
@@ -474,7 +473,7 @@ fn near_head() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn what_is_accepted_is_what_httparse_read(bytes in near_head()) {
+    fn accepted_heads_match_httparse(bytes in near_head()) {
         let mut fields = [httparse::EMPTY_HEADER; HEADERS_COUNT_MAX];
         let mut oracle = httparse::Request::new(&mut fields);
         let outcome = oracle.parse(&bytes);
@@ -494,7 +493,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_judged_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(Some(head)) = parse(&bytes) {
             prop_assert!(head.consumed <= bytes.len());
         }

@@ -1,4 +1,4 @@
-//! Answers: heads that any client reads, lengths that fit their bodies, problems in both shapes.
+//! Response serialization: heads, body framing and both error formats.
 
 use proptest::prelude::*;
 use serde_json::{json, Value};
@@ -7,24 +7,24 @@ use sprawl_core::problem::{Code, Outcome, Problem};
 
 const DATE: &[u8; 29] = b"Sun, 06 Nov 1994 08:49:37 GMT";
 
-/// Reads an answer with `httparse`: status, headers in lower case, body.
+/// Parses a response with `httparse` into its status, lowercased headers and body.
 fn read(bytes: &[u8]) -> (u16, Vec<(String, String)>, &[u8]) {
     let mut fields = [httparse::EMPTY_HEADER; 32];
-    let mut answer = httparse::Response::new(&mut fields);
-    let length = answer.parse(bytes).expect("well-formed").unwrap();
-    let headers = answer
+    let mut response = httparse::Response::new(&mut fields);
+    let length = response.parse(bytes).expect("well-formed").unwrap();
+    let headers = response
         .headers
         .iter()
         .map(|field| (field.name.to_ascii_lowercase(), String::from_utf8(field.value.to_vec()).unwrap()))
         .collect();
-    (answer.code.unwrap(), headers, &bytes[length..])
+    (response.code.unwrap(), headers, &bytes[length..])
 }
 
 fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }
 
-fn answer(status: u16, connection: Connection, body: &[u8]) -> Vec<u8> {
+fn response(status: u16, connection: Connection, body: &[u8]) -> Vec<u8> {
     let mut out = b"before".to_vec();
     response::begin(&mut out, status, DATE, "text/plain", connection);
     let mark = response::begin_body(&mut out);
@@ -35,14 +35,14 @@ fn answer(status: u16, connection: Connection, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn an_answer_has_its_head_to_the_byte() {
+fn a_response_is_serialized_exactly() {
     let expected = "HTTP/1.1 200 OK\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\nContent-Type: text/plain\r\n\
         Content-Length: 5\r\n\r\nhello";
-    assert_eq!(answer(200, Connection::Implied, b"hello"), expected.as_bytes());
+    assert_eq!(response(200, Connection::Implied, b"hello"), expected.as_bytes());
 }
 
 #[test]
-fn an_answer_without_a_body_has_neither_type_nor_length() {
+fn a_bodyless_response_has_no_type_or_length() {
     let mut out = Vec::new();
     response::begin(&mut out, 204, DATE, "", Connection::Implied);
     response::end_head(&mut out);
@@ -52,13 +52,13 @@ fn an_answer_without_a_body_has_neither_type_nor_length() {
 #[test]
 fn lengths_of_any_number_of_digits_fit() {
     for bytes in [0, 1, 9, 10, 99, 100, 999, 1_000, 99_999] {
-        let out = answer(201, Connection::Close, &vec![b'x'; bytes]);
+        let out = response(201, Connection::Close, &vec![b'x'; bytes]);
         let (status, headers, body) = read(&out);
         assert_eq!((status, body.len()), (201, bytes));
         assert_eq!(header(&headers, "content-length"), Some(bytes.to_string().as_str()));
         assert_eq!(header(&headers, "connection"), Some("close"));
     }
-    let out = answer(503, Connection::KeepAlive, b"");
+    let out = response(503, Connection::KeepAlive, b"");
     assert_eq!(header(&read(&out).1, "connection"), Some("keep-alive"));
 }
 
@@ -74,16 +74,16 @@ fn head_keeps_the_length_and_drops_the_body() {
 }
 
 #[test]
-fn header_values_cannot_split_an_answer() {
+fn header_values_cannot_split_a_response() {
     let mut out = b"HTTP/1.1 200 OK\r\n".to_vec();
     response::header(&mut out, "X", b"a\r\nSet-Cookie: b\0\x7f");
     assert_eq!(out, b"HTTP/1.1 200 OK\r\nX: a??Set-Cookie: b??\r\n");
 }
 
 #[test]
-fn every_code_that_is_answered_has_a_reason_phrase() {
+fn every_error_status_has_a_reason_phrase() {
     for &code in Code::ALL {
-        // Damage of the log is met below the edges and never an answer.
+        // Log corruption is an internal error that is never sent as a response.
         if code == Code::LogDamaged {
             assert_eq!(code.status(), 0);
             continue;
@@ -106,16 +106,16 @@ fn chunks_are_framed_in_hexadecimal() {
 }
 
 #[test]
-fn a_problem_has_every_member_of_rfc_9457_and_ours() {
+fn a_problem_has_all_standard_and_extension_fields() {
     let mut out = Vec::new();
     let problem = Problem::new(Code::InvalidMember, "ttl_s \"x\"").at("/messages/3/ttl_s");
-    let refusal = Refusal {
+    let rejection = Refusal {
         connection: Connection::Implied,
         instance: "/v1/topics/t/messages",
         request_id: "r1",
         ..Refusal::closing(DATE)
     };
-    response::problem(&mut out, &problem, &refusal);
+    response::problem(&mut out, &problem, &rejection);
     let (status, headers, body) = read(&out);
     assert_eq!((status, header(&headers, "content-type")), (400, Some("application/problem+json")));
     assert_eq!(header(&headers, "retry-after"), None);
@@ -128,7 +128,7 @@ fn a_problem_has_every_member_of_rfc_9457_and_ours() {
 }
 
 #[test]
-fn what_a_problem_does_not_know_is_left_out() {
+fn empty_problem_fields_are_omitted() {
     let mut out = Vec::new();
     response::write_problem(&mut out, &Problem::new(Code::Busy, "d"), &Refusal::closing(DATE));
     let expected = r#"{"type":"urn:sprawl:problem:busy","title":"Server is too busy","status":503,"detail":"d","code":"busy","retryable":true,"outcome":"none"}"#;
@@ -136,7 +136,7 @@ fn what_a_problem_does_not_know_is_left_out() {
 }
 
 #[test]
-fn the_alias_error_is_the_bytes_of_the_original() {
+fn a_legacy_error_is_serialized_exactly() {
     let mut out = Vec::new();
     let problem = Problem::new(Code::MissingField, "Missing required field: topic").at("/topic");
     response::alias_error(&mut out, &problem, &Refusal::closing(DATE));
@@ -148,11 +148,11 @@ fn the_alias_error_is_the_bytes_of_the_original() {
 }
 
 #[test]
-fn the_alias_error_of_a_busy_node_says_when_to_come_back() {
+fn a_legacy_busy_error_has_retry_after() {
     let mut out = Vec::new();
     let problem = Problem::new(Code::Busy, "Server is too busy, please retry later");
-    let refusal = Refusal { outcome: Outcome::Unknown, has_success_member: true, ..Refusal::closing(DATE) };
-    response::alias_error(&mut out, &problem, &refusal);
+    let rejection = Refusal { outcome: Outcome::Unknown, has_success_member: true, ..Refusal::closing(DATE) };
+    response::alias_error(&mut out, &problem, &rejection);
     let (_, headers, body) = read(&out);
     assert_eq!(header(&headers, "retry-after"), Some("1"));
     let expected = json!({
@@ -163,17 +163,17 @@ fn the_alias_error_of_a_busy_node_says_when_to_come_back() {
 }
 
 #[test]
-fn a_method_not_allowed_names_the_others() {
+fn method_not_allowed_has_an_allow_header() {
     let mut out = Vec::new();
-    let refusal = Refusal { allow: Some("GET, HEAD"), head_only: true, ..Refusal::closing(DATE) };
-    response::problem(&mut out, &Problem::new(Code::MethodNotAllowed, "d"), &refusal);
+    let rejection = Refusal { allow: Some("GET, HEAD"), head_only: true, ..Refusal::closing(DATE) };
+    response::problem(&mut out, &Problem::new(Code::MethodNotAllowed, "d"), &rejection);
     let (status, headers, body) = read(&out);
     assert_eq!((status, header(&headers, "allow"), body), (405, Some("GET, HEAD"), b"".as_slice()));
 }
 
 proptest! {
     #[test]
-    fn a_problem_is_json_whatever_it_says(detail in "(\\PC|[\\x00-\\x7f]){0,40}", location in "\\PC{0,20}") {
+    fn any_problem_text_produces_valid_json(detail in "(\\PC|[\\x00-\\x7f]){0,40}", location in "\\PC{0,20}") {
         let problem = Problem::new(Code::BadJson, detail.clone()).at(location.clone());
         let mut out = Vec::new();
         response::problem(&mut out, &problem, &Refusal::closing(DATE));

@@ -1,5 +1,4 @@
-//! Publishes in JSON: what comes out is what `serde_json::Value` holds, and every refusal points at its
-//! member.
+//! JSON publish parsing: results match `serde_json::Value`, and each error points at its field.
 
 use std::ops::ControlFlow;
 
@@ -16,7 +15,7 @@ fn accept(text: &str) -> Item<'_> {
     parse_item(text.as_bytes(), true).expect(text)
 }
 
-fn refuse(text: impl AsRef<[u8]>) -> (Code, String) {
+fn reject(text: impl AsRef<[u8]>) -> (Code, String) {
     let problem = parse_item(text.as_ref(), true).expect_err("must be refused");
     (problem.code, problem.location)
 }
@@ -25,7 +24,7 @@ fn invalid(location: &str) -> (Code, String) {
     (Code::InvalidMember, location.to_owned())
 }
 
-/// Every message of a batch, or the problem of the whole.
+/// Returns each message of a batch, or the error that fails the whole body.
 fn batch(body: impl AsRef<[u8]>) -> Result<Vec<Result<Vec<u8>, Problem>>, Problem> {
     let mut items = Vec::new();
     let count = for_each_message(body.as_ref(), |index, item| {
@@ -75,7 +74,7 @@ fn text_without_escapes_is_borrowed() {
 }
 
 #[test]
-fn null_says_not_given() {
+fn null_means_absent() {
     let item = accept(
         r#"{"payload":"x","base64":null,"key":null,"headers":null,"ttl_s":null,"idempotency_key":null,"at":null}"#,
     );
@@ -84,16 +83,16 @@ fn null_says_not_given() {
 
 #[test]
 fn exactly_one_value_is_needed() {
-    assert_eq!(refuse("{}").0, Code::MissingMember);
-    assert_eq!(refuse(r#"{"payload":null}"#).0, Code::MissingMember);
-    assert_eq!(refuse(r#"{"payload":"a","json":1}"#), invalid(""));
-    assert_eq!(refuse(r#"{"json":null,"base64":""}"#), invalid(""));
+    assert_eq!(reject("{}").0, Code::MissingMember);
+    assert_eq!(reject(r#"{"payload":null}"#).0, Code::MissingMember);
+    assert_eq!(reject(r#"{"payload":"a","json":1}"#), invalid(""));
+    assert_eq!(reject(r#"{"json":null,"base64":""}"#), invalid(""));
 }
 
 #[test]
-fn unknown_members_are_refused_with_their_pointer() {
-    assert_eq!(refuse(r#"{"payload":"a","Key":"k"}"#), invalid("/Key"));
-    assert_eq!(refuse(r#"{"payload":"a","a/b~":{"x":[1]}}"#), invalid("/a~1b~0"));
+fn unknown_members_are_rejected_with_their_pointer() {
+    assert_eq!(reject(r#"{"payload":"a","Key":"k"}"#), invalid("/Key"));
+    assert_eq!(reject(r#"{"payload":"a","a/b~":{"x":[1]}}"#), invalid("/a~1b~0"));
     assert_eq!(
         parse_item(br#"{"payload":"a","Key":{"x":[1]}}"#, false),
         parse_item(br#"{"payload":"a"}"#, true)
@@ -101,10 +100,10 @@ fn unknown_members_are_refused_with_their_pointer() {
 }
 
 #[test]
-fn repeated_members_are_refused() {
-    assert_eq!(refuse(r#"{"payload":"a","payload":"a"}"#), invalid("/payload"));
-    assert_eq!(refuse(r#"{"payload":"a","at":1,"at":1}"#), invalid("/at"));
-    assert_eq!(refuse(r#"{"payload":"a","headers":{"h":"1","\u0068":"2"}}"#), invalid("/headers/h"));
+fn repeated_members_are_rejected() {
+    assert_eq!(reject(r#"{"payload":"a","payload":"a"}"#), invalid("/payload"));
+    assert_eq!(reject(r#"{"payload":"a","at":1,"at":1}"#), invalid("/at"));
+    assert_eq!(reject(r#"{"payload":"a","headers":{"h":"1","\u0068":"2"}}"#), invalid("/headers/h"));
     let item =
         parse_item(br#"{"payload":"a","headers":{"h":"1","h":"2"},"payload":"b"}"#, false).expect("lenient");
     assert_eq!(item.content.as_bytes(), b"b");
@@ -114,7 +113,7 @@ fn repeated_members_are_refused() {
 }
 
 #[test]
-fn members_of_another_type_are_refused() {
+fn members_of_another_type_are_rejected() {
     for (text, location) in [
         (r#"{"payload":1}"#, "/payload"),
         (r#"{"payload":{"a":1}}"#, "/payload"),
@@ -126,7 +125,7 @@ fn members_of_another_type_are_refused() {
         (r#"{"payload":"a","headers":{"h":1}}"#, "/headers/h"),
         (r#"{"payload":"a","idempotency_key":5}"#, "/idempotency_key"),
     ] {
-        assert_eq!(refuse(text), invalid(location), "{text}");
+        assert_eq!(reject(text), invalid(location), "{text}");
     }
 }
 
@@ -147,14 +146,14 @@ fn ttl_is_a_whole_number_of_seconds_within_its_bound() {
 }
 
 #[test]
-fn bounds_hold_at_and_above() {
+fn field_size_limits_are_exact() {
     let text =
         |member: &str, bytes: usize| format!("{{\"payload\":\"a\",\"{member}\":\"{}\"}}", "x".repeat(bytes));
     accept(&text("key", KEY_BYTES_MAX));
-    assert_eq!(refuse(text("key", KEY_BYTES_MAX + 1)), invalid("/key"));
+    assert_eq!(reject(text("key", KEY_BYTES_MAX + 1)), invalid("/key"));
     accept(&text("idempotency_key", IDEMPOTENCY_KEY_BYTES_MAX));
-    assert_eq!(refuse(text("idempotency_key", IDEMPOTENCY_KEY_BYTES_MAX + 1)), invalid("/idempotency_key"));
-    assert_eq!(refuse(text("idempotency_key", 0)), invalid("/idempotency_key"));
+    assert_eq!(reject(text("idempotency_key", IDEMPOTENCY_KEY_BYTES_MAX + 1)), invalid("/idempotency_key"));
+    assert_eq!(reject(text("idempotency_key", 0)), invalid("/idempotency_key"));
     let problem = parse_item(text("key", KEY_BYTES_MAX + 1).as_bytes(), true).unwrap_err();
     assert!(problem.detail.contains("4097") && problem.detail.contains("4096"), "{}", problem.detail);
 }
@@ -164,15 +163,15 @@ fn payload_bound_counts_stored_bytes() {
     let whole = "x".repeat(PAYLOAD_BYTES_MAX);
     let too_large = |location: &str| (Code::TooLarge, location.to_owned());
     accept(&format!("{{\"payload\":\"{whole}\"}}"));
-    assert_eq!(refuse(format!("{{\"payload\":\"{whole}x\"}}")), too_large("/payload"));
-    assert_eq!(refuse(format!("{{\"json\":\"{whole}\"}}")), too_large("/json"));
+    assert_eq!(reject(format!("{{\"payload\":\"{whole}x\"}}")), too_large("/payload"));
+    assert_eq!(reject(format!("{{\"json\":\"{whole}\"}}")), too_large("/json"));
     let encoded = |bytes: usize| {
         let mut text = Vec::new();
         sprawl_core::json::base64::encode(&mut text, &vec![7; bytes]);
         format!("{{\"base64\":\"{}\"}}", String::from_utf8(text).unwrap())
     };
     assert_eq!(accept(&encoded(PAYLOAD_BYTES_MAX)).content.as_bytes().len(), PAYLOAD_BYTES_MAX);
-    assert_eq!(refuse(encoded(PAYLOAD_BYTES_MAX + 1)), too_large("/base64"));
+    assert_eq!(reject(encoded(PAYLOAD_BYTES_MAX + 1)), too_large("/base64"));
 }
 
 #[test]
@@ -183,34 +182,34 @@ fn headers_are_bounded_in_count_and_bytes() {
         format!("{{\"payload\":\"a\",\"headers\":{{{}}}}}", members.join(","))
     };
     assert_eq!(accept(&headers(RECORD_HEADERS_COUNT_MAX, 1)).headers.len(), RECORD_HEADERS_COUNT_MAX);
-    assert_eq!(refuse(headers(RECORD_HEADERS_COUNT_MAX + 1, 1)), invalid("/headers"));
+    assert_eq!(reject(headers(RECORD_HEADERS_COUNT_MAX + 1, 1)), invalid("/headers"));
     accept(&headers(1, RECORD_HEADERS_BYTES_MAX - 3));
-    assert_eq!(refuse(headers(1, RECORD_HEADERS_BYTES_MAX - 2)), invalid("/headers"));
+    assert_eq!(reject(headers(1, RECORD_HEADERS_BYTES_MAX - 2)), invalid("/headers"));
 }
 
 #[test]
-fn reserved_and_empty_header_names_are_refused() {
-    assert_eq!(refuse(r#"{"payload":"a","headers":{"\u0001":"x"}}"#).0, Code::InvalidMember);
-    assert_eq!(refuse(r#"{"payload":"a","headers":{"":"x"}}"#).0, Code::InvalidMember);
+fn reserved_and_empty_header_names_are_rejected() {
+    assert_eq!(reject(r#"{"payload":"a","headers":{"\u0001":"x"}}"#).0, Code::InvalidMember);
+    assert_eq!(reject(r#"{"payload":"a","headers":{"":"x"}}"#).0, Code::InvalidMember);
 }
 
 #[test]
-fn base64_that_is_not_canonical_is_refused() {
+fn base64_that_is_not_canonical_is_rejected() {
     for text in ["AP8", "AP9=", "A", "AP8=\\n", "_w==", "****"] {
-        assert_eq!(refuse(format!("{{\"base64\":\"{text}\"}}")), invalid("/base64"), "{text}");
+        assert_eq!(reject(format!("{{\"base64\":\"{text}\"}}")), invalid("/base64"), "{text}");
     }
 }
 
 #[test]
-fn json_deeper_than_its_bound_is_refused() {
+fn json_deeper_than_its_bound_is_rejected() {
     let nested = |depth: usize| format!("{{\"json\":{}{}}}", "[".repeat(depth), "]".repeat(depth));
     accept(&nested(JSON_DEPTH_MAX));
-    assert_eq!(refuse(nested(JSON_DEPTH_MAX + 1)), invalid("/json"));
+    assert_eq!(reject(nested(JSON_DEPTH_MAX + 1)), invalid("/json"));
     accept(&format!("{{\"json\":[\"{}\\\"[\"]}}", "[{".repeat(JSON_DEPTH_MAX)));
     // A million levels are skipped without a stack.
-    assert_eq!(refuse(nested(1_000_000)), invalid("/json"));
-    assert_eq!(refuse(nested(1_000_000).replace("json", "payload")), invalid("/payload"));
-    assert_eq!(refuse(nested(1_000_000).replace("json", "other")), invalid("/other"));
+    assert_eq!(reject(nested(1_000_000)), invalid("/json"));
+    assert_eq!(reject(nested(1_000_000).replace("json", "payload")), invalid("/payload"));
+    assert_eq!(reject(nested(1_000_000).replace("json", "other")), invalid("/other"));
 }
 
 #[test]
@@ -239,7 +238,7 @@ fn syntax_errors_are_bad_json() {
         "{\"nope\":1,\"payload\":",
         "\u{feff}{\"payload\":\"a\"}",
     ] {
-        assert_eq!(refuse(text).0, Code::BadJson, "{text:?}");
+        assert_eq!(reject(text).0, Code::BadJson, "{text:?}");
     }
 }
 
@@ -250,15 +249,15 @@ fn bytes_that_are_not_utf_8_are_bad_json() {
         b"{\"json\":\"\xc0\xaf\"}",
         b"{\"x\":\"\xed\xa0\x80\",\"payload\":\"\"}",
     ] {
-        assert_eq!(refuse(bytes).0, Code::BadJson);
+        assert_eq!(reject(bytes).0, Code::BadJson);
     }
 }
 
 #[test]
-fn surrogates_are_paired_or_refused() {
+fn surrogates_are_paired_or_rejected() {
     assert_eq!(accept(r#"{"payload":"\ud83d\ude00"}"#).content.as_bytes(), "😀".as_bytes());
     for text in [r#"{"payload":"\ud83d"}"#, r#"{"payload":"\ude00"}"#, r#"{"payload":"\ud83dx"}"#] {
-        assert_eq!(refuse(text).0, Code::BadJson, "{text}");
+        assert_eq!(reject(text).0, Code::BadJson, "{text}");
     }
 }
 
@@ -276,7 +275,7 @@ fn messages_of_a_batch_come_in_order() {
 }
 
 #[test]
-fn a_bad_message_leaves_the_others_alone() {
+fn an_invalid_message_does_not_affect_the_others() {
     let items =
         batch(r#"{"messages":[{"payload":"a"},{"payload":"b","ttl_s":-1},7,{},{"payload":"e"}]}"#).unwrap();
     let locations: Vec<_> = items
@@ -287,7 +286,7 @@ fn a_bad_message_leaves_the_others_alone() {
 }
 
 #[test]
-fn a_syntax_error_anywhere_gives_no_message_at_all() {
+fn a_syntax_error_fails_the_whole_batch() {
     for tail in ["{\"payload\":\"b\"]}", "x]}", "", "]", "]}}", "],}", "{\"payload\":\"\u{1}\"}]}"] {
         let body = format!("{{\"messages\":[{{\"payload\":\"a\"}},{tail}");
         let mut calls = 0;
@@ -301,15 +300,15 @@ fn a_syntax_error_anywhere_gives_no_message_at_all() {
 
 #[test]
 fn a_batch_is_an_object_with_messages_alone() {
-    let refuse =
+    let reject =
         |body: &str| batch(body).map_err(|problem| (problem.code, problem.location)).expect_err(body);
-    assert_eq!(refuse("{}"), (Code::MissingMember, "/messages".into()));
-    assert_eq!(refuse(r#"{"messages":[],"extra":1}"#), invalid("/extra"));
-    assert_eq!(refuse(r#"{"messages":[],"messages":[]}"#), invalid("/messages"));
+    assert_eq!(reject("{}"), (Code::MissingMember, "/messages".into()));
+    assert_eq!(reject(r#"{"messages":[],"extra":1}"#), invalid("/extra"));
+    assert_eq!(reject(r#"{"messages":[],"messages":[]}"#), invalid("/messages"));
     for value in ["null", "{}", "\"a\"", "1", "-1", "1.5", "true"] {
-        assert_eq!(refuse(&format!("{{\"messages\":{value}}}")), invalid("/messages"), "{value}");
+        assert_eq!(reject(&format!("{{\"messages\":{value}}}")), invalid("/messages"), "{value}");
     }
-    assert_eq!(refuse("[]").0, Code::BadJson);
+    assert_eq!(reject("[]").0, Code::BadJson);
 }
 
 #[test]
@@ -321,7 +320,7 @@ fn a_batch_is_bounded_in_messages() {
 }
 
 #[test]
-fn the_walk_stops_where_the_caller_says() {
+fn the_callback_can_stop_iteration() {
     let mut calls = 0;
     let count = for_each_message(br#"{"messages":[{"payload":"a"},{"payload":"b"}]}"#, |_, _| {
         calls += 1;
@@ -330,7 +329,7 @@ fn the_walk_stops_where_the_caller_says() {
     assert_eq!((count, calls), (Ok(2), 1));
 }
 
-// POST /publish of the original.
+// The legacy POST /publish.
 
 fn alias_error(body: impl AsRef<[u8]>) -> (Code, String) {
     let problem = parse_alias(body.as_ref()).expect_err("must be refused");
@@ -338,7 +337,7 @@ fn alias_error(body: impl AsRef<[u8]>) -> (Code, String) {
 }
 
 #[test]
-fn every_member_of_the_alias_is_read() {
+fn every_legacy_field_is_parsed() {
     let publish = parse_alias(
         br#"{"topic":"t","payload":"p","message":"m","id":"i","ttl":3,"key":"k","headers":{"h":"v"},"durability":"disk","x":[{}]}"#,
     )
@@ -351,20 +350,20 @@ fn every_member_of_the_alias_is_read() {
 }
 
 #[test]
-fn message_stands_in_for_payload() {
+fn message_is_an_alias_of_payload() {
     for body in [r#"{"topic":"t","message":"m"}"#, r#"{"topic":"t","message":"m","payload":null}"#] {
         assert_eq!(parse_alias(body.as_bytes()).expect(body).payload, "m");
     }
 }
 
 #[test]
-fn the_last_of_two_alias_members_counts() {
+fn the_last_duplicate_legacy_field_wins() {
     let publish = parse_alias(br#"{"topic":1,"topic":"t","payload":"a","payload":"b"}"#).expect("valid");
     assert_eq!((&*publish.topic, &*publish.payload), ("t", "b"));
 }
 
 #[test]
-fn alias_errors_have_the_texts_of_the_original() {
+fn legacy_errors_keep_their_texts() {
     for body in [r#"{"payload":"p"}"#, r#"{"topic":"","payload":"p"}"#, r#"{"topic":null}"#, "{}"] {
         assert_eq!(alias_error(body), (Code::MissingField, "Missing required field: topic".into()), "{body}");
     }
@@ -386,7 +385,7 @@ fn alias_errors_have_the_texts_of_the_original() {
 }
 
 #[test]
-fn alias_ttl_is_a_whole_number_of_seconds() {
+fn legacy_ttl_is_a_whole_number_of_seconds() {
     for ttl in ["-1", "1.5", "\"3\"", "{}"] {
         let problem = parse_alias(format!("{{\"topic\":\"t\",\"payload\":\"p\",\"ttl\":{ttl}}}").as_bytes())
             .unwrap_err();
@@ -396,7 +395,7 @@ fn alias_ttl_is_a_whole_number_of_seconds() {
 }
 
 #[test]
-fn alias_bounds_hold() {
+fn legacy_limits_are_enforced() {
     let text = |member: &str, bytes: usize| {
         format!("{{\"topic\":\"t\",\"message\":\"m\",\"{member}\":\"{}\"}}", "x".repeat(bytes))
     };
@@ -406,14 +405,14 @@ fn alias_bounds_hold() {
     assert!(parse_alias(text("payload", PAYLOAD_BYTES_MAX).as_bytes()).is_ok());
 }
 
-// Against a tree of values.
+// Differential tests against `serde_json::Value`.
 
 fn any_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
         any::<i64>().prop_map(Value::from),
-        // Quarters, because trees hold floats only nearly.
+        // Multiples of 0.25 round-trip exactly.
         any::<i32>().prop_map(|quarters| Value::from(f64::from(quarters) / 4.0)),
         "(\\PC|[\\x00-\\x7f]){0,12}".prop_map(Value::from),
     ];
@@ -425,7 +424,7 @@ fn any_value() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Objects near a message: known and unknown members with values of fitting and other types.
+/// Generates objects with known and unknown fields of valid and invalid types.
 fn near_message() -> impl Strategy<Value = Value> {
     let text = "(\\PC|[\\x00-\\x7f]){0,12}".prop_map(Value::from);
     let headers = prop::collection::btree_map("[a-z]{1,3}", "\\PC{0,6}", 0..3).prop_map(|map| json!(map));
@@ -443,7 +442,7 @@ fn near_message() -> impl Strategy<Value = Value> {
     })
 }
 
-/// What a message must come to, said slowly: its value, key, headers and ttl.
+/// The reference model's result: value, key, headers and TTL.
 type Expected = (Value, Option<String>, Vec<(String, String)>, Option<u64>);
 
 fn expected(message: &Value) -> Option<Expected> {
@@ -462,7 +461,7 @@ fn expected(message: &Value) -> Option<Expected> {
     if let Some(value) = members.get("headers").filter(|value| !value.is_null()) {
         for (name, value) in value.as_object()? {
             match value {
-                Value::Null => {} // not given, whatever its name
+                Value::Null => {} // absent, even if the name is invalid
                 _ if name.is_empty() || name.chars().any(char::is_control) => return None,
                 value => headers.push((name.clone(), value.as_str()?.to_owned())),
             }
@@ -489,14 +488,14 @@ fn given(item: &Item<'_>) -> Expected {
 
 proptest! {
     #[test]
-    fn a_message_is_what_its_tree_says(message in near_message(), is_pretty in any::<bool>()) {
+    fn a_message_matches_the_reference_model(message in near_message(), is_pretty in any::<bool>()) {
         let text = if is_pretty { format!("{message:#}") } else { message.to_string() };
         let outcome = parse_item(text.as_bytes(), true);
         prop_assert_eq!(outcome.as_ref().ok().map(given), expected(&message), "{} gave {:?}", text, outcome);
     }
 
     #[test]
-    fn a_batch_is_what_its_messages_are(messages in prop::collection::vec(near_message(), 0..6)) {
+    fn a_batch_matches_its_individual_messages(messages in prop::collection::vec(near_message(), 0..6)) {
         let text = json!({ "messages": messages }).to_string();
         let mut items = Vec::new();
         for_each_message(text.as_bytes(), |_, item| {
@@ -507,7 +506,7 @@ proptest! {
     }
 
     #[test]
-    fn broken_documents_are_refused_whenever_a_tree_refuses_them(
+    fn syntax_errors_agree_with_serde_json(
         message in near_message(), at in any::<prop::sample::Index>(), byte in any::<u8>(),
     ) {
         let mut bytes = message.to_string().into_bytes();
@@ -515,7 +514,8 @@ proptest! {
         bytes[at] = byte;
         let is_json = serde_json::from_slice::<Value>(&bytes).is_ok();
         if !is_json {
-            // A tree also refuses numbers beyond f64 and surrogates alone, which a kept `json` may hold.
+            // `Value` also rejects out-of-range numbers and lone surrogates, which a raw `json` may
+            // contain.
             match parse_item(&bytes, true) {
                 Err(_) => {}
                 Ok(item) => prop_assert!(matches!(item.content, Content::Json(_))),
@@ -524,7 +524,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_judged_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
         prop_assert!(parse_item(&bytes, true).is_err());
         prop_assert!(parse_alias(&bytes).is_err());
         prop_assert!(batch(&bytes).is_err());

@@ -1,4 +1,4 @@
-//! Publishes to a topic whose partitions have several leaders: what goes to whom, and how the answers become one.
+//! Splitting a publish among partition leaders and merging their responses.
 
 use proptest::prelude::*;
 use sprawl_core::batch::{Builder, Producer, Record};
@@ -19,7 +19,7 @@ const JSON: &str = "application/vnd.sprawl.messages+json";
 const LINES: &str = "application/x-ndjson";
 const BATCHES: &str = "application/x-sprawl-batch";
 
-/// Who leads a partition of the topic: "a" even slots, "b" odd ones.
+/// Returns a partition's leader: "a" for even slots, "b" for odd ones.
 fn leader(partition: u32) -> u16 {
     slot_of(TOPIC.as_bytes(), partition) % 2
 }
@@ -71,29 +71,29 @@ fn send(edge: &mut Edge, connection: &mut Connection, data: &[u8]) -> (String, S
     (String::from_utf8(out).unwrap(), step)
 }
 
-/// To whom a request of a client of "a" goes: "a" itself, another member, or several.
+/// Returns the members that serve a request sent to "a".
 fn goes_to(request: &[u8]) -> Vec<u16> {
     let (mut edge, mut client) = (edge("a"), Connection::new(1, true));
-    let (answer, step) = send(&mut edge, &mut client, request);
+    let (response, step) = send(&mut edge, &mut client, request);
     if let Step::Split(split) = step {
         return split.shares.iter().map(|share| share.member).collect();
     }
     if let Some((member, sent)) = client.take_away() {
-        assert_eq!(sent, request, "it goes on as it came");
+        assert_eq!(sent, request, "the request is forwarded unchanged");
         return vec![member];
     }
-    assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 20"), "{response}");
     vec![0]
 }
 
-/// Lets the leaders answer; the answer to the client.
+/// Runs each sub-request on its leader and returns the merged response.
 fn merged(nodes: &mut [Edge; 2], mut split: Split) -> String {
     for share in 0..split.shares.len() {
         let node = &mut nodes[usize::from(split.shares[share].member)];
         let request = split.shares[share].take_request();
-        let (answer, _) = send(node, &mut Connection::new(9, true).forwarded(1), &request);
-        // Byte by byte: an answer comes in pieces.
-        let (last, rest) = answer.as_bytes().split_last().unwrap();
+        let (response, _) = send(node, &mut Connection::new(9, true).forwarded(1), &request);
+        // Deliver the response one byte at a time.
+        let (last, rest) = response.as_bytes().split_last().unwrap();
         assert!(rest.iter().all(|byte| !split.answered(share, &[*byte])));
         assert!(split.answered(share, &[*last]));
     }
@@ -101,7 +101,7 @@ fn merged(nodes: &mut [Edge; 2], mut split: Split) -> String {
     String::from_utf8(split.answer()).unwrap()
 }
 
-fn asked_to_split(nodes: &mut [Edge; 2], request: &[u8]) -> Split {
+fn expect_split(nodes: &mut [Edge; 2], request: &[u8]) -> Split {
     match send(&mut nodes[0], &mut Connection::new(1, true), request) {
         (out, Step::Split(split)) if out.is_empty() => *split,
         other => panic!("{other:?}"),
@@ -112,10 +112,10 @@ fn nodes() -> [Edge; 2] {
     [edge("a"), edge("b")]
 }
 
-/// Values of a member of each result, in order.
-fn all_of<'a>(answer: &'a str, member: &str) -> Vec<&'a str> {
+/// Returns the value of a JSON field in each result, in order.
+fn all_of<'a>(response: &'a str, member: &str) -> Vec<&'a str> {
     let mark = format!("\"{member}\":");
-    let values = answer.split(&mark).skip(1);
+    let values = response.split(&mark).skip(1);
     values.map(|rest| rest.split([',', '}']).next().unwrap().trim_matches('"')).collect()
 }
 
@@ -153,10 +153,10 @@ fn a_message_goes_to_the_leader_of_its_partition() {
         ] {
             assert_eq!(goes_to(&post("text/plain", &more, b"x")), [member], "{more}");
         }
-        let alias = format!("{{\"topic\":\"{TOPIC}\",\"payload\":\"x\",\"key\":\"{key}\"}}");
-        let length = alias.len();
-        let alias = format!("POST /publish HTTP/1.1\r\nHost: n\r\nContent-Length: {length}\r\n\r\n{alias}");
-        assert_eq!(goes_to(alias.as_bytes()), [member]);
+        let legacy = format!("{{\"topic\":\"{TOPIC}\",\"payload\":\"x\",\"key\":\"{key}\"}}");
+        let length = legacy.len();
+        let legacy = format!("POST /publish HTTP/1.1\r\nHost: n\r\nContent-Length: {length}\r\n\r\n{legacy}");
+        assert_eq!(goes_to(legacy.as_bytes()), [member]);
         let keys: Vec<_> = (0..4).map(|n| self::key(member, n)).collect();
         assert_eq!(goes_to(&post(JSON, "", &json_batch(&keys))), [member]);
         assert_eq!(goes_to(&post(BATCHES, "", &binary_batch(Some(producer)))), [member]);
@@ -164,14 +164,14 @@ fn a_message_goes_to_the_leader_of_its_partition() {
 }
 
 #[test]
-fn messages_of_no_partition_stay_where_they_arrive() {
+fn keyless_messages_prefer_a_local_partition() {
     let mut edge = edge("a");
     for id in 0..64 {
-        let (answer, _) = send(&mut edge, &mut Connection::new(id, true), &post("text/plain", "", b"x"));
-        let partition: u32 = all_of(&answer, "partition")[0].parse().unwrap();
+        let (response, _) = send(&mut edge, &mut Connection::new(id, true), &post("text/plain", "", b"x"));
+        let partition: u32 = all_of(&response, "partition")[0].parse().unwrap();
         assert_eq!(leader(partition), 0);
     }
-    // A node that leads none of them gives them to who does.
+    // A node that leads no partition forwards them.
     edge.log.set_slots(table(|_| 1), "a");
     let mut client = Connection::new(1, true);
     send(&mut edge, &mut client, &post("text/plain", "", b"x"));
@@ -179,7 +179,7 @@ fn messages_of_no_partition_stay_where_they_arrive() {
 }
 
 #[test]
-fn a_stream_of_lines_goes_to_whoever_leads_by_then() {
+fn an_ndjson_stream_follows_a_leader_change() {
     let (mut nodes, mut client) = (nodes(), Connection::new(1, true));
     let led_by = |nodes: &mut [Edge; 2], member: u16| {
         for (node, id) in nodes.iter_mut().zip(["a", "b"]) {
@@ -191,7 +191,7 @@ fn a_stream_of_lines_goes_to_whoever_leads_by_then() {
     led_by(&mut nodes, 1);
     let begun = head(LINES, "Transfer-Encoding: chunked\r\n\r\n");
     let (mut seen, _) = send(&mut nodes[0], &mut client, begun.as_bytes());
-    let Step::Split(split) = send(&mut nodes[0], &mut client, &line).1 else { panic!("it leads nothing") };
+    let Step::Split(split) = send(&mut nodes[0], &mut client, &line).1 else { panic!("expected a split") };
     seen += &merged(&mut nodes, *split);
     led_by(&mut nodes, 0);
     nodes[0].resume(&mut client, NOW, &mut Vec::new());
@@ -203,156 +203,159 @@ fn a_stream_of_lines_goes_to_whoever_leads_by_then() {
 }
 
 #[test]
-fn a_topic_is_made_by_the_leader_of_its_first_partition_alone() {
+fn only_the_leader_of_partition_0_creates_a_topic() {
     let mut edge = edge("a");
     let theirs = (0..100).map(|i| format!("t{i}")).find(|t| slot_of(t.as_bytes(), 0) % 2 == 1).unwrap();
-    let refused = edge.log.topic_to_publish(theirs.as_bytes(), NOW).unwrap_err();
-    assert_eq!(refused.code, Code::NoLeader);
-    let refused = edge.log.put_topic(theirs.as_bytes(), &Config::default(), NOW).unwrap_err();
-    assert_eq!(refused.code, Code::NoLeader);
+    let rejected = edge.log.topic_to_publish(theirs.as_bytes(), NOW).unwrap_err();
+    assert_eq!(rejected.code, Code::NoLeader);
+    let rejected = edge.log.put_topic(theirs.as_bytes(), &Config::default(), NOW).unwrap_err();
+    assert_eq!(rejected.code, Code::NoLeader);
     assert_eq!(edge.log.topics().live(), 1);
 }
 
 #[test]
-fn results_stand_where_their_messages_did() {
+fn merged_results_are_in_message_order() {
     let keys: Vec<_> = [(1, 0), (0, 0), (1, 1), (1, 2), (0, 1)].map(|(member, n)| key(member, n)).into();
     let expected: Vec<_> =
         keys.iter().map(|key| partition_of_key(key.as_bytes(), PARTITIONS).to_string()).collect();
     let lines = messages(&keys).join("\n") + "\n";
     for (content_type, body) in [(JSON, json_batch(&keys)), (LINES, lines.into_bytes())] {
         let mut nodes = nodes();
-        let split = asked_to_split(&mut nodes, &post(content_type, "", &body));
+        let split = expect_split(&mut nodes, &post(content_type, "", &body));
         assert_eq!(split.shares.len(), 2);
-        let answer = merged(&mut nodes, split);
-        assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("Sprawl-Durability: memory\r\n"));
-        assert_eq!(all_of(&answer, "partition"), expected, "{answer}");
+        let response = merged(&mut nodes, split);
+        assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("Sprawl-Durability: memory\r\n"));
+        assert_eq!(all_of(&response, "partition"), expected, "{response}");
     }
     let mut nodes = nodes();
     let producers = [producer(1), producer(0), producer(1)];
     let body: Vec<u8> = producers.iter().flat_map(|id| binary_batch(Some(*id))).collect();
-    let split = asked_to_split(&mut nodes, &post(BATCHES, "Prefer: respond-async\r\n", &body));
-    let answer = merged(&mut nodes, split);
-    assert!(answer.starts_with("HTTP/1.1 202 "), "{answer}");
-    // The third is the first again.
-    assert_eq!(all_of(&answer, "base_offset"), ["0", "0", "0"]);
-    assert_eq!(answer.matches("\"duplicate\":true").count(), 1);
+    let split = expect_split(&mut nodes, &post(BATCHES, "Prefer: respond-async\r\n", &body));
+    let response = merged(&mut nodes, split);
+    assert!(response.starts_with("HTTP/1.1 202 "), "{response}");
+    // The third batch duplicates the first.
+    assert_eq!(all_of(&response, "base_offset"), ["0", "0", "0"]);
+    assert_eq!(response.matches("\"duplicate\":true").count(), 1);
 }
 
 #[test]
-fn what_is_wrong_with_one_message_names_its_place() {
+fn a_message_error_points_into_the_original_body() {
     let mut nodes = nodes();
     let (ours, theirs) = (key(0, 0), key(1, 0));
     let body = format!(
         "{{\"messages\":[{{\"payload\":\"x\",\"key\":\"{theirs}\"}},{{\"payload\":1}},{{\"payload\":\"x\",\"key\":\"{ours}\"}}]}}"
     );
-    let split = asked_to_split(&mut nodes, &post(JSON, "", body.as_bytes()));
-    let answer = merged(&mut nodes, split);
-    assert_eq!(all_of(&answer, "location"), ["/messages/1/payload"]);
-    assert_eq!((all_of(&answer, "offset").len(), all_of(&answer, "outcome")), (2, vec!["none"]));
+    let split = expect_split(&mut nodes, &post(JSON, "", body.as_bytes()));
+    let response = merged(&mut nodes, split);
+    assert_eq!(all_of(&response, "location"), ["/messages/1/payload"]);
+    assert_eq!((all_of(&response, "offset").len(), all_of(&response, "outcome")), (2, vec!["none"]));
 }
 
 #[test]
-fn what_is_wrong_with_the_request_is_refused_at_once() {
+fn an_invalid_request_is_rejected_before_it_is_split() {
     let body = json_batch(&[key(0, 0), key(1, 0)]);
     for more in ["Sprawl-Key: k\r\n", "Origin: http://elsewhere\r\n", "Sprawl-Durability: never\r\n"] {
-        let (answer, step) = send(&mut edge("a"), &mut Connection::new(1, true), &post(JSON, more, &body));
-        assert!(answer.starts_with("HTTP/1.1 4") && matches!(step, Step::More), "{answer}");
+        let (response, step) = send(&mut edge("a"), &mut Connection::new(1, true), &post(JSON, more, &body));
+        assert!(response.starts_with("HTTP/1.1 4") && matches!(step, Step::More), "{response}");
     }
 }
 
 #[test]
-fn a_lost_leader_leaves_only_its_own_messages_open() {
+fn a_lost_leader_fails_only_its_own_messages() {
     let keys = [key(0, 0), key(1, 0), key(1, 1)];
     for (unseen, outcome, code) in [(0, "unknown", "leader_lost"), (1, "none", "no_leader")] {
         let mut nodes = nodes();
-        let mut split = asked_to_split(&mut nodes, &post(JSON, "", &json_batch(&keys)));
+        let mut split = expect_split(&mut nodes, &post(JSON, "", &json_batch(&keys)));
         assert_eq!(split.shares[1].member, 1);
         split.lost(1, unseen);
         assert!(!split.is_done());
         let request = split.shares[0].take_request();
-        let (answer, _) = send(&mut nodes[0], &mut Connection::new(9, true).forwarded(1), &request);
-        assert!(split.answered(0, answer.as_bytes()));
-        let answer = String::from_utf8(split.answer()).unwrap();
-        assert_eq!(all_of(&answer, "offset"), ["0"]);
-        assert_eq!((all_of(&answer, "outcome"), all_of(&answer, "code")), (vec![outcome; 2], vec![code; 2]));
+        let (response, _) = send(&mut nodes[0], &mut Connection::new(9, true).forwarded(1), &request);
+        assert!(split.answered(0, response.as_bytes()));
+        let response = String::from_utf8(split.answer()).unwrap();
+        assert_eq!(all_of(&response, "offset"), ["0"]);
+        assert_eq!(
+            (all_of(&response, "outcome"), all_of(&response, "code")),
+            (vec![outcome; 2], vec![code; 2])
+        );
     }
 }
 
 #[test]
-fn a_refusal_of_a_leader_is_that_of_its_messages() {
+fn a_leaders_error_applies_to_each_of_its_messages() {
     let mut nodes = nodes();
     nodes[1].is_draining = true;
-    let split = asked_to_split(&mut nodes, &post(JSON, "", &json_batch(&[key(1, 0), key(0, 0), key(1, 1)])));
-    let answer = merged(&mut nodes, split);
-    assert_eq!((all_of(&answer, "code"), all_of(&answer, "offset")), (vec!["draining"; 2], vec!["0"]));
+    let split = expect_split(&mut nodes, &post(JSON, "", &json_batch(&[key(1, 0), key(0, 0), key(1, 1)])));
+    let response = merged(&mut nodes, split);
+    assert_eq!((all_of(&response, "code"), all_of(&response, "offset")), (vec!["draining"; 2], vec!["0"]));
 }
 
 #[test]
-fn answers_before_it_leave_first() {
+fn a_split_waits_for_earlier_responses() {
     let (mut edge, mut client) = (edge("a"), Connection::new(1, true));
-    let away = post("text/plain", &format!("Sprawl-Key: {}\r\n", key(1, 0)), b"x");
+    let forwarded = post("text/plain", &format!("Sprawl-Key: {}\r\n", key(1, 0)), b"x");
     let mixed = post(JSON, "", &json_batch(&[key(0, 0), key(1, 0)]));
-    let (_, step) = send(&mut edge, &mut client, &[&away[..], &mixed[..]].concat());
+    let (_, step) = send(&mut edge, &mut client, &[&forwarded[..], &mixed[..]].concat());
     assert!(matches!(step, Step::More));
-    assert_eq!(client.take_away().unwrap(), (1, away));
+    assert_eq!(client.take_away().unwrap(), (1, forwarded));
     let mut out = Vec::new();
-    let answer = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\n{}";
-    let step = edge.answered(&mut client, answer, NOW, &mut out);
-    assert!(matches!(step, Step::Split(_)) && out == answer);
+    let response = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\n{}";
+    let step = edge.answered(&mut client, response, NOW, &mut out);
+    assert!(matches!(step, Step::Split(_)) && out == response);
 }
 
-/// Publishes of one read, by who leads their partitions, and what follows them.
-fn row(members: &[u16], last: &str, behind: &[u8]) -> Vec<u8> {
+/// Builds one pipelined publish per leader in `members`. `last` adds headers to the final one.
+fn pipeline(members: &[u16], last: &str, tail: &[u8]) -> Vec<u8> {
     let keys = members.iter().enumerate().map(|(n, member)| key(*member, n));
     let more: Vec<_> = keys.map(|key| format!("Sprawl-Key: {key}\r\n")).collect();
     let requests = more.iter().enumerate().map(|(n, more)| {
         let last = if n + 1 == members.len() { last } else { "" };
         post("text/plain", &(more.clone() + last), n.to_string().as_bytes())
     });
-    requests.chain([behind.to_vec()]).flatten().collect()
+    requests.chain([tail.to_vec()]).flatten().collect()
 }
 
 #[test]
-fn publishes_in_a_row_for_several_nodes_go_at_once() {
+fn pipelined_publishes_for_several_leaders_run_in_parallel() {
     let next = b"GET /health HTTP/1.1\r\nHost: n\r\n\r\n";
     let members = [1, 1, 0, 1, 0];
     let (mut nodes, mut client) = (nodes(), Connection::new(1, true));
-    let (out, step) = send(&mut nodes[0], &mut client, &row(&members, "", next));
+    let (out, step) = send(&mut nodes[0], &mut client, &pipeline(&members, "", next));
     let Step::Split(split) = step else { panic!("{step:?}") };
     assert!(out.is_empty() && !client.is_away() && split.shares.len() == 2);
-    let answer = merged(&mut nodes, *split);
-    assert_eq!(answer.matches("HTTP/1.1 201 ").count(), 5);
-    let led: Vec<_> = all_of(&answer, "partition").iter().map(|p| leader(p.parse().unwrap())).collect();
+    let response = merged(&mut nodes, *split);
+    assert_eq!(response.matches("HTTP/1.1 201 ").count(), 5);
+    let led: Vec<_> = all_of(&response, "partition").iter().map(|p| leader(p.parse().unwrap())).collect();
     assert_eq!(led, members);
     assert!(matches!(nodes[0].resume(&mut client, NOW, &mut Vec::new()), Step::Cold(_)));
-    // One that ends the connection is the last.
+    // `Connection: close` ends the pipeline.
     let (_, step) =
-        send(&mut nodes[0], &mut Connection::new(2, true), &row(&[1, 0], "Connection: close\r\n", next));
+        send(&mut nodes[0], &mut Connection::new(2, true), &pipeline(&[1, 0], "Connection: close\r\n", next));
     let Step::Split(split) = step else { panic!("{step:?}") };
     assert!(split.closes);
 }
 
 #[test]
-fn a_lost_leader_leaves_only_its_own_requests_of_a_row_open() {
+fn a_lost_leader_fails_only_its_own_pipelined_requests() {
     let mut nodes = nodes();
-    let mut split = asked_to_split(&mut nodes, &row(&[1, 0, 1], "", b""));
+    let mut split = expect_split(&mut nodes, &pipeline(&[1, 0, 1], "", b""));
     split.lost(0, 1);
     let request = split.shares[1].take_request();
-    let (answer, _) = send(&mut nodes[0], &mut Connection::new(9, true).forwarded(1), &request);
-    assert!(split.answered(1, answer.as_bytes()));
-    let answer = String::from_utf8(split.answer()).unwrap();
-    let statuses: Vec<_> = answer.split("HTTP/1.1 ").skip(1).map(|rest| &rest[..3]).collect();
-    // The second one for the lost leader had not left whole.
+    let (response, _) = send(&mut nodes[0], &mut Connection::new(9, true).forwarded(1), &request);
+    assert!(split.answered(1, response.as_bytes()));
+    let response = String::from_utf8(split.answer()).unwrap();
+    let statuses: Vec<_> = response.split("HTTP/1.1 ").skip(1).map(|rest| &rest[..3]).collect();
+    // The second request for the lost leader was not fully sent.
     assert_eq!(statuses, ["504", "201", "503"]);
-    assert_eq!(all_of(&answer, "outcome"), ["unknown", "none"]);
+    assert_eq!(all_of(&response, "outcome"), ["unknown", "none"]);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// However the bytes of a stream of lines arrive, each line has its result in its place.
+    /// Results stay in line order however the input is fragmented.
     #[test]
-    fn a_stream_of_lines_goes_piece_by_piece(
+    fn an_ndjson_stream_is_split_incrementally(
         members in prop::collection::vec(0u16..2, 1..40),
         cuts in prop::collection::vec(1usize..200, 1..20),
         is_chunked in any::<bool>(),
@@ -371,14 +374,14 @@ proptest! {
         };
         stream.extend_from_slice(b"GET /health HTTP/1.1\r\nHost: n\r\n\r\n");
         let (mut nodes, mut client) = (nodes(), Connection::new(1, true));
-        // What has come whole when it is looked at is no stream.
+        // Start with a partial body, because a complete one is not streamed.
         let begun = memchr::memmem::find(&stream, b"\r\n\r\n").unwrap() + 5;
         let (mut seen, mut rest) = (String::new(), &stream[..]);
         let mut cuts = std::iter::once(begun).chain(cuts.into_iter().cycle());
         let mut last = None;
         while !rest.is_empty() {
-            let (data, behind) = rest.split_at(rest.len().min(cuts.next().unwrap()));
-            rest = behind;
+            let (data, tail) = rest.split_at(rest.len().min(cuts.next().unwrap()));
+            rest = tail;
             let (mut out, mut step) = send(&mut nodes[0], &mut client, data);
             while let Step::Split(split) = step {
                 seen += &out;
@@ -390,7 +393,7 @@ proptest! {
             seen += &out;
             last = Some(step);
         }
-        prop_assert!(matches!(last, Some(Step::Cold(_))), "the next request is looked at");
+        prop_assert!(matches!(last, Some(Step::Cold(_))), "the next request is served");
         let expected: Vec<_> =
             keys.iter().map(|key| partition_of_key(key.as_bytes(), PARTITIONS).to_string()).collect();
         prop_assert_eq!(all_of(&seen, "partition"), expected);

@@ -1,10 +1,9 @@
-//! Who may publish now: messages per second of a client address and of a topic.
+//! Publish rate limits per client address and per topic, in messages per second.
 //!
-//! In: who publishes where, before the publish is looked at, and how many messages it stored. Out: nothing, or what the
-//! refusal says of the rate that is used up. Time is passed in. A bucket holds what one second allows. A publish is taken
-//! whole while the bucket has a message left; what it stored beyond is waited for, so a batch larger than a bucket is not
-//! refused for ever. Invariants: a bucket is one number, and none at all once it is full again; at most [`RATED_ADDRESSES_MAX`]
-//! addresses are remembered. Source: the generic cell rate algorithm (ITU-T I.371). Design: `docs/design/edge.md`.
+//! Each token bucket holds one second of traffic and is stored as the time at which it is full
+//! again (the generic cell rate algorithm, ITU-T I.371). A publish is accepted whole if one token
+//! is left and may put the bucket in debt, so a batch larger than the bucket still succeeds. At
+//! most [`RATED_ADDRESSES_MAX`] addresses are tracked.
 
 use crate::limits::RATED_ADDRESSES_MAX;
 use crate::problem::{Code, Most, Problem, Quota};
@@ -13,15 +12,15 @@ use std::net::IpAddr;
 
 const SECOND_NS: i64 = 1_000_000_000;
 
-/// Whose rate a publish counts against: an IPv4 address, or the network of 64 bits that a host has in IPv6.
+/// The rate-limiting key of a client: its IPv4 address or its IPv6 /64 prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Address(u64);
 
 impl Address {
-    /// What a node publishes itself comes from no address, and counts against no rate; no host has this one.
+    /// The key for the node's own publishes, which are not limited. No client has this key.
     pub const NODE: Self = Self(u64::MAX);
 
-    /// The address written in `text`, [`Address::NODE`] when there is none. All clients without an IP address count as one.
+    /// Parses an address. An empty string is [`Address::NODE`]; all non-IP strings share one key.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         if text.is_empty() {
@@ -37,18 +36,18 @@ impl Address {
     }
 }
 
-/// A number of messages per second; 0 is without bound.
+/// Messages per second, or 0 for unlimited.
 #[derive(Clone, Copy, Debug, Default)]
 struct Rate(u64);
 
 impl Rate {
-    /// When a bucket is full that was to be full at `full_ns`, after `messages` more.
+    /// Charges `messages` to a bucket that refills at `full_ns` and returns the new refill time.
     fn spend(self, full_ns: i64, messages: u64, now_ns: i64) -> i64 {
         let cost_ns = messages.saturating_mul(SECOND_NS.unsigned_abs()) / self.0;
         full_ns.max(now_ns).saturating_add(i64::try_from(cost_ns).unwrap_or(i64::MAX))
     }
 
-    /// Refuses while a bucket that is full at `full_ns` has no message left.
+    /// Fails if the bucket that refills at `full_ns` has no token left.
     fn check(self, policy: &'static str, full_ns: i64, now_ns: i64) -> Result<(), Problem> {
         if self.0 == 0 {
             return Ok(());
@@ -66,34 +65,34 @@ impl Rate {
     }
 }
 
-/// The rates of a node, and what is left of them.
+/// A node's publish rate limits and their token buckets.
 #[derive(Default)]
 pub struct Admission {
     per_address: Rate,
     per_topic: Rate,
     /// When the bucket of an address is full.
     addresses: HashMap<Address, i64>,
-    /// The same for topics, by index.
+    /// When the bucket of a topic is full, by topic index.
     topics: Vec<i64>,
 }
 
 impl Admission {
-    /// Bounds in messages per second; 0 is none.
+    /// Creates limits in messages per second. 0 means unlimited.
     #[must_use]
     pub fn new(per_address: u64, per_topic: u64) -> Self {
         Self { per_address: Rate(per_address), per_topic: Rate(per_topic), ..Self::default() }
     }
 
-    /// Whether anything is bounded.
+    /// Returns true if any limit is set.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.per_address.0 | self.per_topic.0 != 0
     }
 
-    /// Looks whether a publish may be taken; `topic` is `None` for one that is not there yet.
+    /// Checks whether a publish is allowed. `topic` is `None` if the topic does not exist yet.
     ///
     /// # Errors
-    /// `too_many_requests` with the quota that is used up.
+    /// `too_many_requests`, with the exhausted quota.
     pub fn check(&self, address: Address, topic: Option<u32>, now_ns: i64) -> Result<(), Problem> {
         let full_ns = self.addresses.get(&address).copied().unwrap_or(i64::MIN);
         self.per_address.check("address", full_ns, now_ns)?;
@@ -101,7 +100,7 @@ impl Admission {
         self.per_topic.check("topic", full_ns, now_ns)
     }
 
-    /// Takes what a publish stored out of its buckets.
+    /// Charges stored messages to the address and topic buckets.
     pub fn count(&mut self, address: Address, topic: u32, messages: u64, now_ns: i64) {
         if self.per_address.0 > 0 {
             if self.addresses.len() >= RATED_ADDRESSES_MAX && !self.addresses.contains_key(&address) {
@@ -119,8 +118,8 @@ impl Admission {
         }
     }
 
-    /// Makes room for addresses. Whoever is forgotten may publish for another second's worth, which is less harm than
-    /// refusing everybody new because somebody has many addresses.
+    /// Evicts addresses. An evicted client gains a full bucket, which is less harmful than
+    /// rejecting new clients because one client uses many addresses.
     fn forget_addresses(&mut self, now_ns: i64) {
         self.addresses.retain(|_, full_ns| *full_ns > now_ns);
         if self.addresses.len() > RATED_ADDRESSES_MAX / 2 {
@@ -140,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_allows_its_rate_and_no_more() {
+    fn a_bucket_holds_one_second_of_messages() {
         let (mut admission, me) = (Admission::new(3, 0), Address::parse("10.0.0.1"));
         for _ in 0..3 {
             assert_eq!(wait_s(&admission, me, None, NOW), None);
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_above_the_rate_is_taken_and_waited_for() {
+    fn an_oversized_batch_puts_the_bucket_in_debt() {
         let (mut admission, me) = (Admission::new(0, 10), Address::default());
         admission.count(me, 7, 100, NOW);
         assert_eq!(wait_s(&admission, me, Some(7), NOW), Some(10));
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_one_client_whatever_address_of_its_network_it_takes() {
+    fn ipv6_addresses_are_grouped_by_prefix() {
         assert_eq!(Address::parse("2001:db8:1:2::1"), Address::parse("2001:db8:1:2:ffff::9"));
         assert_ne!(Address::parse("2001:db8:1:2::1"), Address::parse("2001:db8:1:3::1"));
         assert_eq!(Address::parse("::ffff:10.0.0.1"), Address::parse("10.0.0.1"));
@@ -175,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn many_addresses_take_bounded_memory_and_refuse_nobody_new() {
+    fn the_address_table_is_bounded_and_admits_new_clients() {
         let mut admission = Admission::new(1, 0);
         for number in 0..RATED_ADDRESSES_MAX as u64 + 2 {
             let address = Address(number);
@@ -184,7 +183,7 @@ mod tests {
             assert!(admission.addresses.len() <= RATED_ADDRESSES_MAX);
             assert_eq!(wait_s(&admission, address, None, NOW), Some(1));
         }
-        // What is full again goes first: who is in debt stays.
+        // Full buckets are evicted first, so an address in debt stays.
         let mut admission = Admission::new(1, 0);
         let debtor = Address(u64::MAX);
         admission.count(debtor, 0, 1_000, NOW);
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn extreme_rates_and_counts_neither_overflow_nor_refuse_for_nothing() {
+    fn extreme_rates_and_counts_do_not_overflow() {
         let (mut admission, me) = (Admission::new(u64::MAX, 1), Address::default());
         assert!(admission.check(me, Some(0), NOW).is_ok());
         admission.count(me, 0, u64::MAX, NOW);

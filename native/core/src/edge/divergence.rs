@@ -9,7 +9,7 @@
 //! without the top bit are not checked. Append times are replicated, so every node reaches the same result.
 
 use super::page::{Page, Want};
-use super::reader::Place;
+use super::position::{Check, Place};
 use crate::cursor::{self, Entry};
 use crate::log::Log;
 use crate::problem::{Code, Problem};
@@ -18,22 +18,6 @@ use crate::problem::{Code, Problem};
 const TICK_NS: i64 = 100_000_000;
 const STAMPED: u32 = 1 << 31;
 const PERIOD_TICKS: i64 = 1 << 31;
-
-/// The result of checking one partition of a cursor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
-    /// The log contains the history that the reader has seen.
-    Valid,
-    /// The first message appended at or after `since_ns` has left memory and must be looked up.
-    Pending {
-        /// The end of the stamp's tick.
-        since_ns: i64,
-        /// The offset to resume at unless the lookup finds a lower one.
-        resume_at: u64,
-    },
-    /// The reader has not seen the messages from this offset on.
-    Diverged(u64),
-}
 
 impl Check {
     /// Checks a cursor entry against its partition, without reading from disk.

@@ -6,14 +6,14 @@ use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
 use crate::json::{is_embeddable, write_string};
 
-/// How messages are written.
+/// The output format of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Form {
-    /// Elements of the `messages` array of one answer.
+    /// Elements of the `messages` array of a page.
     Json,
-    /// One object a line, without end.
+    /// A stream with one JSON object per line.
     Ndjson,
-    /// Server-Sent Events, without end.
+    /// A stream of Server-Sent Events.
     Sse,
     /// Stored batches back to back.
     Binary,
@@ -23,16 +23,16 @@ pub enum Form {
     WsBinary,
 }
 
-/// Everything but the record itself that stands in a message.
+/// The context needed to encode a record as a message.
 #[derive(Clone, Copy)]
 pub struct Origin<'a> {
     /// The topic's id.
     pub topic_id: u64,
-    /// Its name, shown only in reads of a pattern.
+    /// The topic's name, included only in pattern reads.
     pub topic: Option<&'a str>,
     /// Partition number.
     pub partition: u32,
-    /// Values that are JSON come as `json`.
+    /// Whether JSON values are embedded in a `json` field.
     pub json_values: bool,
 }
 
@@ -51,7 +51,7 @@ pub fn write_message(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
     out.extend_from_slice(b",\"attempt\":1}");
 }
 
-/// Ends a message that a subscription gives, with what its consumer needs to settle it. [`write_members`] began it.
+/// Completes an object begun by [`write_members`] with the attempt, lease deadline and ack id.
 pub fn write_lease(
     out: &mut Vec<u8>,
     clock: &mut Clock,
@@ -68,7 +68,7 @@ pub fn write_lease(
     out.extend_from_slice(b"\"}");
 }
 
-/// Appends the object without its end.
+/// Appends a message's JSON object without the closing brace.
 pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, record: &RecordRef<'_>) {
     let offset = u64::try_from(record.offset).unwrap_or_default();
     out.extend_from_slice(b"{\"id\":\"");
@@ -112,7 +112,7 @@ fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
     let mut written: Vec<&[u8]> = Vec::new();
     for (name, value) in headers {
         if written.contains(&name) {
-            continue; // a JSON object has a name once; the first one counts
+            continue; // JSON keys must be unique; the first header wins
         }
         if !written.is_empty() {
             out.push(b',');
@@ -145,7 +145,7 @@ fn write_text_or_base64(out: &mut Vec<u8>, text_name: &[u8], base64_name: &[u8],
     }
 }
 
-/// Appends standard base64 with padding (RFC 4648 §4).
+/// Appends standard base64 with padding (RFC 4648, section 4).
 pub fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     crate::json::base64::encode(out, bytes);
 }
@@ -171,7 +171,7 @@ pub fn write_event_id(out: &mut Vec<u8>, id: &str, is_chunked: bool) {
     }
 }
 
-/// Appends an unmasked WebSocket frame (RFC 6455 §5.2) whose payload `write` appends.
+/// Appends an unmasked WebSocket frame (RFC 6455, section 5.2) whose payload `write` appends.
 pub fn write_frame(out: &mut Vec<u8>, opcode: u8, write: impl FnOnce(&mut Vec<u8>)) {
     // Payloads of 126 to 65,535 bytes are the usual case: their length takes two bytes, others shift once.
     let at = out.len();
@@ -191,14 +191,15 @@ pub fn write_frame(out: &mut Vec<u8>, opcode: u8, write: impl FnOnce(&mut Vec<u8
     }
 }
 
-/// With this begins the payload of a pong that names the partition of the next binary frame.
+/// The payload prefix that identifies a pong as a partition label.
 const LABEL_TAG: &[u8; 4] = b"\xffSP1";
-/// Bytes of a label, which count against nobody's credit.
+/// The size of a label frame. Labels do not consume credit.
 pub const LABEL_LEN: usize = 2 + LABEL_TAG.len() + 8 + 2;
 
-/// Appends a label: what a node that passes a batch on has to know of it, and its client does not get.
+/// Appends a label that tells a proxy the partition of the next binary frame.
 ///
-/// It is a pong, since a client may get those unasked (RFC 6455 §5.5.3), as it does through a node of an older version.
+/// The proxy strips it. It is encoded as a pong because clients ignore unsolicited pongs (RFC 6455,
+/// section 5.5.3).
 pub fn write_label(out: &mut Vec<u8>, topic_id: u64, partition: u16) {
     #[allow(clippy::cast_possible_truncation)] // a small constant
     out.extend_from_slice(&[0x8a, LABEL_LEN as u8 - 2]);
@@ -207,7 +208,7 @@ pub fn write_label(out: &mut Vec<u8>, topic_id: u64, partition: u16) {
     out.extend_from_slice(&partition.to_le_bytes());
 }
 
-/// The topic id and partition that the payload of a pong names; `None` when it is no label.
+/// Parses a pong payload into (topic id, partition). Returns `None` if it is not a label.
 #[must_use]
 pub fn read_label(payload: &[u8]) -> Option<(u64, u16)> {
     let (topic_id, partition) = payload.strip_prefix(LABEL_TAG)?.split_first_chunk()?;

@@ -1,26 +1,26 @@
-//! Messages that several subscriptions give, encoded once.
+//! A bounded cache of JSON-encoded messages for fan-out to several subscriptions.
 //!
-//! In: a record, by its place. Out: its members as JSON, which are the same for all of them; what differs, as ack ids do, comes after
-//! them. Invariants: a record has one text for as long as its topic has its id; who gives it alone pays nothing for others; what is kept is bounded.
+//! It holds only the common fields, which never change for a given topic id and offset. A record is
+//! cached on its second delivery, so a single subscription pays for no copy.
 
-/// Partitions of which texts are kept; two that fall together take turns.
+/// The number of cache entries. Partitions that map to the same entry evict each other.
 const PARTITIONS_COUNT: usize = 8;
-/// Bytes kept of each, overshot by one message.
-const KEPT_BYTES: usize = 256 * 1024;
+/// The size limit per partition, exceeded by at most one message.
+const CACHED_BYTES: usize = 256 * 1024;
 
 /// Topic id, partition, and whether the topic is named in the text.
-pub type Of = (u64, u16, bool);
+pub type Key = (u64, u16, bool);
 
-/// Texts of the records that were given last.
+/// Encodings of recently delivered records.
 #[derive(Default)]
 pub struct Encoded {
-    kept: [Kept; PARTITIONS_COUNT],
+    cached: [CachedPartition; PARTITIONS_COUNT],
 }
 
 #[derive(Default)]
-struct Kept {
-    of: Of,
-    /// Whatever lies from here on nobody has given yet.
+struct CachedPartition {
+    key: Key,
+    /// The offset after the highest one delivered so far.
     new_from: u64,
     /// Offsets, ascending, and where their texts end.
     ends: Vec<(u64, usize)>,
@@ -28,46 +28,46 @@ struct Kept {
 }
 
 impl Encoded {
-    /// Appends the text of a record, which `write` does where nobody has kept it. The second who gives a record keeps it for those after him.
-    pub fn write(&mut self, of: Of, offset: u64, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-        let kept = &mut self.kept[(of.0 as usize).wrapping_add(usize::from(of.1)) % PARTITIONS_COUNT];
-        if kept.of != of {
-            kept.clear();
-            (kept.of, kept.new_from) = (of, 0);
+    /// Appends a record's cached encoding to `out`, or calls `write` on a cache miss.
+    pub fn write(&mut self, key: Key, offset: u64, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        let cached = &mut self.cached[(key.0 as usize).wrapping_add(usize::from(key.1)) % PARTITIONS_COUNT];
+        if cached.key != key {
+            cached.clear();
+            (cached.key, cached.new_from) = (key, 0);
         }
-        if offset >= kept.new_from {
-            // What comes now finds room for as much as one tick usually has.
-            if kept.texts.len() >= KEPT_BYTES / 2 {
-                kept.clear();
+        if offset >= cached.new_from {
+            // Leave enough space for the messages of a typical tick.
+            if cached.texts.len() >= CACHED_BYTES / 2 {
+                cached.clear();
             }
-            kept.new_from = offset + 1;
+            cached.new_from = offset + 1;
             return write(out);
         }
-        if let Some(text) = kept.text(offset) {
+        if let Some(text) = cached.text(offset) {
             return out.extend_from_slice(text);
         }
         let start = out.len();
         write(out);
-        let is_next = kept.ends.last().is_none_or(|last| last.0 < offset);
-        if is_next && kept.texts.len() < KEPT_BYTES {
-            kept.texts.extend_from_slice(&out[start..]);
-            kept.ends.push((offset, kept.texts.len()));
+        let is_next = cached.ends.last().is_none_or(|last| last.0 < offset);
+        if is_next && cached.texts.len() < CACHED_BYTES {
+            cached.texts.extend_from_slice(&out[start..]);
+            cached.ends.push((offset, cached.texts.len()));
         }
     }
 }
 
-impl Kept {
+impl CachedPartition {
     fn text(&self, offset: u64) -> Option<&[u8]> {
         let at = self.ends.binary_search_by_key(&offset, |end| end.0).ok()?;
         let start = if at == 0 { 0 } else { self.ends[at - 1].1 };
         Some(&self.texts[start..self.ends[at].1])
     }
 
-    /// Forgets the texts; one large message does not keep its room.
+    /// Empties the entry and frees any excess capacity left by a large message.
     fn clear(&mut self) {
         self.ends.clear();
         self.texts.clear();
-        self.texts.shrink_to(KEPT_BYTES);
+        self.texts.shrink_to(CACHED_BYTES);
     }
 }
 
@@ -75,45 +75,45 @@ impl Kept {
 mod tests {
     use super::*;
 
-    /// What is written for these offsets, and how many of them were encoded for it.
-    fn give(encoded: &mut Encoded, of: Of, offsets: std::ops::Range<u64>) -> (String, usize) {
+    /// Returns the output for these offsets and the number of cache misses.
+    fn deliver(encoded: &mut Encoded, key: Key, offsets: std::ops::Range<u64>) -> (String, usize) {
         let (mut out, mut count) = (Vec::new(), 0);
         for offset in offsets {
-            encoded.write(of, offset, &mut out, |out| {
+            encoded.write(key, offset, &mut out, |out| {
                 count += 1;
-                out.extend_from_slice(format!("{}-{offset} ", of.0).as_bytes());
+                out.extend_from_slice(format!("{}-{offset} ", key.0).as_bytes());
             });
         }
         (String::from_utf8(out).unwrap(), count)
     }
 
     #[test]
-    fn the_second_who_gives_a_record_encodes_it_for_all_others() {
-        let (mut encoded, of) = (Encoded::default(), (7, 0, false));
+    fn a_record_is_cached_on_its_second_delivery() {
+        let (mut encoded, key) = (Encoded::default(), (7, 0, false));
         for (offsets, counts) in [(0..3, [3, 3, 0, 0]), (2..5, [2, 2, 0, 0])] {
-            let alone = give(&mut Encoded::default(), of, offsets.clone()).0;
+            let alone = deliver(&mut Encoded::default(), key, offsets.clone()).0;
             for count in counts {
-                assert_eq!(give(&mut encoded, of, offsets.clone()), (alone.clone(), count));
+                assert_eq!(deliver(&mut encoded, key, offsets.clone()), (alone.clone(), count));
             }
         }
     }
 
     #[test]
-    fn another_topic_has_other_texts() {
+    fn colliding_topics_do_not_share_encodings() {
         let mut encoded = Encoded::default();
         for id in [1, 1, 1, 1 + PARTITIONS_COUNT as u64, 1] {
-            assert_eq!(give(&mut encoded, (id, 0, false), 0..2).0, format!("{id}-0 {id}-1 "));
+            assert_eq!(deliver(&mut encoded, (id, 0, false), 0..2).0, format!("{id}-0 {id}-1 "));
         }
     }
 
     #[test]
-    fn no_more_is_kept_than_may_be() {
-        let (mut encoded, text) = (Encoded::default(), vec![b'm'; KEPT_BYTES / 4 + 1]);
+    fn the_cache_size_is_bounded() {
+        let (mut encoded, text) = (Encoded::default(), vec![b'm'; CACHED_BYTES / 4 + 1]);
         for offset in (0..9).chain(0..9).chain(9..99).chain(90..99) {
             encoded.write((1, 0, false), offset, &mut vec![], |out| out.extend_from_slice(&text));
-            let kept: usize = encoded.kept.iter().map(|kept| kept.texts.len()).sum();
-            assert!(kept < KEPT_BYTES + text.len());
+            let cached: usize = encoded.cached.iter().map(|cached| cached.texts.len()).sum();
+            assert!(cached < CACHED_BYTES + text.len());
         }
-        assert_eq!(give(&mut encoded, (1, 0, false), 100..101).1, 1);
+        assert_eq!(deliver(&mut encoded, (1, 0, false), 100..101).1, 1);
     }
 }

@@ -1,8 +1,9 @@
-//! The parameters of a read, and the reader they make. Contract: the table "Read" of the API reference.
+//! Parses the query parameters of a topic read and creates its [`Reader`].
 
-use super::divergence::{self, Check};
+use super::divergence;
 use super::encode::Form;
-use super::reader::{check_size, is_pattern, place, Checkpoints, Filter, Place, Reader};
+use super::position::{check_size, place, Check, Place};
+use super::reader::{is_pattern, Checkpoints, Filter, Reader};
 use super::time::{parse_duration, parse_rfc3339};
 use crate::cursor;
 use crate::http::query;
@@ -14,43 +15,43 @@ use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};
 use crate::trie::{pattern_matches, valid_pattern};
 
-/// Messages of one answer unless `limit` says otherwise.
+/// The default `limit` of a page.
 const LIMIT_DEFAULT: u64 = 1000;
-/// Bytes of one answer unless `max_bytes` says otherwise.
+/// The default `max_bytes` of a page.
 const BYTES_DEFAULT: usize = 1024 * 1024;
-/// Seconds that a read from `latest` waits unless `wait` says otherwise.
+/// The default `wait` of a read from `latest`.
 const LATEST_WAIT_NS: i64 = 30_000_000_000;
 
 /// Where a read or a subscription begins.
 pub enum From {
-    /// In all partitions.
+    /// The same start for every partition.
     Place(Start),
-    /// In those of a cursor.
+    /// Per-partition offsets from a cursor.
     Cursor(Vec<cursor::Entry>),
 }
 
-/// A read as asked for.
+/// The parameters of a topic read.
 pub struct Fetch {
     from: Option<From>,
-    /// The time that `from` names, unless by how long ago it was: that is another one whenever it is asked.
+    /// The start time, if `from` is an absolute time.
     named_ns: Option<i64>,
     pub(super) partition: Option<u32>,
     filter: Filter,
     json_values: bool,
     reports_cursors: bool,
-    /// Messages at most, if asked for.
+    /// The requested message limit.
     pub limit: Option<u64>,
-    /// Bytes at most.
+    /// The size limit of a page.
     pub bytes_max: usize,
-    /// How long to wait for the first message, if asked for.
+    /// The requested long-poll duration.
     wait_ns: Option<i64>,
-    /// Binary: go on without end.
+    /// Whether a binary read streams instead of returning one page.
     pub follow: bool,
 }
 
-fn bad(name: &str, value: &str, wants: &str) -> Problem {
-    let shown: String = value.chars().take(80).collect();
-    Problem::new(Code::InvalidParameter, format!("{name} is \"{shown}\", it takes {wants}"))
+fn bad(name: &str, value: &str, expected: &str) -> Problem {
+    let excerpt: String = value.chars().take(80).collect();
+    Problem::new(Code::InvalidParameter, format!("{name} is \"{excerpt}\", expected {expected}"))
 }
 
 fn number(name: &str, value: &str, max: u64) -> Result<u64, Problem> {
@@ -66,12 +67,12 @@ fn boolean(name: &str, value: &str) -> Result<bool, Problem> {
     }
 }
 
-/// Reads what `from` takes.
+/// Parses the `from` parameter.
 ///
 /// # Errors
 /// `invalid_parameter` or `invalid_cursor`.
 pub fn from(value: &str, now_ns: i64) -> Result<From, Problem> {
-    let wants = "earliest, latest, offset:N, time:RFC3339, -DURATION or cursor:C";
+    let expected = "earliest, latest, offset:N, time:RFC3339, -DURATION or cursor:C";
     let start = match value {
         "earliest" => Start::Earliest,
         "latest" => Start::Latest,
@@ -79,21 +80,21 @@ pub fn from(value: &str, now_ns: i64) -> Result<From, Problem> {
             Start::Offset(number("from", &value[7..], i64::MAX.unsigned_abs())?)
         }
         _ if value.starts_with("time:") => {
-            let wants = "a valid date (time:2026-01-31) or time with a zone (time:2026-01-31T08:00:00Z)";
-            Start::Time(parse_rfc3339(&value[5..]).ok_or_else(|| bad("from", value, wants))?)
+            let expected = "a valid date (time:2026-01-31) or time with a zone (time:2026-01-31T08:00:00Z)";
+            Start::Time(parse_rfc3339(&value[5..]).ok_or_else(|| bad("from", value, expected))?)
         }
         _ if value.starts_with("cursor:") => return Ok(From::Cursor(cursor::decode(&value[7..])?)),
         _ if value.starts_with('-') => {
-            let ago = parse_duration(&value[1..]).ok_or_else(|| bad("from", value, wants))?;
+            let ago = parse_duration(&value[1..]).ok_or_else(|| bad("from", value, expected))?;
             Start::Time(now_ns.saturating_sub(ago))
         }
-        _ => return Err(bad("from", value, wants)),
+        _ => return Err(bad("from", value, expected)),
     };
     Ok(From::Place(start))
 }
 
 impl Fetch {
-    /// Reads the query string; `last_event_id` (header or parameter) overrides `from`.
+    /// Parses a query string. `last_event_id`, as a header or parameter, overrides `from`.
     ///
     /// # Errors
     /// `invalid_parameter` or `invalid_cursor`, naming parameter, bound and value.
@@ -144,8 +145,8 @@ impl Fetch {
                         fetch.filter.headers.push((header.as_bytes().to_vec(), value.as_bytes().to_vec()));
                     }
                     _ => {
-                        let shown: String = name.chars().take(64).collect();
-                        let detail = format!("query parameter {shown} is not known here");
+                        let excerpt: String = name.chars().take(64).collect();
+                        let detail = format!("unknown query parameter {excerpt}");
                         return Err(Problem::new(Code::InvalidParameter, detail));
                     }
                 },
@@ -157,14 +158,14 @@ impl Fetch {
         Ok(fetch)
     }
 
-    /// How long a plain read waits for its first message, ns.
+    /// Returns how long a page read waits for its first message.
     #[must_use]
     pub fn wait_ns(&self) -> i64 {
         let latest = matches!(self.from, Some(From::Place(Start::Latest)));
         self.wait_ns.unwrap_or(if latest { LATEST_WAIT_NS } else { 0 })
     }
 
-    /// The time at which it begins, where it says how long ago that was; ns since the Unix epoch.
+    /// Returns the resolved Unix start time if `from` is relative, such as `-5m`.
     #[must_use]
     pub fn relative_start_ns(&self) -> Option<i64> {
         match self.from {
@@ -173,28 +174,28 @@ impl Fetch {
         }
     }
 
-    /// Messages of one plain answer.
+    /// Returns the message limit of a page.
     #[must_use]
     pub fn messages_max(&self) -> u64 {
         self.limit.unwrap_or(LIMIT_DEFAULT)
     }
 
-    /// Whether it names a place that this node's log does not reach, in what another node leads. `topic` is its index if it is known;
-    /// a cursor may be of a topic, and a partition may be one, that this node is about to hear of.
+    /// Returns true if the read starts at an offset, partition or topic that has not been
+    /// replicated to this node yet. `topic` is the topic's index, if known.
     #[must_use]
     pub fn is_ahead(&self, log: &Log, topic: Option<u32>) -> bool {
         let parts_of = |topic: u32| log.topics().get(topic).parts.as_slice();
-        let is_told = |topic: u32| parts_of(topic).first().is_some_and(|part| !log.leads(*part));
+        let is_remote = |topic: u32| parts_of(topic).first().is_some_and(|part| !log.leads(*part));
         let is_behind = |part: u32, next: u64| next > log.part(part).end && !log.leads(part);
         let lacks = |topic: u32, number: u32, next: u64| {
             let part = parts_of(topic).get(number as usize);
-            part.map_or_else(|| is_told(topic), |part| is_behind(*part, next))
+            part.map_or_else(|| is_remote(topic), |part| is_behind(*part, next))
         };
         match (&self.from, self.partition) {
             (Some(From::Cursor(entries)), _) => entries.iter().any(|entry| {
                 let known = log.topics().find_id(entry.topic_id);
                 known.map_or_else(
-                    || topic.is_some_and(is_told),
+                    || topic.is_some_and(is_remote),
                     |known| lacks(known, u32::from(entry.partition), entry.next),
                 )
             }),
@@ -209,7 +210,7 @@ impl Fetch {
         }
     }
 
-    /// The reader of a topic or pattern.
+    /// Creates a reader for a topic or pattern.
     ///
     /// # Errors
     /// `topic_not_found`, `offset_expired` (with the earliest cursor), `offset_out_of_range`, `invalid_cursor`,
@@ -229,7 +230,7 @@ impl Fetch {
             || (form == Form::Binary && self.follow);
         let topics = match existing(log, topic) {
             _ if is_pattern => matching(log, topic)?,
-            // Whoever subscribes before the first publish waits for it; the topic joins when it is created.
+            // A stream may open before its topic exists and picks it up on creation.
             Err(problem) if streams && problem.code == Code::TopicNotFound && self.partition.is_none() => {
                 Vec::new()
             }
@@ -270,7 +271,8 @@ impl Fetch {
                     }
                 }
                 if streams {
-                    // A stream that goes on tells what it missed by a gap event; a 410 would end an EventSource.
+                    // A resumed stream reports expired offsets in a gap event; a 410 would stop an
+                    // EventSource.
                     let kept = |p: &Place| Place { next: p.next.max(log.part(p.part).low), ..*p };
                     retained = places.iter().map(kept).collect();
                 }
@@ -305,27 +307,28 @@ fn begin_at(log: &mut Log, place: &mut Place, start: Start) {
     }
 }
 
-/// A cursor that was given before the disk had said where a time lies names the oldest message: the time still holds then.
+/// Reapplies the start time `ns` to a cursor at the log start. Such a cursor may have been issued
+/// before the time was resolved to an offset.
 fn leave_out_before(log: &mut Log, place: &mut Place, ns: i64) {
     let (next, low) = (place.next, log.part(place.part).low);
     if next <= low {
         begin_at(log, place, Start::Time(ns));
         if place.next == low {
-            // What retention took may have been after that time.
+            // Keep the gap: retention may have removed messages newer than `ns`.
             place.next = next;
         }
     }
 }
 
 fn seconds(value: &str) -> Result<i64, Problem> {
-    let wants =
+    let expected =
         || bad("wait", value, &format!("seconds from 0 to {FETCH_WAIT_S_MAX}, such as 30, 500ms or 2m"));
     if let Some(ns) = parse_duration(value) {
-        return (ns <= i64::from(FETCH_WAIT_S_MAX) * 1_000_000_000).then_some(ns).ok_or_else(wants);
+        return (ns <= i64::from(FETCH_WAIT_S_MAX) * 1_000_000_000).then_some(ns).ok_or_else(expected);
     }
-    let seconds: f64 = value.parse().map_err(|_| wants())?;
+    let seconds: f64 = value.parse().map_err(|_| expected())?;
     if !(0.0..=f64::from(FETCH_WAIT_S_MAX)).contains(&seconds) {
-        return Err(wants());
+        return Err(expected());
     }
     #[allow(clippy::cast_possible_truncation)] // bounded above
     Ok((seconds * 1e9) as i64)
@@ -342,9 +345,9 @@ fn existing(log: &mut Log, topic: &str) -> Result<u32, Problem> {
 
 fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
     if !valid_pattern(pattern.as_bytes()) {
-        let shown: String = pattern.chars().take(80).collect();
+        let excerpt: String = pattern.chars().take(80).collect();
         let detail = format!(
-            "pattern \"{shown}\" is not tokens joined by '.', with * for one token and > last for the rest"
+            "pattern \"{excerpt}\" is not tokens joined by '.', with * for one token and > last for the rest"
         );
         return Err(Problem::new(Code::InvalidTopic, detail));
     }
@@ -404,17 +407,17 @@ fn resume(
     Ok(())
 }
 
-/// Refuses places outside what their partitions hold.
+/// Rejects positions outside the retained range of their partitions.
 ///
 /// # Errors
 /// `offset_expired` with the earliest cursor, `offset_out_of_range`.
 pub(super) fn check_range(log: &Log, places: &[Place]) -> Result<(), Problem> {
-    for (at, asked) in places.iter().enumerate() {
-        if log.is_deleted(asked.topic, asked.topic_id) {
-            continue; // gone while the read waited: it ends with what it has
+    for (at, requested) in places.iter().enumerate() {
+        if log.is_deleted(requested.topic, requested.topic_id) {
+            continue; // deleted during the wait: the read ends normally
         }
-        let part = log.part(asked.part);
-        if asked.next < part.low {
+        let part = log.part(requested.part);
+        if requested.next < part.low {
             let earliest: Vec<_> = places
                 .iter()
                 .enumerate()
@@ -427,14 +430,16 @@ pub(super) fn check_range(log: &Log, places: &[Place]) -> Result<(), Problem> {
                 .collect();
             let cursor = cursor::encode(&earliest);
             let detail = format!(
-                "offset {} of partition {} is no longer retained, the earliest is {}; go on with from=cursor:{cursor}",
-                asked.next, asked.number, part.low
+                "offset {} of partition {} is no longer retained, the earliest is {}; resume with from=cursor:{cursor}",
+                requested.next, requested.number, part.low
             );
             return Err(Problem::new(Code::OffsetExpired, detail).resuming_at(cursor));
         }
-        if asked.check.resume_at(asked.next) > part.end {
-            let detail =
-                format!("offset {} of partition {} is above its end {}", asked.next, asked.number, part.end);
+        if requested.check.resume_at(requested.next) > part.end {
+            let detail = format!(
+                "offset {} of partition {} is above its end {}",
+                requested.next, requested.number, part.end
+            );
             return Err(Problem::new(Code::OffsetOutOfRange, detail));
         }
     }

@@ -1,25 +1,26 @@
-//! One message by its offset: from memory, or from a page of what memory let go.
+//! Looks up one message by offset, in memory or in a page read from a lower tier.
 
 use super::page::{Page, Want};
-use super::Edge;
+use super::state::Edge;
 use crate::log::Found;
 use crate::problem::{Code, Problem};
 
-/// What is known of an offset.
+/// The result of a lookup.
 pub enum Lookup {
     /// The record.
     Found(Found),
-    /// Only the disk has it: to be asked again with a page that was read for this.
+    /// The record was evicted. Read this page and repeat the lookup with it.
     OnDisk(Want),
-    /// Nothing that readers may see has this offset yet.
+    /// The offset is not visible to readers yet.
     Unknown,
 }
 
 impl Edge {
-    /// The record at `offset` of a partition; `page` is what the disk gave for an earlier [`Lookup::OnDisk`].
+    /// Finds the record at `offset` of a partition. `page` is the result of an earlier
+    /// [`Lookup::OnDisk`].
     ///
     /// # Errors
-    /// `offset_expired` for what is no longer retained, outlived its lifetime, or is damaged.
+    /// `offset_expired` if the record was removed by retention, has expired, or is corrupt.
     pub fn look_up(
         &mut self,
         handle: u32,

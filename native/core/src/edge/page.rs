@@ -1,10 +1,10 @@
-//! Batches of one partition that came from disk for a reader: what memory no longer holds.
+//! Batches of one partition that were read from disk or cloud storage for a reader.
 
 use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
 use crate::log::Batch;
 
-/// What a reader needs from disk next.
+/// A request to read evicted records from a lower tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Want {
     /// Id of the topic.
@@ -13,11 +13,11 @@ pub struct Want {
     pub partition: u16,
     /// First offset wanted.
     pub offset: u64,
-    /// Only from this append time on, ns since the Unix epoch; 0 = from the offset.
+    /// Skip records appended before this Unix time. 0 disables the condition.
     pub since_ns: i64,
-    /// Offset from which memory holds the partition.
+    /// The first offset that is still in memory.
     pub end: u64,
-    /// Records that are enough for now; 0 = as many as a page takes.
+    /// The number of records needed, or 0 for a full page.
     pub records: u64,
 }
 
@@ -28,7 +28,7 @@ struct Entry {
     length: usize,
 }
 
-/// Verified batches of one partition, in order; what they do not cover of `[first, end)` holds no record.
+/// Verified batches of one partition, in order. Other offsets in `[first, end)` have no record.
 pub struct Page {
     topic_id: u64,
     partition: u16,
@@ -37,7 +37,7 @@ pub struct Page {
     end: u64,
     bytes: Vec<u8>,
     entries: Vec<Entry>,
-    /// Offsets that cannot be read any more because their bytes are damaged.
+    /// Offset ranges that are unreadable because of corruption.
     gaps: Vec<(u64, u64)>,
 }
 
@@ -49,10 +49,10 @@ impl std::fmt::Debug for Page {
 }
 
 impl Page {
-    /// A page from whole envelopes with their batches, all of this partition and in order.
+    /// Builds a page from complete log entries of the wanted partition, in offset order.
     ///
     /// # Errors
-    /// Why an envelope or batch is not what the index said: a checksum that does not hold, another partition.
+    /// Describes the first entry that is corrupt, truncated or from another partition.
     pub fn new(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
         let mut entries = Vec::new();
         let mut inflated = Vec::new();
@@ -63,7 +63,7 @@ impl Page {
             if (envelope.kind, envelope.topic_id, envelope.partition)
                 != (KIND_BATCH, want.topic_id, want.partition)
             {
-                return Err(format!("envelope at byte {at} is of another partition"));
+                return Err(format!("envelope at byte {at} belongs to another partition"));
             }
             let stored = &bytes[at + ENVELOPE_LEN..at + length];
             let verified = batch::verify_with(stored, &mut inflated).map_err(|error| error.to_string())?;
@@ -78,56 +78,56 @@ impl Page {
         Ok(Self { topic_id, partition, first, since_ns, end, bytes, entries, gaps })
     }
 
-    /// Whether the record at `offset` of this partition, or the next one, is here.
+    /// Returns true if the page's range includes `offset` of this partition.
     #[must_use]
     pub fn covers(&self, topic_id: u64, partition: u16, offset: u64) -> bool {
         (self.topic_id, self.partition) == (topic_id, partition) && self.first <= offset && offset < self.end
     }
 
-    /// Topic id and number of the partition that it is of.
+    /// Returns the topic id and partition number.
     #[must_use]
     pub fn place(&self) -> (u64, u16) {
         (self.topic_id, self.partition)
     }
 
-    /// The append time from which it was wanted, ns since the Unix epoch; 0 = from an offset.
+    /// Returns the requested start time, or 0 for a read by offset.
     #[must_use]
     pub fn since_ns(&self) -> i64 {
         self.since_ns
     }
 
-    /// Offset after what the page covers.
+    /// Returns the exclusive end offset.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// The first offset that has a record, or had one before it was damaged, for a read from a time on.
+    /// Returns the first offset that has a record or is corrupt. A read by time starts there.
     #[must_use]
     pub fn first_record(&self) -> u64 {
         let record = self.entries.first().map_or(self.end, |e| e.base.max(self.first));
         self.gap_after(self.first).map_or(record, |gap| gap.min(record))
     }
 
-    /// The damaged range that holds `offset`.
+    /// Returns the corrupt range that contains `offset`.
     #[must_use]
     pub fn gap_at(&self, offset: u64) -> Option<(u64, u64)> {
         self.gaps.iter().copied().find(|(from, to)| (*from..*to).contains(&offset))
     }
 
-    /// Where the next damaged range at or above `offset` begins.
+    /// Returns the start of the first corrupt range at or after `offset`.
     #[must_use]
     pub fn gap_after(&self, offset: u64) -> Option<u64> {
         self.gaps.iter().map(|(from, _)| *from).filter(|from| *from >= offset).min()
     }
 
-    /// All its batches, also behind damaged ranges.
+    /// Iterates over all batches, including those after corrupt ranges.
     pub fn all(&self) -> impl Iterator<Item = Batch<'_>> + '_ {
         let batch = |e: &Entry| Batch::from_disk(e.envelope, e.base, &self.bytes[e.at..e.at + e.length]);
         self.entries.iter().map(batch)
     }
 
-    /// Its batches from the one that holds `offset` on, up to the next damaged range.
+    /// Iterates from the batch that contains `offset` to the next corrupt range.
     pub fn batches(&self, offset: u64) -> impl Iterator<Item = Batch<'_>> + '_ {
         let stop = self.gap_after(offset);
         self.all()

@@ -1,9 +1,10 @@
-//! Publishing over HTTP: raw bodies, JSON batches, lines of NDJSON, binary batches, and the original's `/publish`.
+//! Publish handlers for raw bodies, JSON batches, NDJSON, binary batches and the legacy `/publish`.
 
 use super::admission::Address;
 use super::encode::write_id;
+use super::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
+use super::state::{Edge, Exchange};
 use super::time::parse_whole_seconds;
-use super::{Edge, Exchange};
 use crate::batch::{self, BatchError, Verified};
 use crate::http::known::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
@@ -17,37 +18,22 @@ use crate::log::{BatchReceipt, Expect, NewRecord, Options, Receipt};
 use crate::problem::{Code, Problem};
 use std::ops::ControlFlow;
 
-/// Media type of a JSON batch.
-pub const MESSAGES_JSON: &str = "application/vnd.sprawl.messages+json";
-/// Media type of a stream of JSON lines.
-pub const NDJSON: &str = "application/x-ndjson";
-/// Media type of RecordBatch v2 bytes.
-pub const BATCH: &str = "application/x-sprawl-batch";
-
-/// Whether a `Content-Type` names this media type, parameters aside.
-#[must_use]
-pub fn is_media_type(value: Option<&[u8]>, wanted: &str) -> bool {
-    let Some(value) = value else { return false };
-    let end = memchr::memchr(b';', value).unwrap_or(value.len());
-    value[..end].trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
-}
-
-/// What a publish asks for in its query and headers.
+/// The options in a publish request's query and headers.
 #[derive(Clone, Copy, Default)]
 pub struct Asked {
-    /// Partition, conditions, producer's numbers.
+    /// The partition, preconditions and producer sequence.
     pub options: Options,
-    /// All messages or none.
+    /// Whether to store all messages or none.
     pub is_atomic: bool,
-    /// The client does not wait for the level.
+    /// Whether to respond without waiting for the durability level.
     pub is_async: bool,
-    /// The level asked for; `None` = the topic's.
+    /// The requested durability level, or `None` for the topic's default.
     pub level: Option<Level>,
 }
 
-fn invalid(name: &str, value: &[u8], wants: &str) -> Problem {
-    let shown: String = String::from_utf8_lossy(value).chars().take(80).collect();
-    Problem::new(Code::InvalidHeader, format!("header {name} is \"{shown}\", it takes {wants}"))
+fn invalid(name: &str, value: &[u8], expected: &str) -> Problem {
+    let excerpt: String = String::from_utf8_lossy(value).chars().take(80).collect();
+    Problem::new(Code::InvalidHeader, format!("header {name} is \"{excerpt}\", expected {expected}"))
 }
 
 fn integer(name: &str, value: &[u8], max: u64) -> Result<u64, Problem> {
@@ -58,41 +44,41 @@ fn integer(name: &str, value: &[u8], max: u64) -> Result<u64, Problem> {
         .ok_or_else(|| invalid(name, value, &format!("a whole number of at most {max}")))
 }
 
-/// The level asked for by name, `None` for the topic's.
+/// Parses a durability level. `None` means the topic's default.
 ///
 /// # Errors
-/// `durability_unavailable` for a level this node does not offer, `invalid_header` for what is none.
-pub fn level(asked: &[u8], offered: &[&str]) -> Result<Option<Level>, Problem> {
+/// `durability_unavailable` for a level not in `offered`, `invalid_header` for an unknown name.
+pub fn level(requested: &[u8], offered: &[&str]) -> Result<Option<Level>, Problem> {
     let has_disk = offered.len() > 1 && offered != ["memory", "quorum"];
-    // Without disks it is what a majority has written.
+    // On diskless nodes, `Level::Disk` means that a majority has the write.
     let quorum = if has_disk { Level::Quorum } else { Level::Disk };
-    match asked {
+    match requested {
         b"default" => Ok(None),
         b"memory" => Ok(Some(Level::Memory)),
         b"disk" if has_disk => Ok(Some(Level::Disk)),
         b"quorum" if offered.contains(&"quorum") => Ok(Some(quorum)),
         b"quorum-disk" if offered.contains(&"quorum-disk") => Ok(Some(Level::Disk)),
         b"disk" | b"quorum" | b"quorum-disk" | b"cloud" => {
-            let asked = String::from_utf8_lossy(asked);
+            let requested = String::from_utf8_lossy(requested);
             let offered = offered.join(", ");
-            let detail = format!("durability {asked} is not offered by this node, it offers: {offered}");
+            let detail = format!("durability {requested} is not offered by this node, it offers: {offered}");
             Err(Problem::new(Code::DurabilityUnavailable, detail))
         }
-        _ => Err(invalid("Sprawl-Durability", asked, "default, memory, disk, quorum or quorum-disk")),
+        _ => Err(invalid("Sprawl-Durability", requested, "default, memory, disk, quorum or quorum-disk")),
     }
 }
 
-/// What a publish asked for, and what is true when its answer leaves.
+/// The durability that a publish requested, and the level reached when its response is sent.
 #[derive(Clone, Copy)]
-pub struct Promise {
-    asked: Level,
+pub struct Durability {
+    requested: Level,
     reached: Level,
-    /// How many nodes hold it.
+    /// The replication factor.
     copies: u8,
     is_volatile: bool,
 }
 
-impl Promise {
+impl Durability {
     pub(super) fn header(self, out: &mut Vec<u8>) {
         response::header(
             out,
@@ -102,87 +88,86 @@ impl Promise {
     }
 }
 
-fn not_yet(what: &str) -> Problem {
+fn not_available(what: &str) -> Problem {
     Problem::new(Code::NotAvailable, format!("{what} is not available in this version"))
 }
 
 impl Asked {
-    /// Reads query and headers.
+    /// Parses the query and headers of a publish.
     ///
     /// # Errors
     /// `invalid_header`, `invalid_parameter`, `not_available`, `durability_unavailable`.
     pub fn parse(exchange: &Exchange<'_>, offered: &[&str]) -> Result<Self, Problem> {
         let head = exchange.head;
-        let mut asked =
+        let mut requested =
             Self { options: Options { sticky: exchange.sticky, ..Options::default() }, ..Self::default() };
         for pair in query::pairs(head.query) {
             let (name, value) = pair?;
             match &*name {
-                "partition" => asked.options.partition = Some(partition(value.as_bytes())?),
+                "partition" => requested.options.partition = Some(partition(value.as_bytes())?),
                 "atomic" if matches!(&*value.to_ascii_lowercase(), "true" | "1" | "") => {
-                    asked.is_atomic = true;
+                    requested.is_atomic = true;
                 }
                 "atomic" if matches!(&*value.to_ascii_lowercase(), "false" | "0") => {}
-                "durability" => asked.level = level(value.as_bytes(), offered)?,
+                "durability" => requested.level = level(value.as_bytes(), offered)?,
                 _ => {
-                    let shown: String = name.chars().take(64).collect();
-                    let detail = format!("query parameter {shown}={value} is not known here");
+                    let excerpt: String = name.chars().take(64).collect();
+                    let detail = format!("unknown query parameter {excerpt}={value}");
                     return Err(Problem::new(Code::InvalidParameter, detail));
                 }
             }
         }
         if let Some(value) = head.get(Known::SprawlPartition) {
-            asked.options.partition = Some(partition(value)?);
+            requested.options.partition = Some(partition(value)?);
         }
         if let Some(value) = head.get(Known::SprawlDurability) {
-            asked.level = level(value, offered)?;
+            requested.level = level(value, offered)?;
         }
         if head.get(Known::SprawlDelay).is_some() || head.get(Known::SprawlAt).is_some() {
-            return Err(not_yet("delayed delivery (Sprawl-Delay, Sprawl-At)"));
+            return Err(not_available("delayed delivery (Sprawl-Delay, Sprawl-At)"));
         }
         if let Some(coding) = head.get(Known::ContentEncoding) {
             if !coding.eq_ignore_ascii_case(b"identity") {
                 let detail =
-                    "bodies with a Content-Encoding are not taken; compressed batches are".to_owned();
+                    "Content-Encoding is not supported; send a compressed binary batch instead".to_owned();
                 return Err(Problem::new(Code::UnsupportedMediaType, detail));
             }
         }
         if let Some(value) = head.get(Known::IfMatch) {
             let text = value.strip_prefix(b"\"").and_then(|v| v.strip_suffix(b"\"")).unwrap_or(value);
             let offset = integer("If-Match", text, i64::MAX.unsigned_abs())?;
-            asked.options.expect = Some(Expect::Last(offset));
+            requested.options.expect = Some(Expect::Last(offset));
         }
         if let Some(value) = head.get(Known::IfNoneMatch) {
             if value != b"*" {
                 return Err(invalid("If-None-Match", value, "*"));
             }
-            asked.options.expect = Some(Expect::Empty);
+            requested.options.expect = Some(Expect::Empty);
         }
         if let Some(value) = head.get(Known::Prefer) {
-            asked.is_async = value.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async");
+            requested.is_async = value.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async");
         }
-        asked.options.producer = producer(exchange)?;
-        Ok(asked)
+        requested.options.producer = producer(exchange)?;
+        Ok(requested)
     }
 
-    /// Refuses what cannot hold for each of several messages sent as JSON.
+    /// Rejects options that do not apply to an NDJSON body.
     ///
     /// # Errors
-    /// `invalid_header` for what is said of one message, and `invalid_parameter` for `atomic` where lines are taken as
-    /// they come.
+    /// `invalid_header` for single-message headers, `invalid_parameter` for `atomic`.
     pub fn check_lines(&self, head: &Head<'_>) -> Result<(), Problem> {
         if self.is_atomic {
-            let detail = format!("lines are taken as they come; atomic=true needs {MESSAGES_JSON}");
+            let detail = format!("NDJSON lines are stored individually; atomic=true needs {MESSAGES_JSON}");
             return Err(Problem::new(Code::InvalidParameter, detail));
         }
         self.check_items(head)
     }
 
-    /// Refuses what binary batches would not heed.
+    /// Rejects options that do not apply to binary batches.
     ///
     /// # Errors
-    /// `invalid_header` for what a batch carries itself, and `invalid_parameter` for `atomic` over several batches, which
-    /// are stored each for itself.
+    /// `invalid_header` for values that belong inside a batch, `invalid_parameter` for `atomic`
+    /// with several batches, which are stored independently.
     pub(super) fn check_batches(&self, head: &Head<'_>, count: usize) -> Result<(), Problem> {
         check_single(head, "each record of a batch carries its own")?;
         if self.options.producer.is_some() {
@@ -193,25 +178,26 @@ impl Asked {
         }
         if self.is_atomic && count > 1 {
             let detail = format!(
-                "atomic=true holds for one batch, the body has {count}: send one batch, or {MESSAGES_JSON}"
+                "atomic=true applies to one batch, the body has {count}: send one batch, or {MESSAGES_JSON}"
             );
             return Err(Problem::new(Code::InvalidParameter, detail));
         }
         Ok(())
     }
 
-    /// Refuses what would be said of every message of a request: keys of one message make all but the first a duplicate.
+    /// Rejects single-message headers on a JSON batch. A shared idempotency key or producer
+    /// sequence would make every message after the first a duplicate.
     pub(super) fn check_items(&self, head: &Head<'_>) -> Result<(), Problem> {
-        check_single(head, "with several messages it is a member of each")?;
+        check_single(head, "set it as a field of each message")?;
         if self.options.producer.is_none() {
             return Ok(());
         }
-        let detail = "producer numbers count one record each; send a binary batch to number several";
+        let detail = "producer headers apply to one message; use a binary batch for several";
         Err(Problem::new(Code::InvalidHeader, detail))
     }
 }
 
-/// Refuses headers that say something of one message.
+/// Rejects headers that apply only to a single message. `instead` is the advice in the error.
 fn check_single(head: &Head<'_>, instead: &str) -> Result<(), Problem> {
     let singles = [Known::SprawlKey, Known::SprawlTtl, Known::IdempotencyKey];
     let name =
@@ -222,7 +208,7 @@ fn check_single(head: &Head<'_>, instead: &str) -> Result<(), Problem> {
         } else {
             return Ok(());
         };
-    Err(Problem::new(Code::InvalidHeader, format!("header {name} is of a single message; {instead}")))
+    Err(Problem::new(Code::InvalidHeader, format!("header {name} applies to a single message; {instead}")))
 }
 
 fn partition(value: &[u8]) -> Result<u32, Problem> {
@@ -255,18 +241,18 @@ fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
     let max = limits::TTL_S_MAX;
     let seconds = std::str::from_utf8(value).ok().and_then(parse_whole_seconds);
     seconds.filter(|seconds| *seconds <= max).ok_or_else(|| {
-        let wants = format!("a whole number of seconds up to {max}, such as 90, 15m or 7d");
-        invalid("Sprawl-TTL", value, &wants)
+        let expected = format!("a whole number of seconds up to {max}, such as 90, 15m or 7d");
+        invalid("Sprawl-TTL", value, &expected)
     })
 }
 
-/// Lifetime in seconds; 0 is "the topic's".
+/// Converts a TTL in seconds. 0 becomes `None`, the topic's default.
 fn ttl(seconds: Option<u64>) -> Option<u32> {
     seconds.filter(|s| *s > 0).map(|s| u32::try_from(s).unwrap_or(u32::MAX))
 }
 
 impl Edge {
-    /// `POST /v1/topics/{topic}/messages` with any body but a stream of lines.
+    /// Serves `POST /v1/topics/{topic}/messages` with a fully received body.
     pub(super) fn post_messages(
         &mut self,
         exchange: &Exchange<'_>,
@@ -288,24 +274,25 @@ impl Edge {
             self.post_raw(exchange, topic, body, out)
         };
         if let Err(problem) = done {
-            self.refuse(exchange, &problem, out);
+            self.reject(exchange, &problem, out);
         }
     }
 
-    /// The level that lines to a topic reach, or why none of them would be taken.
-    pub(super) fn lines_level(&mut self, topic: &str, asked: &Asked) -> Result<Level, Problem> {
-        self.check_taking()?;
+    /// Returns the durability level of an NDJSON publish, or an error if the topic is not writable.
+    pub(super) fn lines_level(&mut self, topic: &str, requested: &Asked) -> Result<Level, Problem> {
+        self.check_accepting()?;
         let index = self.log.publishable(topic.as_bytes())?;
         let own = index.map_or_else(|| self.log.level_of_new(), |index| self.log.level_of(index));
-        Ok(asked.level.map_or(own, |level| self.log.level_here(level)))
+        Ok(requested.level.map_or(own, |level| self.log.level_here(level)))
     }
 
-    /// Refuses a publish that the node should not take on now, before anything of it is looked at.
+    /// Applies the held-response budget and the rate limits before a publish is parsed.
     fn admit(&mut self, from: Option<Address>, topic: &str, now_ns: i64) -> Result<(), Problem> {
-        let admitted = if self.answers.is_used_up() {
-            let (held, held_max) = (self.answers.used(), limits::HELD_ANSWERS_BYTES_MAX);
-            let detail =
-                format!("answers of {held} bytes wait for the disk, held_answers_bytes_max is {held_max}");
+        let admitted = if self.held_responses.is_used_up() {
+            let (held, held_max) = (self.held_responses.used(), limits::HELD_ANSWERS_BYTES_MAX);
+            let detail = format!(
+                "{held} bytes of responses are waiting for a commit, held_answers_bytes_max is {held_max}"
+            );
             Err(Problem::of_bytes("answers", held_max, detail))
         } else if let Some(address) = self.rated(from) {
             let index = self.log.publishable(topic.as_bytes())?;
@@ -317,33 +304,33 @@ impl Edge {
         admitted
     }
 
-    /// Whose rate messages count against.
+    /// Returns the address to charge, or `None` if the publish is not rate-limited.
     fn rated(&self, from: Option<Address>) -> Option<Address> {
         from.filter(|address| self.admission.is_on() && *address != Address::NODE)
     }
 
-    /// Whether the node takes publishes at all.
-    fn check_taking(&self) -> Result<(), Problem> {
+    /// Fails if the node is draining or has no quorum.
+    fn check_accepting(&self) -> Result<(), Problem> {
         if self.is_draining {
             return Err(draining());
         }
         self.check_quorum()
     }
 
-    /// Whether a majority can be reached, without which nothing lasts that is written.
+    /// Fails if the node cannot reach a quorum.
     pub(super) fn check_quorum(&self) -> Result<(), Problem> {
         self.missing_quorum(!self.is_replaceable).map_or(Ok(()), Err)
     }
 
-    /// What is said without a majority to somebody who wants what this node can show, or cannot.
-    pub(super) fn missing_quorum(&self, is_shown: bool) -> Option<Problem> {
+    /// Returns the `no_quorum` error, if any. With `is_readable` it adds that reads still work.
+    pub(super) fn missing_quorum(&self, is_readable: bool) -> Option<Problem> {
         let why = self.no_quorum.as_deref()?;
-        let reads = if is_shown { "; reads go on meanwhile" } else { "" };
+        let reads = if is_readable { "; reads are still served" } else { "" };
         Some(Problem::new(Code::NoQuorum, format!("{why}{reads}")))
     }
 
-    /// Publishes into a topic, for a client or for the node itself. A topic that is made for it goes again when nothing was
-    /// stored.
+    /// Runs `publish` on a topic and charges the rate limits. A missing topic is created, and
+    /// removed again if nothing was stored.
     pub(super) fn publish_into<T>(
         &mut self,
         topic: &str,
@@ -351,7 +338,7 @@ impl Edge {
         now_ns: i64,
         publish: impl FnOnce(&mut Self, u32) -> Result<T, Problem>,
     ) -> Result<T, Problem> {
-        self.check_taking()?;
+        self.check_accepting()?;
         let before = self.log.topics().known();
         let index = self.log.topic_to_publish(topic.as_bytes(), now_ns)?;
         let stored = self.log.counters().records;
@@ -365,13 +352,13 @@ impl Edge {
         done
     }
 
-    /// What answers to publishes of this topic say.
-    pub(super) fn promise(&mut self, topic: u32, asked: Option<Level>, is_async: bool) -> Promise {
-        let asked = asked.unwrap_or_else(|| self.log.level_of(topic));
-        let kept = self.log.level_here(asked);
-        self.log.misses_quorum |= kept != asked;
+    /// Resolves the requested and reached durability for a publish to `topic`.
+    pub(super) fn durability(&mut self, topic: u32, requested: Option<Level>, is_async: bool) -> Durability {
+        let requested = requested.unwrap_or_else(|| self.log.level_of(topic));
+        let kept = self.log.level_here(requested);
+        self.log.misses_quorum |= kept != requested;
         let reached = if is_async { Level::Memory } else { kept };
-        Promise { asked, reached, copies: self.log.copies(), is_volatile: self.log.is_volatile }
+        Durability { requested, reached, copies: self.log.copies(), is_volatile: self.log.is_volatile }
     }
 
     fn post_raw(
@@ -382,7 +369,7 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
         let head = exchange.head;
-        let asked = Asked::parse(exchange, self.log.levels())?;
+        let requested = Asked::parse(exchange, self.log.levels())?;
         if body.len() > limits::PAYLOAD_BYTES_MAX {
             return Err(payload_too_large(body.len()));
         }
@@ -418,23 +405,23 @@ impl Edge {
             idempotency_key,
         };
         let receipt = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-            edge.log.publish(index, &record, &asked.options, exchange.now_ns)
+            edge.log.publish(index, &record, &requested.options, exchange.now_ns)
         })?;
-        let status = if asked.is_async {
+        let status = if requested.is_async {
             202
         } else if receipt.duplicate {
             200
         } else {
             201
         };
-        let promise = self.promise(receipt.topic, asked.level, asked.is_async);
+        let durability = self.durability(receipt.topic, requested.level, requested.is_async);
         self.begin(exchange, status, "application/json", out);
-        promise.header(out);
+        durability.header(out);
         if receipt.duplicate {
             out.extend_from_slice(b"Sprawl-Duplicate: true\r\n");
         }
         let mark = response::begin_body(out);
-        self.write_receipt(&receipt, promise, out);
+        self.write_receipt(&receipt, durability, out);
         response::end_body(out, mark);
         Ok(())
     }
@@ -446,45 +433,52 @@ impl Edge {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
-        let asked = Asked::parse(exchange, self.log.levels())?;
-        asked.check_items(exchange.head)?;
+        let requested = Asked::parse(exchange, self.log.levels())?;
+        requested.check_items(exchange.head)?;
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
         let done = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-            let promise = edge.promise(index, asked.level, asked.is_async);
-            if asked.is_atomic {
-                edge.publish_atomically(index, body, &asked.options, promise, exchange.now_ns, &mut results)?;
-                return Ok(promise);
+            let durability = edge.durability(index, requested.level, requested.is_async);
+            if requested.is_atomic {
+                edge.publish_atomically(
+                    index,
+                    body,
+                    &requested.options,
+                    durability,
+                    exchange.now_ns,
+                    &mut results,
+                )?;
+                return Ok(durability);
             }
             for_each_message(body, |_, item| {
                 if !results.is_empty() {
                     results.push(b',');
                 }
-                let receipt =
-                    item.and_then(|item| edge.publish_item(index, &item, &asked.options, exchange.now_ns));
-                edge.write_result(receipt.as_ref(), promise, &mut results);
+                let receipt = item
+                    .and_then(|item| edge.publish_item(index, &item, &requested.options, exchange.now_ns));
+                edge.write_result(receipt.as_ref(), durability, &mut results);
                 ControlFlow::Continue(())
             })
-            .map(|_| promise)
+            .map(|_| durability)
         });
-        if let Ok(promise) = done {
-            self.answer_results(exchange, &asked, promise, &results, out);
+        if let Ok(durability) = done {
+            self.write_results_response(exchange, &requested, durability, &results, out);
         }
         self.scratch = results;
         done.map(|_| ())
     }
 
-    /// The answer of a batch: one result per item, in order.
-    fn answer_results(
+    /// Writes a batch response with one result per item, in order.
+    fn write_results_response(
         &mut self,
         exchange: &Exchange<'_>,
-        asked: &Asked,
-        promise: Promise,
+        requested: &Asked,
+        durability: Durability,
         results: &[u8],
         out: &mut Vec<u8>,
     ) {
-        self.begin(exchange, if asked.is_async { 202 } else { 200 }, "application/json", out);
-        promise.header(out);
+        self.begin(exchange, if requested.is_async { 202 } else { 200 }, "application/json", out);
+        durability.header(out);
         let mark = response::begin_body(out);
         out.extend_from_slice(b"{\"results\":[");
         out.extend_from_slice(results);
@@ -492,13 +486,13 @@ impl Edge {
         response::end_body(out, mark);
     }
 
-    /// All messages into one partition or none: everything that could be refused is looked at first.
+    /// Validates all messages, then stores them in one partition. Stores nothing on error.
     fn publish_atomically(
         &mut self,
         index: u32,
         body: &[u8],
         options: &Options,
-        promise: Promise,
+        durability: Durability,
         now_ns: i64,
         results: &mut Vec<u8>,
     ) -> Result<(), Problem> {
@@ -520,7 +514,7 @@ impl Edge {
         let mut records = Vec::with_capacity(items.len());
         for (at, item) in items.iter().enumerate() {
             if item.is_delayed {
-                return Err(not_yet("delayed delivery (delay_s, at)").at(format!("/messages/{at}")));
+                return Err(not_available("delayed delivery (delay_s, at)").at(format!("/messages/{at}")));
             }
             records.push(item_headers(item));
         }
@@ -531,7 +525,7 @@ impl Edge {
             if at > 0 {
                 results.push(b',');
             }
-            self.write_receipt(receipt, promise, results);
+            self.write_receipt(receipt, durability, results);
         }
         Ok(())
     }
@@ -544,18 +538,18 @@ impl Edge {
         now_ns: i64,
     ) -> Result<Receipt, Problem> {
         if item.is_delayed {
-            return Err(not_yet("delayed delivery (delay_s, at)"));
+            return Err(not_available("delayed delivery (delay_s, at)"));
         }
         let headers = item_headers(item);
         self.log.publish(index, &item_record(item, &headers), options, now_ns)
     }
 
-    /// One line of NDJSON (or one WebSocket publish): appends its result, receipt or problem, to `out`.
+    /// Publishes one NDJSON line or WebSocket message and appends its receipt or error to `out`.
     pub fn publish_line(
         &mut self,
         topic: &str,
         line: &[u8],
-        asked: &Asked,
+        requested: &Asked,
         from: Option<Address>,
         now_ns: i64,
         out: &mut Vec<u8>,
@@ -563,13 +557,14 @@ impl Edge {
         let receipt =
             self.admit(from, topic, now_ns).and_then(|()| parse_item(line, true)).and_then(|item| {
                 self.publish_into(topic, from, now_ns, |edge, index| {
-                    edge.publish_item(index, &item, &asked.options, now_ns)
+                    edge.publish_item(index, &item, &requested.options, now_ns)
                 })
             });
-        self.write_outcome(receipt, asked.level, out);
+        self.write_outcome(receipt, requested.level, out);
     }
 
-    /// Publishes one record of the node itself, such as a dead letter: a receipt or a problem, as JSON.
+    /// Publishes an internal record, such as a dead letter, and appends its receipt or error as
+    /// JSON.
     pub fn publish_record(&mut self, topic: &str, record: &NewRecord<'_>, now_ns: i64, out: &mut Vec<u8>) {
         let options = Options::default();
         let receipt = self.publish_into(topic, None, now_ns, |edge, index| {
@@ -581,14 +576,14 @@ impl Edge {
     fn write_outcome(&mut self, result: Result<Receipt, Problem>, level: Option<Level>, out: &mut Vec<u8>) {
         match result {
             Ok(receipt) => {
-                let promise = self.promise(receipt.topic, level, false);
-                self.write_receipt(&receipt, promise, out);
+                let durability = self.durability(receipt.topic, level, false);
+                self.write_receipt(&receipt, durability, out);
             }
             Err(problem) => Self::write_problem_item(&problem, out),
         }
     }
 
-    /// A complete NDJSON body that arrived in one piece.
+    /// Publishes a fully received NDJSON body.
     fn post_lines(
         &mut self,
         exchange: &Exchange<'_>,
@@ -596,9 +591,9 @@ impl Edge {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
-        let asked = Asked::parse(exchange, self.log.levels())?;
-        asked.check_lines(exchange.head)?;
-        let reached = self.lines_level(topic, &asked)?;
+        let requested = Asked::parse(exchange, self.log.levels())?;
+        requested.check_lines(exchange.head)?;
+        let reached = self.lines_level(topic, &requested)?;
         self.begin(exchange, 200, NDJSON, out);
         response::header(
             out,
@@ -609,7 +604,7 @@ impl Edge {
         for line in body.split(|b| *b == b'\n') {
             let line = trim_line(line);
             if !line.is_empty() {
-                self.publish_line(topic, line, &asked, Some(exchange.address), exchange.now_ns, out);
+                self.publish_line(topic, line, &requested, Some(exchange.address), exchange.now_ns, out);
                 out.push(b'\n');
             }
         }
@@ -624,7 +619,7 @@ impl Edge {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
-        let asked = Asked::parse(exchange, self.log.levels())?;
+        let requested = Asked::parse(exchange, self.log.levels())?;
         let mut verified: Vec<Verified> = Vec::new();
         let (mut at, mut inflated) = (0, 0);
         while at < body.len() {
@@ -638,13 +633,13 @@ impl Edge {
             verified.push(batch);
         }
         if verified.is_empty() {
-            return Err(Problem::new(Code::InvalidBatch, "the body holds no batch"));
+            return Err(Problem::new(Code::InvalidBatch, "the body contains no batch"));
         }
-        asked.check_batches(exchange.head, verified.len())?;
+        requested.check_batches(exchange.head, verified.len())?;
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
         let done = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-            let promise = edge.promise(index, asked.level, asked.is_async);
+            let durability = edge.durability(index, requested.level, requested.is_async);
             let mut at = 0;
             for batch in &verified {
                 let bytes = &body[at..at + batch.length];
@@ -652,22 +647,22 @@ impl Edge {
                 if !results.is_empty() {
                     results.push(b',');
                 }
-                match edge.log.publish_batch(index, bytes, batch, &asked.options, exchange.now_ns) {
-                    Ok(receipt) => edge.write_batch_receipt(&receipt, promise, &mut results),
+                match edge.log.publish_batch(index, bytes, batch, &requested.options, exchange.now_ns) {
+                    Ok(receipt) => edge.write_batch_receipt(&receipt, durability, &mut results),
                     Err(problem) if verified.len() == 1 => return Err(problem),
                     Err(problem) => Self::write_problem_item(&problem, &mut results),
                 }
             }
-            Ok(promise)
+            Ok(durability)
         });
-        if let Ok(promise) = done {
-            self.answer_results(exchange, &asked, promise, &results, out);
+        if let Ok(durability) = done {
+            self.write_results_response(exchange, &requested, durability, &results, out);
         }
         self.scratch = results;
         done.map(|_| ())
     }
 
-    /// Verifies the next batch of a body, of which `inflated` bytes came out of those before.
+    /// Verifies the next batch of a body. `inflated` accumulates the body's decompressed size.
     pub(super) fn verify_next(
         &mut self,
         bytes: &[u8],
@@ -687,7 +682,7 @@ impl Edge {
         Err(BatchError::new(Code::TooLarge, batch::HEADER_LEN, reason))
     }
 
-    fn write_batch_receipt(&mut self, receipt: &BatchReceipt, promise: Promise, out: &mut Vec<u8>) {
+    fn write_batch_receipt(&mut self, receipt: &BatchReceipt, durability: Durability, out: &mut Vec<u8>) {
         let first = &receipt.first;
         out.extend_from_slice(b"{\"id\":\"");
         write_id(out, self.log.topics().get(first.topic).id, first.partition, first.offset);
@@ -697,45 +692,45 @@ impl Edge {
         write_number(out, first.offset);
         out.extend_from_slice(b",\"count\":");
         write_number(out, u64::from(receipt.count));
-        self.write_tail(first, promise, out);
+        self.write_tail(first, durability, out);
     }
 
-    /// `POST /publish` of the original.
-    pub(super) fn post_alias(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) {
+    /// Serves the legacy `POST /publish`.
+    pub(super) fn post_legacy(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) {
         self.stats.publish_requests += 1;
-        if let Err(problem) = self.try_alias(exchange, body, out) {
-            self.refuse(exchange, &problem, out);
+        if let Err(problem) = self.try_legacy(exchange, body, out) {
+            self.reject(exchange, &problem, out);
         }
     }
 
-    fn try_alias(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) -> Result<(), Problem> {
-        let alias: AliasPublish<'_> = parse_alias(body)?;
-        self.admit(Some(exchange.address), &alias.topic, exchange.now_ns)?;
+    fn try_legacy(&mut self, exchange: &Exchange<'_>, body: &[u8], out: &mut Vec<u8>) -> Result<(), Problem> {
+        let legacy: AliasPublish<'_> = parse_alias(body)?;
+        self.admit(Some(exchange.address), &legacy.topic, exchange.now_ns)?;
         let by_header = exchange.head.get(Known::SprawlDurability);
         let offered = self.log.levels();
-        let asked = match alias.durability.as_ref().map(|name| name.as_bytes()).or(by_header) {
+        let requested = match legacy.durability.as_ref().map(|name| name.as_bytes()).or(by_header) {
             Some(name) => level(name, offered)?,
             None => None,
         };
         let headers: Vec<(&[u8], &[u8])> =
-            alias.headers.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).collect();
+            legacy.headers.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).collect();
         let record = NewRecord {
-            key: alias.key.as_ref().map(|k| k.as_bytes()),
-            value: alias.payload.as_bytes(),
+            key: legacy.key.as_ref().map(|k| k.as_bytes()),
+            value: legacy.payload.as_bytes(),
             headers: &headers,
-            ttl_s: ttl(alias.ttl_s),
+            ttl_s: ttl(legacy.ttl_s),
             content_type: None,
-            idempotency_key: alias.id.as_ref().map(|id| id.as_bytes()),
+            idempotency_key: legacy.id.as_ref().map(|id| id.as_bytes()),
         };
         let options = Options { sticky: exchange.sticky, ..Options::default() };
         let receipt =
-            self.publish_into(&alias.topic, Some(exchange.address), exchange.now_ns, |edge, index| {
+            self.publish_into(&legacy.topic, Some(exchange.address), exchange.now_ns, |edge, index| {
                 edge.log.publish(index, &record, &options, exchange.now_ns)
             })?;
         let prefer = exchange.head.get(Known::Prefer);
         let is_async =
             prefer.is_some_and(|v| v.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async"));
-        let promise = self.promise(receipt.topic, asked, is_async);
+        let durability = self.durability(receipt.topic, requested, is_async);
         self.begin(exchange, if is_async { 202 } else { 200 }, "application/json", out);
         if receipt.duplicate {
             out.extend_from_slice(b"Sprawl-Duplicate: true\r\n");
@@ -743,7 +738,7 @@ impl Edge {
         let mark = response::begin_body(out);
         let topic_id = self.log.topics().get(receipt.topic).id;
         out.extend_from_slice(b"{\"id\":");
-        if let Some(id) = &alias.id {
+        if let Some(id) = &legacy.id {
             write_string(out, id);
         } else {
             out.push(b'"');
@@ -756,12 +751,12 @@ impl Edge {
             b",\"status\":\"published\""
         });
         out.extend_from_slice(b",\"topic\":");
-        write_string(out, &alias.topic);
+        write_string(out, &legacy.topic);
         out.extend_from_slice(b",\"partition\":");
         write_number(out, u64::from(receipt.partition));
         out.extend_from_slice(b",\"offset\":");
         write_number(out, receipt.offset);
-        self.write_tail(&receipt, promise, out);
+        self.write_tail(&receipt, durability, out);
         out.pop();
         out.extend_from_slice(b",\"message_id\":\"");
         write_id(out, topic_id, receipt.partition, receipt.offset);
@@ -771,28 +766,28 @@ impl Edge {
     }
 
     /// Appends a receipt as a JSON object.
-    fn write_receipt(&mut self, receipt: &Receipt, promise: Promise, out: &mut Vec<u8>) {
+    fn write_receipt(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
         let topic = self.log.topics().get(receipt.topic);
         out.extend_from_slice(b"{\"id\":\"");
         write_id(out, topic.id, receipt.partition, receipt.offset);
         out.extend_from_slice(b"\",\"topic\":\"");
-        out.extend_from_slice(&topic.name); // the grammar has nothing to escape
+        out.extend_from_slice(&topic.name); // topic names need no escaping
         out.extend_from_slice(b"\",\"partition\":");
         write_number(out, u64::from(receipt.partition));
         out.extend_from_slice(b",\"offset\":");
         write_number(out, receipt.offset);
-        self.write_tail(receipt, promise, out);
+        self.write_tail(receipt, durability, out);
     }
 
-    fn write_tail(&mut self, receipt: &Receipt, promise: Promise, out: &mut Vec<u8>) {
+    fn write_tail(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"timestamp\":\"");
         out.extend_from_slice(self.clock.timestamp(receipt.append_ms));
-        let mark = self.log.mark_of(promise.reached);
-        self.wait_for(mark); // the answer is kept back until what it says is true
-        if promise.copies > 1 {
-            write_copies(promise, out);
+        let mark = self.log.mark_of(durability.reached);
+        self.wait_for(mark); // hold the response until the reported level is reached
+        if durability.copies > 1 {
+            write_copies(durability, out);
         } else {
-            let durability: &[u8] = match (promise.asked, promise.reached) {
+            let text: &[u8] = match (durability.requested, durability.reached) {
                 (Level::Disk | Level::Quorum, Level::Disk) => {
                     b"\",\"durability\":{\"asked\":\"disk\",\"reached\":\"disk\",\"replicas\":1,\"fsynced\":1}"
                 }
@@ -803,7 +798,7 @@ impl Edge {
                     b"\",\"durability\":{\"asked\":\"memory\",\"reached\":\"memory\",\"replicas\":1,\"fsynced\":0}"
                 }
             };
-            out.extend_from_slice(durability);
+            out.extend_from_slice(text);
         }
         if receipt.duplicate {
             out.extend_from_slice(b",\"duplicate\":true");
@@ -811,15 +806,20 @@ impl Edge {
         out.push(b'}');
     }
 
-    fn write_result(&mut self, result: Result<&Receipt, &Problem>, promise: Promise, out: &mut Vec<u8>) {
+    fn write_result(
+        &mut self,
+        result: Result<&Receipt, &Problem>,
+        durability: Durability,
+        out: &mut Vec<u8>,
+    ) {
         match result {
-            Ok(receipt) => self.write_receipt(receipt, promise, out),
+            Ok(receipt) => self.write_receipt(receipt, durability, out),
             Err(problem) => Self::write_problem_item(problem, out),
         }
     }
 
     fn write_problem_item(problem: &Problem, out: &mut Vec<u8>) {
-        let date = [b' '; 29]; // an item has no head
+        let date = [b' '; 29]; // unused: a result has no headers
         response::write_problem(out, problem, &response::Refusal::closing(&date));
     }
 }
@@ -840,7 +840,7 @@ fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [u8])]) -> N
     }
 }
 
-/// Checks what the head gives to the record, so that a refusal names the header and not a place in a batch.
+/// Validates the headers that become record fields, so that errors can name the HTTP header.
 fn check_record(head: &Head<'_>, headers: &[(&[u8], &[u8])]) -> Result<(), Problem> {
     let bounds = [
         (Known::IdempotencyKey, "Idempotency-Key", 1, limits::IDEMPOTENCY_KEY_BYTES_MAX),
@@ -875,10 +875,10 @@ fn check_record(head: &Head<'_>, headers: &[(&[u8], &[u8])]) -> Result<(), Probl
     Ok(())
 }
 
-/// What a receipt says of its level where several nodes hold a slot.
-fn write_copies(promise: Promise, out: &mut Vec<u8>) {
-    let Promise { asked, reached, copies, is_volatile } = promise;
-    // A majority has it; whether others do is not known yet.
+/// Appends the `durability` field of a receipt for a replicated slot.
+fn write_copies(durability: Durability, out: &mut Vec<u8>) {
+    let Durability { requested, reached, copies, is_volatile } = durability;
+    // Only a majority is known to have the message at this point.
     let majority = copies / 2 + 1;
     let (replicas, fsynced) = match reached {
         Level::Memory => (1, 0),
@@ -887,7 +887,7 @@ fn write_copies(promise: Promise, out: &mut Vec<u8>) {
         Level::Disk => (majority, majority),
     };
     out.extend_from_slice(b"\",\"durability\":{\"asked\":\"");
-    out.extend_from_slice(asked.name(copies, is_volatile).as_bytes());
+    out.extend_from_slice(requested.name(copies, is_volatile).as_bytes());
     out.extend_from_slice(b"\",\"reached\":\"");
     out.extend_from_slice(reached.name(copies, is_volatile).as_bytes());
     out.extend_from_slice(b"\",\"replicas\":");

@@ -1,12 +1,13 @@
-//! A reader: a cursor over the partitions of a topic or pattern that writes what follows it in one of the forms.
+//! A cursor over the partitions of a topic or pattern that encodes messages for a client.
 //!
-//! A reader holds no messages and no queue: [`Reader::pull`] writes from the log into the caller's buffer and moves the
-//! cursor. Readers at the same place with the same shape write the same bytes, which [`Reader::share_key`] tells, so a
-//! driver encodes once for all of them.
+//! A reader has no queue: [`Reader::pull`] writes from the log into the caller's buffer and
+//! advances. Readers with equal [`Reader::share_key`] values produce the same bytes, so the driver
+//! encodes once for all of them.
 
-use super::divergence::{self, Check};
+use super::divergence;
 use super::encode::{self, Form, Origin};
 use super::page::{Page, Want};
+use super::position::{check_size, place, Check, Place};
 use super::time::Clock;
 use crate::arena::Slice;
 use crate::batch::{self, BatchError, Builder, Record, RecordRef};
@@ -16,42 +17,13 @@ use crate::http::response::write_number;
 use crate::limits::{READ_GAPS_MAX, READ_LOOK_BYTES_MAX};
 use crate::log::lifetimes::{expiry_ns, given_ttl_s};
 use crate::log::{Batch, Log};
-use crate::problem::Problem;
 use crate::trie::pattern_matches;
 use hashbrown::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// One partition of a read.
-#[derive(Clone, Copy, Debug)]
-pub struct Place {
-    /// Partition handle.
-    pub part: u32,
-    /// Index of the topic.
-    pub topic: u32,
-    /// Id of the topic.
-    pub topic_id: u64,
-    /// Partition number.
-    pub number: u16,
-    /// The stamp of its cursor entry.
-    pub epoch: u32,
-    /// Whether the cursor that the read resumed from matches the log.
-    pub check: Check,
-    /// Next offset to read.
-    pub next: u64,
-    /// Only records appended at or after this time, ns since the Unix epoch, once the disk has said which; else 0.
-    pub since_ns: i64,
-}
-
-impl Place {
-    fn want(&self, log: &Log, records: u64) -> Want {
-        let Self { topic_id, number: partition, next: offset, since_ns, .. } = *self;
-        Want { topic_id, partition, offset, since_ns, end: log.part(self.part).memory_low(), records }
-    }
-}
-
-/// Which messages a read wants.
+/// Selects messages by key and headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Filter {
     /// Only this key.
@@ -61,7 +33,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Whether it takes every record.
+    /// Returns true if the filter matches every record.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.key.is_none() && self.headers.is_empty()
@@ -77,7 +49,7 @@ impl Filter {
     }
 }
 
-/// Offsets of a partition that no read can give any more.
+/// A range of offsets that can no longer be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// Partition number.
@@ -91,7 +63,7 @@ pub struct Gap {
 }
 
 impl std::fmt::Display for Gap {
-    /// As the header `Sprawl-Gap` has it.
+    /// Formats the gap for the `Sprawl-Gap` header.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { partition, from, to, reason } = self;
         write!(f, "{partition};{from}-{to};{reason}")
@@ -103,7 +75,7 @@ impl Gap {
         (self.partition, self.to, self.reason) == (next.partition, next.from, next.reason)
     }
 
-    /// Writes it as a JSON object.
+    /// Appends the gap as a JSON object.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"partition\":");
         write_number(out, u64::from(self.partition));
@@ -117,17 +89,17 @@ impl Gap {
     }
 }
 
-/// What a pull achieved.
+/// The result of one [`Reader::pull`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pulled {
     /// Messages written.
     pub messages: u64,
-    /// A bound stopped it; there is more to look at, though perhaps none that the filter takes.
+    /// Whether the pull stopped before the end of the log. The rest may not match the filter.
     pub more: bool,
-    /// The topic is gone: nothing will follow.
+    /// Whether the read is finished, for example because the topic was deleted.
     pub ended: bool,
-    /// Bytes of batches that were gone through, inflated ones as they are inflated.
-    pub looked: usize,
+    /// Batch bytes scanned, including decompressed bytes.
+    pub scanned: usize,
 }
 
 /// Whether a stream reports its cursor between messages (`cursors=true`).
@@ -139,7 +111,7 @@ pub(super) enum Checkpoints {
     On,
 }
 
-/// A cursor with a form.
+/// A read position with a filter and an output format.
 #[derive(Clone, Debug)]
 pub struct Reader {
     places: Vec<Place>,
@@ -153,23 +125,23 @@ pub struct Reader {
     /// Topics that may join: a pattern, or the name of a topic that does not exist yet.
     awaited: Option<String>,
     ended: bool,
-    /// What the disk gave last.
+    /// The last page read from a lower tier.
     page: Option<Arc<Page>>,
-    /// Gaps of a plain read, for the end of its answer.
+    /// Gaps to report at the end of a page response.
     gaps: Vec<Gap>,
     pub(super) checkpoints: Checkpoints,
-    /// The only partition that it reads of topics that join.
+    /// Restricts topics that are added later to this partition.
     pub partition: Option<u32>,
     /// Messages still wanted; `None` = no limit.
     pub left: Option<u64>,
-    /// Whether a plain answer will tell the gaps.
-    pub tells_gaps: bool,
-    /// Whether the client named no offset, but the oldest message or a time.
+    /// Whether gaps are collected for a page response.
+    pub reports_gaps: bool,
+    /// Whether the read starts at `earliest` or at a time instead of an explicit offset.
     pub names_no_offset: bool,
 }
 
 impl Reader {
-    /// A reader at the given places. `awaited` names topics that may join later: a pattern, or one that does not exist.
+    /// Creates a reader. `awaited` is a pattern, or the name of a topic that does not exist yet.
     #[must_use]
     pub fn new(
         places: Vec<Place>,
@@ -194,30 +166,31 @@ impl Reader {
             checkpoints: Checkpoints::Off,
             partition: None,
             left: None,
-            tells_gaps: false,
+            reports_gaps: false,
             names_no_offset: false,
         }
     }
 
-    /// Its form.
+    /// Returns the output format.
     #[must_use]
     pub fn form(&self) -> Form {
         self.form
     }
 
-    /// Another node passes its frames on: has each batch follow a label. Gives the bytes that each message takes more from now on.
+    /// Enables partition labels on binary WebSocket frames for a proxy. Returns the bytes added per
+    /// message.
     pub fn label(&mut self) -> usize {
         self.is_labelled = self.form == Form::WsBinary;
         usize::from(self.is_labelled) * encode::LABEL_LEN
     }
 
-    /// Its partitions.
+    /// Returns the position in each partition.
     #[must_use]
     pub fn places(&self) -> &[Place] {
         &self.places
     }
 
-    /// Name or pattern of topics that may join later.
+    /// Returns the name or pattern of topics that may be added later.
     #[must_use]
     pub fn awaited(&self) -> Option<&str> {
         self.awaited.as_deref()
@@ -232,7 +205,7 @@ impl Reader {
         })
     }
 
-    /// Its place as an opaque text.
+    /// Encodes the position as an opaque cursor.
     #[must_use]
     pub fn cursor(&self) -> String {
         self.cursor_with(None)
@@ -252,10 +225,11 @@ impl Reader {
         cursor::encode(&entries)
     }
 
-    /// What tells whether another reader's next pull writes the same bytes; `None` when it cannot be shared.
+    /// Returns a key that is equal for readers whose next pull writes the same bytes, or `None` if
+    /// the output cannot be shared.
     ///
-    /// The end of the partition and the second belong to it: a pull kept from earlier must not hide a later record, nor
-    /// show one whose lifetime is over.
+    /// The key includes the partition's end and the current second, so a cached pull neither hides
+    /// a new record nor returns an expired one.
     #[must_use]
     pub fn share_key(&self, log: &Log, now_ns: i64) -> Option<u128> {
         let [place] = &self.places[..] else { return None };
@@ -265,7 +239,7 @@ impl Reader {
         let mut hash = Xxh3Default::default();
         (place.topic_id, place.part, place.next, place.epoch, self.form, self.json_values).hash(&mut hash);
         let part = log.part(place.part);
-        if Self::is_cold(log, place) {
+        if Self::is_evicted(log, place) {
             return None;
         }
         let is_deleted = log.is_deleted(place.topic, place.topic_id);
@@ -280,7 +254,7 @@ impl Reader {
         Some((u128::from(hash.finish()) << 64) | u128::from(place.next) ^ (u128::from(place.part) << 32))
     }
 
-    /// Moves the only place on after another reader's identical pull.
+    /// Copies the position of a reader whose pull output this reader has reused.
     pub fn follow(&mut self, other: &Self) {
         if let ([mine], [theirs]) = (&mut self.places[..], &other.places[..]) {
             *mine = *theirs;
@@ -289,8 +263,8 @@ impl Reader {
         self.checkpoints = other.checkpoints;
     }
 
-    /// Whether what comes next at a place has left memory.
-    fn is_cold(log: &Log, place: &Place) -> bool {
+    /// Returns true if the next record at `place` must be read from a lower tier.
+    fn is_evicted(log: &Log, place: &Place) -> bool {
         if !log.has_disk() {
             return false;
         }
@@ -301,19 +275,19 @@ impl Reader {
     /// Starts with the first partition that needs a disk read. A page ends at such a partition, so steady traffic on an
     /// earlier one would otherwise keep a paging client from ever reaching it.
     pub(super) fn start_with_backlog(&mut self, log: &Log) {
-        self.turn = self.places.iter().position(|place| Self::is_cold(log, place)).unwrap_or(0);
+        self.turn = self.places.iter().position(|place| Self::is_evicted(log, place)).unwrap_or(0);
     }
 
     /// Finds a partition whose start time has not been resolved to an offset. A page of several partitions resolves
     /// all of them first, because its cursor holds only offsets.
     fn unresolved(&self, log: &Log) -> Option<&Place> {
-        if !self.tells_gaps || self.places.len() == 1 {
+        if !self.reports_gaps || self.places.len() == 1 {
             return None;
         }
         self.places.iter().find(|place| place.since_ns != 0 && !log.is_deleted(place.topic, place.topic_id))
     }
 
-    /// What it needs from disk before the next pull has something to give; `None` when nothing.
+    /// Returns the disk read needed before the next pull can make progress, if any.
     #[must_use]
     pub fn want(&self, log: &Log) -> Option<Want> {
         if let Some(lookup) = divergence::lookup(log, &self.places) {
@@ -328,9 +302,9 @@ impl Reader {
             if log.is_deleted(place.topic, place.topic_id) {
                 continue;
             }
-            if !Self::is_cold(log, place) {
+            if !Self::is_evicted(log, place) {
                 if log.part(place.part).visible > place.next {
-                    return None; // this one has its turn
+                    return None; // this partition is next and is in memory
                 }
                 continue;
             }
@@ -343,19 +317,19 @@ impl Reader {
         None
     }
 
-    /// The same for one answer of `messages_max` messages.
+    /// Like [`Reader::want`], but sized for a page of `messages_max` messages.
     #[must_use]
     pub fn want_few(&self, log: &Log, messages_max: u64) -> Option<Want> {
         let mut want = self.want(log)?;
-        // Where the first page gave nothing, records that nobody wants any more may go on for long.
+        // If the first read returned nothing usable, a long run of expired records may follow.
         if self.page.is_none() && self.filter.is_empty() {
             want.records = messages_max;
         }
         Some(want)
     }
 
-    /// Before a plain answer: whoever named no offset begins with the oldest message there is now, also where retention
-    /// took older ones while the read waited.
+    /// Advances a read without an explicit offset to the log start, in case retention removed
+    /// messages while it waited.
     pub fn catch_up(&mut self, log: &Log) {
         for place in self.places.iter_mut().filter(|_| self.names_no_offset) {
             if !log.is_deleted(place.topic, place.topic_id) {
@@ -364,7 +338,7 @@ impl Reader {
         }
     }
 
-    /// Takes what the disk gave for [`Reader::want`].
+    /// Supplies the page that [`Reader::want`] requested.
     pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
         if divergence::complete(log, &mut self.places, &page) {
             return;
@@ -383,12 +357,12 @@ impl Reader {
         self.page = Some(page);
     }
 
-    /// The gaps that a plain read has met; none are left.
+    /// Returns and clears the gaps found by a page read.
     pub fn take_gaps(&mut self) -> Vec<Gap> {
         std::mem::take(&mut self.gaps)
     }
 
-    /// Whether a plain read has met gaps that no answer has told yet.
+    /// Returns true if a page read has unreported gaps.
     #[must_use]
     pub fn has_gaps(&self) -> bool {
         !self.gaps.is_empty()
@@ -414,7 +388,7 @@ impl Reader {
             }
             match by_part.get(&part).map(|at| &mut self.places[*at]) {
                 Some(known) if known.topic_id == entry.id => continue,
-                // The partition of a topic that was forgotten is this topic's now.
+                // The handle of a purged topic's partition has been reused for this topic.
                 Some(left_over) => *left_over = place(log, topic, part, 0),
                 None => self.places.push(place(log, topic, part, 0)),
             }
@@ -437,8 +411,10 @@ impl Reader {
         grew
     }
 
-    /// Writes what follows the cursor until `bytes_max` (overshot by at most one message) or `messages_max`, or until it
-    /// has passed over `READ_LOOK_BYTES_MAX` that it does not give: then `more` is set, also when nothing was written.
+    /// Appends messages to `out` and advances the cursor.
+    ///
+    /// Stops at `messages_max`, at `bytes_max` (exceeded by at most one message), or after skipping
+    /// `READ_LOOK_BYTES_MAX` bytes. It then sets `more`, even if nothing was written.
     pub fn pull(
         &mut self,
         log: &mut Log,
@@ -462,11 +438,11 @@ impl Reader {
         divergence::stamp(log, &mut self.places);
         let messages_max = messages_max.min(self.left.unwrap_or(u64::MAX));
         let mut pulled = Pulled::default();
-        let mut looked = 0;
+        let mut scanned = 0;
         for step in 0..self.places.len() {
             let at = (self.turn + step) % self.places.len();
             if log.is_deleted(self.places[at].topic, self.places[at].topic_id) {
-                // Of a pattern the other topics go on, and this one when it is brought back.
+                // A pattern read continues, and includes this topic again if it is undeleted.
                 self.ended |= self.awaited.is_none();
                 continue;
             }
@@ -476,12 +452,12 @@ impl Reader {
             }
             let before = self.places[at].next;
             let bytes_end = start + bytes_max;
-            let mut pull = Pull { reader: self, at, clock, start, bytes_end, messages_max, now_ns, looked };
+            let mut pull = Pull { reader: self, at, clock, start, bytes_end, messages_max, now_ns, scanned };
             pull.run(log, out, &mut pulled);
-            looked = pull.looked;
+            scanned = pull.scanned;
             if pulled.more {
-                // The next pull goes on with the next partition, so a busy one does not starve the others; with this
-                // one when nothing was left for it.
+                // Rotate so that a busy partition cannot starve the others, unless this one made no
+                // progress.
                 let had_its_turn = usize::from(self.places[at].next > before);
                 self.turn = (at + had_its_turn) % self.places.len();
                 break;
@@ -495,13 +471,13 @@ impl Reader {
         {
             self.write_checkpoint(out);
         }
-        pulled.looked = looked;
+        pulled.scanned = scanned;
         pulled.ended = (self.ended && !pulled.more) || self.left == Some(0);
         pulled
     }
 
-    /// A stored batch of `bytes_min` or more that comes next and goes out untouched, as a view, and how many messages
-    /// it holds; the cursor moves behind it. `None` when [`Reader::pull`] has to look.
+    /// Returns a zero-copy view of the next batch and its message count, and advances past it.
+    /// Returns `None` if the batch is under `bytes_min` or needs [`Reader::pull`] to process it.
     pub fn lease(&mut self, log: &mut Log, bytes_min: usize, now_ns: i64) -> Option<(Slice, u64)> {
         let [place] = &self.places[..] else { return None };
         let place = *place;
@@ -517,7 +493,7 @@ impl Reader {
         if batch.bytes.len() < bytes_min || expires || batch.base < place.next {
             return None;
         }
-        if Self::is_cold(log, &place) || place.check != Check::Valid {
+        if Self::is_evicted(log, &place) || place.check != Check::Valid {
             return None;
         }
         let (slice, end) = (log.lease(&batch)?, batch.end());
@@ -555,10 +531,10 @@ impl Reader {
                 out.push(b'\n');
             }
             Form::WsJson | Form::WsBinary => encode::write_frame(out, 1, object),
-            // A plain read answers 410 for what retention took before it comes here, and tells the others in its answer.
-            // A binary stream has no place for them: the offsets of its batches show a gap.
+            // A page read reports retention gaps earlier, as a 410, and other gaps in its response.
+            // In a binary stream, gaps show only in the batch offsets.
             Form::Json | Form::Binary => {
-                if !self.tells_gaps || reason == "retention" {
+                if !self.reports_gaps || reason == "retention" {
                     return;
                 }
                 match self.gaps.last_mut().filter(|last| last.is_before(&gap)) {
@@ -579,8 +555,8 @@ struct Pull<'r, 'c> {
     bytes_end: usize,
     messages_max: u64,
     now_ns: i64,
-    /// Bytes of batches that were gone through, inflated ones as they are inflated.
-    looked: usize,
+    /// Batch bytes scanned, including decompressed bytes.
+    scanned: usize,
 }
 
 impl Pull<'_, '_> {
@@ -595,8 +571,8 @@ impl Pull<'_, '_> {
             json_values: self.reader.json_values,
         };
         let mut scratch = Vec::new();
-        while Reader::is_cold(log, &self.reader.places[self.at]) {
-            if !self.cold(log, &origin, &mut scratch, out, pulled) {
+        while Reader::is_evicted(log, &self.reader.places[self.at]) {
+            if !self.read_page(log, &origin, &mut scratch, out, pulled) {
                 pulled.more = true;
                 return;
             }
@@ -607,13 +583,13 @@ impl Pull<'_, '_> {
                 return;
             }
         }
-        // Whatever else lay before the end is over and gone.
+        // Any remaining offsets below the visible end have expired.
         let next = &mut self.reader.places[self.at].next;
         *next = log.part(place.part).visible.max(*next);
     }
 
-    /// Writes what the reader's page has. `false` when a bound stopped it, or the disk has to be asked.
-    fn cold(
+    /// Writes records from the loaded page. Returns false at a limit or if another page is needed.
+    fn read_page(
         &mut self,
         log: &Log,
         origin: &Origin<'_>,
@@ -640,14 +616,14 @@ impl Pull<'_, '_> {
         let (to, is_at_end) = page.gap_after(after).map_or((page.end(), true), |from| (from, false));
         self.hole(log, to, out);
         if is_at_end {
-            // What memory dropped before a window had it was over.
+            // The remaining offsets expired before they were written to a window.
             let next = &mut self.reader.places[self.at].next;
             *next = page.end().max(*next);
         }
         true
     }
 
-    /// Names the offsets from the cursor up to `to` that no stored batch has.
+    /// Reports missing offsets between the cursor and `to` as a gap.
     fn hole(&mut self, log: &Log, to: u64, out: &mut Vec<u8>) {
         let place = self.reader.places[self.at];
         if let Some((to, reason)) = log.hole(place.part, place.next, to) {
@@ -655,7 +631,7 @@ impl Pull<'_, '_> {
         }
     }
 
-    /// Writes one batch from the cursor on. `false` when a bound stopped it.
+    /// Writes one batch, starting at the cursor. Returns false if a limit was reached.
     fn batch(
         &mut self,
         log: &Log,
@@ -665,18 +641,18 @@ impl Pull<'_, '_> {
         out: &mut Vec<u8>,
         pulled: &mut Pulled,
     ) -> bool {
-        let has_looked_enough = self.looked >= READ_LOOK_BYTES_MAX + (out.len() - self.start);
-        let has_gaps_enough = self.reader.gaps.len() >= READ_GAPS_MAX;
-        let is_full = out.len() >= self.bytes_end || pulled.messages >= self.messages_max || has_gaps_enough;
-        if is_full || has_looked_enough {
+        let is_scan_limit = self.scanned >= READ_LOOK_BYTES_MAX + (out.len() - self.start);
+        let is_gap_limit = self.reader.gaps.len() >= READ_GAPS_MAX;
+        let is_full = out.len() >= self.bytes_end || pulled.messages >= self.messages_max || is_gap_limit;
+        if is_full || is_scan_limit {
             return false;
         }
         let next = self.reader.places[self.at].next;
         if batch.end() <= next {
-            // Records may lie in the cloud and on disk, in other batches: they were given.
+            // Already delivered: cloud and disk can hold the same records in different batches.
             return true;
         }
-        self.looked += ENVELOPE_LEN + batch.bytes.len();
+        self.scanned += ENVELOPE_LEN + batch.bytes.len();
         let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.now_ns;
         let filtered = !self.reader.filter.is_empty();
         let count = u64::from(batch.envelope.records_count);
@@ -700,7 +676,7 @@ impl Pull<'_, '_> {
         true
     }
 
-    /// Writes a batch record by record. `false` when a bound stopped it.
+    /// Writes a batch record by record. Returns false if a limit was reached.
     fn records(
         &mut self,
         batch: &Batch<'_>,
@@ -748,7 +724,7 @@ impl Pull<'_, '_> {
                     builder.skip(u32::try_from(offset - first - delta).unwrap_or_default());
                 }
                 if copy_record(builder, &record).is_err() {
-                    // What was compressed, or has timestamps far apart, may need more than one batch.
+                    // Decompressed records or distant timestamps may not fit in one batch.
                     let full = std::mem::take(builder);
                     full.finish_into(out, i64::try_from(first).unwrap_or_default(), epoch, None);
                     first = offset;
@@ -758,7 +734,7 @@ impl Pull<'_, '_> {
                 self.message(origin, &record, epoch, out);
             }
         }
-        self.looked += scratch.len();
+        self.scanned += scratch.len();
         if let Some(builder) = builder.filter(|b| !b.is_empty()) {
             builder.finish_into(out, i64::try_from(first).unwrap_or_default(), epoch, None);
         }
@@ -817,28 +793,7 @@ fn copy_record(builder: &mut Builder, record: &RecordRef<'_>) -> Result<(), Batc
     builder.push_with(&copy, record.headers).map(|_| ())
 }
 
-/// A place at `next` of a partition.
-#[must_use]
-pub fn place(log: &Log, topic: u32, part: u32, next: u64) -> Place {
-    let topic_id = log.topics().get(topic).id;
-    Place {
-        part,
-        topic,
-        topic_id,
-        number: log.part(part).number,
-        epoch: 0,
-        check: Check::Valid,
-        next,
-        since_ns: 0,
-    }
-}
-
-/// Rejects a read of more topics or partitions than a cursor holds.
-pub(super) fn check_size(places: &[Place]) -> Result<(), Problem> {
-    cursor::check_size(places.iter().map(|place| place.topic_id))
-}
-
-/// Whether a name is a pattern: it has a wildcard.
+/// Returns true if the name contains a wildcard.
 #[must_use]
 pub fn is_pattern(name: &str) -> bool {
     name.contains(['*', '>'])

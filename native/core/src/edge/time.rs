@@ -1,4 +1,4 @@
-//! Times as text: RFC 3339 with milliseconds for JSON, IMF-fixdate (RFC 9110 §5.6.7) for the `Date` header.
+//! Times as text: RFC 3339 with milliseconds for JSON, IMF-fixdate (RFC 9110, section 5.6.7) for the `Date` header.
 
 /// Days since 1970-01-01 of a civil date (Hinnant, "chrono-Compatible Low-Level Date Algorithms").
 fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
@@ -27,7 +27,7 @@ fn two(out: &mut [u8], value: u8) {
     out[1] = b'0' + value % 10;
 }
 
-/// Formats times and remembers the last second, which is nearly always the next one asked for.
+/// Formats timestamps and caches the text of the most recent second.
 pub struct Clock {
     second: i64,
     text: [u8; 24],

@@ -1,24 +1,23 @@
-//! Chunked bodies (RFC 9112, 7.1), decoded as they arrive.
+//! Strict incremental decoder for chunked bodies (RFC 9112, section 7.1).
 //!
-//! In: received bytes in any pieces. Out: the body appended to the caller's buffer, and how many bytes were
-//! used. Strict: sizes are 1 to 16 hexadecimal digits, lines end in CRLF, extensions are bare tokens and
-//! short, trailers that would change framing, routing or identity are refused and the others dropped. A chunk
-//! that would pass the caller's bound is refused when its size is known, before a byte of it is stored.
-//! Errors leave the decoder unusable, as the connection is.
+//! Sizes have 1 to 16 hexadecimal digits, lines end in CRLF, and extensions are short bare tokens.
+//! Trailers that could change framing, routing or identity are rejected and others are dropped. A
+//! chunk that exceeds the caller's limit is rejected before any of it is stored. After an error the
+//! decoder and its connection must not be used.
 
 use super::known::Known;
 use super::{hex_value, is_token_byte, HttpError};
 
-/// Bytes of one chunk's extensions.
+/// The size limit for one chunk's extensions.
 pub const EXTENSION_BYTES_MAX: usize = 256;
-/// Bytes of all extensions of one body: bounds the work that an almost empty body can cause.
+/// The size limit for all extensions of a body. It bounds the work that a tiny body can cause.
 pub const EXTENSIONS_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of the trailer section.
+/// The size limit for the trailer section.
 pub const TRAILER_BYTES_MAX: usize = 8 * 1024;
-/// Hexadecimal digits of a chunk size.
+/// The maximum number of hexadecimal digits in a chunk size.
 pub const SIZE_DIGITS_MAX: u8 = 16;
 
-/// What one call achieved.
+/// The result of decoding one piece of input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Bytes of the input that belong to the body; all of them unless `done`.
@@ -48,7 +47,7 @@ pub struct Decoder {
     body_bytes: u64,
     extension_bytes: usize,
     trailer_bytes: usize,
-    /// The trailer line being read; empty, without allocation, until there is one.
+    /// The trailer line being read.
     line: Vec<u8>,
 }
 
@@ -59,7 +58,7 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// A decoder before the first chunk.
+    /// Creates a decoder for a new body.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -72,7 +71,7 @@ impl Decoder {
         }
     }
 
-    /// Body bytes promised so far by the chunk sizes read.
+    /// Returns the sum of the chunk sizes read so far.
     #[must_use]
     pub const fn body_bytes(&self) -> u64 {
         self.body_bytes
@@ -88,7 +87,7 @@ impl Decoder {
         self.walk(input, limit, |data| out.extend_from_slice(data))
     }
 
-    /// Looks for the end of the body only.
+    /// Like [`Decoder::decode`], but discards the data and has no size limit.
     ///
     /// # Errors
     /// `Malformed`.
@@ -192,8 +191,7 @@ impl Decoder {
     }
 }
 
-/// Holds one trailer line to `token ":" value` and to names that mean nothing to this node or to a proxy
-/// before it.
+/// Requires a trailer to be `token ":" value`, with a name that affects neither Sprawl nor proxies.
 fn check_trailer(line: &[u8]) -> Result<(), HttpError> {
     let colon = memchr::memchr(b':', line).ok_or(HttpError::Malformed("trailer without a colon"))?;
     let (name, value) = (&line[..colon], &line[colon + 1..]);
@@ -204,7 +202,7 @@ fn check_trailer(line: &[u8]) -> Result<(), HttpError> {
         return Err(HttpError::Malformed("control character in a trailer value"));
     }
     if is_forbidden_trailer(name) {
-        return Err(HttpError::Malformed("trailer that belongs into the head"));
+        return Err(HttpError::Malformed("header that is not allowed as a trailer"));
     }
     Ok(())
 }

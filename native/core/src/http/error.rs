@@ -1,16 +1,15 @@
-//! What a malformed or oversized request is, as a small value that costs no allocation until it is answered.
+//! Errors for malformed or oversized requests. They allocate nothing until they are formatted.
 
 use super::known::Known;
 use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
 use crate::problem::{Code, Problem};
 
-/// Why the bytes of a connection cannot be served. The connection is closed after the answer: where the next
-/// request would begin is not known.
+/// A fatal request error. The connection must close because the next request cannot be located.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpError {
-    /// Not HTTP/1.1 as RFC 9112 wants it, or a form that two servers might read differently.
+    /// Violates RFC 9112, or could be parsed differently by two servers.
     Malformed(&'static str),
-    /// A header that may stand once stands twice.
+    /// A single-valued header appears twice.
     DuplicateHeader(Known),
     /// The request line is longer than `REQUEST_LINE_BYTES_MAX`.
     RequestLineTooLong,
@@ -18,17 +17,17 @@ pub enum HttpError {
     HeadTooLarge,
     /// More header fields than `HEADERS_COUNT_MAX`.
     TooManyHeaders,
-    /// A body above the bound of its endpoint; nothing of the excess was stored or allocated.
+    /// The body exceeds its endpoint's limit. The excess was not buffered.
     BodyTooLarge {
-        /// Bytes the body would have at least.
+        /// A lower bound on the body size.
         bytes: u64,
-        /// The bound.
+        /// The limit.
         bytes_max: u64,
     },
 }
 
 impl HttpError {
-    /// The code it is answered with: 400, 413 or 431.
+    /// Returns the error code, whose status is 400, 413 or 431.
     #[must_use]
     pub const fn code(self) -> Code {
         match self {
@@ -38,7 +37,7 @@ impl HttpError {
         }
     }
 
-    /// The same refusal with its sentence for people.
+    /// Converts the error to a [`Problem`] with a readable detail.
     #[must_use]
     pub fn problem(self) -> Problem {
         Problem::new(self.code(), self.to_string())
@@ -58,7 +57,7 @@ impl std::fmt::Display for HttpError {
                 write!(f, "more header fields than headers_count_max {HEADERS_COUNT_MAX}")
             }
             Self::BodyTooLarge { bytes, bytes_max } => {
-                write!(f, "body of {bytes} bytes or more exceeds its bound of {bytes_max}")
+                write!(f, "body of {bytes} bytes or more exceeds the limit of {bytes_max}")
             }
         }
     }

@@ -1,10 +1,9 @@
-//! Request heads: bytes in, a borrowed [`Head`] and its length out.
+//! Parses a request line and headers into a borrowed [`Head`].
 //!
-//! The tokens are found by `httparse`; this module then holds the head to RFC 9112 without its leniencies,
-//! because a head that two servers read differently is how requests are smuggled. Every line ends in CRLF,
-//! framing headers are spelled in exactly one way, and what remains ambiguous is refused. One pass over the
-//! fields notes where every [`Known`] header lies. Invariant: an accepted head has at most one
-//! way to find the end of its body.
+//! `httparse` tokenizes the input. This module then applies RFC 9112 without its optional
+//! leniencies, to prevent request smuggling: lines must end in CRLF, framing headers have one valid
+//! spelling, and an accepted head has unambiguous body framing. The same pass indexes every
+//! [`Known`] header.
 
 use std::mem::MaybeUninit;
 
@@ -16,19 +15,19 @@ use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
 /// A request method. Methods are case-sensitive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method<'a> {
-    /// Read.
+    /// `GET`.
     Get,
-    /// Read without the body.
+    /// `HEAD`.
     Head,
-    /// Publish, act.
+    /// `POST`.
     Post,
-    /// Create or replace.
+    /// `PUT`.
     Put,
-    /// Remove.
+    /// `DELETE`.
     Delete,
-    /// Change in part.
+    /// `PATCH`.
     Patch,
-    /// Ask what is allowed.
+    /// `OPTIONS`.
     Options,
     /// Any other token.
     Other(&'a str),
@@ -75,14 +74,14 @@ pub enum Framing {
     Chunked,
 }
 
-/// Where a field value lies in the head. `start == 0` says absent: no value begins a head.
+/// The byte range of a header value in the head. `start == 0` means absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Span {
     start: u16,
     end: u16,
 }
 
-// A value's place fits 16 bits because a head is bounded.
+// The head size limit keeps offsets within 16 bits.
 const _: () = assert!(HEAD_BYTES_MAX <= u16::MAX as usize);
 
 /// A complete request head, borrowed from the receive buffer.
@@ -95,12 +94,11 @@ pub struct Head<'a> {
     pub target: &'a str,
     /// The path of the target, percent-encoding kept; starts with `/` (or is `*` for `OPTIONS *`).
     pub path: &'a str,
-    /// What follows the first `?`, without it; empty when there is none.
+    /// The query string without its `?`, or empty.
     pub query: &'a str,
     /// 0 for HTTP/1.0, 1 for HTTP/1.1.
     pub minor_version: u8,
-    /// Bytes of the input that the head took, with its empty line (and one empty line before it, if there was
-    /// one).
+    /// Input bytes consumed, including the final empty line and an optional leading one.
     pub consumed: usize,
     /// How the end of the body is found.
     pub framing: Framing,
@@ -110,8 +108,7 @@ pub struct Head<'a> {
     pub expect_continue: bool,
     /// Whether this is a WebSocket handshake (`GET`, HTTP/1.1, `Connection: upgrade`, `Upgrade: websocket`).
     pub upgrade_websocket: bool,
-    /// Whether a field named `Sprawl-Header-…` or `ce-…` is there, so that [`Head::headers`] is worth
-    /// walking.
+    /// Whether any `Sprawl-Header-*` or `ce-*` header is present.
     pub has_record_headers: bool,
     /// Number of header fields.
     pub headers_count: usize,
@@ -121,32 +118,32 @@ pub struct Head<'a> {
 }
 
 impl<'a> Head<'a> {
-    /// The value of a known header, without blanks around it; of several fields the first.
+    /// Returns the first value of a known header, trimmed.
     #[must_use]
     pub fn get(&self, known: Known) -> Option<&'a [u8]> {
         let Span { start, end } = self.known[known as usize];
         (start != 0).then(|| &self.bytes[usize::from(start)..usize::from(end)])
     }
 
-    /// The same as text; `None` also when the value is not UTF-8.
+    /// Like [`Head::get`], but returns `None` if the value is not UTF-8.
     #[must_use]
     pub fn get_str(&self, known: Known) -> Option<&'a str> {
         self.get(known).and_then(|value| std::str::from_utf8(value).ok())
     }
 
-    /// The head as it was sent, with its empty line.
+    /// Returns the raw head, including its final empty line.
     #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// All fields in order, as (name as sent, value without blanks around it).
+    /// Iterates over all headers in order, as (name as sent, trimmed value).
     #[must_use]
     pub fn headers(&self) -> Headers<'a> {
         Headers { rest: &self.bytes[self.fields_at..self.bytes.len() - 2] }
     }
 
-    /// What the answer says about the connection when it is to stay open, or to close, as the client asked.
+    /// Returns the `Connection` response header that honours the client's keep-alive setting.
     #[must_use]
     pub const fn connection(&self) -> Connection {
         match (self.keep_alive, self.minor_version) {
@@ -178,8 +175,7 @@ impl<'a> Iterator for Headers<'a> {
 
 /// Parses the head at the start of `bytes`.
 ///
-/// `Ok(None)` when more bytes are needed; that answer is bounded, `bytes` of `HEAD_BYTES_MAX` or more never
-/// get it.
+/// Returns `Ok(None)` if the head is incomplete and still below `HEAD_BYTES_MAX`.
 ///
 /// # Errors
 /// Any [`HttpError`] except `BodyTooLarge`; the connection must be closed.
@@ -200,7 +196,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head<'_>>, HttpError> {
     let length = match request.parse_with_uninit_headers(window, &mut fields) {
         Ok(httparse::Status::Complete(length)) => length,
         Ok(httparse::Status::Partial) => return incomplete(window),
-        Err(error) => return Err(refusal(error)),
+        Err(error) => return Err(convert_error(error)),
     };
     let (Some(method), Some(target), Some(minor_version)) = (request.method, request.path, request.version)
     else {
@@ -226,15 +222,15 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head<'_>>, HttpError> {
         consumed: start + length,
         framing,
         keep_alive: if minor_version == 0 {
-            fields.asks_keep_alive && !fields.asks_close
+            fields.wants_keep_alive && !fields.wants_close
         } else {
-            !fields.asks_close
+            !fields.wants_close
         },
         expect_continue: fields.expects_continue
             && minor_version == 1
             && !matches!(framing, Framing::None | Framing::Length(0)),
-        upgrade_websocket: fields.asks_websocket
-            && fields.asks_upgrade
+        upgrade_websocket: fields.wants_websocket
+            && fields.wants_upgrade
             && minor_version == 1
             && method == Method::Get,
         has_record_headers: fields.has_record_headers,
@@ -245,7 +241,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head<'_>>, HttpError> {
     }))
 }
 
-/// Judges a head without its end: keep reading, or refuse because it is already too long.
+/// Rejects an incomplete head that already exceeds a size limit.
 fn incomplete(window: &[u8]) -> Result<Option<Head<'_>>, HttpError> {
     let line_max = REQUEST_LINE_BYTES_MAX + 2;
     if window.len() >= line_max && memchr::memchr(b'\n', &window[..line_max]).is_none() {
@@ -257,7 +253,7 @@ fn incomplete(window: &[u8]) -> Result<Option<Head<'_>>, HttpError> {
     Ok(None)
 }
 
-fn refusal(error: httparse::Error) -> HttpError {
+fn convert_error(error: httparse::Error) -> HttpError {
     use httparse::Error;
     match error {
         Error::TooManyHeaders => HttpError::TooManyHeaders,
@@ -269,7 +265,7 @@ fn refusal(error: httparse::Error) -> HttpError {
     }
 }
 
-/// What one pass over the fields found.
+/// The state collected in one pass over the headers.
 #[allow(clippy::struct_excessive_bools)] // independent facts about a request
 struct Fields<'a> {
     window: &'a [u8],
@@ -277,10 +273,10 @@ struct Fields<'a> {
     count: usize,
     length: Option<u64>,
     is_chunked: bool,
-    asks_close: bool,
-    asks_keep_alive: bool,
-    asks_upgrade: bool,
-    asks_websocket: bool,
+    wants_close: bool,
+    wants_keep_alive: bool,
+    wants_upgrade: bool,
+    wants_websocket: bool,
     expects_continue: bool,
     has_record_headers: bool,
 }
@@ -293,16 +289,16 @@ impl<'a> Fields<'a> {
             count,
             length: None,
             is_chunked: false,
-            asks_close: false,
-            asks_keep_alive: false,
-            asks_upgrade: false,
-            asks_websocket: false,
+            wants_close: false,
+            wants_keep_alive: false,
+            wants_upgrade: false,
+            wants_websocket: false,
             expects_continue: false,
             has_record_headers: false,
         }
     }
 
-    /// Walks the fields in order, holding every line to `name ":" OWS value OWS CRLF` with nothing between.
+    /// Indexes the headers and requires each line to be exactly `name ":" OWS value OWS CRLF`.
     fn read(&mut self, request_line: usize, headers: &[httparse::Header<'a>]) -> Result<(), HttpError> {
         let window = self.window;
         let mut at = line_end(window, request_line)?;
@@ -359,14 +355,14 @@ impl<'a> Fields<'a> {
             }
             Known::Connection => {
                 for option in tokens(value) {
-                    self.asks_close |= option.eq_ignore_ascii_case(b"close");
-                    self.asks_keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
-                    self.asks_upgrade |= option.eq_ignore_ascii_case(b"upgrade");
+                    self.wants_close |= option.eq_ignore_ascii_case(b"close");
+                    self.wants_keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
+                    self.wants_upgrade |= option.eq_ignore_ascii_case(b"upgrade");
                 }
             }
             Known::Upgrade => {
-                // Other protocols, such as h2c, are ignored and the response is HTTP/1.1 (RFC 9110 §7.8).
-                self.asks_websocket |=
+                // Other protocols, such as h2c, are ignored and the response is HTTP/1.1 (RFC 9110, section 7.8).
+                self.wants_websocket |=
                     tokens(value).any(|protocol| protocol.eq_ignore_ascii_case(b"websocket"));
             }
             Known::Expect => {
@@ -417,7 +413,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The place behind the CRLF at `at`.
+/// Requires a CRLF at `at` and returns the offset after it.
 fn line_end(window: &[u8], at: usize) -> Result<usize, HttpError> {
     match window.get(at..at + 2) {
         Some(b"\r\n") => Ok(at + 2),
@@ -425,7 +421,7 @@ fn line_end(window: &[u8], at: usize) -> Result<usize, HttpError> {
     }
 }
 
-/// Digits alone behind at most one blank: no sign, list, hexadecimal, leading zero or overflow.
+/// Parses decimal digits after at most one space. Rejects signs, lists, leading zeros and overflow.
 fn content_length(raw: &[u8]) -> Result<u64, HttpError> {
     const MALFORMED: HttpError = HttpError::Malformed("malformed Content-Length");
     let digits = raw.strip_prefix(b" ").unwrap_or(raw);
@@ -443,11 +439,11 @@ fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii)
 }
 
-/// What a byte may be in a request target: 0 not allowed in a path, 1 plain, 2 needs a look.
+/// Byte classes in a request target: 0 is invalid in a path, 1 is plain, and 2 is `%` or `?`.
 const TARGET: [u8; 256] = {
     let mut table = [0; 256];
-    // RFC 3986 pchar, "/" and "?"; and ">", which closes a topic pattern and which clients send as it is
-    // typed. Browsers also leave "|", "^", "[" and "]" unescaped.
+    // RFC 3986 pchar and "/", plus ">", which ends a topic pattern and is often sent unescaped.
+    // Browsers also leave "|", "^", "[" and "]" unescaped.
     let plain = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~!$&'()*+,;=:@/>|^[]";
     let mut index = 0;
     while index < plain.len() {
@@ -488,7 +484,7 @@ fn split_target<'a>(
     Ok((Some(authority), if path.is_empty() { "/" } else { path }, query))
 }
 
-/// Splits at the first `?`; every byte is checked, and percent-encoding where it makes up the path.
+/// Splits at the first `?`, validating all characters and the path's percent-encoding.
 fn split_path(target: &str) -> Result<(&str, &str), HttpError> {
     let bytes = target.as_bytes();
     let Some(plain) = bytes.iter().position(|&byte| TARGET[usize::from(byte)] != 1) else {
@@ -523,7 +519,7 @@ fn split_path(target: &str) -> Result<(&str, &str), HttpError> {
     })
 }
 
-/// Whether the bytes are `host [":" port]` without user information, list or blank (an empty host is legal).
+/// Returns true for `host [":" port]` without userinfo, commas or spaces. The host may be empty.
 fn is_authority(bytes: &[u8]) -> bool {
     let is_bracketed = bytes.first() == Some(&b'[');
     let host_end = if is_bracketed {
@@ -550,7 +546,7 @@ const fn is_address_byte(byte: u8) -> bool {
     byte.is_ascii_hexdigit() || matches!(byte, b':' | b'.')
 }
 
-/// What a byte may be in a host name: RFC 3986 reg-name, without the comma that a merged list would bring.
+/// Valid host name bytes: RFC 3986 reg-name except the comma, which indicates merged headers.
 const HOST_NAME: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;

@@ -1,29 +1,27 @@
-//! The header names this node gives a meaning, as indices of a small table.
+//! The request headers that the server interprets, as indexes into a small table.
 //!
-//! In: a header name in any case. Out: its [`Known`]. A head parsed once holds the place of every known
-//! header, so that nobody scans the fields a second time. A name outside the table carries no meaning here,
-//! except those that begin with `Sprawl-Header-` or `ce-`, which become headers of the record.
+//! A parsed head records the position of each one, so lookups do not rescan it. Other headers are
+//! ignored, except `Sprawl-Header-*` and `ce-*`, which become record headers.
 
 macro_rules! known {
     ($($(#[$doc:meta])* $name:ident $text:literal $single:literal;)*) => {
-        /// A header with a meaning on this node.
+        /// A request header that the server interprets.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum Known { $($(#[$doc])* $name,)* }
 
         impl Known {
-            /// All of them, in the order of their indices.
+            /// All known headers, in index order.
             pub const ALL: &'static [Known] = &[$(Known::$name,)*];
 
-            /// How many there are.
+            /// The number of known headers.
             pub const COUNT: usize = Known::ALL.len();
 
             /// The name in lower case.
             #[must_use]
             pub const fn name(self) -> &'static str { match self { $(Known::$name => $text,)* } }
 
-            /// Whether a second field of this name makes the request ambiguous (and refused). The others are
-            /// lists.
+            /// Returns true if repeating this header is an error. Other headers are lists.
             #[must_use]
             pub const fn is_singleton(self) -> bool { match self { $(Known::$name => $single,)* } }
         }
@@ -31,9 +29,9 @@ macro_rules! known {
 }
 
 known! {
-    /// Where the request was sent to.
+    /// The target host and port.
     Host "host" true;
-    /// Media types the client takes.
+    /// Media types that the client accepts.
     Accept "accept" false;
     /// Media type of the body.
     ContentType "content-type" true;
@@ -45,11 +43,11 @@ known! {
     Connection "connection" false;
     /// `100-continue`.
     Expect "expect" true;
-    /// Another protocol.
+    /// The protocol to switch to.
     Upgrade "upgrade" false;
     /// The client's program.
     UserAgent "user-agent" true;
-    /// Codings the client takes.
+    /// Content codings that the client accepts.
     AcceptEncoding "accept-encoding" false;
     /// Codings of the body.
     ContentEncoding "content-encoding" false;
@@ -57,13 +55,13 @@ known! {
     Authorization "authorization" true;
     /// Duplicate detection by key.
     IdempotencyKey "idempotency-key" true;
-    /// Append only behind this offset.
+    /// Append only if this is the partition's last offset.
     IfMatch "if-match" false;
-    /// `*`: only into an empty partition.
+    /// With `*`, append only if the partition is empty.
     IfNoneMatch "if-none-match" false;
     /// The cursor a stream continues from.
     LastEventId "last-event-id" true;
-    /// The web page that caused the request.
+    /// The origin of a browser request.
     Origin "origin" true;
     /// `respond-async`.
     Prefer "prefer" false;
@@ -73,7 +71,7 @@ known! {
     ProducerId "producer-id" true;
     /// Sequence of an idempotent producer.
     ProducerSeq "producer-seq" true;
-    /// How the page that caused the request relates to us.
+    /// Whether a browser request is cross-site.
     SecFetchSite "sec-fetch-site" true;
     /// WebSocket extensions offered.
     SecWebSocketExtensions "sec-websocket-extensions" false;
@@ -85,15 +83,15 @@ known! {
     SecWebSocketVersion "sec-websocket-version" true;
     /// Deliver at this time.
     SprawlAt "sprawl-at" true;
-    /// Deliver after this time.
+    /// Deliver after this delay.
     SprawlDelay "sprawl-delay" true;
-    /// Asked durability level.
+    /// The requested durability level.
     SprawlDurability "sprawl-durability" true;
     /// Key of the record.
     SprawlKey "sprawl-key" true;
     /// Partition of the record.
     SprawlPartition "sprawl-partition" true;
-    /// Lifetime of the record in seconds.
+    /// The record's TTL.
     SprawlTtl "sprawl-ttl" true;
     /// W3C trace context.
     Traceparent "traceparent" true;
@@ -102,7 +100,7 @@ known! {
 }
 
 impl Known {
-    /// The known header of this name, in any case. `name` is a token.
+    /// Looks up a header name case-insensitively. `name` must be a valid token.
     #[must_use]
     pub fn lookup(name: &[u8]) -> Option<Self> {
         let first = name.first()? | 0x20;
@@ -147,8 +145,8 @@ impl Known {
     }
 }
 
-/// Whether a token equals `lower` in any case, eight bytes at a time. `lower` holds small letters and hyphens
-/// only, so that setting the bit of small letters suffices: no other token byte turns into one of these.
+/// Compares a token with `lower` case-insensitively, eight bytes at a time. `lower` has only
+/// lowercase letters and hyphens, so setting bit 0x20 cannot produce a false match.
 fn is_same_token(token: &[u8], lower: &[u8]) -> bool {
     const SMALL: u64 = u64::from_le_bytes([0x20; 8]);
     if token.len() != lower.len() {
@@ -168,7 +166,7 @@ fn is_same_token(token: &[u8], lower: &[u8]) -> bool {
     }
 }
 
-/// The record header that a field named `Sprawl-Header-<name>` sets: the part after the prefix, as sent.
+/// Returns `<name>` from a `Sprawl-Header-<name>` header, preserving its case.
 #[must_use]
 pub fn record_header_name(name: &str) -> Option<&str> {
     const PREFIX: &str = "sprawl-header-";

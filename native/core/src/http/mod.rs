@@ -1,10 +1,8 @@
-//! HTTP/1.1 as bytes: request heads, chunked bodies, query strings and answers.
+//! HTTP/1.1 parsing and serialization without I/O (RFC 9110, RFC 9112, RFC 3986).
 //!
-//! In: what the socket delivered. Out: a borrowed [`head::Head`] with its count of bytes, decoded body bytes,
-//! or answer bytes appended to a buffer. "More bytes needed" is a value (`None`, `done: false`), never an
-//! error; "malformed" is an [`HttpError`], after which the connection is closed and never used again. One
-//! strict parser serves every route; what it refuses is listed in `docs/design/http-parsing.md`. Source: RFC
-//! 9110, RFC 9112, RFC 3986.
+//! One strict parser serves every route. Incomplete input is not an error: parsers return `None` or
+//! `done: false`. Malformed input is an [`HttpError`] and closes the connection. See
+//! `docs/design/http.md`.
 
 pub mod chunked;
 mod error;
@@ -17,7 +15,7 @@ pub use error::HttpError;
 pub use head::{Framing, Head, Method};
 pub use known::Known;
 
-/// Whether a byte may stand in a token (RFC 9110, 5.6.2).
+/// Returns true if the byte is valid in a token (RFC 9110, section 5.6.2).
 pub(crate) const fn is_token_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(

@@ -1,6 +1,6 @@
-//! Query strings and percent-encoding (RFC 3986, and `+` for a blank in queries as HTML forms write it).
+//! Decodes query strings and percent-encoding (RFC 3986). In a query, `+` is a space.
 //!
-//! In: text that passed [`super::head::parse`]. Out: decoded pairs, borrowed where nothing was escaped.
+//! The input must have passed [`super::head::parse`]. Values without escapes are borrowed.
 
 use std::borrow::Cow;
 
@@ -56,8 +56,8 @@ pub fn percent_decode_path(segment: &str) -> Result<Cow<'_, str>, Problem> {
     decode(segment, false).ok_or_else(|| malformed("path segment", segment))
 }
 
-fn decode(text: &str, plus_is_blank: bool) -> Option<Cow<'_, str>> {
-    let is_special = |byte: u8| byte == b'%' || (plus_is_blank && byte == b'+');
+fn decode(text: &str, plus_is_space: bool) -> Option<Cow<'_, str>> {
+    let is_special = |byte: u8| byte == b'%' || (plus_is_space && byte == b'+');
     let Some(first) = text.bytes().position(is_special) else { return Some(Cow::Borrowed(text)) };
     let mut decoded = Vec::with_capacity(text.len());
     decoded.extend_from_slice(&text.as_bytes()[..first]);
@@ -70,7 +70,7 @@ fn decode(text: &str, plus_is_blank: bool) -> Option<Cow<'_, str>> {
                 rest
             }
             [b'%', ..] => return None,
-            [b'+', ref rest @ ..] if plus_is_blank => {
+            [b'+', ref rest @ ..] if plus_is_space => {
                 decoded.push(b' ');
                 rest
             }

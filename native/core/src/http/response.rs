@@ -1,21 +1,20 @@
-//! Answers, appended to the connection's send buffer.
+//! Appends HTTP responses to a send buffer.
 //!
-//! In: a status, the cached date, bodies written in place. Out: bytes. The length of a body is patched into
-//! the head after the body is written, so that nothing is measured or copied before. Problems come out in the
-//! form of RFC 9457 (`api.md`), on alias routes in the form of the original (`compat.md`). A rate that is used up is told in the
-//! `RateLimit` fields of draft-ietf-httpapi-ratelimit-headers.
+//! Bodies are written in place and `Content-Length` is patched afterwards, which avoids a copy.
+//! Errors use RFC 9457, or the legacy format on legacy routes. Exhausted quotas are reported in the
+//! `RateLimit` headers of draft-ietf-httpapi-ratelimit-headers.
 
 use crate::json::write_string;
 use crate::problem::{Code, Most, Outcome, Problem, Quota};
 
-/// What an answer says about the connection.
+/// The `Connection` header of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connection {
-    /// HTTP/1.1 stays open without a word.
+    /// No header: HTTP/1.1 keeps the connection open by default.
     Implied,
-    /// HTTP/1.0 asked to stay open.
+    /// `keep-alive`, for an HTTP/1.0 client that requested it.
     KeepAlive,
-    /// This answer is the last one.
+    /// `close`.
     Close,
 }
 
@@ -27,23 +26,23 @@ pub struct BodyMark {
     body_at: usize,
 }
 
-/// Digits reserved for a body's length: most answers have 100 to 999 bytes, others shift their body once.
+/// Digits reserved for `Content-Length`. Most bodies have 100 to 999 bytes; others are moved once.
 const DIGITS_RESERVED: usize = 3;
 
-/// The interim answer to `Expect: 100-continue`.
+/// The interim response to `Expect: 100-continue`.
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// The header that tells nginx to pass a streamed response on without buffering it.
 pub const NO_PROXY_BUFFERING: &[u8] = b"X-Accel-Buffering: no\r\n";
 
-/// Says where a read begins that waits for its answer: an interim answer (RFC 8297) that only other nodes get.
+/// Appends a 103 response (RFC 8297) that tells a proxying node where a long poll starts.
 pub fn early_cursor(out: &mut Vec<u8>, cursor: &str) {
     out.extend_from_slice(b"HTTP/1.1 103 Early Hints\r\n");
     header(out, "Sprawl-Cursor", cursor.as_bytes());
     end_head(out);
 }
 
-/// The reason phrase of a status this node answers.
+/// Returns the reason phrase for a status code.
 #[must_use]
 pub const fn reason(status: u16) -> &'static str {
     match status {
@@ -79,11 +78,11 @@ pub const fn reason(status: u16) -> &'static str {
     }
 }
 
-/// Begins an answer: status line, `Date`, `Content-Type` (unless empty) and, unless implied, `Connection`.
-/// Headers may follow, then [`begin_body`], [`begin_chunks`] or, for an answer without a body (101, 204,
-/// 304), [`end_head`].
+/// Appends the status line, `Date`, `Content-Type` (unless empty) and `Connection` (unless
+/// implied).
 ///
-/// `date` is the IMF-fixdate of now, as in `Sun, 06 Nov 1994 08:49:37 GMT`.
+/// Follow it with any other headers, then [`begin_body`], [`begin_chunks`] or [`end_head`]. `date`
+/// is an IMF-fixdate, such as `Sun, 06 Nov 1994 08:49:37 GMT`.
 pub fn begin(out: &mut Vec<u8>, status: u16, date: &[u8; 29], content_type: &str, connection: Connection) {
     match status {
         200 => out.extend_from_slice(b"HTTP/1.1 200 OK\r\nDate: "),
@@ -108,8 +107,8 @@ pub fn begin(out: &mut Vec<u8>, status: u16, date: &[u8; 29], content_type: &str
     });
 }
 
-/// Adds one header. `name` is ours; control characters of `value` are replaced by `?`, so that no value
-/// splits an answer.
+/// Appends a header. `name` must be a valid token. Control characters in `value` become `?` to
+/// prevent response splitting.
 pub fn header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     debug_assert!(name.bytes().all(super::is_token_byte));
     out.extend_from_slice(name.as_bytes());
@@ -120,12 +119,12 @@ pub fn header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Ends the head of an answer that has no body and needs no length.
+/// Ends the head of a message that has no body.
 pub fn end_head(out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Ends the head with a `Content-Length` still open; append the body, then call [`end_body`].
+/// Ends the head with a placeholder `Content-Length`. Append the body, then call [`end_body`].
 pub fn begin_body(out: &mut Vec<u8>) -> BodyMark {
     out.extend_from_slice(b"Content-Length: ");
     let digits_at = out.len();
@@ -149,19 +148,19 @@ pub fn end_body(out: &mut Vec<u8>, mark: BodyMark) -> usize {
     bytes
 }
 
-/// The same for `HEAD`: the head keeps the length, the body written since `mark` is taken back.
+/// Like [`end_body`], but then removes the body, for a `HEAD` request.
 pub fn end_body_head_only(out: &mut Vec<u8>, mark: BodyMark) -> usize {
     let bytes = end_body(out, mark);
     out.truncate(out.len() - bytes);
     bytes
 }
 
-/// Ends the head of an answer that comes in chunks; see [`chunk`] and [`end_chunks`].
+/// Ends the head of a chunked response. See [`chunk`] and [`end_chunks`].
 pub fn begin_chunks(out: &mut Vec<u8>) {
     out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");
 }
 
-/// Appends one chunk; empty data appends nothing, for an empty chunk would end the body.
+/// Appends one chunk. Does nothing for empty data, because an empty chunk would end the body.
 pub fn chunk(out: &mut Vec<u8>, data: &[u8]) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     if data.is_empty() {
@@ -174,7 +173,7 @@ pub fn chunk(out: &mut Vec<u8>, data: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Ends a body of chunks.
+/// Ends a chunked body.
 pub fn end_chunks(out: &mut Vec<u8>) {
     out.extend_from_slice(b"0\r\n\r\n");
 }
@@ -184,30 +183,30 @@ pub fn write_number(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
-/// What the connection knows about a refused request.
+/// The request details needed to write an error response.
 #[derive(Clone, Copy, Debug)]
 pub struct Refusal<'a> {
-    /// IMF-fixdate of now.
+    /// The current time as an IMF-fixdate.
     pub date: &'a [u8; 29],
-    /// What happens to the connection.
+    /// The `Connection` header.
     pub connection: Connection,
-    /// Whether the request may have been stored all the same.
+    /// Whether the request may have taken effect despite the error.
     pub outcome: Outcome,
     /// Path of the request; empty when it is not known.
     pub instance: &'a str,
     /// Id of the request in logs; empty when there is none.
     pub request_id: &'a str,
-    /// Methods the path takes, for 405.
+    /// The `Allow` header of a 405 response.
     pub allow: Option<&'a str>,
     /// Whether the request was `HEAD`.
     pub head_only: bool,
-    /// Alias routes with a `success` member answer it as false.
+    /// Whether a legacy error body includes `"success":false`.
     pub has_success_member: bool,
 }
 
 impl<'a> Refusal<'a> {
-    /// A refusal of something certainly not stored, on a connection that closes, with nothing known of the
-    /// request.
+    /// Creates the context for an unidentified request that had no effect and closes its
+    /// connection.
     #[must_use]
     pub const fn closing(date: &'a [u8; 29]) -> Self {
         Self {
@@ -223,19 +222,19 @@ impl<'a> Refusal<'a> {
     }
 }
 
-/// Appends a whole answer with an `application/problem+json` body.
-pub fn problem(out: &mut Vec<u8>, problem: &Problem, refusal: &Refusal<'_>) {
-    let mark = begin_refusal(out, problem, "application/problem+json", refusal);
-    write_problem(out, problem, refusal);
-    end_refusal(out, mark, refusal);
+/// Appends a complete `application/problem+json` response.
+pub fn problem(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>) {
+    let mark = begin_error(out, problem, "application/problem+json", context);
+    write_problem(out, problem, context);
+    end_error(out, mark, context);
 }
 
-/// Appends a whole answer with the error body of the alias routes (one newline at its end).
-pub fn alias_error(out: &mut Vec<u8>, problem: &Problem, refusal: &Refusal<'_>) {
+/// Appends a complete error response in the legacy API's format, which ends with a newline.
+pub fn alias_error(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>) {
     let code = problem.code;
-    let mark = begin_refusal(out, problem, "application/json", refusal);
+    let mark = begin_error(out, problem, "application/json", context);
     out.extend_from_slice(b"{");
-    if refusal.has_success_member {
+    if context.has_success_member {
         out.extend_from_slice(b"\"success\":false,");
     }
     out.extend_from_slice(b"\"error\":");
@@ -244,7 +243,7 @@ pub fn alias_error(out: &mut Vec<u8>, problem: &Problem, refusal: &Refusal<'_>) 
     write_string(out, code.as_str());
     out.extend_from_slice(b",\"status\":");
     write_number(out, u64::from(code.status()));
-    write_retry(out, code, refusal.outcome);
+    write_retry(out, code, context.outcome);
     if let Some(seconds) = retry_after_s(problem) {
         out.extend_from_slice(b",\"retry_after\":\"");
         write_number(out, seconds);
@@ -252,11 +251,11 @@ pub fn alias_error(out: &mut Vec<u8>, problem: &Problem, refusal: &Refusal<'_>) 
     }
     write_member(out, "cursor", &problem.cursor);
     out.extend_from_slice(b"}\n");
-    end_refusal(out, mark, refusal);
+    end_error(out, mark, context);
 }
 
-/// Appends a problem as a JSON object (also the form of an item in a batch's results, with `instance` empty).
-pub fn write_problem(out: &mut Vec<u8>, problem: &Problem, refusal: &Refusal<'_>) {
+/// Appends a problem as a JSON object, for a response body or one result of a batch.
+pub fn write_problem(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>) {
     let code = problem.code;
     out.extend_from_slice(b"{\"type\":\"urn:sprawl:problem:");
     out.extend_from_slice(code.as_str().as_bytes());
@@ -266,27 +265,22 @@ pub fn write_problem(out: &mut Vec<u8>, problem: &Problem, refusal: &Refusal<'_>
     write_number(out, u64::from(code.status()));
     out.extend_from_slice(b",\"detail\":");
     write_string(out, &problem.detail);
-    write_member(out, "instance", refusal.instance);
+    write_member(out, "instance", context.instance);
     write_member(out, "code", code.as_str());
-    write_retry(out, code, refusal.outcome);
+    write_retry(out, code, context.outcome);
     write_member(out, "location", &problem.location);
     write_member(out, "cursor", &problem.cursor);
     if let Some(quota) = problem.quota {
-        // An item of a batch's results has no headers.
+        // A batch result has no `Retry-After` header.
         write_member(out, "retry_after", itoa::Buffer::new().format(quota.wait_s));
     }
-    write_member(out, "request_id", refusal.request_id);
+    write_member(out, "request_id", context.request_id);
     out.push(b'}');
 }
 
-fn begin_refusal(
-    out: &mut Vec<u8>,
-    problem: &Problem,
-    content_type: &str,
-    refusal: &Refusal<'_>,
-) -> BodyMark {
-    begin(out, problem.code.status(), refusal.date, content_type, refusal.connection);
-    if let Some(allow) = refusal.allow {
+fn begin_error(out: &mut Vec<u8>, problem: &Problem, content_type: &str, context: &Refusal<'_>) -> BodyMark {
+    begin(out, problem.code.status(), context.date, content_type, context.connection);
+    if let Some(allow) = context.allow {
         header(out, "Allow", allow.as_bytes());
     }
     if let Some(seconds) = retry_after_s(problem) {
@@ -306,8 +300,8 @@ fn begin_refusal(
     begin_body(out)
 }
 
-fn end_refusal(out: &mut Vec<u8>, mark: BodyMark, refusal: &Refusal<'_>) {
-    if refusal.head_only {
+fn end_error(out: &mut Vec<u8>, mark: BodyMark, context: &Refusal<'_>) {
+    if context.head_only {
         end_body_head_only(out, mark);
     } else {
         end_body(out, mark);
@@ -331,7 +325,7 @@ fn write_retry(out: &mut Vec<u8>, code: Code, outcome: Outcome) {
     });
 }
 
-/// When the client may come again; `None` where no time would help.
+/// Returns the `Retry-After` delay for a 429 or 503 response.
 fn retry_after_s(problem: &Problem) -> Option<u64> {
     let wait_s = problem.quota.map_or(1, |quota| quota.wait_s);
     matches!(problem.code.status(), 429 | 503).then_some(wait_s)

@@ -1,26 +1,23 @@
-//! Base64 of RFC 4648 section 4: the standard alphabet, padded, in one canonical spelling.
+//! Canonical padded base64 with the standard alphabet (RFC 4648, section 4).
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 
-/// Appends the encoded text of `bytes`.
-///
-/// # Panics
-/// Never: the room asked for is exact.
+/// Appends the base64 encoding of `bytes`.
 pub fn encode(out: &mut Vec<u8>, bytes: &[u8]) {
     let at = out.len();
     out.resize(at + bytes.len().div_ceil(3) * 4, 0);
     let written = STANDARD.encode_slice(bytes, &mut out[at..]);
-    assert_eq!(written, Ok(out.len() - at), "room for 4 bytes of text per 3 bytes");
+    assert_eq!(written, Ok(out.len() - at), "base64 encodes 3 bytes as 4");
 }
 
-/// The bytes of `text`; `None` when it is not canonical base64 (no line breaks, padded, no spare bits).
+/// Decodes canonical base64. Returns `None` for line breaks, missing padding or stray bits.
 #[must_use]
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
 
-/// Bytes that `text` decodes to at most, known before anything is allocated.
+/// Returns an upper bound on the decoded size, for checking limits before allocation.
 #[must_use]
 pub const fn decoded_bytes_max(text: &str) -> usize {
     text.len() / 4 * 3
@@ -32,7 +29,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn vectors_of_rfc_4648_hold() {
+    fn rfc_4648_vectors() {
         for (bytes, text) in
             [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")]
         {
@@ -44,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn other_spellings_are_refused() {
+    fn non_canonical_input_is_rejected() {
         for text in ["Zg", "Zg=", "Zh==", "Zm9v\n", "Zm-_", "Z", " Zg==", "Zg==Zg=="] {
             assert_eq!(decode(text), None, "{text:?}");
         }
@@ -52,7 +49,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_come_back(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn round_trip(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             let mut out = Vec::new();
             encode(&mut out, &bytes);
             let text = String::from_utf8(out).unwrap();

@@ -1,8 +1,7 @@
-//! JSON as bytes: what publishers send, and strings for the answers.
+//! JSON parsing for publishes and string encoding for responses (RFC 8259).
 //!
-//! In: request bodies. Out: borrowed messages, or a [`crate::problem::Problem`] that points at the member at
-//! fault. No tree of values is built; nested values that we keep are bounded in depth, those that we drop are
-//! skipped without recursion. Source: RFC 8259, RFC 6901 (pointers), RFC 4648 (base64).
+//! Parsed messages borrow from the body, and errors carry a JSON pointer (RFC 6901). No value tree
+//! is built. Stored values have a depth limit, and ignored values are skipped without recursion.
 
 pub mod base64;
 pub mod publish;
@@ -13,7 +12,7 @@ mod write;
 pub use validate::is_embeddable;
 pub use write::write_string;
 
-/// Removes a leading UTF-8 byte order mark, which RFC 8259 §8.1 allows a parser to ignore.
+/// Removes a leading UTF-8 byte order mark, which RFC 8259, section 8.1 allows a parser to ignore.
 #[must_use]
 pub fn strip_bom(document: &[u8]) -> &[u8] {
     document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(document)

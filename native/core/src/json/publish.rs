@@ -1,10 +1,9 @@
-//! Publishes written in JSON: the batch of `/v1`, one line of NDJSON, and `POST /publish` of the original.
+//! Parses JSON publishes: a `/v1` batch, an NDJSON line, and the legacy `POST /publish`.
 //!
-//! In: bodies. Out: [`Item`]s and [`AliasPublish`]es that borrow from them, checked against `limits`. On
-//! `/v1` a member that is unknown or stands twice is refused with its pointer; the alias ignores the first
-//! and takes the last. `null` says "not given", except as the value of `json`. Syntax goes before meaning: a
-//! document with a syntax error gives that error and nothing else, a batch with one gives no message at all.
-//! The rest of an item's faults concern that item only.
+//! Results borrow from the body and are checked against `limits`. `/v1` rejects unknown and
+//! duplicate fields; the legacy API ignores unknown fields and uses the last duplicate. `null`
+//! means absent, except as the value of `json`. A syntax error takes precedence and fails the whole
+//! document. Other errors in a message fail only that message.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -54,9 +53,9 @@ pub struct Item<'a> {
     pub content: Content<'a>,
     /// Key, at most `KEY_BYTES_MAX` bytes.
     pub key: Option<Cow<'a, str>>,
-    /// Headers, within both bounds of `limits`.
+    /// Headers, within the count and size limits.
     pub headers: RecordHeaders<'a>,
-    /// Lifetime in seconds, at most `TTL_S_MAX`; 0 is the topic's default.
+    /// The TTL in seconds, at most `TTL_S_MAX`. 0 means the topic's default.
     pub ttl_s: Option<u64>,
     /// 1 to `IDEMPOTENCY_KEY_BYTES_MAX` bytes.
     pub idempotency_key: Option<Cow<'a, str>>,
@@ -64,45 +63,45 @@ pub struct Item<'a> {
     pub is_delayed: bool,
 }
 
-/// A `POST /publish` of the original.
+/// The body of a legacy `POST /publish`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AliasPublish<'a> {
-    /// Topic as sent, not empty; its grammar is not checked here.
+    /// The topic name. It is not empty but has not been validated.
     pub topic: Cow<'a, str>,
     /// `payload`, or else `message`: 1 to `PAYLOAD_BYTES_MAX` bytes.
     pub payload: Cow<'a, str>,
     /// Id given by the client, 1 to `IDEMPOTENCY_KEY_BYTES_MAX` bytes.
     pub id: Option<Cow<'a, str>>,
-    /// Lifetime in seconds, at most `TTL_S_MAX`; 0 is the topic's default.
+    /// The TTL in seconds, at most `TTL_S_MAX`. 0 means the topic's default.
     pub ttl_s: Option<u64>,
     /// Key, at most `KEY_BYTES_MAX` bytes.
     pub key: Option<Cow<'a, str>>,
-    /// Headers, within both bounds of `limits`.
+    /// Headers, within the count and size limits.
     pub headers: RecordHeaders<'a>,
-    /// Asked durability level as sent.
+    /// The requested durability level, not yet validated.
     pub durability: Option<Cow<'a, str>>,
 }
 
-/// Parses one message: a line of NDJSON, or an element of `messages`.
+/// Parses one message: an NDJSON line or an element of `messages`.
 ///
-/// With `strict`, unknown and repeated members are refused. Pointers are relative to the message (`/ttl_s`).
+/// `strict` rejects unknown and duplicate fields. Pointers are relative to the message (`/ttl_s`).
 ///
 /// # Errors
-/// `BadJson` for syntax and bytes that are not UTF-8; `InvalidMember`, `MissingMember` or `TooLarge` for the
-/// first member at fault.
+/// `BadJson` for invalid syntax or UTF-8. `InvalidMember`, `MissingMember` or `TooLarge` for the
+/// first invalid field.
 pub fn parse_item(bytes: &[u8], strict: bool) -> Result<Item<'_>, Problem> {
     item(utf8(bytes)?, strict)
 }
 
-/// Calls `f` with every message of `{"messages":[…]}` in order, until it breaks; returns how many the body
-/// holds.
+/// Calls `f` for each message of `{"messages":[…]}` until it breaks. Returns the total message
+/// count.
 ///
-/// The whole document is checked for syntax first: when this fails, `f` was never called. Pointers are
-/// absolute (`/messages/3/ttl_s`).
+/// The document's syntax is checked first, so `f` is never called if this returns an error.
+/// Pointers are absolute (`/messages/3/ttl_s`).
 ///
 /// # Errors
-/// `BadJson`; `InvalidMember` for other members or a `messages` that is no array; `MissingMember` without it;
-/// `TooLarge` above `BATCH_RECORDS_MAX`.
+/// `BadJson`; `InvalidMember` for an unknown field or if `messages` is not an array;
+/// `MissingMember` if it is absent; `TooLarge` above `BATCH_RECORDS_MAX`.
 pub fn for_each_message<'a, F>(body: &'a [u8], mut f: F) -> Result<usize, Problem>
 where
     F: FnMut(usize, Result<Item<'a>, Problem>) -> ControlFlow<()>,
@@ -116,12 +115,12 @@ where
     Ok(messages.len())
 }
 
-/// The messages of `{"messages":[…]}` as they were sent; errors as those of [`for_each_message`].
+/// Returns the raw JSON of each message. Fails like [`for_each_message`].
 pub(crate) fn message_texts(body: &[u8]) -> Result<Vec<&str>, Problem> {
     messages(utf8(strip_bom(body))?)
 }
 
-/// Parses one of [`message_texts`], whose problem names its place in the body.
+/// Parses element `index` of [`message_texts`]. Error pointers are absolute.
 pub(crate) fn parse_message(index: usize, text: &str) -> Result<Item<'_>, Problem> {
     item(text, true).map_err(|problem| {
         let location = format!("/messages/{index}{}", problem.location);
@@ -129,16 +128,14 @@ pub(crate) fn parse_message(index: usize, text: &str) -> Result<Item<'_>, Proble
     })
 }
 
-/// Parses the body of `POST /publish` as the original took it: unknown members are ignored, the last of two
-/// counts.
+/// Parses a legacy `POST /publish` body. Unknown fields are ignored and the last duplicate wins.
 ///
 /// # Errors
-/// With the texts of `compat.md`: `Missing required field: topic` (`MissingField`), `Invalid request body`
-/// (`BadJson`, or `InvalidMember` for a member of another type), `message payload cannot be empty`, and a
-/// sentence for a bad `ttl`, `id`, `key` or header (all `InvalidMember`); `TooLarge` for the payload.
+/// With the legacy API's texts: `BadJson` for invalid syntax, `MissingField` without a topic,
+/// `InvalidMember` for an empty payload or invalid field, and `TooLarge` for an oversized payload.
 pub fn parse_alias(body: &[u8]) -> Result<AliasPublish<'_>, Problem> {
     let text = utf8(strip_bom(body)).map_err(|_| invalid_body(Code::BadJson))?;
-    let mut members = Alias::new();
+    let mut members = LegacyFields::new();
     object(text, &mut members).map_err(|_| invalid_body(Code::BadJson))?;
     members.finish()
 }
@@ -165,13 +162,13 @@ fn invalid(name: &str, detail: impl Into<String>) -> Problem {
     Problem::new(Code::InvalidMember, detail).at(pointer(name))
 }
 
-/// The members of one object, taken as they come. A fault of meaning is kept, not raised: the rest of the
-/// syntax is still to be checked.
+/// Visits the fields of an object. Validation errors are stored instead of returned, so that the
+/// remaining syntax is still checked.
 trait Members<'a> {
     fn member<A: MapAccess<'a>>(&mut self, name: &str, members: &mut A) -> Result<(), A::Error>;
 }
 
-/// Walks a document that is one object.
+/// Parses a document that is one object, passing each field to `members`.
 fn object<'a, M: Members<'a>>(text: &'a str, members: &mut M) -> Result<(), serde_json::Error> {
     struct Walk<'m, M>(&'m mut M);
     impl<'de, M: Members<'de>> Visitor<'de> for Walk<'_, M> {
@@ -195,12 +192,12 @@ fn object<'a, M: Members<'a>>(text: &'a str, members: &mut M) -> Result<(), serd
 
 // One message of /v1.
 
-/// What the members of a message gave so far.
+/// The fields of a message parsed so far.
 struct Message<'a> {
     strict: bool,
     seen: u16,
     fault: Option<Problem>,
-    /// Which of the three values were given, a bit each.
+    /// One bit for each of `payload`, `json` and `base64` that was present.
     contents: u8,
     content: Option<Content<'a>>,
     key: Option<Cow<'a, str>>,
@@ -254,7 +251,7 @@ const MESSAGE_MEMBERS: [&str; 8] =
     ["payload", "json", "base64", "key", "headers", "ttl_s", "idempotency_key", "delay_s"];
 
 impl<'a> Message<'a> {
-    /// Keeps the first fault.
+    /// Returns the value, or records the error if it is the first.
     fn take<T>(&mut self, outcome: Result<T, Problem>) -> Option<T> {
         match outcome {
             Ok(value) => Some(value),
@@ -266,10 +263,10 @@ impl<'a> Message<'a> {
     }
 
     fn note(&mut self, name: &str) {
-        // `at` shares no bit with the others; everything else is unknown.
+        // `at` uses the bit after those of `MESSAGE_MEMBERS`.
         let bit = MESSAGE_MEMBERS.iter().position(|member| *member == name).or((name == "at").then_some(8));
         let problem = match bit {
-            None => invalid(name, format!("unknown member {}", Scalar::Text(Cow::Borrowed(name)).shown())),
+            None => invalid(name, format!("unknown member {}", Scalar::Text(Cow::Borrowed(name)).describe())),
             Some(bit) if self.seen & 1 << bit != 0 => {
                 invalid(name, format!("member {name} given more than once"))
             }
@@ -348,7 +345,7 @@ fn text<'a>(name: &str, value: Scalar<'a>) -> Result<Option<Cow<'a, str>>, Probl
     match value {
         Scalar::Text(text) => Ok(Some(text)),
         Scalar::Null => Ok(None),
-        other => Err(invalid(name, format!("{name} must be a string, not {}", other.shown()))),
+        other => Err(invalid(name, format!("{name} must be a string, not {}", other.describe()))),
     }
 }
 
@@ -377,7 +374,7 @@ fn ttl(name: &str, value: &Scalar<'_>) -> Result<Option<u64>, Problem> {
         ref other => {
             let detail = format!(
                 "{name} must be a whole number of seconds from 0 to {TTL_S_MAX}, not {}",
-                other.shown()
+                other.describe()
             );
             Err(invalid(name, detail))
         }
@@ -402,7 +399,7 @@ fn json_within<'a>(name: &str, json: &'a str) -> Result<&'a str, Problem> {
 
 fn binary<'a>(name: &str, text: Option<&str>) -> Result<Option<Content<'a>>, Problem> {
     let Some(text) = text else { return Ok(None) };
-    // A padded text may decode to two bytes less than its bound says.
+    // Padding can make the decoded size up to two bytes smaller than the estimate.
     payload_within(name, base64::decoded_bytes_max(text).saturating_sub(2))?;
     let bytes = base64::decode(text)
         .ok_or_else(|| invalid(name, format!("{name} is not padded base64 of the standard alphabet")))?;
@@ -410,8 +407,8 @@ fn binary<'a>(name: &str, text: Option<&str>) -> Result<Option<Content<'a>>, Pro
     Ok(Some(Content::Binary(bytes)))
 }
 
-/// Visitor methods for the kinds of value that a container's member may not have.
-macro_rules! refuse_scalars {
+/// Generates visitor methods that reject scalars where an array or object is required.
+macro_rules! reject_scalars {
     ($problem:path) => {
         fn visit_str<E>(self, _: &str) -> Result<Self::Value, E> {
             Ok(Err($problem("a string")))
@@ -490,14 +487,14 @@ impl<'de> Visitor<'de> for HeadersSeed {
         Ok(Err(not_an_object("an array")))
     }
 
-    refuse_scalars!(not_an_object);
+    reject_scalars!(not_an_object);
 }
 
 fn not_an_object(kind: &str) -> Problem {
     invalid("headers", format!("headers must be an object of strings, not {kind}"))
 }
 
-/// Checks one header against the bounds; its pointer is relative to `/headers`.
+/// Validates one header against the limits. Error pointers are relative to `/headers`.
 fn record_header<'a>(
     name: &str,
     value: Scalar<'a>,
@@ -507,7 +504,7 @@ fn record_header<'a>(
 ) -> Result<Option<Cow<'a, str>>, Problem> {
     let Some(value) = text(name, value)? else { return Ok(None) };
     if name.is_empty() || name.chars().any(char::is_control) {
-        return Err(invalid(name, "a header name is empty or holds a control character"));
+        return Err(invalid(name, "a header name is empty or contains a control character"));
     }
     if strict && headers.iter().any(|(other, _)| other == name) {
         return Err(invalid(name, "header given more than once"));
@@ -527,14 +524,14 @@ fn record_header<'a>(
 
 // The document around a batch.
 
-/// What the members of `{"messages":[…]}` gave so far.
+/// The fields of `{"messages":[…]}` parsed so far.
 #[derive(Default)]
 struct Batch<'a> {
     fault: Option<Problem>,
     messages: Option<Vec<&'a str>>,
 }
 
-/// The texts of a batch's messages; their syntax is checked, except for surrogates in strings.
+/// Returns the raw JSON of each message. Checks the syntax, except for surrogates in strings.
 fn messages(body: &str) -> Result<Vec<&str>, Problem> {
     let mut batch = Batch::default();
     object(body, &mut batch).map_err(|error| syntax(&error))?;
@@ -551,7 +548,7 @@ impl<'a> Members<'a> for Batch<'a> {
     fn member<A: MapAccess<'a>>(&mut self, name: &str, members: &mut A) -> Result<(), A::Error> {
         let fault = if name != "messages" {
             members.next_value::<IgnoredAny>()?;
-            invalid(name, format!("unknown member {}", Scalar::Text(Cow::Borrowed(name)).shown()))
+            invalid(name, format!("unknown member {}", Scalar::Text(Cow::Borrowed(name)).describe()))
         } else if self.messages.is_some() {
             members.next_value::<IgnoredAny>()?;
             invalid(name, "member messages given more than once")
@@ -609,18 +606,17 @@ impl<'de> Visitor<'de> for MessagesSeed {
         Ok(Err(not_an_array("null")))
     }
 
-    refuse_scalars!(not_an_array);
+    reject_scalars!(not_an_array);
 }
 
 fn not_an_array(kind: &str) -> Problem {
     invalid("messages", format!("messages must be an array of objects, not {kind}"))
 }
 
-// The alias.
+// The legacy API.
 
-/// What the members of a `POST /publish` gave so far. The last of two members counts, with its fault or
-/// without.
-struct Alias<'a> {
+/// The fields of a legacy publish parsed so far. The last duplicate wins, even if it is invalid.
+struct LegacyFields<'a> {
     topic: Scalar<'a>,
     payload: Scalar<'a>,
     message: Scalar<'a>,
@@ -631,7 +627,7 @@ struct Alias<'a> {
     headers: Result<RecordHeaders<'a>, Problem>,
 }
 
-impl<'a> Members<'a> for Alias<'a> {
+impl<'a> Members<'a> for LegacyFields<'a> {
     fn member<A: MapAccess<'a>>(&mut self, name: &str, members: &mut A) -> Result<(), A::Error> {
         let member = match name {
             "topic" => &mut self.topic,
@@ -652,7 +648,7 @@ impl<'a> Members<'a> for Alias<'a> {
     }
 }
 
-impl<'a> Alias<'a> {
+impl<'a> LegacyFields<'a> {
     fn new() -> Self {
         let absent = || Scalar::Null;
         Self {
@@ -667,14 +663,14 @@ impl<'a> Alias<'a> {
         }
     }
 
-    /// Types first, as the original decoded them, then what is missing, then bounds.
+    /// Validates in the legacy API's order: types, then required fields, then limits.
     fn finish(self) -> Result<AliasPublish<'a>, Problem> {
-        let topic = alias_text("topic", self.topic)?;
-        let payload = alias_text("payload", self.payload)?;
-        let message = alias_text("message", self.message)?;
-        let id = alias_text("id", self.id)?;
-        let key = alias_text("key", self.key)?;
-        let durability = alias_text("durability", self.durability)?;
+        let topic = legacy_text("topic", self.topic)?;
+        let payload = legacy_text("payload", self.payload)?;
+        let message = legacy_text("message", self.message)?;
+        let id = legacy_text("id", self.id)?;
+        let key = legacy_text("key", self.key)?;
+        let durability = legacy_text("durability", self.durability)?;
         let topic = topic.ok_or_else(|| {
             Problem::new(Code::MissingField, "Missing required field: topic").at(pointer("topic"))
         })?;
@@ -694,8 +690,8 @@ impl<'a> Alias<'a> {
     }
 }
 
-/// A string that is not empty: the original did not tell an empty one from an absent one.
-fn alias_text<'a>(name: &str, value: Scalar<'a>) -> Result<Option<Cow<'a, str>>, Problem> {
+/// Returns a string field. The legacy API treats an empty string as absent.
+fn legacy_text<'a>(name: &str, value: Scalar<'a>) -> Result<Option<Cow<'a, str>>, Problem> {
     match value {
         Scalar::Text(text) => Ok(Some(text).filter(|text| !text.is_empty())),
         Scalar::Null => Ok(None),

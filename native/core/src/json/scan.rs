@@ -1,11 +1,11 @@
-//! Single JSON values as `serde_json` meets them, without a tree.
+//! Deserializes single JSON values without building a tree.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// A value whose kind matters and whose content matters only when it is simple.
+/// A JSON value. Arrays, objects and booleans keep only a description for error messages.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Scalar<'a> {
     Text(Cow<'a, str>),
@@ -16,8 +16,8 @@ pub enum Scalar<'a> {
 }
 
 impl Scalar<'_> {
-    /// The value as an error message shows it, cut at a length a line can hold.
-    pub fn shown(&self) -> String {
+    /// Describes the value for an error message. A long string is replaced by its length.
+    pub fn describe(&self) -> String {
         match self {
             Self::Text(text) if text.len() > 64 => format!("a string of {} bytes", text.len()),
             Self::Text(text) => format!("{text:?}"),
@@ -86,7 +86,7 @@ impl<'de> Visitor<'de> for ScalarVisitor {
     }
 }
 
-/// A member name, borrowed unless it holds escapes.
+/// An object key, borrowed unless it contains escapes.
 pub struct Name<'a>(pub Cow<'a, str>);
 
 impl<'de> Deserialize<'de> for Name<'de> {
@@ -121,14 +121,14 @@ pub fn is_depth_within(json: &str, depth_max: usize) -> bool {
             b'{' | b'[' if depth == depth_max => return false,
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
-            b'"' => rest = behind_string(rest),
+            b'"' => rest = skip_string(rest),
             _ => {}
         }
     }
     true
 }
 
-fn behind_string(mut rest: &[u8]) -> &[u8] {
+fn skip_string(mut rest: &[u8]) -> &[u8] {
     while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
         if rest[at] == b'"' {
             return &rest[at + 1..];
@@ -138,7 +138,7 @@ fn behind_string(mut rest: &[u8]) -> &[u8] {
     &[]
 }
 
-/// Appends `/name` to a JSON pointer, escaped as RFC 6901 wants it and cut at a length a line can hold.
+/// Returns the JSON pointer `/name` (RFC 6901), with the name truncated to 64 characters.
 pub fn pointer(name: &str) -> String {
     let mut pointer = String::from("/");
     for letter in name.chars().take(64) {

@@ -1,4 +1,4 @@
-//! JSON strings, written by runs of bytes that need no escape.
+//! Encodes JSON strings, copying runs of bytes that need no escaping.
 
 /// Appends `text` as a JSON string with its quotes.
 pub fn write_string(out: &mut Vec<u8>, text: &str) {
@@ -34,15 +34,15 @@ fn write_escape(out: &mut Vec<u8>, byte: u8) {
     out.extend_from_slice(&[b'\\', short]);
 }
 
-/// How many bytes from the start need no escape.
+/// Returns the length of the prefix that needs no escaping.
 fn plain_prefix(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::from_le_bytes([1; 8]);
     const HIGH: u64 = ONES << 7;
     let mut at = 0;
     while let Some(chunk) = bytes.get(at..).and_then(<[u8]>::first_chunk::<8>) {
         let word = u64::from_le_bytes(*chunk);
-        // The classic "has a byte less than n" and "has a zero byte", eight bytes at a time (each word exact
-        // up to its first hit, which is all that is asked).
+        // SWAR tests for "byte less than n" and "zero byte". They are exact up to the first match
+        // in a word, which is the only one used.
         let control = word.wrapping_sub(ONES * 0x20) & !word;
         let quote = word ^ (ONES * 0x22);
         let slash = word ^ (ONES * 0x5c);

@@ -1,8 +1,7 @@
-//! The slot that a request about a subscription or a consumer group belongs to.
+//! Maps a subscription or consumer group request to its slot.
 //!
-//! In: a whole request. Out: the slot of the name in its path, or in its body where the original's routes have it there. Invariant: a
-//! request that names nothing is the home's, which answers lists and says what is wrong with others. Design:
-//! `docs/design/subscription-slots.md`.
+//! The name comes from the path or, on legacy routes, the body. Requests without a name go to the
+//! coordinator, which serves lists and rejects invalid requests.
 
 use crate::envelope::HOME_SLOT;
 use crate::http::query::percent_decode_path;
@@ -13,13 +12,13 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The slot whose subscriptions and groups a request needs; `None` for one that is about something else.
+/// Returns the slot of the subscription or group in a request, or `None` for other routes.
 pub(super) fn slot_of_delivery(head: &Head<'_>, body: &[u8]) -> Option<u16> {
     let path = head.path.strip_prefix("/v1").unwrap_or(head.path).strip_prefix('/')?;
     let mut parts = path.split('/');
     let list = parts.next()?;
     let mut next = || parts.next().and_then(|part| percent_decode_path(part).ok());
-    let named = |name| member(body, name);
+    let named = |name| string_field(body, name);
     let slot = match list {
         "subscriptions" => next().map(|call| of_subscription(call.split(':').next().unwrap_or_default())),
         "subscribe" | "unsubscribe" => {
@@ -28,7 +27,7 @@ pub(super) fn slot_of_delivery(head: &Head<'_>, body: &[u8]) -> Option<u16> {
         }
         "consumer-groups" | "offsets" => {
             if list == "offsets" {
-                // The topic.
+                // Skip the topic segment.
                 next();
             }
             next().or_else(|| named("group_id").map(Into::into)).map(|group| of_group(&group))
@@ -42,13 +41,13 @@ fn of_subscription(name: &str) -> u16 {
     ids::slot_of(name.as_bytes(), 0)
 }
 
-/// That of the subscription that its members share.
+/// Returns the slot of the subscription that backs a consumer group.
 fn of_group(name: &str) -> u16 {
     of_subscription(&format!("group-{:032x}", xxh3_128(name.as_bytes())))
 }
 
-/// A member of a JSON object that is a text, and not empty; the last of two counts.
-fn member(body: &[u8], name: &str) -> Option<String> {
+/// Returns a non-empty string field of a JSON object. The last duplicate wins.
+fn string_field(body: &[u8], name: &str) -> Option<String> {
     let members: BTreeMap<String, &RawValue> = serde_json::from_slice(strip_bom(body)).ok()?;
     serde_json::from_str(members.get(name)?.get()).ok().filter(|text: &String| !text.is_empty())
 }

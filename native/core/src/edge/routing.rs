@@ -1,0 +1,267 @@
+//! Decides which node serves a request. Nothing is stored or created here.
+
+use super::connection::Connection;
+use super::fetch::Fetch;
+use super::proxy::split::{BodyFormat, RoutedMessage};
+use super::proxy::upstream::Upstream;
+use super::publish_routing::{slot_of_name, PublishTarget};
+use super::reader::is_pattern;
+use super::route::FastRoute;
+use super::state::Edge;
+use super::subscription_routing::slot_of_delivery;
+use crate::envelope::HOME_SLOT;
+use crate::http::{Head, Known, Method};
+use crate::ids;
+use crate::json::publish::parse_alias;
+use crate::limits::FORWARD_HOPS_MAX;
+use crate::log::Place;
+use crate::problem::{Code, Problem};
+use crate::trie::pattern_matches;
+
+/// Where a request is served.
+pub(super) enum Destination<'a> {
+    Here,
+    /// Another node, by index in the slot table.
+    Member(u16),
+    /// Several leaders: the publish must be split.
+    Several(BodyFormat, Vec<RoutedMessage<'a>>),
+}
+
+/// Returns true if the client accepts a possibly stale read from a follower.
+pub(super) fn is_follower_read(head: &Head<'_>) -> bool {
+    head.query.split('&').any(|pair| pair == "read=follower")
+}
+
+pub(super) fn no_leader(detail: &str) -> Problem {
+    Problem::new(Code::NoLeader, detail)
+}
+
+impl Edge {
+    /// Returns the slot that the path refers to, or `None` if any node can serve the request.
+    fn slot_of_path(&self, head: &Head<'_>) -> Option<u16> {
+        let path = head.path.strip_prefix("/v1").unwrap_or(head.path).strip_prefix('/')?;
+        let (list, rest) = path.split_once('/').unwrap_or((path, ""));
+        let one = || crate::http::query::percent_decode_path(rest.split('/').next()?).ok();
+        let slot = match list {
+            "topics" => one().and_then(|one| slot_of_name(one.strip_suffix(":undelete").unwrap_or(&one))),
+            "messages" => one()
+                .and_then(|one| ids::MessageId::parse(one.as_bytes()).ok())
+                .map(|id| self.log.slot_of_id(id.topic_id)),
+            "cluster:rebalance" | "cluster:upgrade" => None,
+            "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
+            _ => return None,
+        };
+        slot.or(Some(HOME_SLOT))
+    }
+
+    /// Routes the legacy `GET /topics/{topic}`. It reports subscribers, which the coordinator
+    /// counts. If the coordinator does not know the topic yet, the topic's leader responds.
+    fn slot_of_subscribers(&mut self, connection: &Connection, head: &Head<'_>) -> Option<u16> {
+        let path = head.path.strip_prefix("/topics/")?;
+        if !matches!(head.method, Method::Get | Method::Head) {
+            return None;
+        }
+        let topic = crate::http::query::percent_decode_path(path.split('/').next()?).ok()?;
+        let slot = slot_of_name(&topic)?;
+        let is_unknown = self.log.topic(topic.as_bytes()).is_none();
+        let is_new = match self.log.place(HOME_SLOT) {
+            Place::Here => is_unknown,
+            // A relay has one hop left, so it assumes that the coordinator knows the same topics.
+            _ => connection.hops > 0 && (is_unknown || matches!(self.log.place(slot), Place::Here)),
+        };
+        Some(if is_new { slot } else { HOME_SLOT })
+    }
+
+    /// Returns true if a slow-path request writes replicated state. A pull counts only if it has
+    /// acks.
+    pub(super) fn is_write(&self, head: &Head<'_>, body: &[u8]) -> bool {
+        let has_acks = || memchr::memmem::find(body, b"ack_ids").is_some();
+        !matches!(head.method, Method::Get | Method::Head | Method::Options)
+            && (!head.path.ends_with(":pull") || has_acks())
+            && (self.slot_of_path(head).is_some() || slot_of_delivery(head, &[]).is_some())
+    }
+
+    /// Returns the node that serves a request, or an error if no node can at present.
+    pub(super) fn destination<'a>(
+        &mut self,
+        connection: &Connection,
+        head: &Head<'_>,
+        fast_route: Option<&FastRoute<'_>>,
+        body: &'a [u8],
+    ) -> Result<Destination<'a>, Problem> {
+        let delivery = if fast_route.is_none() { slot_of_delivery(head, body) } else { None };
+        let delivery = delivery.map(|slot| if self.log.delivers_by_name { slot } else { HOME_SLOT });
+        let slot = match fast_route {
+            Some(FastRoute::Publish(topic)) => match self.publish_target(connection.id, head, topic, body) {
+                PublishTarget::Invalid => None,
+                PublishTarget::Slot(slot) => Some(slot),
+                PublishTarget::Several(..) if connection.hops >= FORWARD_HOPS_MAX => {
+                    return Err(self.misrouted())
+                }
+                PublishTarget::Several(form, items) => return Ok(Destination::Several(form, items)),
+            },
+            // An invalid body is rejected locally.
+            Some(FastRoute::LegacyPublish) => {
+                parse_alias(body).ok().and_then(|alias| self.legacy_publish_slot(connection.id, &alias))
+            }
+            Some(FastRoute::Fetch(topic)) => {
+                let replica =
+                    if is_follower_read(head) { self.replica_for(connection, head, topic) } else { None };
+                match replica {
+                    Some(member) if member == self.log.here() => None,
+                    Some(member) => return Ok(Destination::Member(member)),
+                    // Pattern reads go to the coordinator.
+                    None => slot_of_name(topic).or(Some(HOME_SLOT)),
+                }
+            }
+            None => delivery
+                .or_else(|| self.slot_of_subscribers(connection, head))
+                .or_else(|| self.slot_of_path(head)),
+        };
+        let Some(slot) = slot else { return Ok(Destination::Here) };
+        let counts_subscribers =
+            || slot == HOME_SLOT && fast_route.is_none() && head.path.starts_with("/topics");
+        let place = self.log.place(slot);
+        if let Some(problem) = self.fence(head, fast_route).filter(|_| matches!(place, Place::Here)) {
+            return Err(problem);
+        }
+        match place {
+            Place::Here if !self.log.delivers(slot) && (delivery.is_some() || counts_subscribers()) => {
+                Err(no_leader(&format!("the subscriptions of slot {slot} are not loaded yet")))
+            }
+            Place::Here => match self.missing_data(head, fast_route) {
+                Some(what) => Err(no_leader(&format!("{what} is not fully replicated to this node yet"))),
+                None => Ok(Destination::Here),
+            },
+            Place::Member(_) if connection.hops >= FORWARD_HOPS_MAX => Err(self.misrouted()),
+            Place::Member(member) => Ok(Destination::Member(member)),
+            Place::Nobody if self.serves_without_leader(head, fast_route, slot) => Ok(Destination::Here),
+            Place::Nobody => Err(self
+                .missing_quorum(self.shows_committed)
+                .unwrap_or_else(|| no_leader(&format!("slot {slot} has no leader at the moment")))),
+        }
+    }
+
+    /// Returns an error if this node has lost quorum and may have been replaced as leader.
+    /// Publishes are rejected later in their own format, and follower reads accept stale data.
+    fn fence(&self, head: &Head<'_>, fast_route: Option<&FastRoute<'_>>) -> Option<Problem> {
+        let problem = self.missing_quorum(false).filter(|_| self.is_replaceable)?;
+        let is_fenced = fast_route
+            .is_none_or(|fast_route| matches!(fast_route, FastRoute::Fetch(_)) && !is_follower_read(head));
+        is_fenced.then_some(problem)
+    }
+
+    /// Names the topic or message of a read for which the local replica lacks data that is already
+    /// visible on its leader. Returns `None` if the replica is up to date.
+    fn missing_data(&mut self, head: &Head<'_>, fast_route: Option<&FastRoute<'_>>) -> Option<String> {
+        if self.log.leads_all() || !matches!(head.method, Method::Get | Method::Head) {
+            return None;
+        }
+        let Some(FastRoute::Fetch(topic)) = fast_route else { return self.missing_message(head) };
+        let lacks = match self.log.topic(topic.as_bytes()) {
+            Some(known) => self.lags_on_topic(head, known),
+            None => is_pattern(topic) && self.log.may_be_behind() && self.lags_on_pattern(topic),
+        };
+        lacks.then(|| format!("topic {topic}"))
+    }
+
+    fn lags_on_topic(&self, head: &Head<'_>, topic: u32) -> bool {
+        let fetch = Fetch::parse(head.query, head.get_str(Known::LastEventId), 0).ok();
+        let number = fetch.and_then(|fetch| fetch.partition);
+        let parts =
+            self.log.topics().get(topic).parts.as_slice().iter().map(|part| (*part, self.log.part(*part)));
+        let mut wanted =
+            parts.filter(|(_, part)| number.is_none_or(|number| number == u32::from(part.number)));
+        wanted.any(|(part, _)| self.log.is_behind(part))
+            || (!self.log.has_all_of(topic) && self.is_ahead(head, Some(topic)))
+    }
+
+    fn lags_on_pattern(&self, pattern: &str) -> bool {
+        let topics = self.log.topics();
+        let count = u32::try_from(topics.len()).expect("topics_max is below 2^32");
+        let matching = (0..count)
+            .map(|at| topics.get(at))
+            .filter(|topic| topic.deleted_ns == 0 && pattern_matches(pattern.as_bytes(), &topic.name));
+        matching.flat_map(|topic| topic.parts.as_slice()).any(|part| self.log.is_behind(*part))
+    }
+
+    /// Names the message of a lookup by id if the local replica may not have received it yet.
+    fn missing_message(&self, head: &Head<'_>) -> Option<String> {
+        let path = head.path.strip_prefix("/v1").unwrap_or(head.path);
+        let id = crate::http::query::percent_decode_path(path.strip_prefix("/messages/")?).ok()?;
+        let wanted = ids::MessageId::parse(id.as_bytes()).ok()?;
+        let topic = self.log.topics().find_id(wanted.topic_id)?;
+        let part = *self.log.topics().get(topic).parts.as_slice().get(usize::from(wanted.partition))?;
+        let ids::Position::Offset(offset) = wanted.position else { return None };
+        let is_ahead = offset >= self.log.part(part).end && !self.log.leads(part);
+        (self.log.is_behind(part) || (is_ahead && !self.log.has_all_of(topic)))
+            .then(|| format!("message {id}"))
+    }
+
+    /// Returns true if this replica may serve the read although no leader can be elected.
+    fn serves_without_leader(&self, head: &Head<'_>, fast_route: Option<&FastRoute<'_>>, slot: u16) -> bool {
+        let path = head.path.strip_prefix("/v1").unwrap_or(head.path);
+        let is_of_messages = ["/topics", "/messages"].iter().any(|list| path.starts_with(list));
+        self.shows_committed
+            && matches!(head.method, Method::Get | Method::Head)
+            && (is_of_messages || matches!(fast_route, Some(FastRoute::Fetch(_))))
+            && self.log.slots().replicas(slot).contains(&self.log.here())
+    }
+
+    /// Counts a request that reached the hop limit and returns its error.
+    fn misrouted(&mut self) -> Problem {
+        self.stats.misrouted_requests += 1;
+        no_leader(&format!("leaders are changing: the request was forwarded {FORWARD_HOPS_MAX} times"))
+    }
+
+    /// Sets the expected latency (ns) of each peer. Unlisted peers are not selected for follower
+    /// reads.
+    pub fn expect_answers(&mut self, nodes: Vec<(Box<str>, u64)>) {
+        self.replica_selector.set_latencies(nodes);
+    }
+
+    /// Selects the replica for a follower read. Returns `None` to use the leader.
+    fn replica_for(&mut self, connection: &Connection, head: &Head<'_>, topic: &str) -> Option<u16> {
+        let (here, known) = (self.log.here(), self.log.topic(topic.as_bytes()));
+        let slot = slot_of_name(topic)?;
+        if self.log.slots().replicas(slot).contains(&here) {
+            // If this replica lags, other followers may too, so fall back to the leader.
+            let is_readable = self.log.follows(topic.as_bytes()) && self.replicates_topic(here, known);
+            return (is_readable && !self.is_ahead(head, known)).then_some(here);
+        }
+        if connection.hops > 0 || connection.upstream.as_deref().is_some_and(Upstream::has_retried) {
+            return None;
+        }
+        let random = self.log.next_random();
+        let slots = self.log.slots();
+        let members = slots.replicas(slot).iter().copied();
+        let others = members.filter(|member| self.replicates_topic(*member, known));
+        let others = others.map(|member| (member, &*slots.members()[usize::from(member)]));
+        // Pipelined reads go to the same node so that they do not block each other.
+        let last = connection.upstream.as_deref().and_then(Upstream::busy_member);
+        let is_last =
+            |(member, id): (u16, &str)| Some(member) == last && self.replica_selector.is_eligible(id);
+        if others.clone().any(is_last) {
+            return last;
+        }
+        self.replica_selector.select(others, random)
+    }
+
+    /// Returns true if `member` replicates every known partition of the topic.
+    fn replicates_topic(&self, member: u16, topic: Option<u32>) -> bool {
+        let slots = self.log.slots();
+        self.parts_of(topic).iter().all(|part| slots.replicas(self.log.part(*part).slot).contains(&member))
+    }
+
+    /// Returns true if a read starts beyond the local log in a partition that another node leads.
+    pub(super) fn is_ahead(&self, head: &Head<'_>, topic: Option<u32>) -> bool {
+        let parts = self.parts_of(topic);
+        (parts.is_empty() || !parts.iter().all(|part| self.log.leads(*part)))
+            && Fetch::parse(head.query, head.get_str(Known::LastEventId), 0)
+                .is_ok_and(|fetch| fetch.is_ahead(&self.log, topic))
+    }
+
+    fn parts_of(&self, topic: Option<u32>) -> &[u32] {
+        topic.map_or(&[], |topic| self.log.topics().get(topic).parts.as_slice())
+    }
+}

@@ -1,0 +1,175 @@
+//! State shared by all connections: the log, memory budgets, rate limits and scratch buffers.
+
+use super::admission::{Address, Admission};
+use super::connection::{Connection, State};
+use super::encoded::Encoded;
+use super::proxy::replica_selection::ReplicaSelector;
+use super::stats::Stats;
+use super::time::Clock;
+use crate::credit::Credit;
+use crate::http::response::{self, Refusal};
+use crate::http::Head;
+use crate::limits::{BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_ANSWERS_BYTES_MAX, UNSENT_BYTES_MAX};
+use crate::log::durable::both;
+use crate::log::Log;
+use crate::problem::{Outcome, Problem};
+
+/// A node's log and the state that all of its connections share.
+pub struct Edge {
+    /// The message log.
+    pub log: Log,
+    /// Formats times.
+    pub clock: Clock,
+    /// Request and byte counters.
+    pub stats: Stats,
+    /// Whether publishes are rejected because the node is shutting down.
+    pub is_draining: bool,
+    /// The error detail for rejected writes while the node cannot reach a quorum.
+    pub no_quorum: Option<Box<str>>,
+    /// Whether reads of leaderless slots are served from locally committed data.
+    pub shows_committed: bool,
+    /// Whether the other nodes can elect leaders without this one. If so, this node's leadership
+    /// may be stale while `no_quorum` is set.
+    pub is_replaceable: bool,
+    /// Budget for response bytes that clients have not read yet. The driver updates it.
+    pub unsent: Credit,
+    /// Publish rate limits.
+    pub admission: Admission,
+    /// Encodings of the messages that subscriptions delivered most recently.
+    pub encoded: Encoded,
+    pub(super) replica_selector: ReplicaSelector,
+    pub(super) scratch: Vec<u8>,
+    pub(super) inflated: Vec<u8>,
+    /// Budget for the bytes of incomplete requests.
+    pub(super) bodies: Credit,
+    /// Budget for the bytes of outstanding forwarded requests.
+    pub(super) forwarded: Credit,
+    /// Batch bytes scanned by reads during the current call.
+    pub(super) scanned: usize,
+    /// Budget for the bytes of responses that wait for a commit.
+    pub(super) held_responses: Credit,
+    /// The commit sequence that the latest response waits for, or 0 for none.
+    pub(super) hold: u64,
+}
+
+/// The context of the request being served.
+pub struct Exchange<'a> {
+    /// The request head.
+    pub head: &'a Head<'a>,
+    /// Node time.
+    pub now_ns: i64,
+    /// The client address used for rate limiting.
+    pub address: Address,
+    /// Sticky partitioning key: keeps the connection's keyless records in one partition.
+    pub sticky: u64,
+    /// Number of the request on its connection.
+    pub number: u64,
+    /// Whether the request uses the legacy API.
+    pub is_legacy: bool,
+}
+
+impl Edge {
+    /// Creates an edge that serves `log`.
+    #[must_use]
+    pub fn new(log: Log) -> Self {
+        Self {
+            log,
+            clock: Clock::default(),
+            stats: Stats::default(),
+            is_draining: false,
+            no_quorum: None,
+            shows_committed: false,
+            is_replaceable: false,
+            unsent: Credit::of(UNSENT_BYTES_MAX as u64),
+            admission: Admission::default(),
+            encoded: Encoded::default(),
+            replica_selector: ReplicaSelector::default(),
+            scratch: Vec::new(),
+            inflated: Vec::new(),
+            bodies: Credit::of(BUFFERED_BYTES_MAX as u64),
+            forwarded: Credit::of(FORWARDED_BYTES_MAX as u64),
+            scanned: 0,
+            held_responses: Credit::of(HELD_ANSWERS_BYTES_MAX as u64),
+            hold: 0,
+        }
+    }
+
+    /// Holds the current response until commit sequence `mark` is also reached.
+    pub(super) fn wait_for(&mut self, mark: u64) {
+        self.hold = both(self.hold, mark);
+    }
+
+    /// Returns and clears the commit sequence that the latest response waits for (0 for none).
+    pub fn take_hold(&mut self) -> u64 {
+        std::mem::take(&mut self.hold)
+    }
+
+    /// Returns the bytes buffered for incomplete requests on all connections.
+    #[must_use]
+    pub fn buffered(&self) -> usize {
+        self.bodies.used() as usize
+    }
+
+    /// Returns the bytes of responses that wait for a commit on all connections.
+    #[must_use]
+    pub fn held_answers(&self) -> usize {
+        self.held_responses.used() as usize
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        exchange: &Exchange<'_>,
+        status: u16,
+        content_type: &str,
+        out: &mut Vec<u8>,
+    ) {
+        let date = self.clock.date(exchange.now_ns);
+        response::begin(out, status, date, content_type, exchange.head.connection());
+    }
+
+    pub(super) fn reject(&mut self, exchange: &Exchange<'_>, problem: &Problem, out: &mut Vec<u8>) {
+        self.stats.refused_requests += 1;
+        let request_id = format!("{:x}-{}", exchange.sticky, exchange.number);
+        let context = Refusal {
+            date: self.clock.date(exchange.now_ns),
+            connection: exchange.head.connection(),
+            outcome: Outcome::None,
+            instance: exchange.head.path,
+            request_id: &request_id,
+            allow: None,
+            head_only: false,
+            has_success_member: false,
+        };
+        if exchange.is_legacy {
+            response::alias_error(out, problem, &context);
+        } else {
+            response::problem(out, problem, &context);
+        }
+    }
+
+    /// Updates the forwarding budget with the connection's outstanding bytes.
+    pub(super) fn count_forwarded(&mut self, connection: &mut Connection) {
+        let bytes =
+            connection.upstream.as_ref().map_or(0, |upstream| upstream.open_bytes()) + connection.split_bytes;
+        self.forwarded.spend(bytes);
+        self.forwarded.give_back(std::mem::replace(&mut connection.forwarded_bytes, bytes));
+    }
+
+    /// Frees the buffers and budgets of a closed connection, including its held responses.
+    pub fn forget(&mut self, connection: &mut Connection) {
+        self.held_responses.give_back(connection.held.len() as u64);
+        connection.held = Vec::new();
+        connection.marks.clear();
+        connection.upstream = None;
+        self.end(connection);
+    }
+
+    /// Stops accepting requests on a connection. Held responses are still sent.
+    pub(super) fn end(&mut self, connection: &mut Connection) {
+        self.bodies.give_back(connection.held() as u64);
+        connection.buffer = Vec::new();
+        connection.state = State::Closed;
+        connection.split_bytes = 0;
+        self.count_forwarded(connection);
+    }
+}
