@@ -1,4 +1,4 @@
-//! Command-line options: `--name value`, each known by name, unknown ones refused.
+//! Parses `--name value` options and rejects unknown names.
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -34,7 +34,7 @@ const KNOWN: &[&str] = &[
     "--deadline",
 ];
 
-/// Options as given; values are checked where they are asked for.
+/// Raw option values. Each is validated when it is read.
 pub struct Args {
     given: HashMap<String, String>,
 }

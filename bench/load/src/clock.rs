@@ -1,4 +1,4 @@
-//! The one clock of a run: nanoseconds since the process began, and the processor time it used.
+//! Elapsed time and CPU time of the process.
 
 use std::sync::OnceLock;
 use std::time::Instant;
@@ -10,12 +10,12 @@ pub fn now_ns() -> u64 {
     ORIGIN.get_or_init(Instant::now).elapsed().as_nanos() as u64 + 1
 }
 
-/// Seconds as given on the command line, in nanoseconds.
+/// Converts seconds to nanoseconds.
 pub fn ns(seconds: f64) -> u64 {
     (seconds * 1e9) as u64
 }
 
-/// Processor seconds this (one-thread) process ran, from `/proc/self/schedstat`; 0 where that is missing.
+/// Returns this single-threaded process's CPU seconds, or 0 without `/proc/self/schedstat`.
 pub fn cpu_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let on_cpu: u64 = text

@@ -1,7 +1,7 @@
-//! A non-blocking connection with an output queue, and the epoll set they live in.
+//! Non-blocking connections with output queues, and their epoll set.
 //!
-//! Edge-triggered: a read shorter than the buffer means the socket is drained (epoll(7)), which saves the second
-//! `read` per answer that costs other generators a system call.
+//! Polling is edge-triggered. A short read means that the socket is drained (epoll(7)), which saves
+//! a second `read` call per response.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -19,12 +19,12 @@ pub struct Conn {
     rest: Vec<u8>,
     out: Vec<u8>,
     written: usize,
-    /// The last write met a full socket buffer; wait for the writable edge.
+    /// The socket buffer is full; wait for a writable event.
     is_blocked: bool,
 }
 
 impl Conn {
-    /// Connects (blocking: loopback) and registers under `token`.
+    /// Connects, blocking until done, and registers the socket under `token`.
     pub fn open(addr: SocketAddr, set: &EpollSet, token: usize) -> Result<Self, String> {
         let connect = || -> io::Result<TcpStream> {
             let stream = std::net::TcpStream::connect_timeout(&addr, Duration::from_secs(5))?;
@@ -58,7 +58,7 @@ impl Conn {
         self.out.len() - self.written
     }
 
-    /// Writes what the socket takes now.
+    /// Writes as much queued output as the socket accepts.
     pub fn flush(&mut self) -> Result<(), String> {
         while self.written < self.out.len() {
             match self.stream.write(&self.out[self.written..]) {
@@ -81,12 +81,13 @@ impl Conn {
         Ok(())
     }
 
-    /// Whether a writable edge has something to do here.
+    /// Returns true if output is waiting for a writable event.
     pub fn wants_write(&self) -> bool {
         self.is_blocked
     }
 
-    /// Reads until drained; `parse` gets all unconsumed bytes and says how many it took.
+    /// Reads until the socket is drained. `parse` gets all pending bytes and returns how many it
+    /// used.
     pub fn receive(
         &mut self,
         scratch: &mut [u8],
@@ -121,9 +122,9 @@ pub struct EpollSet {
     events: Events,
 }
 
-/// What happened to the connection registered under `token`.
+/// A readiness event for the connection registered under `token`.
 #[derive(Clone, Copy)]
-pub struct Happened {
+pub struct Event {
     pub token: usize,
     pub is_readable: bool,
     pub is_writable: bool,
@@ -138,9 +139,9 @@ impl EpollSet {
         })
     }
 
-    /// Waits at most `timeout_ms` (0: only looks) and replaces `happened` by what came.
-    pub fn wait(&mut self, timeout_ms: u64, happened: &mut Vec<Happened>) -> Result<(), String> {
-        happened.clear();
+    /// Waits up to `timeout_ms` (0 polls) and replaces `events` with the ready events.
+    pub fn wait(&mut self, timeout_ms: u64, events: &mut Vec<Event>) -> Result<(), String> {
+        events.clear();
         match self
             .poll
             .poll(&mut self.events, Some(Duration::from_millis(timeout_ms)))
@@ -149,7 +150,7 @@ impl EpollSet {
             Err(e) if e.kind() == io::ErrorKind::Interrupted => return Ok(()),
             Err(e) => return Err(format!("epoll: {e}")),
         }
-        happened.extend(self.events.iter().map(|event| Happened {
+        events.extend(self.events.iter().map(|event| Event {
             token: event.token().0,
             is_readable: event.is_readable() || event.is_read_closed() || event.is_error(),
             is_writable: event.is_writable(),

@@ -1,9 +1,9 @@
-//! One consumer of a work queue: it asks for the next messages while its acks of the last ones are under way.
+//! A work-queue consumer that overlaps each pull with the acks for the previous one.
 //!
-//! The same steps on every protocol: ask for `batch` messages, take them, acknowledge each explicitly, all in one
-//! write, and ask again without waiting. Each batch of acks is answered, and counts as settled only then. Over HTTP one
-//! batch is under way, and what is taken meanwhile goes with the next, as with the Python client. On a stream, which asks
-//! once, `batch` messages are acknowledged together. Acks can also go with the next request itself.
+//! On every protocol it requests `batch` messages, acks each explicitly in one write, and requests
+//! more without waiting. Messages count as settled once the server confirms the acks. Over HTTP one
+//! ack request is in flight at a time, as in the Python client. Streams are acked in groups of
+//! `batch`. Acks can also be piggybacked on the next pull.
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -19,19 +19,19 @@ use crate::reader::{Decoder, Kind};
 use crate::unit::post;
 use crate::wire::{nats_next, NatsItem, NATS_CONNECT};
 
-/// Messages that may be unacknowledged in all, on every system.
+/// The limit on unacknowledged messages, for every system under test.
 const IN_FLIGHT_MAX: usize = 2000;
-/// How long a request for messages waits for the first; then it is repeated.
+/// The long-poll duration of a pull.
 const WAIT_S: u64 = 5;
 
 /// Where messages come from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
-    /// A subscription of the node; messages and answers are JSON.
+    /// A Sprawl subscription, pulled as JSON.
     Subscription,
-    /// The same, with the acks of one answer in the next request. Its last acks are answered when that is, so nobody waits for it.
+    /// A subscription with acks piggybacked on the next pull. The final acks are not awaited.
     Joined,
-    /// Plain reads of its topic, page after page in the same JSON: nothing to acknowledge.
+    /// Paged JSON reads of the topic, without acks.
     Reads,
     /// A subscription of the node as Server-Sent Events.
     Stream,
@@ -53,7 +53,7 @@ impl Source {
         }
     }
 
-    /// Makes the subscription `name` from the earliest message of `topic` on.
+    /// Creates the subscription `name`, starting at the earliest message of `topic`.
     pub fn subscribe(self, addr: SocketAddr, topic: &str, name: &str) -> Result<(), String> {
         match self {
             Self::Reads => Ok(()),
@@ -64,7 +64,7 @@ impl Source {
                 let path = format!("/v1/subscriptions/{name}");
                 let request = post("load", &path, "application/json", config.as_bytes());
                 let request = [b"PUT", &request[b"POST".len()..]].concat();
-                ask(addr, &request, |data| Ok(answer(data)?.is_some()))
+                request_once(addr, &request, |data| Ok(response(data)?.is_some()))
             }
             Self::JetStream => {
                 let config = format!(
@@ -74,26 +74,26 @@ impl Source {
                 let mut request = [NATS_CONNECT, b"SUB _INBOX.s 1\r\n"].concat();
                 let subject = format!("$JS.API.CONSUMER.DURABLE.CREATE.j.{name} _INBOX.s");
                 publish(subject.as_bytes(), config.as_bytes(), &mut request);
-                ask(addr, &request, is_created)
+                request_once(addr, &request, is_created)
             }
         }
     }
 }
 
-/// Sends a request on a connection of its own and returns when `is_answered`.
-fn ask(
+/// Sends a request on a new connection and waits until `is_complete` returns true.
+fn request_once(
     addr: SocketAddr,
     request: &[u8],
-    is_answered: impl Fn(&[u8]) -> Result<bool, String>,
+    is_complete: impl Fn(&[u8]) -> Result<bool, String>,
 ) -> Result<(), String> {
-    let failed = |reason: std::io::Error| format!("no answer to a subscription: {reason}");
+    let failed = |reason: std::io::Error| format!("no response to a subscription: {reason}");
     let mut stream = TcpStream::connect(addr).map_err(failed)?;
     stream
         .set_read_timeout(Some(Duration::from_secs(10)))
         .map_err(failed)?;
     stream.write_all(request).map_err(failed)?;
     let (mut data, mut piece) = (Vec::new(), vec![0; 65536]);
-    while !is_answered(&data)? {
+    while !is_complete(&data)? {
         match stream.read(&mut piece).map_err(failed)? {
             0 => return Err("closed instead of an answer to a subscription".to_owned()),
             count => data.extend_from_slice(&piece[..count]),
@@ -118,8 +118,8 @@ fn is_created(data: &[u8]) -> Result<bool, String> {
     Ok(false)
 }
 
-/// The body of a whole answer, and the bytes both took; an answer that is no success is an error.
-fn answer(data: &[u8]) -> Result<Option<(&[u8], usize)>, String> {
+/// Parses a complete response into its body and total length. An error status is an error.
+fn response(data: &[u8]) -> Result<Option<(&[u8], usize)>, String> {
     let Some(head) = http::head(data)? else {
         return Ok(None);
     };
@@ -145,7 +145,7 @@ fn publish(subject: &[u8], payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// What was taken and not acknowledged: ack ids, or the subjects that stand for them, a line each.
+/// The ack ids, or NATS ack subjects, of unacknowledged messages, one per line.
 #[derive(Default)]
 struct Held {
     names: Vec<u8>,
@@ -163,7 +163,7 @@ impl Held {
         self.names.split(|byte| *byte == b'\n').take(self.count)
     }
 
-    /// Writes them as the member of a request.
+    /// Appends the ack ids as a JSON field.
     fn list(&self, body: &mut Vec<u8>) {
         body.extend_from_slice(b"\"ack_ids\":[");
         for id in self.each() {
@@ -183,7 +183,7 @@ impl Held {
 
 type Each<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), String>;
 
-/// Gives every payload of a JSON answer to `each`; with `held`, takes the ack id that follows it.
+/// Passes each payload of a JSON response to `each` and collects the ack ids in `held`, if set.
 fn messages(body: &[u8], size: usize, mut held: Option<&mut Held>, each: Each<'_>) -> Result<(), String> {
     const ACK_ID: &[u8] = b"\"ack_id\":\"";
     let (magic, ack_id) = (memmem::Finder::new(MAGIC), memmem::Finder::new(ACK_ID));
@@ -210,20 +210,20 @@ pub struct Consumer {
     batch: usize,
     size: usize,
     conn: Conn,
-    /// HTTP answers in order, so acks have a connection of their own: a pull that waits would hold them up.
+    /// A separate HTTP connection for acks, which a waiting pull would otherwise block.
     acks: Option<Conn>,
-    /// Messages that the last request may still give.
-    asked: usize,
+    /// Messages that the current pull may still return.
+    requested: usize,
     held: Held,
-    /// Messages in each batch of acks under way.
+    /// The size of each ack batch in flight.
     settling: VecDeque<usize>,
-    /// Messages whose acks were answered.
+    /// Messages whose acks were confirmed.
     pub settled: u64,
-    /// Where the next plain read begins.
+    /// The start position of the next page.
     from: Vec<u8>,
-    /// Cuts a stream into events.
+    /// Splits a stream into events.
     decoder: Decoder,
-    /// No more comes: less than a batch is acknowledged, too.
+    /// Whether the run is ending, so that partial batches are acked too.
     is_ending: bool,
 }
 
@@ -243,7 +243,7 @@ impl Consumer {
             _ => None,
         };
         if source == Source::JetStream {
-            // Inboxes of its own: the end of a request that an earlier consumer left is not its own.
+            // Use unique inboxes to avoid replies to an earlier consumer's requests.
             conn.out().extend_from_slice(NATS_CONNECT);
             let inboxes = format!("SUB _INBOX.m.{name}.{number} 1\r\nSUB _INBOX.a.{name}.{number} 2\r\n");
             conn.out().extend_from_slice(inboxes.as_bytes());
@@ -257,7 +257,7 @@ impl Consumer {
             size,
             conn,
             acks,
-            asked: 0,
+            requested: 0,
             held: Held::default(),
             settling: VecDeque::new(),
             settled: 0,
@@ -267,30 +267,30 @@ impl Consumer {
         })
     }
 
-    /// Whether everything taken was acknowledged and every ack answered that has an answer of its own.
+    /// Returns true if all messages are acked and all standalone ack requests are confirmed.
     pub fn is_settled(&self) -> bool {
         self.held.count == 0 && (self.settling.is_empty() || self.source == Source::Joined)
     }
 
-    /// Acknowledges what is held and, when the last request gives no more, asks for the next messages.
-    pub fn go_on(&mut self) -> Result<(), String> {
-        if self.asked == 0 || self.acks.is_some() {
+    /// Acks the received messages and, if the current pull is complete, sends the next one.
+    pub fn advance(&mut self) -> Result<(), String> {
+        if self.requested == 0 || self.acks.is_some() {
             self.settle();
         }
-        if self.asked == 0 {
+        if self.requested == 0 {
             self.pull();
         }
         self.flush()
     }
 
-    /// Acknowledges what is held though more may come.
+    /// Acks the received messages without waiting for a full batch.
     pub fn finish(&mut self) -> Result<(), String> {
         self.is_ending = true;
         self.settle();
         self.flush()
     }
 
-    /// Writes what the sockets take.
+    /// Writes as much queued output as the sockets accept.
     pub fn flush(&mut self) -> Result<(), String> {
         if let Some(acks) = &mut self.acks {
             acks.flush()?;
@@ -326,7 +326,7 @@ impl Consumer {
                 let request =
                     format!("GET {path} HTTP/1.1\r\nHost: load\r\nAccept: text/event-stream\r\n\r\n");
                 self.conn.out().extend_from_slice(request.as_bytes());
-                self.asked = usize::MAX;
+                self.requested = usize::MAX;
                 return;
             }
             Source::JetStream => {
@@ -338,7 +338,7 @@ impl Consumer {
                 publish(subject.as_bytes(), body.as_bytes(), self.conn.out());
             }
         }
-        self.asked = self.batch;
+        self.requested = self.batch;
     }
 
     fn settle(&mut self) {
@@ -357,7 +357,7 @@ impl Consumer {
             acks.out()
                 .extend_from_slice(&post("load", &path, "application/json", &body));
         } else {
-            // They take effect in order: the answer to the last one speaks for all.
+            // Acks apply in order, so a reply to the last one confirms them all.
             let mut subject = Vec::new();
             for (index, reply) in self.held.each().enumerate() {
                 subject.clear();
@@ -372,13 +372,13 @@ impl Consumer {
         self.held.clear();
     }
 
-    /// Reads what came; payloads go to `each`.
-    pub fn hear(&mut self, scratch: &mut [u8], each: Each<'_>) -> Result<(), String> {
+    /// Reads available input and passes each payload to `each`.
+    pub fn receive(&mut self, scratch: &mut [u8], each: Each<'_>) -> Result<(), String> {
         let Self {
             source,
             size,
             conn,
-            asked,
+            requested,
             held,
             settling,
             settled,
@@ -393,10 +393,10 @@ impl Consumer {
                 return decoder.feed(data, &mut Vec::new(), &mut each);
             }
             if *source != Source::JetStream {
-                let Some((body, used)) = answer(data)? else {
+                let Some((body, used)) = response(data)? else {
                     return Ok(0);
                 };
-                *asked = 0;
+                *requested = 0;
                 if matches!(*source, Source::Subscription | Source::Joined) {
                     messages(body, *size, Some(held), each)?;
                     let joined = if *source == Source::Joined {
@@ -421,12 +421,12 @@ impl Consumer {
                         if words.next() == Some(b"2") {
                             *settled += settling.pop_front().ok_or("an answer to no ack")? as u64;
                         } else if payload.is_empty() {
-                            // A status, without its headers: the request has ended.
-                            *asked = 0;
+                            // A status message ends the pull.
+                            *requested = 0;
                         } else {
                             each(payload)?;
                             held.add(words.next().unwrap_or_default());
-                            *asked = asked.checked_sub(1).ok_or("more messages than asked for")?;
+                            *requested = requested.checked_sub(1).ok_or("more messages than asked for")?;
                         }
                     }
                     NatsItem::Ping => pings += 1,
@@ -443,13 +443,13 @@ impl Consumer {
         Ok(())
     }
 
-    /// Reads the answers on the connection of the acks: every one must have counted.
-    pub fn hear_acks(&mut self, scratch: &mut [u8]) -> Result<(), String> {
+    /// Reads ack responses and fails unless every ack took effect.
+    pub fn receive_acks(&mut self, scratch: &mut [u8]) -> Result<(), String> {
         let (settling, settled) = (&mut self.settling, &mut self.settled);
         let acks = self.acks.as_mut().ok_or("no acks on this connection")?;
         acks.receive(scratch, |data| {
             let mut at = 0;
-            while let Some((body, used)) = answer(&data[at..])? {
+            while let Some((body, used)) = response(&data[at..])? {
                 let count = settling.pop_front().ok_or("an answer to no ack")?;
                 *settled += all_counted(body, count)?;
                 at += used;
@@ -459,7 +459,7 @@ impl Consumer {
     }
 }
 
-/// The `count` of acks that an answer is about, each of which must have had its effect.
+/// Checks that a response confirms all `count` acks, and returns that count.
 fn all_counted(body: &[u8], count: usize) -> Result<u64, String> {
     let results = memmem::rfind(body, b"\"results\":").ok_or("an answer that says nothing of its acks")?;
     if memmem::find_iter(&body[results..], b"\"ok\"").count() != count {
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn acks_that_went_with_a_pull_are_counted_behind_its_messages() {
+    fn piggybacked_acks_are_counted() {
         let body = br#"{"messages":[{"payload":"\"ok\"","ack_id":"a"}],"results":["ok","ok"]}"#;
         assert_eq!(all_counted(body, 2), Ok(2));
         assert!(all_counted(body, 3).is_err());
@@ -508,18 +508,18 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_taken_whole_or_not_at_all() {
+    fn only_complete_responses_are_parsed() {
         let stream = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nabcdHTTP";
         for end in 0..stream.len() - 4 {
-            assert!(answer(&stream[..end]).unwrap().is_none(), "{end}");
+            assert!(response(&stream[..end]).unwrap().is_none(), "{end}");
         }
-        let (body, used) = answer(stream).unwrap().unwrap();
+        let (body, used) = response(stream).unwrap().unwrap();
         assert_eq!((body, used), (&b"abcd"[..], stream.len() - 4));
-        assert!(answer(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").is_err());
+        assert!(response(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").is_err());
     }
 
     #[test]
-    fn a_page_says_where_the_next_begins() {
+    fn the_next_cursor_is_read_from_a_page() {
         let mut from = Vec::new();
         next_cursor(
             br#"{"messages":[{"payload":"\"cursor\":\"no"}],"cursor":"Ab-_","up_to_date":true}"#,

@@ -1,4 +1,4 @@
-//! How a publisher writes numbered messages: one after another, or as a batch of the node's own format.
+//! Encodes numbered messages, individually or as a Sprawl binary batch.
 
 use crate::message::{Form, Message};
 use crate::record_batch::Template;
@@ -15,7 +15,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Batches in the node's own format, each a POST to `path`.
+    /// Creates an encoder that POSTs each binary batch to `path`.
     pub fn posts(host: &str, path: &str, batch: usize, form: &Form) -> Self {
         let template = Template::new(batch, form.size, wall_ms());
         let mut prefix = post(host, path, "application/x-sprawl-batch", template.bytes());

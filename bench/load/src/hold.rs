@@ -13,7 +13,7 @@ use crate::report::Line;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Behaviour {
-    /// Reads and drops whatever comes.
+    /// Reads and discards all input.
     Drain,
     /// Reads the head, then never again.
     Never,
@@ -33,11 +33,11 @@ pub fn run(args: &Args, kind: Kind, behaviour: Behaviour) -> Result<String, Stri
         readers.push((conn, Decoder::new(kind, topic, form.clone())));
     }
     let is_over = Arc::new(AtomicBool::new(false));
-    let (mut scratch, mut happened, mut is_told) = (vec![0; SCRATCH_BYTES], Vec::new(), false);
+    let (mut scratch, mut events, mut is_told) = (vec![0; SCRATCH_BYTES], Vec::new(), false);
     let (end, mut delivered) = (now_ns() + ns(20.0), 0_u64);
     while !is_over.load(Ordering::Relaxed) {
-        set.wait(50, &mut happened)?;
-        for event in happened.iter().filter(|event| event.is_readable) {
+        set.wait(50, &mut events)?;
+        for event in events.iter().filter(|event| event.is_readable) {
             let (conn, decoder) = &mut readers[event.token];
             if behaviour == Behaviour::Never && decoder.is_ready {
                 continue;
@@ -57,7 +57,7 @@ pub fn run(args: &Args, kind: Kind, behaviour: Behaviour) -> Result<String, Stri
             is_told = true;
             let flag = Arc::clone(&is_over);
             std::thread::spawn(move || {
-                // Whatever ends stdin, an error included, ends the hold.
+                // EOF or any error on stdin ends the run.
                 let _ = std::io::stdin().read_to_end(&mut Vec::new());
                 flag.store(true, Ordering::Relaxed);
             });

@@ -1,8 +1,8 @@
-//! HTTP/1.1 answers: heads, fixed and chunked bodies, and a counter of pipelined responses.
+//! Parses HTTP/1.1 responses and counts pipelined ones.
 
 use memchr::memmem;
 
-use crate::wire::Seen;
+use crate::replies::Replies;
 
 /// Largest head accepted.
 const HEAD_BYTES_MAX: usize = 1 << 16;
@@ -159,7 +159,7 @@ impl Responses {
         }
     }
 
-    fn finish(&mut self, seen: &mut Seen) {
+    fn finish(&mut self, seen: &mut Replies) {
         self.state = State::Head;
         if self.status < 200 {
             return;
@@ -174,13 +174,13 @@ impl Responses {
         if is_good {
             seen.acks += 1;
         } else {
-            seen.refused += u64::from(matches!(self.status, 429 | 503));
+            seen.rejected += u64::from(matches!(self.status, 429 | 503));
             let (status, body) = (self.status, excerpt(&self.body));
             seen.fail(|| format!("{status} {body}"));
         }
     }
 
-    pub fn feed(&mut self, data: &[u8], seen: &mut Seen) -> Result<usize, String> {
+    pub fn feed(&mut self, data: &[u8], seen: &mut Replies) -> Result<usize, String> {
         let mut at = 0;
         loop {
             match &mut self.state {
@@ -239,9 +239,9 @@ mod tests {
         HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\nno";
 
     #[test]
-    fn responses_are_counted_however_the_bytes_are_cut() {
+    fn responses_are_counted_under_any_fragmentation() {
         for step in 1..STREAM.len() {
-            let (mut responses, mut seen, mut rest) = (Responses::new(None), Seen::default(), Vec::new());
+            let (mut responses, mut seen, mut rest) = (Responses::new(None), Replies::default(), Vec::new());
             for piece in STREAM.chunks(step) {
                 rest.extend_from_slice(piece);
                 let used = responses.feed(&rest, &mut seen).unwrap();
@@ -258,9 +258,9 @@ mod tests {
             token: b"\"offset\"",
             count: 2,
         }));
-        let mut seen = Seen::default();
-        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n\"offset\":1";
-        responses.feed(answer, &mut seen).unwrap();
+        let mut seen = Replies::default();
+        let response = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n\"offset\":1";
+        responses.feed(response, &mut seen).unwrap();
         assert_eq!((seen.acks, seen.errors), (0, 1));
     }
 }

@@ -1,10 +1,11 @@
-//! `sprawl-load`: a one-thread load generator for the node and for the systems it is compared with.
+//! `sprawl-load`: a single-threaded epoll load generator for Sprawl and comparable systems.
 //!
-//! One process, one epoll loop, one core. Publish loads (`publish.rs`) repeat a prepared unit of bytes and count
-//! answers; delivery loads (`pubsub.rs`) number every message, stamp it with the time it was *due* and check order,
-//! content and count at each reader; work-queue loads
-//! (`queue.rs`) take and acknowledge; holding loads (`hold.rs`) open connections and keep them while somebody else
-//! looks at memory. Each prints one JSON line. How to measure with it: docs/performance.md.
+//! - `publish.rs` repeats a prepared request and counts responses.
+//! - `pubsub.rs` checks the order, content, count and latency of messages at each reader.
+//! - `queue.rs` pulls and acknowledges messages.
+//! - `hold.rs` keeps connections open while the caller measures memory.
+//!
+//! Each load prints one JSON line. See docs/performance.md.
 
 mod args;
 mod clock;
@@ -20,6 +21,7 @@ mod pubsub;
 mod queue;
 mod reader;
 mod record_batch;
+mod replies;
 mod report;
 mod unit;
 mod wire;

@@ -1,13 +1,13 @@
-//! The payload of a numbered message: who sent it, which one it is, when it was due, and a filler to check.
+//! The benchmark payload: publisher, sequence number, scheduled send time and verifiable filler.
 //!
 //! Text (for SSE, WebSocket, JSON): `SP=L`, 4 hex digits publisher, 12 sequence, 16 due time in ns, filler `x`.
 //! Binary (every other wire): `SP=L`, u16 publisher, u16 zero, u64 sequence, u64 due, little-endian, filler.
 
-/// No character of ids and cursors, which lie beside payloads in a stream, is `=`.
+/// Marks the start of a payload. Ids and cursors never contain `=`, so they cannot match.
 pub const MAGIC: &[u8; 4] = b"SP=L";
 const TEXT_HEAD: usize = 36;
 const BINARY_HEAD: usize = 24;
-/// The publisher number of messages that only prove a subscription to be live.
+/// The publisher number of probes, which only check that a subscription is live.
 pub const PROBE: u16 = 0xffff;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_a_changed_byte_is_refused() {
+    fn payloads_round_trip_and_corruption_is_detected() {
         let message = Message {
             publisher: 513,
             sequence: 0x1234_5678_9abc,

@@ -1,13 +1,13 @@
-//! What a reader knows of the order of each publisher's messages.
+//! Detects reordered and duplicate messages at a reader.
 
-/// What an arriving message is.
+/// The classification of a received message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Arrival {
     /// The next one, or one after a gap.
     InOrder,
     /// It fills a gap: it came after its successors.
     Reordered,
-    /// It was here before.
+    /// The message was already received.
     Duplicate,
 }
 
@@ -29,7 +29,7 @@ impl Order {
         }
     }
 
-    /// Notes a message; `None` when the publisher is unknown.
+    /// Records and classifies a message. Returns `None` for an unknown publisher.
     pub fn note(&mut self, publisher: usize, sequence: u64) -> Option<Arrival> {
         let next = self.next.get_mut(publisher)?;
         let gaps = &mut self.gaps[publisher];
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_and_doubled_messages_are_told_apart() {
+    fn reordered_and_duplicate_messages_are_distinguished() {
         let mut order = Order::new(2);
         let arrivals: Vec<_> = [0, 1, 4, 2, 2, 4, 5, 3]
             .iter()
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_without_end_is_bounded() {
+    fn gap_tracking_is_bounded() {
         let mut order = Order::new(1);
         order.note(0, u64::MAX - 1);
         assert_eq!(order.gaps[0].len(), GAPS_MAX);

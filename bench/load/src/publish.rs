@@ -1,4 +1,4 @@
-//! Publish loads: closed loop by answers, or open loop by schedule (HTTP).
+//! Publish loads: closed loop, or open loop at a fixed rate (HTTP only).
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use crate::args::Args;
 use crate::clock::{cpu_seconds, now_ns, ns};
-use crate::conn::{Conn, EpollSet, Happened, SCRATCH_BYTES};
+use crate::conn::{Conn, EpollSet, Event, SCRATCH_BYTES};
 use crate::message::{Form, Message};
+use crate::replies::Replies;
 use crate::report::{Histogram, Line};
 use crate::unit::Unit;
-use crate::wire::{Acks, Seen};
+use crate::wire::Acks;
 
 struct Client {
     conn: Conn,
     acks: Acks,
     unit: Unit,
     is_ready: bool,
-    /// Answers of the oldest unit in flight that have come.
+    /// Responses received for the oldest unit in flight.
     part: u64,
     /// When each unit in flight was sent, or was due.
     sent_ns: VecDeque<u64>,
@@ -27,26 +28,26 @@ struct Client {
 struct Totals {
     /// Units sent.
     sent: u64,
-    /// Units of an open loop that were due while their connection had taken too little to begin another.
+    /// Open-loop units skipped because their connection's output queue was full.
     withheld: u64,
-    /// Connections that the server ended, and the units that had no answer on them.
-    cut: u64,
+    /// Connections closed by the server. `unknown` counts the units that were in flight on them.
+    disconnects: u64,
     unknown: u64,
-    /// How long an open loop took to offer what it did.
+    /// The duration of an open loop's send phase.
     offered_ns: u64,
-    /// Messages answered, all and within the measured span.
-    answered: u64,
+    /// Acknowledged messages. `measured` counts those within the measurement interval.
+    acked: u64,
     measured: u64,
     errors: u64,
-    refused: u64,
+    rejected: u64,
     first_error: Option<String>,
     last_ns: u64,
 }
 
-/// Bytes that a connection of an open loop holds back for a server that does not take them; above it a message is withheld.
+/// The output queue limit of an open-loop connection. Further messages are skipped.
 const QUEUED_BYTES_MAX: usize = 64 << 10;
 
-/// Messages that an open loop behind its schedule makes before it writes them and reads answers.
+/// Messages that a late open loop may generate before it flushes and reads responses.
 const BEHIND_MAX: u64 = 4096;
 
 struct Load {
@@ -139,39 +140,39 @@ impl Load {
         let end = now_ns() + ns(10.0);
         while self.clients.iter().any(|client| !client.is_ready) {
             if now_ns() > end {
-                return Err("no answer to the handshake within 10 s".to_owned());
+                return Err("no response to the handshake within 10 s".to_owned());
             }
             self.turn(100, &mut Vec::new(), |_, _| Ok(()))?;
         }
         Ok(())
     }
 
-    /// One pass of the event loop; `then` runs for each connection that was answered.
+    /// Runs one event loop iteration and calls `then` for each connection that received data.
     fn turn(
         &mut self,
         timeout_ms: u64,
-        happened: &mut Vec<Happened>,
+        events: &mut Vec<Event>,
         mut then: impl FnMut(&mut Client, &mut Totals) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.set.wait(timeout_ms, happened)?;
-        for event in happened.iter() {
+        self.set.wait(timeout_ms, events)?;
+        for event in events.iter() {
             let done = self.serve(event, &mut then);
-            self.go_on(event.token, done)?;
+            self.recover(event.token, done)?;
         }
         Ok(())
     }
 
-    /// Does what one event of a connection asks for.
+    /// Handles one readiness event.
     fn serve(
         &mut self,
-        event: &Happened,
+        event: &Event,
         then: &mut impl FnMut(&mut Client, &mut Totals) -> Result<(), String>,
     ) -> Result<(), String> {
         let client = &mut self.clients[event.token];
         if event.is_readable {
-            let mut seen = Seen::default();
+            let mut seen = Replies::default();
             let acks = &mut client.acks;
-            // What was answered counts though the connection has ended behind it.
+            // Count the responses even if the connection closed after them.
             let received = client
                 .conn
                 .receive(&mut self.scratch, |data| acks.feed(data, &mut seen));
@@ -182,21 +183,21 @@ impl Load {
             let now = now_ns();
             let is_measured = now >= self.from_ns && now < self.to_ns;
             self.totals.errors += seen.errors;
-            self.totals.refused += seen.refused;
+            self.totals.rejected += seen.rejected;
             if self.totals.first_error.is_none() {
                 self.totals.first_error = seen.first_error;
             }
             client.part += seen.acks + seen.errors;
             while client.part >= client.unit.acks {
                 client.part -= client.unit.acks;
-                let sent = client.sent_ns.pop_front().ok_or("an answer to nothing")?;
+                let sent = client.sent_ns.pop_front().ok_or("unexpected response")?;
                 if is_measured && (!self.is_open_loop || sent >= self.from_ns) {
                     self.histogram.add(now.saturating_sub(sent));
                 }
                 self.totals.last_ns = now;
             }
             let per_ack = client.unit.messages / client.unit.acks;
-            self.totals.answered += seen.acks * per_ack;
+            self.totals.acked += seen.acks * per_ack;
             self.totals.measured += if is_measured { seen.acks * per_ack } else { 0 };
             received?;
             then(client, &mut self.totals)?;
@@ -223,18 +224,18 @@ impl Load {
             fill(client, &mut self.totals)?;
             client.conn.flush()?;
         }
-        let mut happened = Vec::new();
-        let mut progress = (self.totals.answered, now_ns());
+        let mut events = Vec::new();
+        let mut progress = (self.totals.acked, now_ns());
         while now_ns() < end && (self.totals.sent < limit) {
-            self.turn(100, &mut happened, fill)?;
+            self.turn(100, &mut events, fill)?;
             if self.totals.errors > 10_000 {
                 break;
             }
-            if self.totals.answered != progress.0 {
-                progress = (self.totals.answered, now_ns());
+            if self.totals.acked != progress.0 {
+                progress = (self.totals.acked, now_ns());
             } else if now_ns() - progress.1 > deadline {
                 return Err(format!(
-                    "no answer for {} s after {}",
+                    "no response for {} s after {}",
                     deadline / 1_000_000_000,
                     progress.0
                 ));
@@ -243,32 +244,34 @@ impl Load {
         Ok(())
     }
 
-    /// Message `n` is due at `start + n / rate`, on connection `n` modulo their count; the loop sleeps only `--nap` long
-    /// between two looks, never without it. What is due at once is one write a connection. A server that takes too little makes messages withheld, not late.
+    /// Sends message `n` at `start + n / rate`, round-robin over the connections.
+    ///
+    /// The loop spins unless `--nap` is set. Messages that are due together share one write per
+    /// connection. If the server falls behind, messages are skipped instead of delayed.
     fn open_loop(&mut self, args: &Args, start: u64) -> Result<(), String> {
         let rate: f64 = args.number("--rate", 1000.0)?;
         let nap = Duration::from_micros(args.number("--nap", 0)?);
         let form = Form::new(true, args.number("--size", 128)?)?;
-        let mut happened = Vec::new();
+        let mut events = Vec::new();
         let mut unwritten: Vec<usize> = Vec::new();
         let end = self.to_ns;
-        let (mut made, mut looked) = (0_u64, 0_u64);
+        let (mut made, mut polled) = (0_u64, 0_u64);
         while self.totals.sent < self.limit {
             let due = start + (made as f64 * 1e9 / rate) as u64;
             if due >= end {
                 break;
             }
-            if now_ns() < due || made - looked == BEHIND_MAX {
-                looked = made;
+            if now_ns() < due || made - polled == BEHIND_MAX {
+                polled = made;
                 for index in unwritten.drain(..) {
                     let conn = &mut self.clients[index].conn;
                     if !conn.wants_write() && conn.queued() > 0 {
                         let done = conn.flush();
-                        self.go_on(index, done)?;
+                        self.recover(index, done)?;
                     }
                 }
-                // Behind schedule too, answers are read.
-                self.turn(0, &mut happened, |_, _| Ok(()))?;
+                // Read responses even when behind schedule.
+                self.turn(0, &mut events, |_, _| Ok(()))?;
                 let left = Duration::from_nanos(due.saturating_sub(now_ns()));
                 if !nap.is_zero() && !left.is_zero() {
                     std::thread::sleep(nap.min(left));
@@ -295,18 +298,18 @@ impl Load {
         self.totals.offered_ns = now_ns() - start;
         for index in 0..self.clients.len() {
             let done = self.clients[index].conn.flush();
-            self.go_on(index, done)?;
+            self.recover(index, done)?;
         }
         Ok(())
     }
 
-    /// Takes what became of a connection: one that the server ended is made anew, for an open loop goes on.
-    fn go_on(&mut self, index: usize, done: Result<(), String>) -> Result<(), String> {
+    /// Reconnects after a connection error in an open loop. A closed loop returns the error.
+    fn recover(&mut self, index: usize, done: Result<(), String>) -> Result<(), String> {
         if done.is_ok() || !self.is_open_loop {
             return done;
         }
         let client = &mut self.clients[index];
-        self.totals.cut += 1;
+        self.totals.disconnects += 1;
         self.totals.unknown += client.sent_ns.len() as u64;
         client.sent_ns.clear();
         client.part = 0;
@@ -335,7 +338,7 @@ impl Load {
         line.real("rate", self.totals.measured as f64 / seconds.max(1e-9));
         line.count("count", self.totals.measured);
         line.real("seconds", seconds);
-        line.count("total", self.totals.answered);
+        line.count("total", self.totals.acked);
         line.count("sent", self.totals.sent * self.clients[0].unit.messages);
         line.count("unanswered", in_flight as u64 * self.clients[0].unit.messages);
         line.count("withheld", self.totals.withheld * self.clients[0].unit.messages);
@@ -346,10 +349,10 @@ impl Load {
                 offered as f64 * 1e9 / self.totals.offered_ns.max(1) as f64,
             );
         }
-        line.count("cut", self.totals.cut);
+        line.count("cut", self.totals.disconnects);
         line.count("unknown", self.totals.unknown * self.clients[0].unit.messages);
         line.count("errors", self.totals.errors);
-        line.count("refused", self.totals.refused * self.clients[0].unit.messages);
+        line.count("refused", self.totals.rejected * self.clients[0].unit.messages);
         line.count("bytes", self.totals.measured * size);
         line.latency(&self.histogram);
         line.real("generator_cpu_s", cpu);

@@ -1,22 +1,23 @@
-//! Delivery loads: numbered messages from P publishers to R readers of one topic, checked at each reader.
+//! Delivery loads: numbered messages from P publishers to R readers, verified at each reader.
 //!
-//! Closed loop: a publisher's next message goes out when the one `window` before it has reached *every* reader.
-//! Open loop: message `n` is due at `start + n / rate` whatever happened to the others, and carries that time.
-//! Lost = sent × readers − delivered, after a drain that waits for the last one.
+//! In a closed loop, a message is sent once the one `window` before it has reached every reader. In
+//! an open loop, message `n` is due at `start + n / rate` and carries that time. After a final
+//! drain, lost = sent × readers − delivered.
 
 use std::net::SocketAddr;
 
 use crate::args::Args;
 use crate::clock::{cpu_seconds, now_ns, ns};
-use crate::conn::{Conn, EpollSet, Happened, SCRATCH_BYTES};
+use crate::conn::{Conn, EpollSet, Event, SCRATCH_BYTES};
 use crate::encoder::Encoder;
 use crate::http::Responses;
 use crate::message::{Form, Message, PROBE};
 use crate::order::{Arrival, Order};
 use crate::reader::{hello, Decoder, Kind};
+use crate::replies::Replies;
 use crate::report::{Histogram, Line};
 use crate::unit::post;
-use crate::wire::{mqtt_connect, mqtt_packet, Acks, Resp, Seen, NATS_CONNECT};
+use crate::wire::{mqtt_connect, mqtt_packet, Acks, Resp, NATS_CONNECT};
 
 struct Publisher {
     conn: Conn,
@@ -26,16 +27,17 @@ struct Publisher {
     number: u16,
     /// Next sequence.
     next: u64,
-    /// Per message in the window: readers that have not got it. Empty in an open loop.
+    /// For each message in the window, the readers that have not received it. Empty in an open
+    /// loop.
     missing: Vec<u32>,
-    /// Requests sent less answers; HTTP only.
-    unanswered: u64,
+    /// Outstanding HTTP requests.
+    outstanding: u64,
 }
 
 impl Publisher {
     fn may_send(&self, pipeline: u64) -> bool {
         let window = self.missing.len() as u64;
-        self.unanswered < pipeline
+        self.outstanding < pipeline
             && (0..self.encoder.batch as u64)
                 .all(|index| self.missing[((self.next + index) % window) as usize] == 0)
     }
@@ -47,7 +49,7 @@ impl Publisher {
             due_ns,
         };
         self.encoder.push(first, self.conn.out());
-        self.unanswered += 1;
+        self.outstanding += 1;
         let window = self.missing.len() as u64;
         for _ in 0..self.encoder.batch {
             if window > 0 {
@@ -80,7 +82,7 @@ struct Totals {
     last_ns: u64,
 }
 
-/// What a run does; the same for all its passes.
+/// The settings shared by all passes of a run.
 struct Plan {
     addr: SocketAddr,
     host: String,
@@ -134,7 +136,7 @@ impl Plan {
         if rate > 0.0 {
             window = 0;
         } else if window < batch {
-            return Err(format!("a window of {window} holds no batch of {batch}"));
+            return Err(format!("a window of {window} is smaller than a batch of {batch}"));
         }
         let pipeline = if !kind.is_http() || rate > 0.0 {
             u64::MAX
@@ -164,7 +166,7 @@ impl Plan {
         })
     }
 
-    /// The greeting, the answer counter and the encoder of publisher `number` of `topic`.
+    /// Returns the handshake bytes, ack parser and encoder for one publisher.
     fn publisher(&self, topic: &str, number: usize) -> (Vec<u8>, Acks, Encoder) {
         let mut greeting = Vec::new();
         let (size, mut suffix) = (self.form.size, &b""[..]);
@@ -237,7 +239,7 @@ impl Plan {
     }
 }
 
-/// One pass: its connections and what they saw.
+/// The connections and counters of one pass.
 struct Pass<'a> {
     plan: &'a Plan,
     set: EpollSet,
@@ -246,7 +248,7 @@ struct Pass<'a> {
     totals: &'a mut Totals,
     histogram: &'a mut Histogram,
     scratch: Vec<u8>,
-    happened: Vec<Happened>,
+    events: Vec<Event>,
     from_ns: u64,
     to_ns: u64,
     probes: u64,
@@ -288,7 +290,7 @@ fn report(plan: &Plan, totals: &Totals, histogram: &Histogram, cpu: f64) -> Stri
     line.count("duplicates", totals.duplicates);
     line.count("reordered", totals.reordered);
     line.count("errors", totals.errors);
-    line.truth("stalled", totals.is_stalled);
+    line.boolean("stalled", totals.is_stalled);
     line.count("bytes", totals.measured * plan.form.size as u64);
     line.latency(histogram);
     line.real("generator_cpu_s", cpu);
@@ -334,7 +336,7 @@ impl<'a> Pass<'a> {
                 number: index as u16,
                 next: 0,
                 missing: vec![0; plan.window],
-                unanswered: 0,
+                outstanding: 0,
             });
         }
         Ok(Self {
@@ -345,14 +347,14 @@ impl<'a> Pass<'a> {
             totals,
             histogram,
             scratch: vec![0; SCRATCH_BYTES],
-            happened: Vec::new(),
+            events: Vec::new(),
             from_ns: u64::MAX,
             to_ns: u64::MAX,
             probes: 0,
         })
     }
 
-    /// Waits until every subscription answered, then until every reader got a probe through the topic.
+    /// Waits until every subscription is confirmed and every reader has received a probe.
     fn confirm(&mut self) -> Result<(), String> {
         let end = now_ns() + ns(20.0);
         let mut next_probe = 0;
@@ -361,7 +363,7 @@ impl<'a> Pass<'a> {
                 && self.publishers.iter().all(|publisher| publisher.is_ready);
             if is_open
                 && self.readers.iter().all(|reader| reader.is_probed)
-                && self.publishers[0].unanswered == 0
+                && self.publishers[0].outstanding == 0
             {
                 return Ok(());
             }
@@ -379,7 +381,8 @@ impl<'a> Pass<'a> {
                 ));
             }
             if is_open && now > next_probe && !self.readers.iter().all(|reader| reader.is_probed) {
-                // A subscription confirmed too early misses the first; the next one comes in 100 ms.
+                // A subscription may be confirmed before it is active, so repeat the probe every
+                // 100 ms.
                 next_probe = now + ns(0.1);
                 let publisher = &mut self.publishers[0];
                 let probe = Message {
@@ -388,7 +391,7 @@ impl<'a> Pass<'a> {
                     due_ns: now,
                 };
                 publisher.encoder.push(probe, publisher.conn.out());
-                publisher.unanswered += u64::from(self.plan.readers[0].0.is_http());
+                publisher.outstanding += u64::from(self.plan.readers[0].0.is_http());
                 publisher.conn.flush()?;
                 self.probes += 1;
             }
@@ -397,14 +400,14 @@ impl<'a> Pass<'a> {
     }
 
     fn turn(&mut self, timeout_ms: u64) -> Result<(), String> {
-        self.set.wait(timeout_ms, &mut self.happened)?;
-        let happened = std::mem::take(&mut self.happened);
-        for event in &happened {
+        self.set.wait(timeout_ms, &mut self.events)?;
+        let events = std::mem::take(&mut self.events);
+        for event in &events {
             let is_reader = event.token < self.readers.len();
             if event.is_readable && is_reader {
                 self.read(event.token)?;
             } else if event.is_readable {
-                self.hear(event.token - self.readers.len())?;
+                self.receive(event.token - self.readers.len())?;
             }
             let conn = if is_reader {
                 &mut self.readers[event.token].conn
@@ -415,19 +418,19 @@ impl<'a> Pass<'a> {
                 conn.flush()?;
             }
         }
-        self.happened = happened;
+        self.events = events;
         Ok(())
     }
 
-    fn hear(&mut self, index: usize) -> Result<(), String> {
+    fn receive(&mut self, index: usize) -> Result<(), String> {
         let publisher = &mut self.publishers[index];
-        let mut seen = Seen::default();
+        let mut seen = Replies::default();
         let acks = &mut publisher.acks;
         publisher
             .conn
             .receive(&mut self.scratch, |data| acks.feed(data, &mut seen))?;
         publisher.is_ready |= seen.is_ready;
-        publisher.unanswered = publisher.unanswered.saturating_sub(seen.acks + seen.errors);
+        publisher.outstanding = publisher.outstanding.saturating_sub(seen.acks + seen.errors);
         self.totals.errors += seen.errors;
         if self.totals.first_error.is_none() {
             self.totals.first_error = seen.first_error;
@@ -532,7 +535,7 @@ impl<'a> Pass<'a> {
                         continue;
                     }
                 }
-                // Behind schedule too, deliveries are read.
+                // Read deliveries even when behind schedule.
                 self.turn(0)?;
                 continue;
             }

@@ -1,31 +1,33 @@
-//! Work-queue loads: messages that consumers take, acknowledge explicitly, and share.
+//! Work-queue loads: competing consumers with explicit acks.
 //!
-//! `queue-fill` publishes N numbered messages; `queue` then takes all of them, `--passes` times, each time through a
-//! subscription of its own. With `--rate` it publishes by schedule while its consumers take, and latency is delivery
-//! less due time. Each message must come once; the time ends with the answer to the last ack.
+//! `queue-fill` publishes N numbered messages. `queue` consumes them `--passes` times, each with a
+//! new subscription. With `--rate` it publishes concurrently and measures latency from each
+//! message's scheduled time. Every message must arrive once, and timing ends when the last ack is
+//! confirmed.
 
 use std::net::SocketAddr;
 
 use crate::args::Args;
 use crate::clock::{cpu_seconds, now_ns, ns};
-use crate::conn::{Conn, EpollSet, Happened, SCRATCH_BYTES};
+use crate::conn::{Conn, EpollSet, Event, SCRATCH_BYTES};
 use crate::consumer::{Consumer, Source};
 use crate::encoder::Encoder;
 use crate::http::{excerpt, Responses};
 use crate::message::{Form, Message, PROBE};
+use crate::replies::Replies;
 use crate::report::{Histogram, Line};
-use crate::wire::{Acks, Seen, NATS_CONNECT};
+use crate::wire::{Acks, NATS_CONNECT};
 
-/// Messages published and not answered, at most, while the queue is filled.
+/// The limit on unacknowledged publishes while filling the queue.
 const WINDOW: u64 = 1000;
 
-/// What a run does.
+/// The settings of a run.
 struct Plan {
     source: Source,
     addr: SocketAddr,
     topic: String,
     form: Form,
-    /// Messages a consumer asks for at once, and those of one publish while the queue is filled.
+    /// Messages per pull, and per publish while filling the queue.
     batch: usize,
     consumers: usize,
     deadline_ns: u64,
@@ -55,16 +57,16 @@ struct Publisher {
     conn: Conn,
     acks: Acks,
     encoder: Encoder,
-    /// Answers that one publish earns, and those still to come.
-    answers: u64,
-    unanswered: u64,
+    /// Responses expected per publish.
+    responses: u64,
+    outstanding: u64,
 }
 
 impl Publisher {
     fn open(plan: &Plan, set: &EpollSet, token: usize, batch: usize) -> Result<Self, String> {
         let (topic, size) = (&plan.topic, plan.form.size);
         let mut conn = Conn::open(plan.addr, set, token)?;
-        let (acks, encoder, answers) = if plan.source == Source::JetStream {
+        let (acks, encoder, responses) = if plan.source == Source::JetStream {
             conn.out().extend_from_slice(NATS_CONNECT);
             conn.out()
                 .extend_from_slice(format!("SUB _INBOX.p.{token} 1\r\n").as_bytes());
@@ -85,8 +87,8 @@ impl Publisher {
             conn,
             acks,
             encoder,
-            answers,
-            unanswered: 0,
+            responses,
+            outstanding: 0,
         })
     }
 
@@ -97,20 +99,20 @@ impl Publisher {
             due_ns,
         };
         self.encoder.push(first, self.conn.out());
-        self.unanswered += self.answers;
+        self.outstanding += self.responses;
         self.conn.flush()
     }
 
-    fn hear(&mut self, scratch: &mut [u8]) -> Result<(), String> {
-        let (mut seen, acks) = (Seen::default(), &mut self.acks);
+    fn receive(&mut self, scratch: &mut [u8]) -> Result<(), String> {
+        let (mut seen, acks) = (Replies::default(), &mut self.acks);
         self.conn.receive(scratch, |data| acks.feed(data, &mut seen))?;
         if let Some(reason) = seen.first_error {
-            return Err(format!("a publish was refused: {reason}"));
+            return Err(format!("a publish was rejected: {reason}"));
         }
-        self.unanswered = self
-            .unanswered
+        self.outstanding = self
+            .outstanding
             .checked_sub(seen.acks)
-            .ok_or("an answer to nothing")?;
+            .ok_or("unexpected response")?;
         for _ in 0..seen.pings {
             self.conn.out().extend_from_slice(b"PONG\r\n");
         }
@@ -118,10 +120,10 @@ impl Publisher {
     }
 }
 
-/// What arrived.
+/// Delivery counts and latencies.
 struct Tally {
     form: Form,
-    /// By sequence: whether it came in this pass.
+    /// Whether each sequence number was received in this pass.
     seen: Vec<bool>,
     delivered: u64,
     duplicates: u64,
@@ -168,7 +170,7 @@ struct Pass<'a> {
     publishers: Vec<Publisher>,
     tally: &'a mut Tally,
     scratch: Vec<u8>,
-    happened: Vec<Happened>,
+    events: Vec<Event>,
 }
 
 impl<'a> Pass<'a> {
@@ -185,11 +187,11 @@ impl<'a> Pass<'a> {
             publishers,
             tally,
             scratch: vec![0; SCRATCH_BYTES],
-            happened: Vec::new(),
+            events: Vec::new(),
         })
     }
 
-    /// Makes the subscription `name` and lets its consumers begin.
+    /// Creates the subscription `name` and starts its consumers.
     fn consume(&mut self, name: &str) -> Result<(), String> {
         let plan = self.plan;
         plan.source.subscribe(plan.addr, &plan.topic, name)?;
@@ -199,17 +201,17 @@ impl<'a> Pass<'a> {
             self.consumers.push(consumer);
         }
         self.tally.last_ns = now_ns();
-        self.consumers.iter_mut().try_for_each(Consumer::go_on)
+        self.consumers.iter_mut().try_for_each(Consumer::advance)
     }
 
     fn turn(&mut self, timeout_ms: u64) -> Result<(), String> {
-        self.set.wait(timeout_ms, &mut self.happened)?;
+        self.set.wait(timeout_ms, &mut self.events)?;
         let (scratch, tally) = (&mut self.scratch, &mut *self.tally);
-        for event in &self.happened {
+        for event in &self.events {
             let Some(consumer) = self.consumers.get_mut(event.token / 2) else {
                 let publisher = &mut self.publishers[event.token - 2 * self.plan.consumers];
                 if event.is_readable {
-                    publisher.hear(scratch)?;
+                    publisher.receive(scratch)?;
                 }
                 publisher.conn.flush()?;
                 continue;
@@ -217,14 +219,14 @@ impl<'a> Pass<'a> {
             if event.is_readable {
                 let before = consumer.settled;
                 if event.token % 2 == 0 {
-                    consumer.hear(scratch, &mut |payload| tally.note(payload))?;
+                    consumer.receive(scratch, &mut |payload| tally.note(payload))?;
                 } else {
-                    consumer.hear_acks(scratch)?;
+                    consumer.receive_acks(scratch)?;
                 }
                 if consumer.settled != before {
                     tally.last_ns = now_ns();
                 }
-                consumer.go_on()?;
+                consumer.advance()?;
             } else {
                 consumer.flush()?;
             }
@@ -243,12 +245,12 @@ impl<'a> Pass<'a> {
         Ok(true)
     }
 
-    /// Waits until `sent` messages in all have come and are settled; false when that stalls.
+    /// Waits until `sent` messages are delivered and settled. Returns false on a stall.
     fn drain(&mut self, sent: u64) -> Result<bool, String> {
         if !self.wait(|pass| pass.tally.delivered >= sent)? {
             return Ok(false);
         }
-        // The last requests of several consumers may each have got a part of what they asked for.
+        // Each consumer's last pull may have returned a partial batch.
         self.consumers.iter_mut().try_for_each(Consumer::finish)?;
         self.wait(|pass| pass.consumers.iter().all(Consumer::is_settled))
     }
@@ -256,26 +258,26 @@ impl<'a> Pass<'a> {
     /// Publishes `count` messages, as many at once as the window holds.
     fn fill(&mut self, count: u64) -> Result<(), String> {
         let batch = self.publishers[0].encoder.batch as u64;
-        let answers = self.publishers[0].answers;
+        let responses = self.publishers[0].responses;
         let mut sent = 0;
-        while sent < count || self.publishers[0].unanswered > 0 {
+        while sent < count || self.publishers[0].outstanding > 0 {
             let publisher = &mut self.publishers[0];
-            while sent < count && publisher.unanswered / answers * batch < WINDOW {
+            while sent < count && publisher.outstanding / responses * batch < WINDOW {
                 publisher.send(0, sent, 0)?;
                 sent += batch;
             }
-            let before = publisher.unanswered;
+            let before = publisher.outstanding;
             self.turn(20)?;
-            if self.publishers[0].unanswered != before {
+            if self.publishers[0].outstanding != before {
                 self.tally.last_ns = now_ns();
             } else if now_ns() - self.tally.last_ns > self.plan.deadline_ns {
-                return Err(format!("no answer to publishes after {sent}"));
+                return Err(format!("no response to publishes after {sent}"));
             }
         }
         Ok(())
     }
 
-    /// Message `n` is due at `start + n / rate`; returns how many were. The loop never sleeps.
+    /// Sends message `n` at `start + n / rate`, spinning in between. Returns the number sent.
     fn publish_by_schedule(&mut self, start: u64, end: u64, rate: f64) -> Result<u64, String> {
         let mut sent = 0;
         loop {
@@ -291,7 +293,7 @@ impl<'a> Pass<'a> {
                     continue;
                 }
             }
-            // Behind schedule too, deliveries are read.
+            // Read deliveries even when behind schedule.
             self.turn(0)?;
         }
     }
@@ -303,7 +305,10 @@ pub fn fill(args: &Args) -> Result<String, String> {
     let mut tally = new_tally(&plan);
     let count: u64 = args.number("--messages", 100_000)?;
     if count % plan.batch as u64 != 0 {
-        return Err(format!("--messages {count} are no batches of {}", plan.batch));
+        return Err(format!(
+            "--messages {count} is not a multiple of --batch {}",
+            plan.batch
+        ));
     }
     Pass::open(&plan, &mut tally, 1, plan.batch)?.fill(count)?;
     let mut line = Line::new("queue-fill");
@@ -311,7 +316,7 @@ pub fn fill(args: &Args) -> Result<String, String> {
     Ok(line.end())
 }
 
-/// Takes and acknowledges what is there, or what `--rate` publishes, and returns the report.
+/// Consumes the existing messages, or those published at `--rate`, and returns the report.
 pub fn run(args: &Args) -> Result<String, String> {
     let plan = Plan::new(args)?;
     let mut tally = new_tally(&plan);
@@ -320,10 +325,10 @@ pub fn run(args: &Args) -> Result<String, String> {
     let rate: f64 = args.number("--rate", 0.0)?;
     if rate > 0.0 {
         let mut pass = Pass::open(&plan, &mut tally, args.number("--connections", 1)?, 1)?;
-        // A topic begins with its first message, and plain reads want one that is there.
+        // Create the topic first, because page reads require it to exist.
         pass.publishers[0].send(PROBE, 0, 0)?;
-        if !pass.wait(|pass| pass.publishers[0].unanswered == 0)? {
-            return Err("no answer to the first publish".to_owned());
+        if !pass.wait(|pass| pass.publishers[0].outstanding == 0)? {
+            return Err("no response to the first publish".to_owned());
         }
         pass.consume(&format!("q{}", std::process::id()))?;
         let start = now_ns();
@@ -338,7 +343,7 @@ pub fn run(args: &Args) -> Result<String, String> {
             let mut pass = Pass::open(&plan, &mut tally, 0, 1)?;
             let start = now_ns();
             sent += messages;
-            // One of an earlier run has nothing to give any more.
+            // Use a new name, because an earlier run's subscription is already drained.
             pass.consume(&format!("q{}-{number}", std::process::id()))?;
             is_stalled = !pass.drain(sent)?;
             measured_ns += tally.last_ns - start;
@@ -358,7 +363,7 @@ pub fn run(args: &Args) -> Result<String, String> {
     line.count("consumers", plan.consumers as u64);
     line.count("lost", sent.saturating_sub(tally.delivered));
     line.count("duplicates", tally.duplicates);
-    line.truth("stalled", is_stalled);
+    line.boolean("stalled", is_stalled);
     if rate > 0.0 {
         line.latency(&tally.histogram);
     }

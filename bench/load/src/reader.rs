@@ -1,4 +1,4 @@
-//! Readers: how each kind subscribes, and how its stream is cut into payloads.
+//! Subscribes with each supported protocol and splits its stream into payloads.
 
 use crate::http::{self, Body, Chunks};
 use crate::message::{Form, MAGIC};
@@ -12,7 +12,7 @@ pub enum Kind {
     SprawlBinary,
     SprawlSse,
     SprawlWs,
-    /// Events of the subscription `{topic}-{index}`, which nobody settles.
+    /// SSE from the subscription `{topic}-{index}`. The reader itself sends no acks.
     SprawlQueue,
     Nats,
     RedisPubsub,
@@ -58,10 +58,10 @@ impl Kind {
     }
 }
 
-/// RFC 6455 §1.3's own example: a fixed key and the accept value that belongs to it.
+/// The example key and accept value from RFC 6455, section 1.3.
 const WS_KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 const WS_ACCEPT: &[u8] = b"s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
-/// Credit given at once on a WebSocket, and again when half of it is used.
+/// The WebSocket credit per grant. It is renewed when half is used.
 const CREDIT_MESSAGES: u64 = 1 << 20;
 const CREDIT_BYTES: u64 = 1 << 32;
 
@@ -121,7 +121,7 @@ fn xread(topic: &str, after: &[u8], out: &mut Vec<u8>) {
     resp_command(&words, out);
 }
 
-/// A client frame; the mask key is zero, which masks nothing (RFC 6455 §5.3 asks for a random one against proxies).
+/// Appends a client frame with a zero mask. A random mask only matters with proxies.
 fn ws_frame(opcode: u8, payload: &[u8], out: &mut Vec<u8>) {
     assert!(payload.len() < 126);
     out.extend_from_slice(&[0x80 | opcode, 0x80 | payload.len() as u8, 0, 0, 0, 0]);
@@ -138,13 +138,13 @@ enum Stream {
     Mqtt,
 }
 
-/// Cuts one reader's stream into payloads.
+/// Splits one reader's stream into payloads.
 pub struct Decoder {
     kind: Kind,
     topic: String,
     form: Form,
     stream: Stream,
-    /// Body bytes of a chunked stream that are no whole batch or message yet.
+    /// The incomplete last batch or message of a chunked stream.
     body: Vec<u8>,
     /// The subscription was confirmed.
     pub is_ready: bool,
@@ -154,7 +154,7 @@ pub struct Decoder {
     used_messages: u64,
 }
 
-/// Finds every whole text payload in `data` and returns the bytes that need not be seen again.
+/// Passes each complete text payload to `each` and returns the bytes consumed.
 fn scan_text(
     data: &[u8],
     size: usize,
@@ -170,7 +170,7 @@ fn scan_text(
         each(payload)?;
         at = start + size;
     }
-    // A magic cut in two begins in the last three bytes.
+    // Keep the last three bytes, which may start a marker.
     Ok(at.max(data.len().saturating_sub(MAGIC.len() - 1)))
 }
 
@@ -188,14 +188,15 @@ impl Decoder {
             form,
             stream,
             body: Vec::new(),
-            // A blocked XREAD from the start of its own stream misses nothing and answers nothing.
+            // A blocking XREAD from the start misses nothing and sends no confirmation.
             is_ready: kind == Kind::RedisStream,
             last_id: Vec::new(),
             used_messages: 0,
         }
     }
 
-    /// Takes what is whole in `data`; payloads go to `each`, answers the protocol wants to `out`.
+    /// Passes complete payloads to `each` and protocol replies to `out`. Returns the bytes
+    /// consumed.
     pub fn feed(
         &mut self,
         data: &[u8],
@@ -273,7 +274,7 @@ impl Decoder {
                             let topic = usize::from(u16::from_be_bytes([body[0], body[1]]));
                             each(body.get(2 + topic..).ok_or("PUBLISH cut short")?)?;
                         }
-                        9 if body.get(2) == Some(&0x80) => return Err("SUBACK refused".to_owned()),
+                        9 if body.get(2) == Some(&0x80) => return Err("SUBACK reports failure".to_owned()),
                         9 => self.is_ready = true,
                         _ => {}
                     }
@@ -287,7 +288,7 @@ impl Decoder {
     fn open(&mut self, head: &http::Head, data: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         let is_ws = matches!(self.kind, Kind::SprawlWs | Kind::NchanWs);
         if head.status != if is_ws { 101 } else { 200 } {
-            return Err(format!("subscription refused: {}", http::excerpt(data)));
+            return Err(format!("subscription rejected: {}", http::excerpt(data)));
         }
         if is_ws {
             if memchr::memmem::find(&data[..head.bytes], WS_ACCEPT).is_none() {
@@ -373,7 +374,7 @@ fn cut(
     }
 }
 
-/// Gives all whole events together: what settles a message stands behind its payload.
+/// Passes all complete events in one call, because each ack id follows its payload.
 fn whole_events(data: &[u8], each: &mut dyn FnMut(&[u8]) -> Result<(), String>) -> Result<usize, String> {
     let Some(at) = memchr::memmem::rfind(data, b"\n\n") else {
         return Ok(0);
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn events_in_chunks_are_found_however_cut() {
+    fn chunked_events_are_parsed_under_any_fragmentation() {
         let form = Form::new(true, 64).unwrap();
         let mut stream = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n".to_vec();
         for sequence in 0..5 {
@@ -440,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_a_subscription_are_given_whole() {
+    fn only_complete_subscription_events_are_passed_on() {
         let (mut found, data) = (Vec::new(), b"data: 1\n\ndata: 2\n\ndata");
         let mut each = |events: &[u8]| {
             found.extend_from_slice(events);

@@ -83,7 +83,7 @@ impl Template {
         &self.bytes
     }
 
-    /// Numbers the records from `first` on and computes the checksum anew.
+    /// Numbers the records starting at `first` and recomputes the checksum.
     pub fn fill(&mut self, form: &Form, first: Message) -> &[u8] {
         for (index, at) in self.values.iter().enumerate() {
             let message = Message {
@@ -116,7 +116,7 @@ pub fn walk(data: &[u8], mut each: impl FnMut(&[u8]) -> Result<(), String>) -> R
             return Err("a batch whose checksum is wrong".to_owned());
         }
         if head[22] & 7 != 0 {
-            return Err("a compressed batch, which nobody here published".to_owned());
+            return Err("unexpected compressed batch".to_owned());
         }
         let mut at = HEAD_BYTES;
         for _ in 0..word(57) {
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filled_template_walks_back_and_a_flipped_bit_is_found() {
+    fn a_template_round_trips_and_corruption_is_detected() {
         let form = Form::new(false, 128).unwrap();
         let mut template = Template::new(100, 128, 1_700_000_000_000);
         let first = Message {

@@ -44,7 +44,7 @@ impl Histogram {
         ((SUB + index % SUB + 1) << shift) - 1
     }
 
-    /// Microseconds below which `share` of the values lie; 0 when empty.
+    /// Returns the quantile `share` (0 to 1) in microseconds, or 0 if the histogram is empty.
     pub fn quantile_us(&self, share: f64) -> f64 {
         let wanted = ((self.total as f64 * share).ceil() as u64).max(1);
         let mut seen = 0;
@@ -101,7 +101,7 @@ impl Line {
         let _ = write!(self.0, "{value:.3}");
     }
 
-    pub fn truth(&mut self, name: &str, value: bool) {
+    pub fn boolean(&mut self, name: &str, value: bool) {
         self.name(name);
         let _ = write!(self.0, "{value}");
     }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_lies_at_or_below_the_upper_end_of_its_step() {
+    fn bucket_upper_bounds_cover_their_values() {
         for value in (0..64)
             .map(|shift| 1_u64 << shift)
             .chain(0..5000)

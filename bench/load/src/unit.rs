@@ -1,4 +1,4 @@
-//! The unit of a publish load: bytes to send again and again, how many messages they hold and how many answers they earn.
+//! The prepared bytes that a publish load repeats, with their message and response counts.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -12,18 +12,18 @@ pub struct Unit {
     /// Sent once after connecting.
     pub hello: Vec<u8>,
     bytes: Vec<u8>,
-    /// Where a running number goes (`{n}` in the path), if it does.
+    /// The offset of the path's `{n}` placeholder, if any.
     number_at: Option<usize>,
-    /// Where the payload lies, for loads that stamp it.
+    /// The offset of the payload, for loads that timestamp it.
     payload_at: Option<usize>,
     pub messages: u64,
     pub acks: u64,
     expected: Option<Expected>,
-    answer: Answer,
+    ack_kind: AckKind,
 }
 
 #[derive(Clone, Copy)]
-enum Answer {
+enum AckKind {
     Http,
     NatsPong,
     JetStream,
@@ -52,7 +52,7 @@ fn joined(size: usize, batch: usize, separator: &str) -> String {
 }
 
 impl Unit {
-    /// The unit of `command` as the options describe it; `client` numbers the connection.
+    /// Builds the unit for `command` from the options. `client` is the connection number.
     pub fn new(command: &str, args: &Args, client: usize) -> Result<Self, String> {
         if command == "http-post" {
             return Self::http(args);
@@ -68,7 +68,7 @@ impl Unit {
             messages: batch as u64,
             acks: batch as u64,
             expected: None,
-            answer: Answer::Resp,
+            ack_kind: AckKind::Resp,
         };
         let mut one = Vec::new();
         match command {
@@ -89,17 +89,17 @@ impl Unit {
                 one.extend_from_slice(b"\r\n");
                 unit.bytes = one.repeat(batch);
                 if command == "nats-pub" {
-                    unit.answer = Answer::NatsPong;
+                    unit.ack_kind = AckKind::NatsPong;
                     unit.acks = 1;
                     unit.bytes.extend_from_slice(b"PING\r\n");
                 } else {
-                    unit.answer = Answer::JetStream;
+                    unit.ack_kind = AckKind::JetStream;
                 }
             }
             "redis-publish" => resp_command(&[b"PUBLISH", topic.as_bytes(), &payload], &mut one),
             "redis-xadd" => resp_command(&[b"XADD", topic.as_bytes(), b"*", b"d", &payload], &mut one),
             "mqtt-pub" => {
-                unit.answer = Answer::Mqtt;
+                unit.ack_kind = AckKind::Mqtt;
                 mqtt_connect(&format!("load-{client}"), &mut unit.hello);
                 let qos: u8 = args.number("--qos", 0)?;
                 for number in 1..=batch as u16 {
@@ -190,21 +190,21 @@ impl Unit {
             messages,
             acks: 1,
             expected,
-            answer: Answer::Http,
+            ack_kind: AckKind::Http,
         })
     }
 
     pub fn counter(&self) -> Acks {
-        match self.answer {
-            Answer::Http => Acks::Http(Responses::new(self.expected.clone())),
-            Answer::NatsPong => Acks::NatsPong { is_open: false },
-            Answer::JetStream => Acks::JetStream,
-            Answer::Resp => Acks::Resp(Resp::default()),
-            Answer::Mqtt => Acks::Mqtt,
+        match self.ack_kind {
+            AckKind::Http => Acks::Http(Responses::new(self.expected.clone())),
+            AckKind::NatsPong => Acks::NatsPong { is_open: false },
+            AckKind::JetStream => Acks::JetStream,
+            AckKind::Resp => Acks::Resp(Resp::default()),
+            AckKind::Mqtt => Acks::Mqtt,
         }
     }
 
-    /// Appends the unit, with `number` in its path where there is a place for one.
+    /// Appends the unit, replacing any `{n}` in its path with `number`.
     pub fn push(&self, number: u64, out: &mut Vec<u8>) {
         match self.number_at {
             None => out.extend_from_slice(&self.bytes),
@@ -216,7 +216,7 @@ impl Unit {
         }
     }
 
-    /// Appends the unit, its payload numbered and stamped where it has one and not many.
+    /// Appends the unit. A single-message unit gets a numbered, timestamped payload.
     pub fn push_stamped(&self, form: &Form, message: Message, out: &mut Vec<u8>) {
         let Some(at) = self.payload_at else {
             self.push(message.sequence, out);

@@ -1,31 +1,11 @@
-//! The answers of each protocol, cut into items: HTTP, NATS, RESP (Redis), MQTT 3.1.1.
+//! Parsers for server output in HTTP, NATS, RESP (Redis) and MQTT 3.1.1.
 //!
-//! Every parser takes a prefix of the bytes given and says how many it used; "incomplete" is no error.
+//! Each consumes a prefix of its input and returns its length. Incomplete input is not an error.
 
 use memchr::memchr;
 
 use crate::http::Responses;
-
-/// What a publisher's connection has been told since it was last asked.
-#[derive(Default)]
-pub struct Seen {
-    /// The connection may be used: handshake answered.
-    pub is_ready: bool,
-    pub acks: u64,
-    pub errors: u64,
-    /// Those of them that were 429 or 503: refused for now, certainly not stored.
-    pub refused: u64,
-    pub first_error: Option<String>,
-    /// NATS pings to answer.
-    pub pings: u32,
-}
-
-impl Seen {
-    pub fn fail(&mut self, reason: impl FnOnce() -> String) {
-        self.errors += 1;
-        self.first_error.get_or_insert_with(reason);
-    }
-}
+use crate::replies::Replies;
 
 pub enum NatsItem<'a> {
     Ping,
@@ -88,7 +68,7 @@ pub struct Resp {
 }
 
 impl Resp {
-    /// Depth of the last token: 0 for a reply that is no array.
+    /// Returns the current array nesting depth.
     pub fn depth(&self) -> usize {
         self.stack.len()
     }
@@ -218,7 +198,7 @@ pub fn resp_command(words: &[&[u8]], out: &mut Vec<u8>) {
 pub const NATS_CONNECT: &[u8] =
     b"CONNECT {\"verbose\":false,\"pedantic\":false,\"lang\":\"load\",\"version\":\"0\"}\r\n";
 
-/// How the answers on a publisher's connection are counted.
+/// Counts the acks on a publisher's connection, by protocol.
 pub enum Acks {
     Http(Responses),
     /// Each PONG is an ack; the first ends the handshake.
@@ -228,17 +208,17 @@ pub enum Acks {
     /// Each message on the inbox is an ack.
     JetStream,
     Resp(Resp),
-    /// `PINGRESP` per unit at level 0, `PUBACK` per message at level 1.
+    /// One `PINGRESP` per unit at `QoS` 0, or one `PUBACK` per message at `QoS` 1.
     Mqtt,
 }
 
 impl Acks {
-    /// Whether something must be answered before the first publish.
+    /// Returns true if a handshake must complete before the first publish.
     pub fn needs_handshake(&self) -> bool {
         !matches!(self, Self::Http(_) | Self::Resp(_))
     }
 
-    pub fn feed(&mut self, data: &[u8], seen: &mut Seen) -> Result<usize, String> {
+    pub fn feed(&mut self, data: &[u8], seen: &mut Replies) -> Result<usize, String> {
         match self {
             Self::Http(responses) => responses.feed(data, seen),
             Self::Resp(resp) => resp.feed(data, |token, _, is_complete| {
@@ -273,7 +253,7 @@ impl Acks {
         }
     }
 
-    fn nats(&mut self, item: &NatsItem<'_>, seen: &mut Seen) {
+    fn nats(&mut self, item: &NatsItem<'_>, seen: &mut Replies) {
         match (item, self) {
             (NatsItem::Ping, _) => seen.pings += 1,
             (NatsItem::Pong, Self::NatsPong { is_open }) if *is_open => seen.acks += 1,
@@ -299,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resp_counts_replies_and_depths_however_cut() {
+    fn resp_is_parsed_under_any_fragmentation() {
         let stream = b"*1\r\n*2\r\n$1\r\nt\r\n*1\r\n*2\r\n$3\r\n5-1\r\n*2\r\n$1\r\nd\r\n$2\r\nab\r\n:5\r\n-ERR no\r\n*-1\r\n";
         for step in 1..stream.len() {
             let (mut parser, mut rest, mut ids, mut complete) = (Resp::default(), Vec::new(), Vec::new(), 0);
@@ -323,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nats_message_comes_whole_and_with_its_subjects() {
+    fn a_nats_message_is_parsed_with_its_subjects() {
         let stream = b"MSG _INBOX.m.0 1 $JS.ACK.j.q.1.7.7.5.0 4\r\nab\r\n\r\n";
         for end in 0..stream.len() {
             assert!(nats_next(&stream[..end]).unwrap().is_none(), "{end}");
@@ -338,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn mqtt_packets_of_every_length_come_back() {
+    fn mqtt_packets_round_trip() {
         for size in [0, 1, 127, 128, 16_383, 16_384] {
             let mut out = Vec::new();
             mqtt_packet(0x30, &vec![7; size], &mut out);
