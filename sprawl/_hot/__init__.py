@@ -1,1 +1,8 @@
-"""To be described by its first module."""
+"""Cython modules for code that runs once per request or message.
+
+The server side is layered: ``listener`` (one per port) manages each ``protocol`` (one per
+connection), which uses ``port``, ``upstream``, ``watches`` and ``timing``. Those call back only
+through ``callbacks``. The ``.pxd`` files keep calls between these modules at the C level.
+
+``streams`` multiplexes forwarded connections, and ``collect`` is the client's producer fast path.
+"""

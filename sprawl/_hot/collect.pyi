@@ -1,4 +1,4 @@
-"""The client's collecting of messages into batches: what runs once per published message."""
+"""The per-message fast path of the client's producer."""
 
 from collections.abc import Callable, Generator, Mapping
 from typing import Generic, TypeAlias, TypeVar
@@ -13,7 +13,7 @@ _Record: TypeAlias = tuple[bytes | None, bytes | None, _Extra | None, int]
 
 @disjoint_base
 class Collected:
-    """What a batch collects."""
+    """A batch's records, their size in bytes, and the number of its parts that are pending."""
 
     bytes_count: int
     open_count: int
@@ -39,7 +39,7 @@ class Delivery:
 
 @disjoint_base
 class Collector(Generic[_B]):
-    """Collects messages; the subclass begins, ends and sends batches."""
+    """Buffers messages into batches, which the subclass creates and sends."""
 
     open: dict[str, _B]
     room: int

@@ -69,9 +69,10 @@ cdef class Delivery:
 
 
 cdef class Collector:
-    """Collects messages; the subclass begins, ends and sends batches.
+    """Buffers messages into batches, which the subclass creates and sends.
 
-    ``open`` maps topics to the batches being collected, ``room`` is how many more messages may be pending.
+    ``open`` maps each topic to its current batch. ``room`` is the number of additional messages
+    that may be pending.
     """
 
     cdef public dict open

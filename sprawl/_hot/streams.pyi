@@ -1,4 +1,4 @@
-"""The streams that a node shares with one other node; see ``sprawl.cluster.forward``."""
+"""Multiplexes forwarded connections over one link to another node."""
 
 from collections.abc import Callable
 
@@ -8,43 +8,43 @@ from sprawl.cluster.forward.sink import Sink
 
 @disjoint_base
 class Stream:
-    """One connection between two nodes, seen from one of them."""
+    """One end of a flow-controlled byte stream between two nodes."""
 
     sink: Sink
     is_relayed: bool
-    """Whether its other node asks another one in turn."""
+    """Whether the peer relays the stream to a third node."""
     high: int
     low: int
     @property
     def backlog_bytes(self) -> int:
-        """Bytes that wait for credit; the sink is paused above ``high`` and goes on at ``low``."""
+        """Bytes waiting for credit. The sink is paused above ``high`` and resumed at ``low``."""
 
     @property
     def is_open(self) -> bool:
-        """Whether the other side may still send or take something."""
+        """Whether the stream can still carry data in either direction."""
 
     @property
     def is_dismissed(self) -> bool:
-        """Whether the other node has dropped its client, which is not to be served by another one."""
+        """Whether the peer dropped the client deliberately, which rules out a retry."""
 
     def write(self, data: bytes) -> None:
-        """Sends bytes, or keeps them until there is credit."""
+        """Send bytes, buffering them until there is credit."""
 
     def end(self) -> None:
-        """Says that nothing more is written, once everything was sent."""
+        """Signal the end of output once the backlog has been sent."""
 
     def reset(self, *, dismisses: bool = False) -> None:
-        """Ends the stream now; the sink is not told. ``dismisses``: because of its client."""
+        """Abort without notifying the sink. ``dismisses`` tells the peer to drop the client."""
 
     def pause(self) -> None:
-        """Gives the other side no more credit."""
+        """Stop granting credit to the peer."""
 
     def resume(self) -> None:
-        """Gives back the credit of what came."""
+        """Resume granting credit, including for bytes received while paused."""
 
 @disjoint_base
 class Streams:
-    """All streams with one node, while one link to it lasts."""
+    """All streams on one link to another node."""
 
     def __init__(
         self,
@@ -54,27 +54,28 @@ class Streams:
         hurry: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
-        """``accept(address, port, hops, table_epoch, stream)`` gives a new stream its sink.
+        """Create the multiplexer.
 
-        ``wake`` is called when there is something to take, ``hurry`` when that is worth a frame of its
-        own, ``failed`` with what a sink raised.
+        ``accept(address, port, hops, table_epoch, stream)`` must set an incoming stream's sink.
+        ``wake`` is called when output is queued, ``hurry`` when it should be flushed at once, and
+        ``failed`` with any exception from a sink.
         """
 
     @property
     def count(self) -> int:
-        """Open streams, of both directions."""
+        """The number of open streams, whichever side opened them."""
 
     def open(self, address: str, port: int, hops: int, table_epoch: int, sink: Sink) -> Stream:
-        """Begins a stream for a client."""
+        """Open a stream on behalf of the client at ``address`` and ``port``."""
 
     def receive(self, body: bytes) -> None:
-        """Deals with a frame of the other node; raises LinkBroken for what is none."""
+        """Process a frame from the peer. Raise ``LinkBroken`` if it is malformed."""
 
     def take(self) -> bytes | None:
-        """The next frame; it counts as sent unless it is given back."""
+        """Return the next frame to send. It counts as sent unless passed to ``give_back``."""
 
     def give_back(self, frame: bytes) -> None:
-        """The frame could not leave: it is the next one again."""
+        """Requeue a frame that could not be sent."""
 
     def cut(self) -> None:
-        """The link is gone, and all streams with it."""
+        """Fail all streams because the link was lost."""

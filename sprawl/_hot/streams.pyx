@@ -1,10 +1,10 @@
 # cython: language_level=3, freethreading_compatible=True
-"""The streams that a node shares with one other node: numbers, credit, order.
+"""Multiplexes forwarded connections over one link to another node.
 
-In: bytes to write, and frames of the other node. Out: frames, and calls of each stream's sink
-(``sprawl.cluster.forward.streams.Sink``). Invariants: a stream's bytes are in order; no more than its credit is on the
-way; a stream that ended is never heard of again. No clock, no socket, no loop. ``tests/models/streams.py`` is its slow
-twin. Design: docs/design/forwarding.md.
+Writes become frames, and received frames become calls of each stream's sink
+(``sprawl.cluster.forward.sink.Sink``). Each stream is ordered, never exceeds its credit, and gets
+no callbacks after it closes. This module does no I/O. Its reference model is
+``tests/models/streams.py``.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -23,14 +23,14 @@ cdef enum:
     CREDIT = 3
     END = 4
     RESET = 5
-    # The record is about a stream that its receiver opened.
+    # Flag: the record's receiver opened the stream.
     YOURS = 0x80
 
 ctypedef unsigned long long u64
 
 cdef Py_ssize_t WINDOW_BYTES = FORWARD_WINDOW_BYTES
 cdef Py_ssize_t FRAME_BYTES = FORWARD_FRAME_BYTES
-# Each is a head and a body.
+# Each record has two parts: a header and a body.
 cdef Py_ssize_t FRAME_PARTS = 2 * FORWARD_FRAME_RECORDS
 
 
@@ -55,26 +55,26 @@ cdef bytes number_bytes(u64 value, int size):
 
 
 cdef class Stream:
-    """One connection between two nodes, seen from one of them."""
+    """One end of a flow-controlled byte stream between two nodes."""
 
     cdef readonly bint is_open
     cdef readonly Py_ssize_t backlog_bytes
     cdef public Py_ssize_t high
     cdef public Py_ssize_t low
     cdef public object sink
-    # Its other node asks another one in turn.
+    # The peer relays the stream to a third node.
     cdef public bint is_relayed
-    # The other node has dropped its client, which is not to be served by another one.
+    # The peer dropped the client deliberately, so its request must not be retried.
     cdef readonly bint is_dismissed
-    cdef Streams bundle
+    cdef Streams mux
     cdef unsigned int number
-    # 0 on streams that we opened, YOURS on those of the other node.
-    cdef int mark
+    # 0 if this node opened the stream, YOURS if the peer did.
+    cdef int direction
     cdef Py_ssize_t credit
     cdef object backlog
     cdef bint is_full
     cdef bint ends
-    cdef bint is_taking
+    cdef bint is_reading
     cdef Py_ssize_t owed
     cdef u64 taken
     cdef u64 written
@@ -86,13 +86,13 @@ cdef class Stream:
         self.written += size
         if size <= self.credit and not self.backlog_bytes:
             self.credit -= size
-            self.bundle.add(DATA | self.mark, self.number, data)
+            self.mux.add(DATA | self.direction, self.number, data)
             return
         if self.backlog is None:
             self.backlog = deque()
         self.backlog.append(data)
         self.backlog_bytes += size
-        self.send_on()
+        self.flush_backlog()
         if self.backlog_bytes > self.high and not self.is_full:
             self.is_full = True
             self.sink.write_paused()
@@ -101,49 +101,49 @@ cdef class Stream:
         if self.is_open and not self.ends:
             self.ends = True
             if not self.backlog_bytes:
-                self.say_end()
+                self.send_end()
 
     def reset(self, *, bint dismisses=False):
         if self.is_open:
-            self.bundle.add(RESET | self.mark, self.number, b"\x01" if dismisses else b"")
-            self.bundle.drop(self)
+            self.mux.add(RESET | self.direction, self.number, b"\x01" if dismisses else b"")
+            self.mux.drop(self)
 
     def pause(self):
-        self.is_taking = False
+        self.is_reading = False
 
     def resume(self):
-        self.is_taking = True
-        self.repay()
+        self.is_reading = True
+        self.grant_credit()
 
     cdef int take(self, bytes data) except -1:
         cdef Py_ssize_t size = PyBytes_GET_SIZE(data)
-        if self.ends and self.mark:
+        if self.ends and self.direction:
             return 0
         self.owed += size
         self.taken += size
         if self.owed > WINDOW_BYTES:
-            raise LinkBroken(f"a stream brought {self.owed} bytes without credit")
+            raise LinkBroken(f"forwarding stream sent {self.owed} bytes without credit")
         self.sink.fed(data)
         if self.owed >= WINDOW_BYTES // 2:
-            self.repay()
+            self.grant_credit()
         return 0
 
-    cdef int credited(self, Py_ssize_t size) except -1:
+    cdef int add_credit(self, Py_ssize_t size) except -1:
         self.credit += size
         if self.backlog_bytes:
-            self.send_on()
+            self.flush_backlog()
             if self.is_full and self.backlog_bytes <= self.low and self.is_open:
                 self.is_full = False
                 self.sink.write_resumed()
         return 0
 
-    cdef int repay(self) except -1:
-        if self.is_taking and self.owed and self.is_open:
-            self.bundle.add(CREDIT | self.mark, self.number, number_bytes(self.owed, 4))
+    cdef int grant_credit(self) except -1:
+        if self.is_reading and self.owed and self.is_open:
+            self.mux.add(CREDIT | self.direction, self.number, number_bytes(self.owed, 4))
             self.owed = 0
         return 0
 
-    cdef int send_on(self) except -1:
+    cdef int flush_backlog(self) except -1:
         cdef Py_ssize_t size
         cdef bytes data
         while self.backlog_bytes and self.credit:
@@ -155,22 +155,22 @@ cdef class Stream:
                 data = data[:size]
             self.credit -= size
             self.backlog_bytes -= size
-            self.bundle.add(DATA | self.mark, self.number, data)
+            self.mux.add(DATA | self.direction, self.number, data)
         if self.ends and not self.backlog_bytes:
-            self.say_end()
+            self.send_end()
         return 0
 
-    cdef int say_end(self) except -1:
-        self.bundle.add(END | self.mark, self.number, number_bytes(self.taken, 8))
-        if self.mark:
-            # The side that was opened to closes for good.
-            self.bundle.drop(self)
+    cdef int send_end(self) except -1:
+        self.mux.add(END | self.direction, self.number, number_bytes(self.taken, 8))
+        if self.direction:
+            # An END from the accepting side closes both directions.
+            self.mux.drop(self)
             self.sink.closed()
         return 0
 
 
 cdef class Streams:
-    """All streams with one node, while one link to it lasts."""
+    """All streams on one link to another node."""
 
     cdef object accept
     cdef object wake
@@ -197,21 +197,21 @@ cdef class Streams:
 
     @property
     def count(self):
-        """Open streams, of both directions."""
+        """The number of open streams, whichever side opened them."""
         return len(self.ours) + len(self.theirs)
 
     def open(self, str address, int port, int hops, u64 table_epoch, sink):
-        cdef unsigned char said[OPEN_BYTES]
+        cdef unsigned char fields[OPEN_BYTES]
         cdef Stream stream
         self.number += 1
         stream = self.new_stream(self.number, 0)
         stream.sink = sink
         self.ours[self.number] = stream
-        put(said, VERSION, 1)
-        put(said + 1, hops, 1)
-        put(said + 2, port, 2)
-        put(said + 4, table_epoch, 8)
-        self.add(OPEN, self.number, PyBytes_FromStringAndSize(<char*>said, OPEN_BYTES) + address.encode())
+        put(fields, VERSION, 1)
+        put(fields + 1, hops, 1)
+        put(fields + 2, port, 2)
+        put(fields + 4, table_epoch, 8)
+        self.add(OPEN, self.number, PyBytes_FromStringAndSize(<char*>fields, OPEN_BYTES) + address.encode())
         return stream
 
     def receive(self, bytes body not None):
@@ -224,13 +224,13 @@ cdef class Streams:
         cdef Stream stream
         while at < end:
             if end - at < HEAD_BYTES:
-                raise LinkBroken(f"a frame of forwarded requests ends in {end - at} odd bytes")
+                raise LinkBroken(f"forwarding frame has {end - at} trailing bytes")
             kind = start[at]
             number = <unsigned int>get(start + at + 4, 4)
             size = <Py_ssize_t>get(start + at + 8, 4)
             at += HEAD_BYTES
             if size > end - at:
-                raise LinkBroken(f"a record of {size} bytes is cut after {end - at}")
+                raise LinkBroken(f"forwarding record of {size} bytes is truncated after {end - at}")
             data = PyBytes_FromStringAndSize(<char*>start + at, size)
             at += size
             stream = (self.ours if kind & YOURS else self.theirs).get(number)
@@ -241,16 +241,16 @@ cdef class Streams:
                 elif kind & ~YOURS == DATA:
                     stream.take(data)
                 else:
-                    self.heard(stream, kind & ~YOURS, data)
+                    self.handle_control(stream, kind & ~YOURS, data)
             except LinkBroken:
                 raise
             except Exception as error:
-                # Of one connection; the others go on.
+                # A sink's error affects only its own stream.
                 self.failed(error)
                 stream = (self.ours if kind & YOURS else self.theirs).get(number)
                 if stream is not None:
                     stream.reset()
-                    self.tell_cut(stream, 0)
+                    self.notify_lost(stream, 0)
 
     def take(self):
         if not self.frames:
@@ -267,15 +267,15 @@ cdef class Streams:
         unsent = self.unsent()
         for stream in (*self.ours.values(), *self.theirs.values()):
             self.drop(stream)
-            self.tell_cut(stream, stream.backlog_bytes + (0 if stream.mark else unsent.get(stream.number, 0)))
+            self.notify_lost(stream, stream.backlog_bytes + (0 if stream.direction else unsent.get(stream.number, 0)))
 
-    cdef Stream new_stream(self, unsigned int number, int mark):
+    cdef Stream new_stream(self, unsigned int number, int direction):
         cdef Stream stream = Stream.__new__(Stream)
         stream.is_open = True
-        stream.is_taking = True
-        stream.bundle = self
+        stream.is_reading = True
+        stream.mux = self
         stream.number = number
-        stream.mark = mark
+        stream.direction = direction
         stream.credit = WINDOW_BYTES
         return stream
 
@@ -292,26 +292,26 @@ cdef class Streams:
         self.parts.append(PyBytes_FromStringAndSize(<char*>head, HEAD_BYTES))
         self.parts.append(data)
         self.size += size
-        # What is asked can be worked on meanwhile; answers come together.
+        # Flush requests early so that the peer can start on them. Responses stay batched.
         if not kind & YOURS and len(self.parts) >= FRAME_PARTS:
             self.hurry()
         return 0
 
     cdef int drop(self, Stream stream) except -1:
         stream.is_open = False
-        (self.theirs if stream.mark else self.ours).pop(stream.number, None)
+        (self.theirs if stream.direction else self.ours).pop(stream.number, None)
         return 0
 
-    cdef int tell_cut(self, Stream stream, Py_ssize_t unseen) except -1:
+    cdef int notify_lost(self, Stream stream, Py_ssize_t unseen) except -1:
         try:
             stream.sink.cut(unseen)
         except Exception as error:
-            # Of one connection; the others go on.
+            # A sink's error affects only its own stream.
             self.failed(error)
         return 0
 
     cdef dict unsent(self):
-        """Bytes of our streams in frames that did not leave."""
+        """Discard the queued frames and return the unsent bytes of each locally opened stream."""
         cdef const unsigned char* start
         cdef Py_ssize_t at
         cdef dict unsent = {}
@@ -335,32 +335,32 @@ cdef class Streams:
         return 0
 
     cdef int opened(self, unsigned int number, bytes data) except -1:
-        cdef const unsigned char* said = <const unsigned char*>PyBytes_AS_STRING(data)
+        cdef const unsigned char* fields = <const unsigned char*>PyBytes_AS_STRING(data)
         cdef Stream stream
-        if len(data) < OPEN_BYTES or said[0] != VERSION:
-            raise LinkBroken(f"a stream does not begin as version {VERSION} does")
+        if len(data) < OPEN_BYTES or fields[0] != VERSION:
+            raise LinkBroken(f"invalid stream open record, expected version {VERSION}")
         try:
             address = data[OPEN_BYTES:].decode()
         except UnicodeDecodeError as error:
-            raise LinkBroken("a client's address is not text") from error
+            raise LinkBroken("the client address of a stream is not UTF-8") from error
         stream = self.new_stream(number, YOURS)
         self.theirs[number] = stream
-        self.accept(address, get(said + 2, 2), said[1], get(said + 4, 8), stream)
+        self.accept(address, get(fields + 2, 2), fields[1], get(fields + 4, 8), stream)
         return 0
 
-    cdef int heard(self, Stream stream, int kind, bytes data) except -1:
-        cdef const unsigned char* said = <const unsigned char*>PyBytes_AS_STRING(data)
+    cdef int handle_control(self, Stream stream, int kind, bytes data) except -1:
+        cdef const unsigned char* fields = <const unsigned char*>PyBytes_AS_STRING(data)
         if kind == CREDIT and len(data) == 4:
-            stream.credited(<Py_ssize_t>get(said, 4))
+            stream.add_credit(<Py_ssize_t>get(fields, 4))
         elif kind == END and len(data) == 8:
-            if not stream.mark:
-                # It is closed for good.
+            if not stream.direction:
+                # An END from the accepting side closes both directions.
                 self.drop(stream)
-            stream.sink.ended(stream.written - get(said, 8))
+            stream.sink.ended(stream.written - get(fields, 8))
         elif kind == RESET:
             self.drop(stream)
             stream.is_dismissed = len(data) > 0
             stream.sink.cut(0)
         else:
-            raise LinkBroken(f"a record of kind {kind} with {len(data)} bytes is not known")
+            raise LinkBroken(f"unknown forwarding record: kind {kind}, {len(data)} bytes")
         return 0

@@ -280,7 +280,7 @@ class Listener(Watcher, Protocol):
 
 
 class NewListener(Protocol):
-    """Makes the compiled side of a port: ``sprawl._hot.protocol.Listener``.
+    """Makes the compiled side of a port: ``sprawl._hot.listener.Listener``.
 
     ``caps`` is asked in ``connection_made`` and told in ``connection_lost``. With ``is_hot`` false
     every request is cold (the health port).

@@ -181,7 +181,8 @@ def build_rooms(
 
     With a disk tier the log is read and taken up here. Raises StartError and LogDamaged.
     """
-    from sprawl._hot.protocol import Listener, NodeTime
+    from sprawl._hot.listener import Listener
+    from sprawl._hot.timing import NodeTime
     from sprawl._native import Engine
     from sprawl.broker.user_records import user_records
     from sprawl.delivery.groups import Groups

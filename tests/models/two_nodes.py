@@ -12,7 +12,8 @@ from typing import Final
 import httpx
 import pytest
 
-from sprawl._hot.protocol import Listener, NodeTime
+from sprawl._hot.listener import Listener
+from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine, SlotTable
 from sprawl.cluster.forward import Forwarding
 from sprawl.delivery.groups import Groups

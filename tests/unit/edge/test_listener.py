@@ -1,7 +1,7 @@
-"""Who is told of what a tick brought: readers and subscriptions of new records and new topics."""
+"""The listener wakes readers and subscriptions for new records and new topics."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
@@ -9,7 +9,8 @@ from typing import Final, cast
 
 import pytest
 
-from sprawl._hot.protocol import Listener, NodeTime
+from sprawl._hot.listener import Listener
+from sprawl._hot.timing import NodeTime
 from sprawl._native import AckSeal, Engine, Reader, Subscription
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.interfaces import Host
@@ -19,7 +20,7 @@ NOW_NS: Final = 1_700_000_000 * 1_000_000_000
 
 
 class Port:
-    """A port without connections; ``woken`` names who was called since it was last asked."""
+    """A listener without connections that records which readers it wakes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.engine = Engine(
@@ -61,12 +62,12 @@ class Port:
         return self.engine.reader(topic, b"from=latest", "ndjson", None, NOW_NS)
 
     def publish(self, *topics: str) -> set[str]:
-        """Who was told of it."""
+        """Publish to each topic and return the names of the woken readers."""
         for topic in topics:
-            answer, _ = self.engine.publish_json(topic, b'{"payload":"x"}', NOW_NS)
-            assert b'"offset"' in answer, answer
-        end_tick = cast("Callable[[], None]", self.listener._end_tick)  # type: ignore[attr-defined]
-        end_tick()
+            receipt, _ = self.engine.publish_json(topic, b'{"payload":"x"}', NOW_NS)
+            assert b'"offset"' in receipt, receipt
+        self.listener.heard([])  # Schedules the end of the tick.
+        self.loop.run_until_complete(asyncio.sleep(0))
         woken, self._woken[:] = set(self._woken), []
         return woken
 
@@ -78,7 +79,7 @@ def port() -> Iterator[Port]:
     loop.close()
 
 
-def test_a_new_topic_is_told_to_those_whose_patterns_match_it(port: Port) -> None:
+def test_a_new_topic_wakes_only_matching_readers(port: Port) -> None:
     jobs, all_of_them = port.subscription("jobs.*", "more"), port.subscription(">")
     port.watch("jobs", jobs)
     port.watch("all", all_of_them)
@@ -86,27 +87,27 @@ def test_a_new_topic_is_told_to_those_whose_patterns_match_it(port: Port) -> Non
     assert port.publish("jobs.a") == {"jobs", "all", "stream"}
     assert port.publish("other.b") == {"all"}
     assert port.publish("more") == {"jobs", "all"}
-    # From then on they are told of its records.
+    # Later records of that topic wake them too.
     assert port.publish("more") == {"jobs", "all"}
     port.listener.unwatch(all_of_them)
     assert port.publish("jobs.b", "other.c") == {"jobs"}
 
 
-def test_a_pattern_that_cannot_take_a_topic_keeps_nobody_else_asleep(port: Port) -> None:
+def test_a_full_pattern_reader_does_not_block_other_wakeups(port: Port) -> None:
     port.publish("plain", *(f"t.{number}" for number in range(READ_TOPICS_MAX)))
     wide = port.reader("t.*")
     port.watch("wide", wide)
     port.watch("plain", port.reader("plain"))
     assert port.publish("t.more", "plain") == {"wide", "plain"}
-    # Whoever goes on from its cursor hears why.
+    # Resuming from the cursor reports the error.
     assert wide.pull(1 << 20, 100, NOW_NS) is None and wide.ended
 
 
-def test_who_is_parked_is_told_of_nothing(port: Port) -> None:
+def test_a_parked_reader_is_not_woken(port: Port) -> None:
     work = port.subscription("jobs.*")
     port.watch("work", work)
     port.listener.park(work)
-    # It takes up new topics all the same.
+    # A parked reader still adopts new topics.
     assert port.publish("jobs.a") == set()
     assert port.publish("jobs.a") == set()
     port.listener.unpark(work)
@@ -115,14 +116,14 @@ def test_who_is_parked_is_told_of_nothing(port: Port) -> None:
     port.listener.park(work)
 
 
-def test_a_defect_ends_the_connection_that_met_it_and_nothing_else(port: Port) -> None:
+def test_a_handler_error_closes_only_its_connection(port: Port) -> None:
     loop, met = port.loop, list[object]()
     loop.set_exception_handler(lambda _, context: met.append(context["exception"]))
 
     async def ask() -> None:
         server = await loop.create_server(port.listener.factory, "127.0.0.1", 0)
         reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
-        # The host of this port cannot take it.
+        # The fake host has no request handler, so dispatch raises.
         writer.write(b"GET /status HTTP/1.1\r\nHost: n\r\n\r\n")
         with suppress(ConnectionResetError):
             assert await reader.read() == b""

@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from sprawl._hot.protocol import NodeTime
+from sprawl._hot.timing import NodeTime
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.errors import TaskFailed
 from sprawl.limits import CLOCK_STEP_S_MAX

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl._hot.protocol import NodeTime
+from sprawl._hot.timing import NodeTime
 from sprawl.limits import CLOCK_STEP_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
 from sprawl.node.timekeeper import Timekeeper
 

@@ -10,7 +10,8 @@ import sys
 import uvloop
 
 from sprawl import limits
-from sprawl._hot.protocol import Listener, NodeTime
+from sprawl._hot.listener import Listener
+from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine
 from sprawl.edge.caps import ConnectionCaps
 from sprawl.edge.interfaces import ColdRequest, Connection

@@ -1,0 +1,112 @@
+"""Accepts the connections of one port, runs their timers, and releases committed responses."""
+
+import asyncio
+from collections.abc import Callable
+
+from typing_extensions import disjoint_base
+
+from sprawl._hot.timing import NodeTime
+from sprawl._native import Page
+from sprawl.edge.caps import ConnectionCaps
+from sprawl.edge.interfaces import Host, OpenStream
+from sprawl.log.reads import Want
+
+@disjoint_base
+class Listener:
+    """Manages all connections of one port. Implements ``sprawl.edge.interfaces.Listener``."""
+
+    def __init__(
+        self,
+        engine: object,
+        host: Host,
+        loop: asyncio.AbstractEventLoop,
+        *,
+        caps: ConnectionCaps,
+        is_hot: bool,
+        time: NodeTime,
+    ) -> None: ...
+    @property
+    def open_stream(self) -> OpenStream | None:
+        """The function that opens a stream to another node, or None outside a cluster."""
+
+    @property
+    def factory(self) -> Callable[[], asyncio.BaseProtocol]:
+        """The protocol factory for new connections."""
+
+    @property
+    def connections_count(self) -> int:
+        """The number of open connections."""
+
+    def abort(self) -> None:
+        """Close every connection immediately."""
+
+    def drain(self) -> None:
+        """End long polls and streams, and close each connection after its current response."""
+
+    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
+        """Load the page that ``reader`` needs, then call ``callback(succeeded)``.
+
+        Return False, and never call back, if it needs no page.
+        """
+
+    def histograms(self) -> dict[str, tuple[list[int], int]]:
+        """Return (bucket counts, sum in ns) for each processing stage."""
+
+    def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
+        """Read a page from a lower tier and call ``done`` with it, or with None on failure."""
+
+    def heard(self, woken: list[int]) -> None:
+        """Handle replication progress: release responses and wake the ``woken`` partitions."""
+
+    def synced(self, end_lsn: int, mark: int) -> None:
+        """Record an fsync up to commit sequence ``mark``; release responses and wake readers."""
+
+    def tick(self) -> None:
+        """Run the timers: long polls, timeouts, heartbeats and expiry.
+
+        Deadlines use the monotonic clock, so a jump in node time does not affect them.
+        """
+
+    def park(self, reader: object) -> None:
+        """Suspend notifications until ``unpark``, so that blocked readers cost nothing per tick."""
+
+    def turn_away(self) -> None:
+        """Fail every request that waits for a commit with an unknown outcome."""
+
+    def unpark(self, reader: object) -> None:
+        """Resume notifications for a parked reader."""
+
+    def unwatch(self, reader: object) -> None:
+        """Stop watching ``reader``. Does nothing if it is not watched."""
+
+    def use_disk(
+        self,
+        wake_committer: Callable[[], None],
+        read_disk: Callable[[Want, Callable[[Page | None], None]], None],
+    ) -> None:
+        """Connect the disk tier.
+
+        ``wake_committer()`` is called when a tick has data to commit. ``read_disk(want, done)``
+        must call ``done(page)`` on the loop, with None if the read fails.
+        """
+
+    def use_reserve(self, take: Callable[[asyncio.Transport], None]) -> None:
+        """Pass connections over the limit to ``take(transport)`` instead of rejecting them."""
+
+    def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
+        """Identify each direct client by ``client_address(socket_address, now_ns)``."""
+
+    def use_forwarder(self, open_stream: OpenStream) -> None:
+        """Enable forwarding through ``open_stream(node_id, address, port, hops, sink)``."""
+
+    def watch(self, reader: object, callback: Callable[[], None]) -> None:
+        """Call ``callback`` in each tick in which ``reader`` has new data."""
+
+    def when_synced(
+        self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
+    ) -> None:
+        """Call ``callback(True)`` once commit sequence ``mark`` is reached, in registration order.
+
+        Call ``callback(False)`` if the outcome becomes unknown or, unless ``is_patient`` is set,
+        the publish timeout expires.
+        """

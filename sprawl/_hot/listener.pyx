@@ -1,0 +1,256 @@
+# cython: language_level=3, freethreading_compatible=True
+"""Accepts the connections of one port, runs their timers, and releases committed responses."""
+
+from sprawl._hot.port cimport Port
+from sprawl._hot.protocol cimport Protocol
+from sprawl._hot.timing cimport CLOCK_MONOTONIC, SECOND_NS, NodeTime, read_clock
+
+from sprawl.limits import HEARTBEAT_S, PUBLISH_TIMEOUT_S
+
+cdef long long NEVER_NS = 0x7FFFFFFFFFFFFFFF
+
+
+cdef class Listener:
+    """Manages all connections of one port. Implements ``sprawl.edge.interfaces.Listener``."""
+
+    cdef Port port
+    cdef double heartbeats_due
+    cdef long long swept_ns
+    cdef bint is_sweeping
+    # (commit sequence, callback, deadline) for each pending ``when_synced`` call.
+    cdef list commit_callbacks
+    # The commit sequences last released, for disk and for quorum durability.
+    cdef object released_mark
+    cdef object released_quorum
+    # The slot table's change count when leaderless requests were last retried.
+    cdef unsigned long long slots_changes
+
+    def __init__(self, engine, host, loop, *, caps, is_hot, NodeTime time not None):
+        self.port = Port(engine, host, loop, caps=caps, is_hot=is_hot, time=time)
+        self.heartbeats_due = 0.0
+        self.swept_ns = 0
+        self.is_sweeping = False
+        self.commit_callbacks = []
+        self.released_mark = 0
+        self.released_quorum = 0
+        self.slots_changes = 0
+
+    @property
+    def factory(self):
+        """The protocol factory for new connections."""
+        return self._accept
+
+    def _accept(self):
+        return Protocol(self.port)
+
+    def use_reserve(self, take):
+        """Pass connections over the limit to ``take(transport)`` instead of rejecting them."""
+        self.port.reserve = take
+
+    def histograms(self):
+        """Return (bucket counts, sum in ns) for each processing stage."""
+        return {
+            "receive": self.port.receive_time.snapshot(),
+            "tick": self.port.tick_time.snapshot(),
+            "deliver": self.port.deliver_time.snapshot(),
+        }
+
+    @property
+    def connections_count(self):
+        """The number of open connections."""
+        return len(self.port.connections)
+
+    @property
+    def open_stream(self):
+        """The function that opens a stream to another node, or None outside a cluster."""
+        return self.port.open_stream
+
+    # Watching
+
+    def watch(self, reader, callback):
+        """Call ``callback`` in each tick in which ``reader`` has new data."""
+        self.port.watches.add(reader, callback, None)
+
+    def unwatch(self, reader):
+        """Stop watching ``reader``. Does nothing if it is not watched."""
+        self.port.watches.remove(reader)
+
+    def park(self, reader):
+        """Suspend notifications until ``unpark``, so that blocked readers cost nothing per tick."""
+        self.port.watches.park(reader)
+
+    def unpark(self, reader):
+        """Resume notifications for a parked reader."""
+        self.port.watches.unpark(reader)
+
+    # Storage and replication
+
+    def use_disk(self, wake_committer, read_disk):
+        """Connect the disk tier.
+
+        ``wake_committer()`` is called when a tick has data to commit. ``read_disk(want, done)``
+        must call ``done(page)`` on the loop, with None if the read fails.
+        """
+        self.port.wake_committer = wake_committer
+        self.port.read_disk = read_disk
+
+    def use_client_address(self, client_address):
+        """Identify each direct client by ``client_address(socket_address, now_ns)``."""
+        self.port.client_address = client_address
+
+    def use_forwarder(self, open_stream):
+        """Enable forwarding through ``open_stream(node_id, address, port, hops, sink)``."""
+        self.port.open_stream = open_stream
+
+    def synced(self, end_lsn, mark):
+        """Record an fsync up to commit sequence ``mark``; release responses and wake readers."""
+        self.release_committed(self.port.engine.synced(end_lsn, mark))
+
+    cdef void release_committed(self, list woken):
+        cdef Protocol protocol
+        # These marks cover both the local fsync and any required replication.
+        mark, quorum = self.port.engine.synced_mark, self.port.engine.spread_mark
+        if mark != self.released_mark or quorum != self.released_quorum:
+            self.released_mark, self.released_quorum = mark, quorum
+            held, self.port.held = self.port.held, []
+            for protocol in held:
+                protocol.commit_advanced()
+            if held and self.port.engine.is_dirty():
+                self.port.schedule()
+            if self.commit_callbacks:
+                waiting, self.commit_callbacks = self.commit_callbacks, []
+                ready = []
+                for entry in waiting:
+                    is_ready = entry[0] <= mark or self.port.engine.has_reached(entry[0])
+                    (ready if is_ready else self.commit_callbacks).append(entry)
+                for _, call, _ in ready:
+                    call(True)
+        if woken:
+            self.port.watches.wake_readers(woken)
+
+    def heard(self, woken):
+        """Handle replication progress: release responses and wake the ``woken`` partitions."""
+        self.release_committed(woken)
+        if self.port.leaderless and self.port.engine.slots_changes != self.slots_changes:
+            self.retry_leaderless()
+        if self.port.engine.is_dirty():
+            self.port.schedule()
+
+    cdef void retry_leaderless(self):
+        """Retry the requests whose slot had no leader."""
+        cdef Protocol protocol
+        if self.port.leaderless:
+            self.slots_changes = self.port.engine.slots_changes
+            waiting, self.port.leaderless = self.port.leaderless, []
+            for protocol in waiting:
+                protocol.retry_leaderless()
+            self.port.schedule()
+
+    def turn_away(self):
+        """Fail every request that waits for a commit with an unknown outcome."""
+        cdef Protocol protocol
+        for protocol in list(self.port.held):
+            protocol.fail_held()
+        lost, self.commit_callbacks = self.commit_callbacks, []
+        for _, call, _ in lost:
+            call(False)
+
+    def when_synced(self, mark, callback, is_patient=False):
+        """Call ``callback(True)`` once commit sequence ``mark`` is reached, in registration order.
+
+        Call ``callback(False)`` if the outcome becomes unknown or, unless ``is_patient`` is set,
+        the publish timeout expires.
+        """
+        cdef long long until_ns = NEVER_NS
+        if not is_patient:
+            until_ns = read_clock(CLOCK_MONOTONIC) + <long long>PUBLISH_TIMEOUT_S * SECOND_NS
+        self.commit_callbacks.append((mark, callback, until_ns))
+        self.port.schedule()
+
+    cdef void expire_commit_callbacks(self, long long now):
+        """Fail the commit callbacks whose deadline has passed."""
+        late = [entry for entry in self.commit_callbacks if entry[2] <= now]
+        if late:
+            self.commit_callbacks = [entry for entry in self.commit_callbacks if entry[2] > now]
+            for _, call, _ in late:
+                call(False)
+
+    def read_page(self, want, done):
+        """Read a page from a lower tier and call ``done`` with it, or with None on failure."""
+        self.port.read_disk(want, done)
+
+    def fetch(self, reader, callback):
+        """Load the page that ``reader`` needs, then call ``callback(succeeded)``.
+
+        Return False, and never call back, if it needs no page.
+        """
+        return self.port.fetch(reader, callback)
+
+    # Timers and shutdown
+
+    def tick(self):
+        """Run the timers: long polls, timeouts, heartbeats and expiry.
+
+        Deadlines use the monotonic clock, so a jump in node time does not affect them.
+        """
+        cdef Protocol protocol
+        cdef long long now = read_clock(CLOCK_MONOTONIC)
+        for protocol in list(self.port.waiting):
+            if protocol.due_ns <= now:
+                protocol.complete_read()
+        for protocol in list(self.port.receiving):
+            if protocol.due_ns <= now:
+                protocol.time_out()
+        for protocol in list(self.port.stalled):
+            if protocol.write_due_ns <= now:
+                protocol.check_write_progress()
+        for protocol in list(self.port.held):
+            if protocol.held_since_ns + <long long>PUBLISH_TIMEOUT_S * SECOND_NS <= now:
+                protocol.fail_held()
+        if self.commit_callbacks:
+            self.expire_commit_callbacks(now)
+        for protocol in list(self.port.closing):
+            if protocol.due_ns <= now:
+                protocol.abort()
+        self.retry_leaderless()
+        while self.port.forwarding:
+            protocol = self.port.forwarding[0]
+            if not protocol.is_upstream_timer_due(now):
+                break
+            self.port.forwarding.popleft()
+            protocol.check_upstream_timeout(now)
+        if self.port.streams:
+            count = len(self.port.streams)
+            self.heartbeats_due = min(self.heartbeats_due + count * 0.1 / HEARTBEAT_S, count)
+            while self.heartbeats_due >= 1.0 and self.port.streams:
+                self.heartbeats_due -= 1.0
+                protocol = self.port.streams.popleft()
+                if protocol.renew_heartbeat():
+                    self.port.streams.append(protocol)
+                    protocol.heartbeat()
+        if now - self.swept_ns >= SECOND_NS and not self.is_sweeping:
+            self.swept_ns = now
+            self._sweep()
+        if self.port.engine.is_dirty():
+            self.port.schedule()
+
+    def _sweep(self):
+        # Each call does bounded work and continues in the next loop iteration.
+        self.is_sweeping = self.port.engine.sweep(self.port.now())
+        if self.is_sweeping:
+            self.port.loop.call_soon(self._sweep)
+
+    def drain(self):
+        """End long polls and streams, and close each connection after its current response."""
+        cdef Protocol protocol
+        self.port.is_draining = True
+        if self.port.is_hot:
+            self.port.engine.is_draining = True
+        for protocol in list(self.port.connections):
+            protocol.drain()
+
+    def abort(self):
+        """Close every connection immediately."""
+        cdef Protocol protocol
+        for protocol in list(self.port.connections):
+            protocol.abort()

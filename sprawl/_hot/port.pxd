@@ -1,0 +1,50 @@
+from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.timing cimport Histogram, NodeTime
+from sprawl._hot.watches cimport Watches
+
+
+cdef class Port:
+    cdef object engine
+    cdef object host
+    cdef object loop
+    cdef object caps
+    cdef object reserve
+    cdef bint is_hot
+    cdef bint is_draining
+    cdef bint tick_scheduled
+    cdef NodeTime time
+    cdef unsigned long long next_id
+    cdef object wake_committer
+    cdef object read_disk
+    cdef object client_address
+    cdef object open_stream
+    cdef Histogram receive_time
+    cdef Histogram deliver_time
+    cdef Histogram tick_time
+    cdef Watches watches
+    cdef set connections
+    # Connections that are receiving a request head or body.
+    cdef set receiving
+    # Connections with a pending page read.
+    cdef set waiting
+    # Connections that are flushing before they close.
+    cdef set closing
+    # Connections whose write buffer is over its limit.
+    cdef set stalled
+    # Connections whose responses wait for a commit.
+    cdef list held
+    # Connections whose next request waits for a slot leader.
+    cdef list leaderless
+    # Connections with an upstream timer, in the order in which they were queued.
+    cdef object forwarding
+    # Streaming connections, in heartbeat order.
+    cdef object streams
+    # Connections whose page read has more to scan.
+    cdef object scanning
+    cdef bint is_scan_scheduled
+
+    cdef long long now(self) noexcept
+    cdef void schedule(self)
+    cdef bint fetch(self, object reader, object callback)
+    cdef void scan_soon(self, ConnectionCallbacks connection)
+    cdef void schedule_scan(self)

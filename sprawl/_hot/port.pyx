@@ -1,0 +1,115 @@
+# cython: language_level=3, freethreading_compatible=True
+"""State shared by the connections of one port, and the end of each tick.
+
+A tick is one iteration of the event loop. All of its publishes are sealed together, and then the
+waiting readers are woken.
+"""
+
+from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.timing cimport CLOCK_MONOTONIC, Histogram, NodeTime, read_clock
+from sprawl._hot.watches cimport Watches
+
+from collections import deque
+from functools import partial
+
+# The number of page reads that may scan for a match per loop iteration.
+cdef int SCANS_PER_TURN = 2
+
+
+cdef class Port:
+    """The services and timer queues that the connections of one port share.
+
+    Connections add themselves to the queues, and ``Listener`` services them.
+    """
+
+    def __init__(self, engine, host, loop, *, caps, is_hot, NodeTime time not None):
+        self.engine = engine
+        self.host = host
+        self.loop = loop
+        self.caps = caps
+        self.reserve = None
+        self.is_hot = is_hot
+        self.is_draining = False
+        self.tick_scheduled = False
+        self.time = time
+        self.next_id = 1
+        self.watches = Watches(engine, loop)
+        self.connections = set()
+        self.receiving = set()
+        self.waiting = set()
+        self.closing = set()
+        self.stalled = set()
+        self.scanning = deque()
+        self.is_scan_scheduled = False
+        self.streams = deque()
+        self.held = []
+        self.wake_committer = None
+        self.read_disk = None
+        self.client_address = None
+        self.open_stream = None
+        self.leaderless = []
+        self.forwarding = deque()
+        self.receive_time = Histogram()
+        self.deliver_time = Histogram()
+        self.tick_time = Histogram()
+
+    cdef long long now(self) noexcept:
+        return self.time.now()
+
+    cdef void schedule(self):
+        # The health port must not end ticks: it would consume the main port's wake-ups.
+        if self.is_hot and not self.tick_scheduled:
+            self.tick_scheduled = True
+            self.loop.call_soon(self._end_tick)
+
+    def _end_tick(self):
+        cdef long long started = read_clock(CLOCK_MONOTONIC)
+        self.tick_scheduled = False
+        woken, created, has_commit = self.engine.end_tick(self.now())
+        if has_commit:
+            self.wake_committer()
+        if created:
+            self.watches.add_topics(created)
+        if woken:
+            self.watches.wake_readers(woken)
+        cdef long long elapsed = read_clock(CLOCK_MONOTONIC) - started
+        self.tick_time.add(elapsed)
+
+    cdef bint fetch(self, object reader, object callback):
+        """Load the page that ``reader`` needs, then call ``callback(succeeded)``.
+
+        Return False, and never call back, if it needs no page.
+        """
+        want = reader.want
+        if want is None:
+            return False
+        self.read_disk(want, partial(self._fetched, reader, callback))
+        return True
+
+    def _fetched(self, reader, callback, page):
+        if page is not None:
+            reader.feed(page)
+        callback(page is not None)
+
+    # Page reads that scan for a match
+
+    cdef void scan_soon(self, ConnectionCallbacks connection):
+        self.scanning.append(connection)
+        self.schedule_scan()
+
+    cdef void schedule_scan(self):
+        if self.scanning and not self.is_scan_scheduled:
+            self.is_scan_scheduled = True
+            self.loop.call_soon(self._scan)
+
+    def _scan(self):
+        cdef ConnectionCallbacks connection
+        cdef int turn
+        self.is_scan_scheduled = False
+        for turn in range(SCANS_PER_TURN):
+            if not self.scanning:
+                return
+            connection = self.scanning.popleft()
+            # A read that has more to scan rejoins the back of the queue.
+            connection.take_scan_turn()
+        self.schedule_scan()
