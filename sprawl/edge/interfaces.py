@@ -1,10 +1,8 @@
-"""The border between the compiled protocol and the cold half of the edge, as Protocols.
+"""The interfaces between the compiled protocol (``sprawl._hot``) and the Python edge.
 
-In: nothing. Out: the types both sides hold to. ``sprawl/_hot/protocol.pyx`` parses every request;
-what it does not answer itself it hands to a ``Host`` and goes on with the next pipelined request
-only after ``finish``. Invariants: one cold request of a connection is open at a time; after
-``take_over`` the connection belongs to its handler; nothing is written after ``finish`` or
-``close``.
+The compiled protocol parses every request. It passes those that it does not serve natively ("cold"
+requests) to a ``Host``, one at a time per connection: the next pipelined request waits for
+``finish``. Nothing may be written after ``finish`` or ``close``.
 """
 
 import asyncio
@@ -20,7 +18,7 @@ Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 
 
 class ColdRequest(Protocol):
-    """A parsed, limited and de-chunked request; header names are lower case."""
+    """A parsed request for Python to handle. Its body is complete and within the size limits."""
 
     @property
     def method(self) -> str:
@@ -32,7 +30,7 @@ class ColdRequest(Protocol):
 
     @property
     def query(self) -> bytes:
-        """What stands behind the question mark."""
+        """The raw query string, without the question mark."""
 
     @property
     def headers(self) -> list[tuple[bytes, bytes]]:
@@ -48,44 +46,44 @@ class ColdRequest(Protocol):
 
     @property
     def consumer_call(self) -> tuple[str, str] | None:
-        """Subscription and verb, for a plain call of a consumer that takes and gives JSON."""
+        """The subscription name and verb if this is a plain JSON consumer request, else None."""
 
 
 class UpgradeHandler(Protocol):
-    """Who gets a connection's bytes after ``take_over``."""
+    """Receives a connection's events after ``Connection.take_over``."""
 
     def feed(self, data: bytes) -> None:
-        """Bytes from the client, in order."""
+        """Process the next bytes from the client."""
 
     def closed(self) -> None:
-        """The connection is gone; called once."""
+        """Handle the loss of the connection. Called once."""
 
     def write_paused(self) -> None:
-        """The write buffer is above its budget: stop producing."""
+        """Stop producing output, because the write buffer is full."""
 
     def write_resumed(self) -> None:
-        """The write buffer is below its budget again."""
+        """Resume output, because the write buffer has drained."""
 
 
 class Body(Protocol):
-    """The body of an answer that goes on, for who writes without its task."""
+    """A streaming response body that callbacks can write to from outside the request's task."""
 
     @property
     def is_open(self) -> bool:
-        """Whether the client takes more of it now."""
+        """Whether the client can accept more data now."""
 
     def write(self, data: bytes) -> None:
-        """Queues bytes of it, in the order of all calls; ``data`` is not empty."""
+        """Append non-empty ``data`` to the body."""
 
     def prepare_end(self, data: bytes) -> None:
-        """Has it end in order with these bytes, should its task be cancelled while it waits for the client."""
+        """Set the final bytes with which to end the body cleanly if its task is cancelled."""
 
     def break_off(self) -> None:
-        """Says that this node gives no more of it: one that reads it for a client asks another for the rest."""
+        """Mark the stream as interrupted, so that a forwarding node resumes it elsewhere."""
 
 
 class Connection(Protocol):
-    """One client connection, as its cold requests see it."""
+    """A client connection, as seen by Python request handlers."""
 
     @property
     def peer(self) -> tuple[str, int]:
@@ -93,134 +91,134 @@ class Connection(Protocol):
 
     @property
     def is_forwarded(self) -> bool:
-        """Whether another node reads the answers for its client."""
+        """Whether another node is proxying this connection for the client."""
 
     @property
     def is_closing(self) -> bool:
-        """Whether nothing can be sent any more."""
+        """Whether the connection is closed or closing."""
 
     @property
     def is_paused(self) -> bool:
-        """Whether the write buffer is above its budget."""
+        """Whether the write buffer is full."""
 
     def write(self, data: bytes) -> None:
-        """Queues bytes of the current answer; dropped when the connection is closing."""
+        """Queue bytes of the current response. They are dropped if the connection is closing."""
 
     def finish(self, close: bool) -> None:
-        """Ends the current answer; with ``close`` the connection ends after it."""
+        """Complete the current response, then close the connection if ``close`` is true."""
 
     async def drained(self) -> None:
-        """Returns once the write buffer is below its budget or the connection is gone."""
+        """Wait until the write buffer has drained or the connection is lost."""
 
     def take_over(self, handler: UpgradeHandler) -> None:
-        """Gives all further bytes to ``handler``; the connection is no longer HTTP.
+        """Stop parsing HTTP and pass all further input to ``handler``.
 
-        While the write buffer is above its budget the client is not read, so that one that only
-        sends cannot make its answers pile up.
+        Reading pauses while the write buffer is full, so that responses cannot pile up for a client
+        that never reads.
         """
 
     def choke(self, is_choked: bool) -> None:
-        """Stops reading the client, until it is called with false."""
+        """Pause reading from the client if ``is_choked`` is true, else resume it."""
 
     def close(self) -> None:
-        """Closes after what is queued was sent."""
+        """Close the connection after sending the queued data."""
 
     def abort(self) -> None:
-        """Closes now; what is queued is dropped."""
+        """Close the connection immediately, discarding queued data."""
 
     def dismiss(self) -> None:
-        """The same for a client that says nothing: a node that forwards for it drops it, too."""
+        """Abort an unresponsive client's connection, including at a node that forwards for it."""
 
 
 class Host(Protocol):
-    """Who answers what the compiled protocol does not."""
+    """Handles the requests that the compiled protocol does not serve natively."""
 
     def request(self, protocol: Connection, request: ColdRequest) -> None:
-        """A complete cold request; answered by ``write`` and ``finish``, now or later."""
+        """Handle a request by calling ``write`` and ``finish``, now or later."""
 
     def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
-        """A WebSocket handshake; answered by ``take_over``, or like a request."""
+        """Handle a WebSocket handshake by calling ``take_over`` or sending an HTTP response."""
 
     def disconnected(self, protocol: Connection) -> None:
-        """The client is gone; what runs for it is cancelled."""
+        """Cancel any work for a client that has disconnected."""
 
     def ended(self, protocol: Connection) -> None:
-        """The client sends no more while it waits for an answer; it may be gone, which cannot be seen."""
+        """Handle end of input during a request. The client has half-closed or disconnected."""
 
 
 class Sink(Protocol):
-    """Who is told what another node answers on a stream; ``sprawl.cluster.forward.streams.Sink``."""
+    """Receives the remote node's side of a forwarded stream."""
 
     def fed(self, data: bytes) -> None:
-        """Bytes, in order."""
+        """Process the next response bytes."""
 
     def ended(self, unseen: int) -> None:
-        """The other node is done; of our bytes it did not look at the last ``unseen``."""
+        """Handle a clean close. The remote node did not process the last ``unseen`` bytes sent."""
 
     def cut(self, unseen: int) -> None:
-        """The stream is gone; the last ``unseen`` bytes written certainly did not get there."""
+        """Handle a broken stream. The last ``unseen`` bytes sent are known not to have arrived."""
 
     def write_paused(self) -> None:
-        """The other node takes nothing more at the moment."""
+        """Stop sending, because the remote node applies backpressure."""
 
     def write_resumed(self) -> None:
-        """It does again."""
+        """Resume sending to the remote node."""
 
 
 class Stream(Protocol):
-    """Requests of one client on their way to another node."""
+    """A byte stream that forwards one client's requests to another node."""
 
     def write(self, data: bytes) -> None:
-        """Sends bytes, in order."""
+        """Send request bytes, in order."""
 
     def end(self) -> None:
-        """The client has sent everything."""
+        """Signal the end of the client's input."""
 
     def reset(self) -> None:
-        """The client is gone; the sink hears nothing more."""
+        """Abort the stream. Its sink receives no further calls."""
 
     def pause(self) -> None:
-        """The client takes no answers at the moment."""
+        """Pause responses while the client is not reading."""
 
     def resume(self) -> None:
-        """It does again."""
+        """Resume responses."""
 
 
 class OpenStream(Protocol):
-    """Opens a stream to a node, this one or another; ``sprawl.cluster.forward.Forwarding.open``."""
+    """Opens a forwarding stream to another node or to this one."""
 
     def __call__(self, node_id: str, address: str, port: int, hops: int, sink: Sink) -> Stream:
-        """For a client with this address, whose requests arrive there forwarded ``hops`` times."""
+        """Open a stream for the client at ``address``. ``hops`` is the hop count on arrival."""
 
 
 class Watcher(Protocol):
-    """Tells readers of the log that there is something new, and publishers that it is on disk."""
+    """Notifies readers of new messages, and writers when their data is durable."""
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Calls ``callback`` once per tick in which the reader has new data, until unwatched."""
+        """Call ``callback`` once in each tick in which the reader has new data."""
 
     def park(self, reader: object) -> None:
-        """Calls nobody for the reader until ``unpark``; harmless when it is not watched."""
+        """Suspend the reader's notifications until ``unpark``. Ignores unwatched readers."""
 
     def unpark(self, reader: object) -> None:
-        """The calls go on."""
+        """Resume the reader's notifications."""
 
     def unwatch(self, reader: object) -> None:
-        """Ends the calls; harmless when the reader is not watched."""
+        """Stop notifying the reader. Ignores unwatched readers."""
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """Reads from disk what the reader wants, then calls back whether it was fed.
+        """Start the disk read that the reader needs. Return False if it needs none.
 
-        False when it wants nothing from disk: then nothing is called.
+        If a read was started, ``callback`` receives True if it succeeds.
         """
 
     def when_synced(
         self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
     ) -> None:
-        """Calls ``callback(True)`` once ``mark`` is on disk, in the order of the calls.
+        """Call ``callback(True)`` once commit sequence ``mark`` is durable, in registration order.
 
-        With False when nobody will know whether it is: another node leads now, or it took longer than a publish may. Who
-        ``is_patient`` waits on.
+        Calls it with False if leadership changes or the publish timeout passes, leaving the outcome
+        unknown. ``is_patient`` disables the timeout.
         """
 
 
@@ -229,54 +227,54 @@ class Listener(Watcher, Protocol):
 
     @property
     def factory(self) -> Callable[[], asyncio.BaseProtocol]:
-        """Makes the protocol of one connection."""
+        """The asyncio protocol factory for new connections."""
 
     def use_disk(
         self,
         wake_committer: Callable[[], None],
         read_disk: Callable[[Want, Callable[[Page | None], None]], None],
     ) -> None:
-        """Connects the disk tier: who is woken when there is something to write, who reads."""
+        """Attach the disk tier's callbacks for committing pending writes and reading pages."""
 
     def use_reserve(self, take: Callable[[asyncio.Transport], None]) -> None:
-        """``take`` gets the connections of clients that are above the bounds, instead of their refusal."""
+        """Pass connections that exceed the limits to ``take`` instead of rejecting them."""
 
     def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
 
     def use_forwarder(self, open_stream: OpenStream) -> None:
-        """Connects the other nodes: who opens a stream to one of them for a client."""
+        """Set the function that opens forwarding streams to other nodes."""
 
     @property
     def open_stream(self) -> OpenStream | None:
-        """Who does; None before there are others."""
+        """The function set by ``use_forwarder``, or None until the node has a cluster."""
 
     def synced(self, end_lsn: int, mark: int) -> None:
-        """Everything up to ``mark`` is on disk: what waited for it goes on."""
+        """Release the responses and readers waiting for writes up to ``mark`` to reach the disk."""
 
     def heard(self, woken: list[int]) -> None:
-        """Another node has brought or taken something: what waited for it goes on."""
+        """Wake the readers and responses that replication progress has unblocked."""
 
     def turn_away(self) -> None:
-        """Whoever waits for an answer is told that its outcome is unknown."""
+        """Fail all requests that are waiting for durability, with an unknown outcome."""
 
     def read_page(self, want: Want, done: Callable[[Page | None], None]) -> None:
-        """Reads a page from disk and calls ``done`` with it, None when it cannot be read."""
+        """Read a page from disk and pass it to ``done``, or pass None if the read fails."""
 
     def histograms(self) -> dict[str, tuple[list[int], int]]:
-        """Time spent per stage: name → (counts by powers of two, sum in nanoseconds)."""
+        """Return the latency of each stage as power-of-two bucket counts and a sum in ns."""
 
     def tick(self) -> None:
-        """Does what is due by time alone: heartbeats, waits, deadlines of slow requests."""
+        """Run periodic work: heartbeats, long-poll timeouts and slow-request deadlines."""
 
     def drain(self) -> None:
-        """Closes idle connections now, others after their open answer.
+        """Close idle connections now and busy ones after their current response.
 
-        Long polls and streams end with what they have.
+        Long polls and streams end with the messages they already have.
         """
 
     def abort(self) -> None:
-        """Closes every connection now."""
+        """Close all connections immediately."""
 
 
 class NewListener(Protocol):
@@ -295,4 +293,4 @@ class NewListener(Protocol):
         caps: ConnectionCaps,
         is_hot: bool,
     ) -> Listener:
-        """A listener that hands cold requests to ``host``."""
+        """Create a listener that passes non-native requests to ``host``."""

@@ -117,8 +117,8 @@ def test_a_parked_reader_is_not_woken(port: Port) -> None:
 
 
 def test_a_handler_error_closes_only_its_connection(port: Port) -> None:
-    loop, met = port.loop, list[object]()
-    loop.set_exception_handler(lambda _, context: met.append(context["exception"]))
+    loop, raised = port.loop, list[object]()
+    loop.set_exception_handler(lambda _, context: raised.append(context["exception"]))
 
     async def ask() -> None:
         server = await loop.create_server(port.listener.factory, "127.0.0.1", 0)
@@ -131,4 +131,4 @@ def test_a_handler_error_closes_only_its_connection(port: Port) -> None:
         server.close()
 
     loop.run_until_complete(ask())
-    assert [type(error) for error in met] == [AttributeError]
+    assert [type(error) for error in raised] == [AttributeError]
