@@ -124,7 +124,7 @@ impl Chunks {
     }
 }
 
-/// What the body of a response must contain, checked on the first few and then on every 64th.
+/// Required body content, checked on the first few responses and then on every 64th.
 #[derive(Clone)]
 pub struct Expected {
     pub token: &'static [u8],

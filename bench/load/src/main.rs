@@ -31,10 +31,10 @@ use args::Args;
 const USAGE: &str = "\
 sprawl-load COMMAND --addr HOST:PORT [options]        one JSON line on stdout; exit 1 when the load failed
 
-Publish, closed loop (a prepared unit again and again, window per connection by answers):
+Publish, closed loop (repeats a prepared request, with an in-flight window per connection):
   http-post     --path P --body raw|json-publish|constant-file [--file F] [--content-type T] [--pipeline K]
                 [--batch 100 --form binary|json|ndjson] [--rate R: open loop, R requests a second]
-                [--nap US: with --rate, sleep between two looks and leave the core to others]
+                [--nap US: with --rate, sleep between polls instead of spinning]
                 [--messages N: stop after N] (`{n}` in --path is a running number)
   nats-pub      --batch 100 --window 1000        one PING per batch ends it
   jetstream-pub --batch 100 --window 1000        acks counted on an inbox per connection
