@@ -1,6 +1,7 @@
-"""``python -m tests.sim``: runs simulated clusters, and says what came of them; ends with 1 when something did not hold.
+"""Run simulated clusters and print statistics. Exit with status 1 if an invariant is violated.
 
-``--first 7 --seeds 1`` repeats one seed. ``--bug NAME`` plants a defect first, which has to be found.
+``--first 7 --seeds 1`` replays one seed. ``--bug NAME`` first injects a bug, which should make the
+run fail.
 """
 
 import argparse
@@ -13,20 +14,20 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.sim.cover import LINES_MIN, tell
+from tests.sim.cover import LINES_MIN, report_coverage
 from tests.sim.planted import BUGS
-from tests.sim.runner import Report, run, told
+from tests.sim.runner import Report, format_failures, run
 
-# Most are found by one of the first twenty seeds, the rarest by one of some hundred.
+# Most bugs are detected within twenty seeds, and the rarest within a few hundred.
 BUG_SEEDS_MAX = 2_000
 LONG_SEEDS_MIN = 20_000
 
 
-def _note(
+def _write_report(
     folder: Path, report: Report, took_s: float, command: str, lines_percent: float, nodes: int
 ) -> None:
-    """Writes the figures as the fault tests write theirs; those of ``--lines`` are a row of their own."""
-    row, title = "fault-simulation", "whole clusters in one process, from seeds"
+    """Write the statistics in the fault tests' format. ``--lines`` gets its own row."""
+    row, title = "fault-simulation", "deterministic cluster simulation"
     figures: dict[str, float] = {
         "seeds": report.seeds,
         "clusters of two beside them": report.pairs,
@@ -44,11 +45,11 @@ def _note(
         "seconds": round(took_s),
     }
     if report.seeds >= LONG_SEEDS_MIN:
-        row, title = f"{row}-long", "the same in one long run"
+        row, title = f"{row}-long", "deterministic cluster simulation, long run"
     if nodes:
-        row, title = "fault-simulation-large", f"the same with {nodes} nodes in each"
+        row, title = "fault-simulation-large", f"cluster simulation with {nodes} nodes"
     if lines_percent:
-        row, title = f"{row}-lines", "lines of the cluster's cores that simulated lives run"
+        row, title = f"{row}-lines", "line coverage of the cluster simulation"
         figures = {"seeds": report.seeds, "percent": round(lines_percent, 1)}
     _write(folder, row, title, command, figures)
 
@@ -68,7 +69,7 @@ def _write(folder: Path, row: str, title: str, command: str, figures: dict[str, 
 
 
 def _find_bugs(first: int, results: Path | None) -> int:
-    """Plants each defect in turn; how many were not found."""
+    """Inject each bug in turn, and return how many were not detected."""
     missed = 0
     for bug in BUGS:
         report = run(first, BUG_SEEDS_MAX, bug=bug, failures_max=1)
@@ -77,59 +78,59 @@ def _find_bugs(first: int, results: Path | None) -> int:
         sys.stdout.write(f"{bug}: {f'found by seed {seeds}' if seeds else 'NOT FOUND'}\n")
     if results is not None:
         figures: dict[str, float] = {"planted": len(BUGS), "found": len(BUGS) - missed}
-        title = "defects that were planted in the cluster's cores, one at a time"
+        title = "bugs injected into the cluster simulation, one at a time"
         _write(results, "fault-simulation-bugs", title, "python -m tests.sim --bugs", figures)
     return missed
 
 
 def main() -> int:
-    """Runs the command."""
+    """Run the command line and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
-    parser.add_argument("--seeds", type=int, default=2_000, help="how many")
-    parser.add_argument("--first", type=int, default=0, help="the first of them")
-    parser.add_argument("--seconds", type=float, default=1e9, help="after which none is begun")
-    parser.add_argument("--processes", type=int, default=0, help="0: one for each processor")
-    parser.add_argument("--nodes", type=int, default=0, help="of each cluster; 0: three to five")
-    parser.add_argument("--bug", default="", choices=["", *BUGS], help="a defect to plant")
-    parser.add_argument("--bugs", action="store_true", help="plant all, one after another")
-    parser.add_argument("--results", type=Path, help="a folder for the figures")
+    parser.add_argument("--seeds", type=int, default=2_000, help="number of seeds")
+    parser.add_argument("--first", type=int, default=0, help="first seed")
+    parser.add_argument("--seconds", type=float, default=1e9, help="time limit for starting seeds")
+    parser.add_argument("--processes", type=int, default=0, help="workers; 0: one per CPU")
+    parser.add_argument("--nodes", type=int, default=0, help="cluster size; 0: three to five")
+    parser.add_argument("--bug", default="", choices=["", *BUGS], help="a bug to inject")
+    parser.add_argument("--bugs", action="store_true", help="check that every bug is detected")
+    parser.add_argument("--results", type=Path, help="directory for result files")
     parser.add_argument(
         "--lines",
         action="store_true",
-        help=f"which lines of the cores are run: {LINES_MIN} %% at least",
+        help=f"measure line coverage and require {LINES_MIN}%%",
     )
-    given = parser.parse_args()
-    if given.bugs:
-        return 1 if _find_bugs(given.first, given.results) else 0
+    args = parser.parse_args()
+    if args.bugs:
+        return 1 if _find_bugs(args.first, args.results) else 0
     began_s, percent = time.monotonic(), 0.0
     with tempfile.TemporaryDirectory(prefix="sprawl-sim-lines-") as folder:
-        lines = Path(folder) if given.lines else None
+        lines = Path(folder) if args.lines else None
         report = run(
-            given.first,
-            given.seeds,
-            processes=given.processes,
-            seconds=given.seconds,
-            bug=given.bug,
-            failures_max=1 if given.bug else 3,
+            args.first,
+            args.seeds,
+            processes=args.processes,
+            seconds=args.seconds,
+            bug=args.bug,
+            failures_max=1 if args.bug else 3,
             lines=lines,
-            nodes=given.nodes,
+            nodes=args.nodes,
         )
         took_s = time.monotonic() - began_s
         if lines is not None:
-            percent = tell(lines)
+            percent = report_coverage(lines)
     for name in report.__dataclass_fields__:
         if name != "failures":
             sys.stdout.write(f"{name}: {getattr(report, name)}\n")
     seed_s = report.cpu_s / max(1, report.seeds)
-    sys.stdout.write(f"{took_s:.1f} s, {seed_s:.3f} s of a processor a seed\n")
-    sys.stdout.write(told(report, given.bug))
-    if given.results is not None:
-        command = f"make sim SEEDS={report.seeds} FIRST={given.first}"
-        if given.nodes:
-            command = f"python -m tests.sim --nodes {given.nodes} --first {given.first} --seeds {report.seeds}"
-        _note(given.results, report, took_s, command, percent, given.nodes)
-    if given.lines and percent < LINES_MIN:
-        sys.stdout.write(f"{percent:.1f} % of the lines of the cores are run, not {LINES_MIN} %\n")
+    sys.stdout.write(f"{took_s:.1f} s, {seed_s:.3f} CPU seconds per seed\n")
+    sys.stdout.write(format_failures(report, args.bug))
+    if args.results is not None:
+        command = f"make sim SEEDS={report.seeds} FIRST={args.first}"
+        if args.nodes:
+            command = f"python -m tests.sim --nodes {args.nodes} --first {args.first} --seeds {report.seeds}"
+        _write_report(args.results, report, took_s, command, percent, args.nodes)
+    if args.lines and percent < LINES_MIN:
+        sys.stdout.write(f"line coverage is {percent:.1f}%, below the required {LINES_MIN}%\n")
         return 1
     return 1 if report.failures else 0
 

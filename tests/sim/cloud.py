@@ -1,9 +1,8 @@
-"""The cloud tier of simulated nodes: the product's own, over a simulated object store and on the virtual clock.
+"""Runs the real cloud tier against a simulated object store, on the virtual clock.
 
-In: windows that the nodes seal, who leads them, what goes wrong with the store. Out: objects in one bucket, windows that leave the disks.
-Invariants: a window leaves a disk once all of it lies in the bucket, whole; once everything has moved, each message is there once. Real
-are the mover and all that it plans (``CloudTier``), what builds and compares objects, the store of the log with its manifests and what
-others learn of them; the loop, the links and the disk around them are not. Source: docs/design/cloud.md.
+Upload planning, object building and verification, and manifest storage are production code. The
+event loop, links and disk tier are simulated. A log segment may be deleted only when the bucket has
+all of its messages, and in the end the bucket must have each message exactly once.
 """
 
 import asyncio
@@ -62,39 +61,39 @@ if TYPE_CHECKING:
     from sprawl.worker.host import Worker
     from tests.sim.host import Host
 
-# How many lives have a cloud tier: they cost three times as much.
+# The fraction of runs that have a cloud tier. They are three times as expensive.
 share = 1 / 64
 CLUSTER_ID: Final = "c" * 32
 PREFIX: Final = cluster_prefix(CLUSTER_ID)
 _PLACE: Final = StorePlace("simulated", "bucket")
 _SNAPSHOT: Final = 4
-_REQUEST, _ANSWER, _FAILURE = 0, 1, 2
+_REQUEST, _RESPONSE, _FAILURE = 0, 1, 2
 # Followers send this request every second; it is not a step of an upload.
 _SYNC_OWNERSHIP: Final = b"\x92\x09"
 _HEAD: Final = struct.Struct("<BQ")
-# Seconds in which a list may not show what was put.
+# How long a listing may omit a new object.
 _STALE_S: Final = 2
 _SEAL_S: Final = 10.0
 _ASK_S: Final = 40.0
 
 Offsets = Counter[tuple[int, int, int]]
-"""Topic id, partition and offset of messages, and how often they are there."""
+"""The number of copies of each message, by topic id, partition and offset."""
 
 
 class Bucket:
-    """The object store of a life: an answer may be an error whatever was done, what is put may be put in part, lists may be old."""
+    """An object store with errors before or after a request, partial writes and stale listings."""
 
     def __init__(self, rng: Random, now_ns: Callable[[], int]) -> None:
         self._rng: Final = rng
         self._now_ns: Final = now_ns
-        # As the first node has put it before others held its log.
+        # The first node would have written this before replication started.
         history = f'{{"version":1,"cluster_id":"{CLUSTER_ID}","history":"{CLUSTER_ID}"}}'
         self._objects: Final = {PREFIX + HISTORY_KEY: (history.encode(), 0)}
-        self.trouble = 0.05
-        """How often something goes wrong with a request."""
+        self.fault_rate = 0.05
+        """The probability of each kind of fault."""
 
     def _may_fail(self) -> None:
-        if self._rng.random() < self.trouble:
+        if self._rng.random() < self.fault_rate:
             raise StoreUnreachable("the store answered 503")
 
     def put(
@@ -103,7 +102,7 @@ class Bucket:
         self._may_fail()
         if create_only and key in self._objects:
             raise ObjectExists(f"{key} is there")
-        is_whole = create_only or self._rng.random() >= self.trouble
+        is_whole = create_only or self._rng.random() >= self.fault_rate
         kept = bytes(data) if is_whole else bytes(data)[: len(data) // 2]
         self._objects[key] = kept, self._now_ns()
         self._may_fail()
@@ -129,7 +128,7 @@ class Bucket:
         self, prefix: str, deadline: Deadline, *, after: str = "", limit: int = 1_000
     ) -> Sequence[ObjectInfo]:
         self._may_fail()
-        is_stale = self._rng.random() < self.trouble
+        is_stale = self._rng.random() < self.fault_rate
         until_ns = self._now_ns() - is_stale * _STALE_S * SECOND_NS
         keys = sorted(key for key in self._objects if key.startswith(prefix) and key > after)
         shown = [key for key in keys if self._objects[key][1] <= until_ns]
@@ -155,17 +154,17 @@ class Bucket:
         del deadline
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because there are no resources to release."""
 
     def messages(self) -> Offsets:
-        """Whatever lies in whole segments, named by a manifest or not."""
+        """Count the messages in all segment objects that match their manifest's checksum."""
         found: Offsets = Counter()
         for key, (data, _) in self._objects.items():
             if key.startswith(PREFIX + MANIFESTS_PREFIX):
                 try:
                     manifest = SegmentManifest(data)
                 except SprawlError:
-                    # Put in part, and not yet again.
+                    # A partial write that has not been retried yet.
                     continue
                 segment, _ = self._objects.get(PREFIX + manifest.key, (b"", 0))
                 if hashlib.sha256(segment).digest() == manifest.sha256:
@@ -174,12 +173,12 @@ class Bucket:
         return found
 
     def segments_count(self) -> int:
-        """Objects that a query would read."""
+        """Return the number of data objects."""
         return sum(key.startswith(PREFIX + DATA_PREFIX) for key in self._objects)
 
 
 class _Objects(ObjectWork):
-    """Calls to a bucket that is there."""
+    """The worker's object store handlers, connected to a simulated bucket."""
 
     def __init__(self, bucket: Bucket) -> None:
         super().__init__()
@@ -190,25 +189,25 @@ class _Objects(ObjectWork):
 
 
 class Shelf:
-    """The windows of a node's log as its cloud tier has them, with all states; outlives the process."""
+    """A node's log segments and state records in a real ``LogStore``, which survives crashes."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(parents=True)
         self.store: Final = LogStore(folder, disk_bytes_max=0, is_new=True, clock=SystemClock())
-        # As a copy of the log says it.
+        # A snapshot from the first node would contain these records.
         ours = bytes.fromhex(CLUSTER_ID)
         self.store.put_commit((), state={HISTORY_STATE: ours, CLUSTER_STATE: ours})
         self.windows: Final = Windows(self.store)
         self.begin_process()
 
     def begin_process(self) -> None:
-        """A process learns what the states say."""
+        """Reload the catalogue from the store, as at startup."""
         self.catalogue = Catalogue(self.store)
         for _ in self.catalogue.load():
             pass
 
     def seal(self, header: Any, items: Any, data: bytes) -> None:
-        """Takes in a window that was sealed, and what others say there of the cloud."""
+        """Store a sealed log segment, and apply the cloud manifest records in it."""
         window = window_of(header)
         snapshot = (bytes(value) for key, value in items if key[8] == _SNAPSHOT)
         learned = learn(self.store, self.catalogue, self.windows.all, window, items)
@@ -222,7 +221,7 @@ class Shelf:
 
 
 class _Disk:
-    """The disk tier of a process, as its cloud tier asks it."""
+    """The disk tier interface that the cloud tier uses."""
 
     def __init__(self, host: "Host", bucket: Bucket, shelf: Shelf) -> None:
         self._host: Final = host
@@ -238,7 +237,7 @@ class _Disk:
         return True
 
     def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
-        """Nothing is shed here."""
+        """Do nothing, because the simulation never prunes replicas."""
         return nullcontext()
 
     async def durable(self, end_lsn: int) -> None:
@@ -271,15 +270,17 @@ class _Disk:
         return self._host.disk.sealed_lsn
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        raise AssertionError(f"no disk is damaged, and offset {offset} of {topic_id} is asked for")
+        raise AssertionError(f"unexpected repair read of offset {offset} in topic {topic_id}")
 
     async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
-        """Lets a window go, of which the bucket has everything."""
+        """Delete a local log segment, asserting that the bucket has all of its messages."""
         shelf, name = self._shelf, self._host.name
         held = self._host.disk.offsets(window.first_lsn, window.end_lsn)
         missing = held - self._bucket.messages().keys()
-        assert not missing, f"{name} lets go of {missing}, which the bucket does not have"
-        assert lost is None or not lost(window), f"nobody can read some of what {name} lets go of"
+        assert not missing, f"{name} deletes {missing}, which the bucket does not have"
+        assert lost is None or not lost(window), (
+            f"{name} deletes data that is unreadable in the bucket"
+        )
         for states in states_of_window(shelf.store, window, lambda _: True):
             await self.put_states(states)
         for _ in shelf.store.drop_window(window.first_lsn, window.end_lsn):
@@ -289,7 +290,7 @@ class _Disk:
 
 
 class _Worker:
-    """The worker process: what it does takes its time, and place whether the node's process ends meanwhile or not."""
+    """The worker process. Calls run after a delay, even if the node has crashed meanwhile."""
 
     is_stopped = False
 
@@ -320,14 +321,14 @@ class _Worker:
                 answer = error
             world.at(self._host, 0, _settle, future, answer)
 
-        is_slow = world.rng.random() < self._bucket.trouble / 2
+        is_slow = world.rng.random() < self._bucket.fault_rate / 2
         world.later(world.rng.uniform(1, 4) if is_slow else world.rng.uniform(0.001, 0.05), act)
         answer: Answer = await future
         return answer
 
 
 class _Links:
-    """Requests between nodes on the channel of the cloud tier."""
+    """Request/response calls between nodes on the cloud channel."""
 
     def __init__(self, host: "Host", loop: Loop, bucket: Bucket) -> None:
         self._host: Final = host
@@ -348,13 +349,13 @@ class _Links:
     ) -> "asyncio.Future[bytes]":
         number, future, world = next(self._numbers), self._loop.create_future(), self._host.world
         is_poll = body.startswith(_SYNC_OWNERSHIP)
-        if not is_poll and world.rng.random() < 4 * self._bucket.trouble:
-            # It has recorded the slots that it leads, and others those that they lead, perhaps.
+        if not is_poll and world.rng.random() < 4 * self._bucket.fault_rate:
+            # Crash mid-upload, when only some slots may have recorded the manifest.
             world.later(world.rng.uniform(0, 0.01), world.kill_at_once, self._host)
         if not self._host.send(node_id, channel, _HEAD.pack(_REQUEST, number) + body):
             raise ConnectionFailed(f"there is no link to node {node_id}")
         self._open[number] = node_id, future
-        self._loop.call_later(timeout_s, self._end, number, Timeout("no answer in time"))
+        self._loop.call_later(timeout_s, self._end, number, Timeout("the request timed out"))
         return future
 
     def _end(self, number: int, answer: object) -> None:
@@ -362,7 +363,7 @@ class _Links:
             _settle(self._open.pop(number)[1], answer)
 
     def lose(self, peer: str) -> None:
-        """There is no link any more: nobody knows what became of what was asked."""
+        """Fail all pending calls to a disconnected peer."""
         for number in [number for number, (asked, _) in self._open.items() if asked == peer]:
             self._end(number, ConnectionFailed(f"the link to node {peer} ended"))
 
@@ -372,18 +373,18 @@ class _Links:
         if kind == _REQUEST:
             self._loop.create_task(self._serve(peer, number, rest))
         else:
-            self._end(number, rest if kind == _ANSWER else error_for(*orjson.loads(rest)))
+            self._end(number, rest if kind == _RESPONSE else error_for(*orjson.loads(rest)))
 
     async def _serve(self, peer: str, number: int, body: bytes) -> None:
         try:
-            kind, found = _ANSWER, await self._answer(peer, body)
+            kind, found = _RESPONSE, await self._answer(peer, body)
         except SprawlError as error:
             kind, found = _FAILURE, orjson.dumps((error.code, error.detail))
         self._host.send(peer, Channel.CLOUD, _HEAD.pack(kind, number) + found)
 
 
 class Cloud:
-    """The cloud tier of one process; it begins once several nodes hold the log."""
+    """One node's cloud tier, which starts once the log is replicated."""
 
     def __init__(self, host: "Host", bucket: Bucket, shelf: Shelf) -> None:
         self._host: Final = host
@@ -395,7 +396,7 @@ class Cloud:
         self._tier: CloudTier | None = None
 
     def start(self) -> None:
-        """Others hold the log as well, or did."""
+        """Start the tier unless it is running."""
         if self._tier is None:
             self._loop.within(self._start)
 
@@ -414,8 +415,8 @@ class Cloud:
             age_s=1,
             local_bytes_max=1 << 30,
             now_ns=host.node_ns,
-            run=_unread,
-            look=_unread,
+            run=_unexpected_read,
+            look=_unexpected_read,
             stands=host.log.stands,
             others=lambda: moves,
         )
@@ -426,38 +427,38 @@ class Cloud:
         ownership.member_locations.add(ownership.location)
         ownership.set_fence = _never_fenced  # type: ignore[method-assign]
         moves = TieringRpc(host.name, cast("Links", self._links), lambda: host.state, tier)
-        self._loop.create_task(_live(tier, host.world.rng)).add_done_callback(
+        self._loop.create_task(_run_tier(tier, host.world.rng)).add_done_callback(
             lambda task: task.result()
         )
 
     def lead(self) -> None:
-        """This node is the home."""
+        """Tell the tier that this node has become the coordinator."""
         if self._tier is not None:
-            epochs = sum(stand[1] for stand in self._host.log.stands())
+            epochs = sum(position[1] for position in self._host.log.stands())
             self._loop.within(partial(self._tier.lead, epochs))
 
     def follow(self) -> None:
-        """Another node is, or nobody."""
+        """Tell the tier that this node is no longer the coordinator."""
         if self._tier is not None:
             self._loop.within(self._tier.follow)
 
     def hear(self, peer: str, body: bytes) -> None:
-        """A message of another node's."""
+        """Handle a peer's message on the cloud channel."""
         if self._tier is not None:
             self._loop.within(partial(self._links.hear, peer, body))
 
     def lose(self, peer: str) -> None:
-        """The link to a node ended."""
+        """Handle the loss of a peer connection."""
         self._loop.within(partial(self._links.lose, peer))
 
 
-async def _live(tier: CloudTier, rng: Random) -> None:
+async def _run_tier(tier: CloudTier, rng: Random) -> None:
     await tier.open()
-    await asyncio.gather(tier.run(), _ask(tier, rng))
+    await asyncio.gather(tier.run(), _request_uploads(tier, rng))
 
 
-async def _ask(tier: CloudTier, rng: Random) -> None:
-    """Now and then everything is to move at once, whoever leads it."""
+async def _request_uploads(tier: CloudTier, rng: Random) -> None:
+    """Request an immediate upload of all slots at random intervals."""
     while True:
         await asyncio.sleep(rng.uniform(0, _ASK_S))
         tier.ask()
@@ -467,13 +468,13 @@ def _never_fenced(reason: str) -> None:
     assert not reason, f"crashes and failovers fenced the cluster: {reason}"
 
 
-def _unread(*_: object) -> Any:
-    raise AssertionError("nobody reads from the cloud")
+def _unexpected_read(*_: object) -> Any:
+    raise AssertionError("unexpected read from the cloud tier")
 
 
 def _settle(future: "asyncio.Future[Any]", answer: object) -> None:
     if future.done():
-        # Nobody waits any more.
+        # The caller was cancelled.
         return
     if isinstance(answer, SprawlError):
         future.set_exception(answer)

@@ -1,7 +1,7 @@
-"""The subscriptions of a simulated cluster, and who takes their messages.
+"""The subscriptions and consumers of a simulated cluster.
 
-In: a seed's generator. Out: requests, at whichever node serves a subscription; ``Ledger`` is told what came of each. Consumers pull
-or stream, and ack, nack, answer late or never; they do not wait for the answer to a verdict before they ask for more.
+Consumers pull or stream, and then ack, nack, respond late or never respond. They request more
+messages without waiting for their acks to complete. Every result is reported to the ``Ledger``.
 """
 
 import asyncio
@@ -30,19 +30,20 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-# One seed of so many has subscriptions: it costs several times as much. A prime, so that some pairs have them, and some that run twice.
+# One in this many seeds has subscriptions, which are expensive. The number is prime so that these
+# seeds overlap with the two-node runs and the determinism checks.
 every = 41
 SUBSCRIPTIONS_COUNT: Final = 3
 CONSUMERS_COUNT: Final = 2
-# Longer than this it may not take until all is settled, once everybody can speak again and consumers ack what they get.
+# The deadline for acking all messages after all faults have healed.
 DRAINED_S: Final = 40
 _KEYS_COUNT: Final = 8
-# Longer than a life: who is not woken waits for good.
+# Longer than a run, so that a missed wakeup is not hidden by a timeout.
 _WAIT_S: Final = 1_000
 
 
 class Consumers:
-    """All of one life; ``topics`` have their slots."""
+    """All consumers of one run. ``topics`` maps topic names to slots."""
 
     def __init__(self, world: "World", topics: Mapping[str, int]) -> None:
         self._world: Final = world
@@ -50,33 +51,34 @@ class Consumers:
         self.topics: Final = topics
         draw_from(world.rng)
         self.ledger: Final = Ledger(world)
-        # In every fourth life all lie with the home at first, and in as many with their names.
+        # A quarter of the runs start with subscriptions on the coordinator, and a quarter with each
+        # in the slot of its name.
         self.older_than_parts = self._rng.choice(((), ("an older one",)))
-        """Members that cannot serve subscriptions in parts, as all nodes are told."""
+        """The members that all nodes believe to be too old for sharded subscriptions."""
         self.older = self._rng.choice(((), self.older_than_parts))
-        """The same in their slots."""
+        """The members that they believe to be too old for subscriptions in slots."""
         self._is_sparse: Final = self._rng.random() < 0.5
         self._is_draining = False
         self._is_over = False
 
     def some_topics(self) -> list[tuple[str, int]]:
-        """Those of a burst: a message has a head look again, which hides that it had not when it should."""
+        """Pick the topics of a burst. Some runs use one, since new messages hide missed wakeups."""
         topics = list(self.topics.items())
         return [self._rng.choice(topics)] if self._is_sparse else topics
 
     def expect(self, message: "Message") -> None:
-        """A new message gets its key; some have none."""
+        """Give a new message a random ordering key, or none, and register it with the ledger."""
         number = self._rng.randrange(_KEYS_COUNT)
         message.order_key = f"o{number}" if number else ""
         self.ledger.expect(message)
 
     def some_slots(self) -> list[int]:
-        """Of subscriptions, to be moved."""
+        """Pick the slots of one or two subscriptions, for a leadership transfer."""
         names = self._rng.sample(list(self.ledger.accounts), self._rng.randint(1, 2))
         return [slot_of_subscription(name) for name in names]
 
     def begin(self) -> None:
-        """Plans who is made when: the first one maybe while a node is still alone."""
+        """Schedule the creation of subscriptions. The first may precede replication."""
         world, rng = self._world, self._rng
         names = _names((HOME_SLOT, next(iter(self.topics.values()))))
         for number, name in enumerate(rng.sample(names, SUBSCRIPTIONS_COUNT)):
@@ -99,7 +101,7 @@ class Consumers:
         Waits(world, self.ledger).look()
 
     def drain(self) -> None:
-        """Consumers ack all that they get until nothing is left, and go."""
+        """Make consumers ack everything until no backlog remains, then stop them."""
         world, ledger = self._world, self.ledger
         self._is_draining = True
         assert world.play_until(lambda: not ledger.left(), DRAINED_S), (
@@ -113,7 +115,7 @@ class Consumers:
         work: Callable[[Delivery], Awaitable[_T]],
         done: Callable[[_T | None], None],
     ) -> None:
-        """Asks some node who leads, and there."""
+        """Look up a subscription's owner on a random node, and run ``work`` on that owner."""
         hosts = self._world.hosts
         asked = self._rng.choice(list(hosts.values())) if hosts else None
         leader = None
@@ -125,17 +127,17 @@ class Consumers:
             leader.delivery.request(name, work, done)
 
     def again(self, call: Callable[..., None], *given: object) -> None:
-        """Does something in a moment."""
+        """Schedule a call after a short random delay."""
         self._world.later(self._rng.uniform(0.2, 1), call, *given)
 
     def _upgrade(self) -> None:
-        """The last member has the new version, and somebody says that the upgrade is finished."""
+        """Mark all members as upgraded and finalize the upgrade."""
 
         async def finish(at: Delivery) -> bool:
             try:
                 await at.succession.finish()
             except Conflict:
-                # Nobody else holds the log yet.
+                # The log is not replicated yet.
                 return False
             await at.settled()
             return True
@@ -146,7 +148,7 @@ class Consumers:
     # --- Consumers. ---
 
     def come(self, account: Account) -> None:
-        """The consumers of a subscription begin; all have the same way, since one that asks hides that another is not woken."""
+        """Start a subscription's consumers. All use one mode, as polling hides missed wakeups."""
         way = self._rng.choice(("poll", "wait", "wait", "stream", "stream"))
         for _ in range(CONSUMERS_COUNT):
             if way == "stream":
@@ -164,13 +166,13 @@ class Consumers:
                 is_stream=is_stream,
             )
         except NotFound:
-            self.ledger.look_at_absence(at, account)
+            self.ledger.check_absence(at, account)
             raise
-        self.ledger.look_at_presence(at, account, live)
+        self.ledger.check_presence(at, account, live)
         return live, ask
 
     def _get(self, at: Delivery, live: Live, ask: Ask, given: Given | None) -> list[Lease]:
-        """Messages leave for a consumer; gives those of which it has to say something."""
+        """Check a delivered batch, and return the leases that need an explicit ack or nack."""
         leases = [self.ledger.leases[message["ack_id"]] for message in shown(given)]
         assert len(leases) == (given.messages if given else 0), "messages are miscounted"
         assert len(leases) <= ask.messages_max, f"a consumer gets {len(leases)} messages"
@@ -196,7 +198,7 @@ class Consumers:
             self.request(account.name, pull, done)
 
     def _stream(self, account: Account) -> None:
-        """Takes messages until the connection ends, as far as its credit goes."""
+        """Stream messages within the credit limit, reconnecting when the stream ends."""
 
         async def stream(at: Delivery) -> None:
             live, ask = self._ask(at, account, is_stream=True)
@@ -221,7 +223,7 @@ class Consumers:
             self.request(account.name, stream, lambda _: self.again(self._stream, account))
 
     def _work(self, account: Account, leases: list[Lease]) -> float:
-        """Most are done in a moment, which this gives; some fail, some take as long as a lease or longer, and of some nobody hears again."""
+        """Randomly ack, nack, delay or abandon each lease. Return the normal processing time."""
         world, rng = self._world, self._rng
         fates: dict[str, list[Lease]] = {"done": [], "failed": [], "slow": [], "left": []}
         weights = (1, 0, 0, 0) if self._is_draining else (88, 4, 4, 4)
@@ -243,7 +245,7 @@ class Consumers:
             if written is not None:
                 await asyncio.shield(written)
             await at.settled()
-            self.ledger.answered(verb, leases, outcome)
+            self.ledger.acked(verb, leases, outcome)
             return True
 
         def done(is_known: bool | None) -> None:
@@ -255,7 +257,7 @@ class Consumers:
 
 
 def _counts(head: Delivery, account: Account, lease: Lease, link: Link | None) -> bool:
-    """Whether a message counts against the credit of its stream: its part still has it in flight, and the head has not lost sight of that."""
+    """Return whether a lease uses stream credit: it is in flight on a shard the owner reaches."""
     run, part = lease.run, lease.at.host
     is_there = part.world.hosts.get(part.name) is part and head.host.links.get(part.name) is link
     is_open = lease.left_ns(lease.at) > 0 and lease.message not in run.acked
@@ -265,7 +267,7 @@ def _counts(head: Delivery, account: Account, lease: Lease, link: Link | None) -
 
 @cache
 def _names(shared: tuple[int, ...]) -> list[str]:
-    """Names of subscriptions: one in each of these slots, and some in others."""
+    """Return subscription names: one that hashes to each ``shared`` slot, and some that do not."""
     found: dict[int, str] = {}
     others_count = 0
     for number in count():

@@ -1,7 +1,6 @@
-"""How much of the cores simulated lives run, as coverage.py counts it.
+"""Measures the simulation's line coverage of the cluster's state machines.
 
-In: a folder, in which each process leaves what it saw. Out: a table by module, and the share of all. Invariant: a process looks before it
-loads a core.
+Each worker must start measuring before it imports them.
 """
 
 import sys
@@ -11,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from coverage import Coverage
 
-# Percent of the lines of the cores that simulated lives run, at least.
+# The minimum line coverage, in percent.
 LINES_MIN: Final = 90
 _PACKAGE: Final = Path(__file__).parents[2] / "sprawl"
-# What decides, without clock, socket or thread; the hosts around it are simulated themselves. Links and the forming of a cluster are
-# not simulated, and what is written in Rust is run and not counted (docs/adr/0053).
+# The modules without I/O. Their drivers, links and bootstrap are replaced or not simulated, and
+# Rust code runs but is not measured.
 CORES: Final = {
     "cluster/balance": ("balancer", "planning"),
     "cluster/control": (
@@ -75,22 +74,22 @@ CORES: Final = {
 }
 
 
-def _looking(folder: Path) -> "Coverage":
+def _new_coverage(folder: Path) -> "Coverage":
     from coverage import Coverage
 
-    files = [str(_PACKAGE / room / f"{name}.py") for room in CORES for name in CORES[room]]
+    files = [str(_PACKAGE / package / f"{name}.py") for package in CORES for name in CORES[package]]
     return Coverage(folder / "lines", data_suffix=True, config_file=False, include=files)
 
 
-def look(folder: Path) -> "Coverage":
-    """Counts from now on in this process; whoever ends it calls ``stop`` and ``save``."""
-    looking = _looking(folder)
-    looking.start()
-    return looking
+def start_coverage(folder: Path) -> "Coverage":
+    """Start measuring in this process. The caller must call ``stop`` and ``save``."""
+    measurement = _new_coverage(folder)
+    measurement.start()
+    return measurement
 
 
-def tell(folder: Path) -> float:
-    """Prints what all processes saw, and which lines none of them ran; gives how many percent some did."""
-    looking = _looking(folder)
-    looking.combine([str(folder)])
-    return looking.report(file=sys.stdout, show_missing=True)
+def report_coverage(folder: Path) -> float:
+    """Print the combined coverage with the missed lines, and return the total percentage."""
+    measurement = _new_coverage(folder)
+    measurement.combine([str(folder)])
+    return measurement.report(file=sys.stdout, show_missing=True)

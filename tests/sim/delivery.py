@@ -1,8 +1,7 @@
-"""The subscriptions of a simulated node: the product's own, on the virtual clock.
+"""Runs a simulated node's real subscription code on the virtual clock.
 
-In: the slots that it leads, requests of consumers, progress of its log. Out: messages, answers. Real are ``Succession``,
-``Subscriptions``, ``SubscriptionRpc`` and all below them, down to the compiled subscription. What is here takes the place of the listener, of the
-endpoints and of the disk tier's reads; no rule of subscriptions is here. Source: docs/design/subscription-slots.md.
+This module replaces only the listener, the HTTP endpoints and disk reads. It contains no
+subscription logic.
 """
 
 import asyncio
@@ -36,22 +35,22 @@ if TYPE_CHECKING:
     from tests.sim.host import Host
 
 _T = TypeVar("_T")
-# Of a page: few, so that a subscription asks for several.
+# Keep pages small, so that a subscription has to read several.
 _BATCHES_MAX: Final = 8
 
 
 def draw_from(rng: Random) -> None:
-    """Leaves nothing of subscriptions to chance but for this generator."""
+    """Make all randomness in the subscription code come from ``rng``."""
     secrets = SimpleNamespace(randbits=rng.getrandbits, token_bytes=rng.randbytes)
     subscriptions.secrets = ack_keys.secrets = secrets  # type: ignore[attr-defined,assignment]
-    # In every other life it is long enough for records of nobody to be forgotten.
+    # In half of the runs, orphaned records expire before the run ends.
     succession.EARLY_KEPT_S = rng.choice((3, 60))  # type: ignore[attr-defined]
-    # Others have their turn wherever they may, however fast the machine is.
+    # Yield at every opportunity, so that the run does not depend on CPU speed.
     succession._TURN_S = 0
 
 
 class Delivery:
-    """Of one process; made as ``rooms.py`` makes it."""
+    """One node's subscription components, wired as in a real node."""
 
     def __init__(self, host: "Host") -> None:
         self.host: Final = host
@@ -59,12 +58,12 @@ class Delivery:
         self._watching: Final[dict[Any, Callable[[], None]]] = {}
         self._parked: Final[set[object]] = set()
         self._unsynced: list[tuple[int, Callable[[bool], None]]] = []
-        # Requests that have no answer yet, and who is told of it.
+        # The callback of each pending request.
         self._open: Final[dict[object, Callable[[Any], None]]] = {}
         self._is_succeeding = False
         self._is_turning = False
         engine, disk, consumers = host.engine, host.disk, host.world.consumers
-        assert consumers is not None, "only a life with consumers has subscriptions"
+        assert consumers is not None, "only a run with consumers has subscriptions"
         self.ledger: Final = consumers.ledger
         records = Records(engine, has_disk=True, now_ns=host.node_ns)
         found = {} if disk.is_replica else take_up_all(disk.subscriptions(), records)
@@ -97,28 +96,28 @@ class Delivery:
 
     @property
     def waits_for_commit(self) -> bool:
-        """Whether some answer does."""
+        """Whether any response is waiting for a commit."""
         return bool(self._unsynced)
 
     def holder(self, number: int) -> Subscription | None:
-        """What holds retention here for the subscription with an id."""
+        """Return this node's retention hold for a subscription id, if any."""
         held = self.succession._holders._by_number.get(number)
         return None if held is None else held.native
 
     def records(self) -> dict[bytes, bytes | None]:
-        """What is committed here of ``$sys.subscriptions``."""
+        """Return this node's committed ``$sys.subscriptions`` records."""
         unsealed = self.host.log.unsealed_subscriptions() or ()
         return {**self.host.disk.subscriptions(), **dict(unsealed)}
 
     def stop(self) -> None:
-        """The process ends, and with it all connections."""
+        """Fail all pending requests, because the process has exited."""
         for request in list(self._open):
             self._open.pop(request)(None)
 
     # --- Requests. ---
 
     def slot_for(self, name: str | None) -> int:
-        """The slot to whose leader this node sends requests about a subscription; None: about all of them."""
+        """Return the slot that handles a subscription's requests, or with None cluster-wide ones."""
         is_own = name is not None and self.succession.in_slots
         return slot_of_subscription(name or "") if is_own else HOME_SLOT
 
@@ -128,7 +127,7 @@ class Delivery:
         work: Callable[["Delivery"], Awaitable[_T]],
         done: Callable[[_T | None], None],
     ) -> None:
-        """Does the ``work`` of an endpoint, if this node is to; ``done`` gets None for a refusal, and when nobody knows."""
+        """Run ``work`` as an endpoint. ``done`` gets None on rejection or an unknown outcome."""
 
         async def answer() -> None:
             try:
@@ -149,18 +148,18 @@ class Delivery:
             raise led_elsewhere()
 
     async def settled(self) -> None:
-        """Returns once everything that was done up to now is committed, as ``Call.settled``."""
+        """Wait until everything appended so far is committed."""
         await self._waits.synced(self.host.engine.mark())
 
     async def bury(self, live: Live) -> None:
-        """No subscription here gives a message up."""
+        """Do nothing, because simulated subscriptions never dead-letter."""
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         task = self._loop.create_task(work)
         task.add_done_callback(lambda _: task.result())
         return task
 
-    # --- What ``Replication`` and ``HeldLog`` do. ---
+    # --- Stand-in for the replication driver ---
 
     def learn(self, table: SlotTable) -> None:
         if table is not self._table:
@@ -199,7 +198,7 @@ class Delivery:
         else:
             self._turn_soon()
 
-    # --- What the listener does. ---
+    # --- Stand-in for the listener ---
 
     def watch(self, reader: Any, callback: Callable[[], None]) -> None:
         self._watching[reader] = callback
@@ -217,7 +216,7 @@ class Delivery:
         self._parked.discard(reader)
 
     def introduce(self, born: list[int]) -> None:
-        """Topics are new."""
+        """Attach newly created topics to the readers that match them."""
         for reader in tuple(self._watching) if born else ():
             handles = reader.adopt(born)
             for handle in handles:
@@ -225,7 +224,7 @@ class Delivery:
             self._wake(handles)
 
     def progress(self, woken: list[int]) -> None:
-        """Answers what may be answered, and wakes who waits for these partitions."""
+        """Release the responses that are now committed, and wake readers of these partitions."""
         if self._unsynced:
             waiting, self._unsynced = self._unsynced, []
             for mark, callback in waiting:
@@ -260,7 +259,7 @@ class Delivery:
         self._is_turning = False
         self.host.turn()
 
-    # --- What the disk tier does. ---
+    # --- Stand-in for the disk tier ---
 
     def fetch(self, reader: Any, callback: Callable[[bool], None]) -> bool:
         def feed(page: Page | None) -> None:
@@ -277,7 +276,7 @@ class Delivery:
         host.world.at(host, host.world.rng.randint(*host.disk_ns), done, page)
 
     async def _sealed(self, prefixes: Sequence[bytes]) -> dict[bytes, bytes]:
-        """A thread reads them: windows may be sealed before it does, and before the loop hears of it."""
+        """Read sealed records with a delay on both sides, during which more segments may seal."""
         await self._wait_for_disk()
         found = self.host.disk.subscriptions()
         await self._wait_for_disk()

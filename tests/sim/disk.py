@@ -1,7 +1,7 @@
-"""The disk of a simulated node: what is synced survives a crash, what is being written does or does not.
+"""A simulated disk. Synced data survives a crash, and a write in progress may or may not.
 
-In: commits of a log and its windows, crashes. Out: what the next start finds, the envelopes by slot and slot sequence among it, cut where
-the log says so. Invariant: a commit is there as a whole or not at all, as a record of the journal is (disk.md); so is a window.
+Commits and log segments are atomic, as on a real node. Entries are also indexed by slot and
+sequence, with truncations applied, so that the oracle can compare nodes.
 """
 
 import struct
@@ -23,7 +23,7 @@ _PARTITIONS, _SLOTS, _SNAPSHOT, _LIFETIMES, _KEYS, _PRODUCERS = 1, 2, 4, 5, 6, 7
 
 
 class Window(NamedTuple):
-    """A sealed range of the log with the values of its index, by section."""
+    """A sealed log segment and its index values, by section."""
 
     first_lsn: int
     end_lsn: int
@@ -31,34 +31,34 @@ class Window(NamedTuple):
 
 
 class Disk:
-    """What outlives the process of a node."""
+    """The state of a node that survives a crash."""
 
     def __init__(self, slots_count: int) -> None:
         self.log = bytearray()
         self.windows: list[Window] = []
         self.unclean: dict[int, int] = {}
-        """Where the log ended when a process did not end in order, before other nodes held it; and how often."""
+        """The number of unclean shutdowns at each log end, from before replication started."""
         self.newest_ns = 0
         self.lapses: list[tuple[int, int]] = []
-        """The newest node time that is noted, and spans of it in which nothing ran."""
+        """The intervals of node time during which the node was down."""
         self.boot_count = 0
         self.is_replica = False
-        """Whether it is noted that other nodes hold this log, too."""
+        """Whether the log is marked as replicated."""
         self.slots: list[list[bytes]] = [[] for _ in range(slots_count)]
-        """The envelopes that a start finds of each slot, by sequence."""
+        """Each slot's entries by sequence, as recovery would find them."""
         self._lsns: dict[tuple[int, int], int] = {}
-        """Where the last envelope of a slot and sequence lies: one that was appended once more has a void twin."""
+        """The latest log position of each (slot, sequence). Re-appending voids the earlier one."""
         self.places: dict[tuple[int, int, int], tuple[int, int]] = {}
-        """Slot and sequence by topic id, partition and offset; what was cut away may be named as well."""
+        """(slot, sequence) by topic id, partition and offset. May include truncated entries."""
         self.shelf: Shelf | None = None
-        """What the cloud tier has of it, in a life with one."""
+        """The store used by the cloud tier, in runs that have one."""
 
     @property
     def sealed_lsn(self) -> int:
         return self.windows[-1].end_lsn if self.windows else 0
 
     def write(self, data: bytes) -> list[tuple[int, int]]:
-        """A commit is synced; gives what it cut: a slot, and the first sequence that is void."""
+        """Store a synced commit, and return its truncations as (slot, first removed sequence)."""
         first_lsn = len(self.log)
         self.log += data
         cuts, at = [], 0
@@ -84,7 +84,7 @@ class Disk:
         return cuts
 
     def seal(self, engine: Engine, bytes_min: int) -> None:
-        """Puts what may be in a window into one."""
+        """Seal a log segment if at least ``bytes_min`` bytes are ready."""
         if (found := engine.window(bytes_min)) is not None:
             first_lsn, parts, end_lsn, keyed = found
             self._keep(first_lsn, end_lsn, *seal_window(first_lsn, parts, keyed))
@@ -96,7 +96,7 @@ class Disk:
             self.shelf.seal(header, pairs, bytes(self.log[first_lsn:end_lsn]))
 
     def begin(self) -> int:
-        """Where the log goes on at a start: that of a replica behind its windows, another one at its end."""
+        """Return where replay starts: after a replica's segments, or at an unreplicated log's end."""
         if not self.is_replica and self.log:
             end_lsn, first_lsn = len(self.log), self.sealed_lsn
             if first_lsn < end_lsn:
@@ -106,7 +106,7 @@ class Disk:
         return self.sealed_lsn
 
     def restore(self, engine: Engine, now_ns: int) -> None:
-        """Tells an engine that starts what the windows hold, and how much time has passed."""
+        """Load the segment indexes and downtime intervals into a starting engine."""
         if 0 < self.newest_ns < now_ns:
             self.lapses.append((self.newest_ns, now_ns))
         for lapse in self.lapses:
@@ -128,7 +128,7 @@ class Disk:
                 engine.restore_producers(window.first_lsn, value)
 
     def read(self, slot: int, first: int, end: int, bytes_max: int) -> tuple[bytes, int]:
-        """Envelopes of a slot, one at least, and the sequence behind them."""
+        """Return at least one entry of a slot, and the next sequence."""
         found = b""
         for sequence in range(first, end):
             envelope = self.slots[slot][sequence]
@@ -138,7 +138,7 @@ class Disk:
         return found, end
 
     def page(self, want: Want, batches_max: int) -> Page:
-        """Batches of a partition that memory has let go of."""
+        """Return a page of a partition's batches that were evicted from memory."""
         topic_id, partition, first, _, end, _ = want
         found: list[bytes] = []
         for envelope in chain.from_iterable(self.slots):
@@ -152,13 +152,13 @@ class Disk:
         return Page(want, end, found, [])
 
     def subscriptions(self) -> dict[bytes, bytes]:
-        """What ``$sys.subscriptions`` holds, as far as windows have it."""
+        """Return the ``$sys.subscriptions`` records in sealed segments."""
         values = (value for window in self.windows for value in window.sections.get(_SNAPSHOT, ()))
         records = subscription_records(values)
         return {key: record for key, record in records.items() if record is not None}
 
     def offsets(self, first_lsn: int, end_lsn: int) -> set[tuple[int, int, int]]:
-        """Topic id, partition and offset of all messages in a range of the log that are not void."""
+        """Return (topic id, partition, offset) for every valid message in a range of the log."""
         found, at = set(), first_lsn
         while at < end_lsn:
             head = _ENVELOPE.unpack_from(self.log, at)
@@ -175,7 +175,7 @@ class Disk:
         return found
 
     def messages(self) -> dict[int, dict[str, int]]:
-        """Offsets by value of each topic id, partitions aside."""
+        """Return the offset of each payload by topic id, asserting that none is duplicated."""
         found: dict[int, dict[str, int]] = {}
         for envelope in chain.from_iterable(self.slots):
             _, _, kind, _, _, _, _, _, _, topic_id, *_ = _ENVELOPE.unpack_from(envelope)
@@ -188,7 +188,7 @@ class Disk:
         return found
 
     def has(self, slot: int, sequence: int, envelope: bytes | bytearray) -> bool:
-        """Whether a start would find this envelope there."""
+        """Return whether recovery would find this entry at this slot and sequence."""
         held = self.slots[slot]
         return sequence < len(held) and held[sequence] == envelope
 
@@ -201,19 +201,19 @@ def _window(first_lsn: int, end_lsn: int, pairs: Any) -> Window:
 
 
 def epoch_of(envelope: bytes) -> int:
-    """That of its slot when it was appended."""
+    """Return the slot epoch in which an entry was appended."""
     epoch: int = _ENVELOPE.unpack_from(envelope)[5]
     return epoch
 
 
 def offsets_of(envelope: bytes | bytearray, value: bytes) -> list[int]:
-    """Where the messages with this value lie that an envelope has."""
+    """Return the offsets of an entry's messages that have this payload."""
     records = decode_batches(bytes(envelope[_ENVELOPE.size :]))
     return [offset for offset, _, _, found, *_ in records if found == value]
 
 
 def values_of(envelope: bytes) -> list[bytes]:
-    """Those of the messages that an envelope has; none for records of the log's own."""
+    """Return the payloads in an entry, which is none for a control record."""
     if _ENVELOPE.unpack_from(envelope)[2] != _BATCH:
         return []
     return [value or b"" for _, _, _, value, *_ in decode_batches(envelope[_ENVELOPE.size :])]

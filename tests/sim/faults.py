@@ -1,7 +1,7 @@
-"""What befalls a simulated cluster.
+"""The faults injected into a simulated cluster.
 
-In: a seed's generator. Out: faults with their times, one crash or partition among them. Each is over before the end of a life, or is
-healed there. The letters are those of the fault matrix where it has them.
+Every run includes at least one crash or partition, and all faults are healed at its end. Labels
+such as K1 refer to the scenarios of ``tests/faults``.
 """
 
 from collections.abc import Callable
@@ -35,42 +35,42 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 FAULTS_S: Final = 18
-_JOINT_TICKS: Final = 12
+_CONSOLIDATION_TICKS: Final = 12
 
 
 def _victim(world: "World") -> str:
-    """Who leads, as often as not."""
-    home = world.home()
+    """Pick the coordinator half of the time, and otherwise any node."""
+    coordinator = world.coordinator()
     return (
-        home.name
-        if home is not None and world.rng.random() < 0.5
+        coordinator.name
+        if coordinator is not None and world.rng.random() < 0.5
         else world.rng.choice(world.names)
     )
 
 
 def _kill(world: "World") -> None:
-    """K1: a process ends, and starts again."""
+    """K1: kill a process and restart it."""
     name = _victim(world)
     world.crash(name, has_power=True)
     world.later(world.rng.choice((0.05, 1, 5)) * world.rng.random(), world.restart, name)
 
 
-def _kill_answerers(world: "World") -> None:
-    """K1, K2: disks are slow, and whoever answers at `quorum` ends before much of it is on any of them; up to three times."""
+def _kill_after_ack(world: "World") -> None:
+    """K1, K2: slow all disks, and kill up to three leaders right after an ack at `quorum`."""
     world.kills_count += world.rng.randint(1, 3)
     for host in world.hosts.values():
         _slow_down(world, host)
 
 
 def _cut_power(world: "World") -> None:
-    """P1: a machine is gone without a word."""
+    """P1: cut the power of one machine."""
     name = _victim(world)
     world.crash(name, has_power=False)
     world.later(world.rng.uniform(0.5, 8), world.restart, name)
 
 
 def _cut_all_power(world: "World") -> None:
-    """P2: all machines are gone within a moment."""
+    """P2: cut the power of all machines at almost the same time."""
     for name in world.names:
         world.later(world.rng.uniform(0, 0.2), _cut_power_of, world, name)
         world.later(world.rng.uniform(0.5, 3), world.restart, name)
@@ -81,14 +81,14 @@ def _cut_power_of(world: "World", name: str) -> None:
 
 
 def _stop(world: "World", name: str) -> None:
-    """A process says that it goes."""
+    """Stop a process after it has announced its departure by gossip."""
     if name in world.hosts:
-        world.say_farewell(name)
+        world.announce_leave(name)
     world.crash(name, has_power=True)
 
 
 def _isolate(world: "World") -> None:
-    """N1: one node reaches nobody, or is reached by nobody, or both."""
+    """N1: block one node's outgoing traffic, incoming traffic, or both."""
     name = _victim(world)
     others = [other for other in world.names if other != name]
     ways = world.rng.choice(((0, 1), (0, 1), (0,), (1,)))
@@ -97,7 +97,7 @@ def _isolate(world: "World") -> None:
 
 
 def _bridge(world: "World") -> None:
-    """N1: two nodes do not reach each other, and both reach the third; of five, two pairs."""
+    """N1: partition two nodes, or two pairs out of five, while the rest reach both sides."""
     names = world.rng.sample(world.names, min(len(world.names), 4))
     half = len(names) // 2 if len(world.names) == 5 else 1
     pairs = product(names[:half], names[half : 2 * half])
@@ -106,7 +106,7 @@ def _bridge(world: "World") -> None:
 
 
 def _reset_links(world: "World") -> None:
-    """N2: connections end, again and again."""
+    """N2: reset random connections."""
     for _ in range(world.rng.randint(1, 6)):
         world.later(world.rng.uniform(0, 3), _reset, world)
 
@@ -118,24 +118,24 @@ def _reset(world: "World") -> None:
 
 
 def _lose_datagrams(world: "World") -> None:
-    """N3: gossip is lost, and comes twice."""
+    """N3: drop and duplicate gossip datagrams."""
     world.loss, world.duplicates = 0.3, 0.1
-    world.later(world.rng.uniform(2, 8), _find_datagrams, world)
+    world.later(world.rng.uniform(2, 8), _restore_datagrams, world)
 
 
-def _find_datagrams(world: "World") -> None:
+def _restore_datagrams(world: "World") -> None:
     world.loss = world.duplicates = 0.0
 
 
-def _stand_still(world: "World") -> None:
-    """N5: a process does nothing for a while, and knows nothing of it."""
+def _pause(world: "World") -> None:
+    """N5: pause a process."""
     host = world.hosts.get(_victim(world))
     if host is not None:
-        world.stand_still(host, world.rng.choice((0.7, 3, 8)) * world.rng.random())
+        world.pause_process(host, world.rng.choice((0.7, 3, 8)) * world.rng.random())
 
 
 def _slow_disk(world: "World") -> None:
-    """D2: each sync takes long."""
+    """D2: slow down one node's fsyncs."""
     host = world.hosts.get(_victim(world))
     if host is not None:
         _slow_down(world, host)
@@ -146,32 +146,32 @@ def _slow_down(world: "World", host: "Host") -> None:
     world.later(world.rng.uniform(1, 6), setattr, host, "disk_ns", (MS // 10, 3 * MS))
 
 
-def _stick(world: "World") -> None:
-    """D1, T1: a node says that it cannot lead."""
+def _stall(world: "World") -> None:
+    """D1, T1: make a node report that it is stalled."""
     name = _victim(world)
     world.set_stuck(name, True)
     world.later(world.rng.uniform(1, 12), world.set_stuck, name, False)
 
 
 def _slow_net(world: "World") -> None:
-    """Messages take long, and overtake those of other connections."""
+    """Add network latency, which reorders messages across connections."""
     before, world.delay_ms = world.delay_ms, (5, 200)
     world.later(world.rng.uniform(1, 5), setattr, world, "delay_ms", before)
 
 
-def _hand_over(world: "World") -> None:
-    """A node stops in order: it gives up what it leads, and is away for a moment."""
-    home = world.home()
-    if home is not None:
-        if home.delivery is not None:
-            home.delivery.succession.write_down()
-        home.replicator.leadership.step_down()
-        world.later(world.rng.uniform(0.1, 0.7), _stop, world, home.name)
-        world.later(world.rng.uniform(1, 3), world.restart, home.name)
+def _step_down(world: "World") -> None:
+    """Restart the coordinator after it has started to step down."""
+    coordinator = world.coordinator()
+    if coordinator is not None:
+        if coordinator.delivery is not None:
+            coordinator.delivery.succession.write_down()
+        coordinator.replicator.leadership.step_down()
+        world.later(world.rng.uniform(0.1, 0.7), _stop, world, coordinator.name)
+        world.later(world.rng.uniform(1, 3), world.restart, coordinator.name)
 
 
-def _stop_in_order(world: "World") -> None:
-    """One of two nodes stops, or both do; each leaves everything to the other one, which goes on alone."""
+def _stop_gracefully(world: "World") -> None:
+    """Gracefully restart one or both nodes of a two-node cluster."""
     names = world.rng.sample(world.names, world.rng.choice((1, 1, 2)))
     for name in names:
         world.later(world.rng.choice((0, 0.5)) * world.rng.random(), _leave, world, name)
@@ -190,7 +190,7 @@ def _end(world: "World", host: "Host") -> None:
 
 
 def _force(world: "World") -> None:
-    """One of two nodes is lost, or cut off, and somebody has the other one go on alone. The first one comes back."""
+    """Crash or partition one of two nodes, force its removal, and bring it back."""
     gone, left = world.rng.sample(world.names, 2)
     if world.rng.random() < 0.7:
         world.crash(gone, has_power=world.rng.random() < 0.5)
@@ -199,42 +199,42 @@ def _force(world: "World") -> None:
         world.block(permutations((gone, left)))
         world.later(world.rng.uniform(2, 12), world.heal)
     for _ in range(4):
-        world.later(world.rng.uniform(1, 8), _go_on_alone, world, left, gone)
+        world.later(world.rng.uniform(1, 8), _force_removal, world, left, gone)
 
 
-def _ask_who_left(world: "World") -> None:
-    """One of two stops in order, and comes back when the other one is lost: somebody has it go on with what it has, and it refuses."""
+def _force_after_withdrawal(world: "World") -> None:
+    """Withdraw one of two nodes, lose the other, and try a forced removal that must be rejected."""
     left, gone = world.rng.sample(world.names, 2)
     host = world.hosts.get(left)
     if host is not None:
-        host.leave(partial(_change_places, world, host, gone))
+        host.leave(partial(_swap_survivor, world, host, gone))
 
 
-def _change_places(world: "World", host: "Host", gone: str) -> None:
+def _swap_survivor(world: "World", host: "Host", gone: str) -> None:
     if world.hosts.get(host.name) is host:
         _stop(world, host.name)
         world.later(world.rng.uniform(0, 1), partial(world.crash, has_power=True), gone)
         world.later(1, world.restart, host.name)
         for _ in range(3):
-            world.later(world.rng.uniform(3, 7), _go_on_alone, world, host.name, gone)
+            world.later(world.rng.uniform(3, 7), _force_removal, world, host.name, gone)
         world.later(world.rng.uniform(7, 9), world.restart, gone)
 
 
-def _go_on_alone(world: "World", left: str, gone: str) -> None:
+def _force_removal(world: "World", left: str, gone: str) -> None:
     host = world.hosts.get(left)
-    # Nobody says it to both.
+    # An operator never forces the removal on both nodes.
     if host is None or world.left_alone not in ("", left) or gone in world.removed:
         return
     world.left_alone = left
     if host.state.is_leader and host.state.voters == {left}:
-        # As it was told before, or since the other one has left its places.
+        # It is already the only voter, after a forced removal or a withdrawal.
         host.agree(Leave(gone), lambda _: None)
     else:
         host.go_on_alone(gone)
 
 
 def _remove(world: "World") -> None:
-    """N4: a node is removed, and may be away already; others take its place."""
+    """N4: remove a node, which may be down, so that its replicas are reassigned."""
     name = _victim(world)
     is_spare = len(world.names) - len(world.removed) > 3
     if is_spare and name not in world.removed and len(world.hosts) > 1:
@@ -244,32 +244,32 @@ def _remove(world: "World") -> None:
         world.remove(name)
 
 
-def _replace_home(world: "World") -> None:
-    """The home needs what only a copy of another log could give it: others see to it that it is not the home any more."""
+def _replace_coordinator(world: "World") -> None:
+    """Depose the coordinator, as if it needed a snapshot."""
     if world.hosts:
         world.rng.choice(list(world.hosts.values())).replicator.leadership.replace_coordinator()
 
 
-def _begin_copy(world: "World") -> None:
-    """A replica asks for a copy of the log, for which one node has to lead all slots, and does not get all of it."""
-    home, host = world.home(), world.hosts.get(world.rng.choice(world.names))
-    if home is not None and host is not None and host is not home:
-        home.replicator.leadership.consolidate()
-        # Some seconds, however long a tick is.
-        home.replicator.leadership._consolidation_ticks = _JOINT_TICKS
-        world.at(host, MS, _step_back, world, host, home.name, _JOINT_TICKS)
+def _abort_snapshot(world: "World") -> None:
+    """Start a snapshot transfer, which consolidates leadership, and then abort it."""
+    coordinator, host = world.coordinator(), world.hosts.get(world.rng.choice(world.names))
+    if coordinator is not None and host is not None and host is not coordinator:
+        coordinator.replicator.leadership.consolidate()
+        # Simulated ticks are long, so shorten this to a few seconds.
+        coordinator.replicator.leadership._consolidation_ticks = _CONSOLIDATION_TICKS
+        world.at(host, MS, _suspend, world, host, coordinator.name, _CONSOLIDATION_TICKS)
 
 
-def _step_back(world: "World", host: "Host", home: str, tries_count: int) -> None:
-    if host.replicator.suspend_for_snapshot(home):
+def _suspend(world: "World", host: "Host", coordinator: str, tries_count: int) -> None:
+    if host.replicator.suspend_for_snapshot(coordinator):
         delay_ns = world.rng.randrange(200 * MS, 3_000 * MS)
         world.at(host, delay_ns, host.replicator.resume)
     elif tries_count:
-        world.at(host, 400 * MS, _step_back, world, host, home, tries_count - 1)
+        world.at(host, 400 * MS, _suspend, world, host, coordinator, tries_count - 1)
 
 
 def _lose_log(world: "World", tries_count: int = 40) -> None:
-    """A node that counts for no slot is to have another log: all forget what it said of its own, and it says nothing more."""
+    """Suspend and fence an unassigned node, then replace its log with an empty one."""
     if len(world.names) == 3:
         return
     names = [name for name in world.hosts if name not in world.removed]
@@ -278,20 +278,20 @@ def _lose_log(world: "World", tries_count: int = 40) -> None:
     )
     if name is not None:
         host = world.hosts[name]
-        host.agree(Join(member_of(name, host.disk.boot_count)), partial(_forgotten, world, host))
+        host.agree(Join(member_of(name, host.disk.boot_count)), partial(_fenced, world, host))
     elif tries_count:
         world.later(0.2, _lose_log, world, tries_count - 1)
 
 
-def _forgotten(world: "World", host: "Host", outcome: Outcome | None) -> None:
+def _fenced(world: "World", host: "Host", outcome: Outcome | None) -> None:
     if outcome is not None and outcome.count:
         world.at(host, 0, world.lose_log, host.name)
     else:
         host.replicator.resume()
 
 
-def _ask_for_much(world: "World") -> None:
-    """Somebody has the agreement change what does not matter to messages, and asks for what it has to refuse."""
+def _propose_commands(world: "World") -> None:
+    """Propose harmless and invalid Raft commands."""
     for _ in range(world.rng.randint(2, 8)):
         command, codes = world.rng.choice(_requests(world))
         world.later(world.rng.uniform(0, 2), _request, world, command, codes)
@@ -306,12 +306,12 @@ def _request(world: "World", command: Command, codes: tuple[str, ...]) -> None:
 
 
 def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
-    """Commands, and what may become of them."""
+    """Return commands with their allowed outcome codes."""
     name, key = world.rng.choice(world.names), SigningKey(world.rng.randint(1, 9), bytes(32))
     gone = "unknown_member"
     return [
         (PutKey(key), ("ok", "conflict")),
-        # One that drains gets no places before it starts again.
+        # Not "draining", because such a node gets no assignments until it restarts.
         (Mark(name, "active"), ("ok", gone)),
         (SetFeatureLevel(1), ("ok", "conflict")),
         (SetFeatureLevel(FEATURE_UPLOADS + 1), ("unsupported",)),
@@ -325,51 +325,51 @@ def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
     ]
 
 
-GRAVE: Final[dict[str, Callable[["World"], None]]] = {
+SEVERE: Final[dict[str, Callable[["World"], None]]] = {
     "kill": _kill,
-    "kill answerers": _kill_answerers,
+    "kill after ack": _kill_after_ack,
     "power": _cut_power,
     "all power": _cut_all_power,
     "isolate": _isolate,
     "bridge": _bridge,
 }
-FAULTS: Final = GRAVE | {
+FAULTS: Final = SEVERE | {
     "reset": _reset_links,
     "datagrams": _lose_datagrams,
-    "stand still": _stand_still,
+    "pause": _pause,
     "slow disk": _slow_disk,
-    "stuck": _stick,
+    "stuck": _stall,
     "slow net": _slow_net,
-    "hand over": _hand_over,
+    "step down": _step_down,
     "remove": _remove,
 }
-# What there is more for two nodes, of which neither can do without the other one by itself.
-OF_TWO: Final = {
-    "stop in order": _stop_in_order,
+# Additional faults for two-node clusters, which cannot fail over automatically.
+TWO_NODE: Final = {
+    "graceful stop": _stop_gracefully,
     "force": _force,
-    "ask who left": _ask_who_left,
+    "force after withdrawal": _force_after_withdrawal,
 }
-# What should do no harm. It comes beside the others, which find more.
+# Mostly harmless operations. They are added to the faults above, which find more bugs.
 MILD: Final = {
-    "replace home": _replace_home,
-    "copy": _begin_copy,
+    "replace coordinator": _replace_coordinator,
+    "copy": _abort_snapshot,
     "lose log": _lose_log,
-    "requests": _ask_for_much,
+    "requests": _propose_commands,
 }
 
 
-def befall(world: "World") -> None:
-    """Plans two to five faults of a life."""
+def schedule_faults(world: "World") -> None:
+    """Schedule the random faults of one run."""
     rng = world.rng
-    names = [rng.choice(list(GRAVE)), *rng.choices(list(FAULTS), k=rng.choice((1, 1, 2, 3)))]
+    names = [rng.choice(list(SEVERE)), *rng.choices(list(FAULTS), k=rng.choice((1, 1, 2, 3)))]
     if len(world.names) > 3 and "remove" not in names:
         names.append("remove")
     if len(world.names) == 2:
-        names += rng.choices(list(OF_TWO), weights=(3, 1, 1), k=rng.randint(1, 3))
+        names += rng.choices(list(TWO_NODE), weights=(3, 1, 1), k=rng.randint(1, 3))
     if rng.random() < 0.5:
         names.append(rng.choice(list(MILD)))
     for name in names:
-        # The first moments are those in which nodes begin to hold slots.
+        # Sometimes strike early, while replicas are still being added.
         seconds = rng.uniform(0, 2) if rng.random() < 0.1 else rng.uniform(0, FAULTS_S)
-        world.later(seconds, (FAULTS | OF_TWO | MILD)[name], world)
+        world.later(seconds, (FAULTS | TWO_NODE | MILD)[name], world)
     world.faults += names

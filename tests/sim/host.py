@@ -1,7 +1,7 @@
-"""One simulated node: the product's cores, and what the rooms around them do for them.
+"""One simulated node, which drives the production state machines from simulation events.
 
-In: messages of peers, publishes, the time. Out: messages, answers. What is here takes the place of the hosts of the product (``Control``,
-``Cluster``, ``Replication``, ``DiskTier``), event by event instead of task by task; no rule of the cluster is here.
+It replaces the I/O layers (``Control``, ``Cluster``, ``Replication`` and ``DiskTier``) and contains
+no cluster logic of its own.
 """
 
 from collections import deque
@@ -38,12 +38,12 @@ from tests.sim.disk import Disk
 from tests.sim.net import Link
 from tests.sim.slots import FewReplicas, FewSlots
 from tests.unit.cluster.gossip.network import MS
-from tests.unit.cluster.replication.nodes import Holder
+from tests.unit.cluster.replication.nodes import ReplicaNode
 
 if TYPE_CHECKING:
     from tests.sim.world import Message, World
 
-# As the product has them (membership/cluster.py, replication/host.py), but for idle steps, which are fewer.
+# These match the production drivers, except that idle ticks are less frequent.
 RAFT_NS: Final = 9 * SECOND_NS // 10
 TICK_NS: Final = 2 * SECOND_NS // 3
 PROPOSE_NS: Final = 5 * SECOND_NS
@@ -59,12 +59,12 @@ COMMIT_BYTES: Final = 4 << 20
 
 
 def member_of(name: str, boot_count: int) -> Member:
-    """A node as it tells the others that it starts."""
+    """Return the membership record that a node proposes at startup."""
     return Member(name, "127.0.0.1", 7000 + ord(name), 8000, boot_count, FEATURE_UPLOADS)
 
 
 class Waiting(NamedTuple):
-    """A publish that was taken and is not answered."""
+    """A publish that was appended but not yet acknowledged."""
 
     mark: int
     message: "Message"
@@ -72,25 +72,25 @@ class Waiting(NamedTuple):
     partition: int
     offset: int
     epoch: int
-    """Of the slot, as this node knew it."""
+    """The slot's epoch on this node at the time of the append."""
     level: str
 
 
-class Host(Holder):
-    """A process of a node; made by the world, which has its disk."""
+class Host(ReplicaNode):
+    """One process of a node. Its disk belongs to the ``World`` and outlives it."""
 
     def __init__(self, name: str, world: "World", disk: Disk, voters: tuple[str, ...]) -> None:
         rng = world.rng
         self.world: Final = world
         self.disk: Final = disk
         self.links: dict[str, Link] = {}
-        self.stands_until_ns = 0
+        self.paused_until_ns = 0
         self.state = ClusterState(name)
         self.waiting: deque[Waiting] = deque()
         self.writing: tuple[int, int, bytes] | None = None
-        """End, mark and bytes of the commit that is being written."""
+        """The end position, commit sequence and bytes of the write in progress."""
         self.disk_ns = (MS // 10, 3 * MS)
-        """What a sync takes, at least and at most."""
+        """The minimum and maximum duration of an fsync."""
         self.window_bytes = world.window_bytes
         self.balancer: Final = Balancer()
         wrong_ns = round(rng.uniform(-1, 1) * world.clock_s * SECOND_NS)
@@ -101,7 +101,7 @@ class Host(Holder):
         self._gone: set[str] = set()
         self._proposals: dict[bytes, Callable[[Outcome | None], None]] = {}
         self._is_flushing = False
-        self._told_ns = 0
+        self._delivered_ns = 0
         self._leader_id: str | None = None
         disk_lsn = disk.begin()
         super().__init__(
@@ -135,16 +135,16 @@ class Host(Holder):
         return cast("Replicas", FewReplicas(self.engine))
 
     def node_ns(self) -> int:
-        """The time of its log, which jumps at a start and toward nodes that are ahead."""
+        """Return the log's clock, which jumps at startup and to catch up with other nodes."""
         return self._monotone_ns() + self._ahead_ns
 
     def _monotone_ns(self) -> int:
-        """The clock that nobody sets, by which the agreement and all ticks go; it may run fast or slow."""
+        """Return the monotonic clock that drives Raft and all ticks. It may drift."""
         now_ns = self.world.now_ns
         return now_ns + int((now_ns - self._began_ns) * self._drift) if self._drift else now_ns
 
     def start(self, *, is_rejoining: bool) -> None:
-        """Begins all that comes again and again."""
+        """Start the periodic tasks and announce a restart."""
         world = self.world
         for call, every_ns in (
             (self._step_raft, RAFT_NS),
@@ -166,13 +166,13 @@ class Host(Holder):
         self.world.at(self, every_ns, self._again, call, every_ns)
 
     def stop(self) -> None:
-        """The process ends; whoever waits does not know."""
+        """End the process. Pending requests get an unknown outcome."""
         self.fail_pending()
         if self.delivery is not None:
             self.delivery.stop()
         self.consensus.close()
 
-    # --- The agreement, as ``Control`` drives it. ---
+    # --- Stand-in for `Control` ---
 
     def _step_raft(self) -> None:
         world = self.world
@@ -184,29 +184,29 @@ class Host(Holder):
             for peer, body in output.frames:
                 self.send(peer, Channel.RAFT, body)
             if output.outcomes or output.state is not None:
-                # The loop hears of it in a later turn, in this order.
+                # Results reach the event loop with a delay, but in order.
                 due_ns = world.now_ns + world.rng.randrange(2 * MS)
-                self._told_ns = max(self._told_ns, due_ns)
-                delay_ns = self._told_ns - world.now_ns
-                world.at(self, delay_ns, self._agreed, output.state, output.outcomes)
+                self._delivered_ns = max(self._delivered_ns, due_ns)
+                delay_ns = self._delivered_ns - world.now_ns
+                world.at(self, delay_ns, self._apply_raft_output, output.state, output.outcomes)
 
-    def _agreed(
+    def _apply_raft_output(
         self, state: ClusterState | None, outcomes: tuple[tuple[bytes, Outcome], ...]
     ) -> None:
         if state is not None:
             for name in sorted(self.state.members.keys() - state.members.keys()):
                 self.world.lose(name)
             self.state = state
-            self.world.oracle.look_at_term(self)
+            self.world.oracle.check_term(self)
             self.learn()
-            self._judge_quorum()
+            self._check_quorum()
         for key, outcome in outcomes:
             assert outcome != DEFECT, "the handler of a command raised"
             if done := self._proposals.pop(key, None):
                 done(outcome)
 
     def agree(self, command: Command, done: Callable[[Outcome | None], None]) -> None:
-        """Has a command agreed on; ``done`` gets None when nobody knows whether it was."""
+        """Propose a Raft command. ``done`` gets its outcome, or None on timeout."""
         key = self.world.rng.randbytes(KEY_BYTES)
         self._proposals[key] = done
         self.consensus.propose(key, encode_request(key, command))
@@ -219,20 +219,20 @@ class Host(Holder):
             done(None)
 
     def go_on_alone(self, gone: str) -> None:
-        """Somebody says that the other one of two is lost for good; nothing happens where that is refused."""
+        """Try to force the removal of the other voter, ignoring a rejection."""
         if gone not in self.links and not self.consensus.go_on_alone(gone):
             self.world.at(self, 0, self._step_raft)
 
-    # --- The cluster, as ``Cluster`` sees it. ---
+    # --- Stand-in for `Cluster` ---
 
     def _is_removed(self) -> bool:
-        """Whether a member says so: a node that was removed is not told."""
+        """Return whether a connected Raft leader no longer lists this node as a member."""
         there = [self.world.hosts[peer] for peer in self.links if peer in self.world.hosts]
         knowing = [host.state.members for host in there if host.state.is_leader]
         return self.state.leader_id is None and any(self.name not in known for known in knowing)
 
     def _boot(self) -> None:
-        """Tells the others that this node is back, until they have agreed to that."""
+        """Propose ``Boot`` until it is committed or this node turns out to be removed."""
 
         def done(outcome: Outcome | None) -> None:
             if outcome is None and not self._is_removed():
@@ -247,7 +247,7 @@ class Host(Holder):
         self.agree(Boot(member_of(self.name, self.disk.boot_count)), done)
 
     def leave(self, ended: Callable[[], None]) -> None:
-        """Has the other one of two go on without this node, as far as that works within some seconds."""
+        """Withdraw from a two-node cluster, and call ``ended`` on success or timeout."""
         end_ns = self.world.now_ns + WITHDRAW_NS
         mark = Mark(self.name, "draining")
         self.agree(mark, lambda outcome: self._withdraw(end_ns, ended) if outcome else ended())
@@ -265,12 +265,12 @@ class Host(Holder):
         self.world.at(self, WITHDRAW_AGAIN_NS, self._withdraw, end_ns, ended)
 
     def learn(self) -> None:
-        """Something was agreed on, or somebody is heard of or lost."""
+        """Pass the current metadata and gossip state to the replicator."""
         self.log.takes_quorum = self.state.feature_level >= FEATURE_QUORUM
         if self.state.table is not None:
             members = self.world.nodes[self.name].swim.members()
             dead = {member.node_id for member in members if member.state in ("dead", "left")}
-            words = {m.node_id: decode_apart(m.meta) for m in members if m.state == "alive"}
+            link_reports = {m.node_id: decode_apart(m.meta) for m in members if m.state == "alive"}
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
             if self.delivery is not None:
                 self.delivery.learn(self.state.table)
@@ -280,27 +280,27 @@ class Host(Holder):
                 dead | self._gone,
                 draining,
                 self.state.voters,
-                words,
+                link_reports,
                 self._stuck,
             )
             self.turn()
 
-    heard_of = learn
+    membership_changed = learn
 
-    def look_out(self) -> None:
-        """Hears who cannot lead."""
+    def refresh_stalled(self) -> None:
+        """Refresh the set of stalled nodes."""
         self._stuck = frozenset(self.world.stuck)
         self.learn()
 
-    def _judge_quorum(self) -> None:
+    def _check_quorum(self) -> None:
         before, self._leader_id = self._leader_id, self.state.leader_id
         if self._leader_id is not None:
             self.engine.no_quorum = None
         elif before is not None:
             delay_ns = 0 if before == self.name else ELECTION_NS
-            self.world.at(self, delay_ns, self._refuse)
+            self.world.at(self, delay_ns, self._reject_writes)
 
-    def _refuse(self) -> None:
+    def _reject_writes(self) -> None:
         self.engine.no_quorum = missing_quorum(self.state, self.links)
 
     def up(self, peer: str, link: Link) -> None:
@@ -321,7 +321,7 @@ class Host(Holder):
         self._gone.add(peer)
         self.learn()
 
-    # --- Replication, as its host does it. ---
+    # --- Stand-in for `Replication` ---
 
     def hear(self, peer: str, channel: Channel, body: bytes) -> None:
         if channel == Channel.RAFT:
@@ -331,14 +331,14 @@ class Host(Holder):
             if self.cloud is not None:
                 self.cloud.hear(peer, body)
         elif channel == Channel.FORWARD:
-            assert self.delivery is not None, "all nodes of a life have subscriptions, or none"
+            assert self.delivery is not None, "all nodes of a run have subscriptions, or none"
             self.delivery.calls.hear(peer, body)
         else:
             self.replicator.receive(peer, body)
             self.turn()
 
     def credit(self, node_id: str, channel: Channel) -> int:
-        # All messages of a life are less than that.
+        # This exceeds the total traffic of a run.
         return CREDIT_BYTES if node_id in self.links else 0
 
     def send(self, node_id: str, channel: Channel, body: bytes) -> bool:
@@ -354,13 +354,15 @@ class Host(Holder):
         self.consensus.hand_over(node_id)
         self.world.at(self, 0, self._step_raft)
 
-    def report_unreachable(self, apart: frozenset[str]) -> None:
-        self.world.say_of(self.name, encode_apart(apart, self.state.voters, self.state.holders))
+    def report_unreachable(self, node_ids: frozenset[str]) -> None:
+        self.world.gossip_meta(
+            self.name, encode_apart(node_ids, self.state.voters, self.state.holders)
+        )
 
     def route(self, table: FewSlots) -> None:
         self.table = table
         self.engine.set_slots(table.native)
-        self.world.oracle.look_at_routes(self)
+        self.world.oracle.check_routes(self)
 
     def restore(self) -> None:
         self.disk.restore(self.engine, self.node_ns())
@@ -400,7 +402,7 @@ class Host(Holder):
             self.world.unknown(self.waiting.popleft().message)
 
     def _keep_time(self) -> None:
-        """Goes on from the time of a node that is ahead, and notes where it stands."""
+        """Advance the clock to the newest time in the log, and persist it."""
         self._ahead_ns = max(self._ahead_ns, self.engine.newest_ns() - self._monotone_ns())
         self.disk.newest_ns, self.disk.lapses = self.node_ns(), self.engine.lapses()
 
@@ -413,10 +415,10 @@ class Host(Holder):
             self.turn()
 
     def _invite(self) -> None:
-        """Has other nodes hold what this one leads, once there are enough."""
+        """Invite connected peers to become storage nodes."""
         replicator = self.replicator
         for peer in replicator.candidates:
-            self._ask_to_hold(peer)
+            self._send_invitation(peer)
         room = replicator.admissible_counts
         able = sorted(self.links.keys() - replicator.storage_nodes) if room else []
         if able and len(able) >= room[0]:
@@ -427,39 +429,39 @@ class Host(Holder):
                 self.cloud.start()
                 self.cloud.lead()
             for peer in chosen:
-                self._ask_to_hold(peer)
+                self._send_invitation(peer)
             self.turn()
 
-    def _ask_to_hold(self, peer: str) -> None:
+    def _send_invitation(self, peer: str) -> None:
         other = self.world.hosts.get(peer)
         if other is not None and peer in self.links:
-            self.world.at(other, MS, other.hold, self.name)
+            self.world.at(other, MS, other.accept_invitation, self.name)
 
-    def hold(self, home: str) -> None:
+    def accept_invitation(self, coordinator: str) -> None:
         self.disk.is_replica = True
         if self.cloud is not None:
             self.cloud.start()
-        self.replicator.follow(home)
+        self.replicator.follow(coordinator)
         self.turn()
 
-    # --- The disk tier, and the end of a turn of the loop. ---
+    # --- Stand-in for the disk tier ---
 
     def _seal(self) -> None:
-        """What all have leaves memory, so that who was away gets it from disk."""
+        """Seal and evict old entries, so that lagging followers need disk reads."""
         self.seal(self.window_bytes)
         if self.disk.windows:
-            # It lets go of whole chunks alone.
+            # Only closed chunks can be evicted.
             self.engine.end_chunk()
         end_lsn = self.engine.head_lsn()
         while self.engine.age_out(self.node_ns() - MEMORY_NS, end_lsn):
             pass
 
     def seal(self, bytes_min: int) -> None:
-        """Puts what may be in a window into one."""
+        """Seal a log segment if at least ``bytes_min`` bytes are ready."""
         self.disk.seal(self.engine, bytes_min)
 
     def turn(self) -> None:
-        """What was appended goes to the disk, what there is to say is said, what may be answered is."""
+        """End an event loop iteration: start a disk write, flush to peers and ack publishes."""
         woken, born, _ = self.engine.end_tick(self.node_ns())
         delivery = self.delivery
         if delivery is not None:
@@ -469,11 +471,11 @@ class Host(Holder):
             self.seal(self.world.memory_bytes // 8)
         self._commit()
         if self.replicator.context.is_active and not self._is_flushing:
-            tells = delivery is not None and delivery.succession.holds_retention
-            self._is_flushing = self.replicator.flush(send_commits=tells)
+            send_commits = delivery is not None and delivery.succession.holds_retention
+            self._is_flushing = self.replicator.flush(send_commits=send_commits)
             if self._is_flushing:
                 self.world.at(self, 0, self._flush_on)
-        self._answer()
+        self._acknowledge()
 
     def _flush_on(self) -> None:
         self._is_flushing = False
@@ -489,17 +491,17 @@ class Host(Holder):
         assert self.writing is not None
         end_lsn, mark, data = self.writing
         self.writing = None
-        self.world.oracle.look_at_cuts(self, self.disk.write(data))
+        self.world.oracle.check_truncations(self, self.disk.write(data))
         woken = self.engine.synced(end_lsn, mark)
         if self.delivery is not None:
             self.delivery.progress(woken)
         self.turn()
-        self.world.oracle.look(self)
+        self.world.oracle.check_log(self)
 
     # --- Clients. ---
 
     def publish(self, message: "Message") -> str:
-        """Takes a message, or says why not: then it is certainly not stored."""
+        """Append a message and return "", or return the error code if it is rejected."""
         table = self.table
         if table is None or table.leader_id(message.slot) != self.name:
             return "no_leader"
@@ -514,11 +516,11 @@ class Host(Holder):
         data, mark = self.engine.publish_json(
             message.topic, orjson.dumps(line), self.node_ns(), None
         )
-        answer = orjson.loads(data)
-        if "offset" not in answer:
-            return str(answer["code"])
-        assert mark, "nothing is answered before others have it"
-        topic_id, partition, _ = answer["id"].split("-")
+        response = orjson.loads(data)
+        if "offset" not in response:
+            return str(response["code"])
+        assert mark, "a publish must wait for its commit"
+        topic_id, partition, _ = response["id"].split("-")
         epoch = table.epoch(message.slot)
         self.waiting.append(
             Waiting(
@@ -526,20 +528,20 @@ class Host(Holder):
                 message,
                 self.world.topic_id(topic_id),
                 int(partition),
-                answer["offset"],
+                response["offset"],
                 epoch,
-                answer["durability"]["reached"],
+                response["durability"]["reached"],
             )
         )
         return ""
 
-    def _answer(self) -> None:
+    def _acknowledge(self) -> None:
         if self.waiting:
             has_reached = self.engine.has_reached
             waiting, self.waiting = self.waiting, deque()
             for one in waiting:
-                # Each is of a client of its own.
+                # Each has its own client, so acks need not be in order.
                 if has_reached(one.mark):
-                    self.world.answered(self, one)
+                    self.world.acked(self, one)
                 else:
                     self.waiting.append(one)

@@ -1,8 +1,8 @@
-"""What has to hold of subscriptions in a simulated cluster, as guarantees.md lists it.
+"""Checks the subscription guarantees of docs/guarantees.md in a simulated cluster.
 
-In: each message that is given and each verdict, at the node that serves its partition; each answer. Out: nothing, or an
-``AssertionError`` that names what does not hold. It never tells a node anything. A leader that was replaced and does not know it yet
-gives what it has: it asks no other node. So what was answered binds the leaders of that epoch and of later ones.
+The ledger observes every delivery, ack and response, and raises AssertionError on a violation. A
+deposed leader may keep delivering until it notices, so a confirmed ack constrains only the leaders
+of the same or a later epoch.
 """
 
 from base64 import urlsafe_b64decode
@@ -24,13 +24,13 @@ from tests.sim.delivery import Delivery
 if TYPE_CHECKING:
     from tests.sim.world import Message, World
 
-WITH_HOME, WITH_NAME, IN_PARTS = range(3)
-# Of a number of a message: behind all.
+ON_COORDINATOR, IN_NAME_SLOT, SHARDED = range(3)
+# A message number greater than any real one.
 NONE: Final = 1 << 60
 
 
 class Term(NamedTuple):
-    """With whom something of a subscription lies, and the epoch of that slot."""
+    """Where a subscription's state is stored (its migration stage), and the epoch of that slot."""
 
     stage: int
     epoch: int
@@ -38,28 +38,28 @@ class Term(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Tenure:
-    """A node has progress of a subscription in a slot, from loading it to giving it up."""
+    """The period from when a node loads a subscription's progress in a slot until it releases it."""
 
     slot: int
     end: tuple[int, int] | None = None
-    """Where the slot ended when it had written what it had to, and with which epoch."""
+    """The slot's log end and epoch after the final progress write."""
     is_over: bool = False
 
 
 @dataclass(slots=True, eq=False)
 class Run:
-    """One way of a subscription through a topic: from where it was made, got that topic or was sought to."""
+    """One pass of a subscription over a topic, from its creation, the topic's addition or a seek."""
 
     topic: str
     leases: "dict[Message, list[Lease]]" = field(default_factory=dict)
     acked: "set[Message]" = field(default_factory=set)
-    """Some node has taken an ack of these, whether that lasted or not."""
+    """Messages whose ack some node accepted, whether or not it was committed."""
     settled: "dict[Message, Term]" = field(default_factory=dict)
-    """Of these it was answered."""
+    """Messages whose ack was confirmed to the consumer."""
     newest: "dict[tuple[Tenure, str], Lease]" = field(default_factory=dict)
-    """What was given last of a key."""
+    """The latest delivery for each tenure and ordering key."""
     left: Term | None = None
-    """From then on at the latest a seek that was answered has it go on elsewhere."""
+    """The latest term in which a confirmed seek can have ended this pass."""
 
 
 @dataclass(slots=True, eq=False)
@@ -77,61 +77,61 @@ class Lease:
     tenure: Tenure
     term: Term
     given_ns: int
-    """By the time of the world."""
+    """The delivery time on the simulation's clock."""
     until_ns: int
-    """By the time of that node."""
-    is_given_back: bool = False
+    """The expiry time on the delivering node's clock."""
+    is_nacked: bool = False
     judged: Term | None = None
-    """When a node last said ``ok`` to a verdict on it."""
+    """The term in which a node last accepted an ack or nack for this delivery."""
 
     @property
     def node(self) -> str:
         return self.at.host.name
 
     def left_ns(self, at: Delivery) -> int:
-        """How long it runs for a node, whose log goes by the newest time that it has seen."""
+        """Return the remaining lease time on a node, whose log uses the latest time it has seen."""
         now_ns = max(at.host.node_ns(), at.host.engine.newest_ns())
-        return 0 if self.is_given_back else max(0, self.until_ns - now_ns)
+        return 0 if self.is_nacked else max(0, self.until_ns - now_ns)
 
 
 @dataclass(slots=True, eq=False)
 class Debt:
-    """What a subscription has to give of a topic."""
+    """The messages of a topic that a subscription must deliver."""
 
     first: int = 0
-    """The messages from this one on, as they were published."""
+    """The number of the first required message, in publish order."""
     since_ns: int = 0
-    """What it gave before then does not count."""
+    """Deliveries before this time do not count."""
 
 
 @dataclass(slots=True, eq=False)
 class Account:
-    """One name of a subscription, and what became of its messages."""
+    """The expected state and the delivery history of one subscription name."""
 
     name: str
     configs: list[SubscriptionConfig]
-    """All that were asked for, each another one; the last is to count."""
+    """All requested configurations, which are distinct. The last is current."""
     made: Term | None = None
-    """When it was answered that it is there; None again once somebody deletes it."""
+    """The term in which its creation was confirmed, or None once a deletion has started."""
     number: int = 0
     is_changing: bool = True
     deleted: dict[int, Term] = field(default_factory=dict)
-    """When that was answered, by id."""
+    """The term in which each subscription id's deletion was confirmed."""
     debts: dict[str, Debt] = field(default_factory=dict)
     unskipped: int = 0
-    """From this message on it was never told to pass over one."""
+    """No message from this number on may be skipped by starting at "latest"."""
     seeks_count: int = 0
     runs: dict[tuple[int, str, int, int], Run] = field(default_factory=dict)
-    """By id, topic, the configuration with which that came, and how often it was sought since."""
+    """By subscription id, topic, the configuration that added the topic, and seek count."""
     acked: "dict[Message, int]" = field(default_factory=dict)
-    """Some node has taken an ack of these; when the newest such delivery was."""
+    """For each acked message, the time of its latest acked delivery."""
 
     @property
     def config(self) -> SubscriptionConfig:
         return self.configs[-1]
 
     def ack(self, run: Run, message: "Message", given_ns: int) -> None:
-        """A node has taken an ack; or, where that is its ack, a consumer has got a message."""
+        """Record an accepted ack, or a delivery in auto-ack mode."""
         run.acked.add(message)
         self.acked[message] = max(given_ns, self.acked.get(message, 0))
 
@@ -139,7 +139,7 @@ class Account:
         came = self.configs.index(live.config)
         while came and topic in self.configs[came - 1].topics:
             came -= 1
-        # An ack id names the id of its subscription, and one more for each seek.
+        # An ack id contains the subscription id plus the number of seeks.
         seeks = (int.from_bytes(urlsafe_b64decode(ack_id)[2:10]) - live.number) % 2**64
         assert seeks <= 1 + self.seeks_count, f"{self.name} was sought {seeks} times in {topic}"
         key = live.number, topic, came, seeks
@@ -147,37 +147,37 @@ class Account:
 
 
 class Ledger:
-    """Knows all that subscriptions ever gave and answered."""
+    """The history of all deliveries and acks, against which each new event is checked."""
 
     def __init__(self, world: "World") -> None:
         self._world: Final = world
         self.accounts: Final[dict[str, Account]] = {}
         self.leases: Final[dict[str, Lease]] = {}
-        """By their ack ids."""
-        # By topic and key, each with its place among all.
+        """All deliveries by ack id."""
+        # (message number, message) by topic and ordering key.
         self._by_key: Final[dict[tuple[str, str], list[tuple[int, Message]]]] = defaultdict(list)
         self._by_value: Final[dict[str, Message]] = {}
-        # Those that are not over, by the id of their subscription, their stage and their slot.
+        # Each node's open tenures by subscription id, stage and slot.
         self._tenures: Final[dict[Delivery, dict[tuple[int, int, int], Tenure]]] = defaultdict(dict)
 
     @staticmethod
     def term(at: Delivery, account: Account) -> Term:
-        """In which a node has the name of a subscription now."""
+        """Return the current term of the slot that owns a subscription, as a node sees it."""
         table = at.host.table
-        assert table is not None, "it serves by one"
+        assert table is not None, "a serving node has a slot table"
         return Term(at.succession.in_slots, table.epoch(at.slot_for(account.name)))
 
     @staticmethod
     def _place(at: Delivery, live: Live, message: "Message") -> tuple[Term, int]:
-        """In which term a node has the progress of a subscription in a partition, and the slot in which that lies."""
-        stage, slot = WITH_HOME, HOME_SLOT
+        """Return the term and slot in which a node stores the progress of a message's partition."""
+        stage, slot = ON_COORDINATOR, HOME_SLOT
         if live.revision:
-            stage, slot = IN_PARTS, message.slot
+            stage, slot = SHARDED, message.slot
         elif at.succession.in_slots:
-            stage, slot = WITH_NAME, live.slot
+            stage, slot = IN_NAME_SLOT, live.slot
         table = at.host.table
-        assert table is not None, "it serves by one"
-        # Its routes name no leader of a slot that stays with it while the next epoch is settled.
+        assert table is not None, "a serving node has a slot table"
+        # The routing table shows no leader while the same leader recovers in a new epoch.
         assert table.leader_id(slot) in (at.host.name, None), (
             f"{at.host.name} serves {message.topic} of {live.name}, and does not lead slot {slot}"
         )
@@ -185,15 +185,15 @@ class Ledger:
 
     # --- Subscriptions. ---
 
-    def look_at_absence(self, at: Delivery, account: Account) -> None:
-        """A node that serves its slot does not have a subscription."""
+    def check_absence(self, at: Delivery, account: Account) -> None:
+        """Check that the owner may report a subscription as missing."""
         term = self.term(at, account)
         assert account.made is None or term < account.made, (
             f"{account.name} was made at {account.made}, and {at.host.name} serves {term} without it"
         )
 
-    def look_at_presence(self, at: Delivery, account: Account, live: Live) -> None:
-        """It has one: none that was deleted, and as it was changed last."""
+    def check_presence(self, at: Delivery, account: Account, live: Live) -> None:
+        """Check that an existing subscription was not deleted and has its latest configuration."""
         term, deleted = self.term(at, account), account.deleted.get(live.number)
         assert deleted is None or term < deleted, (
             f"{account.name} was deleted at {deleted}, and {at.host.name} has it at {term}"
@@ -204,22 +204,22 @@ class Ledger:
             )
 
     def sought(self, runs: Iterable[Run], slots: Mapping[str, int]) -> None:
-        """It is answered that these runs are over."""
+        """Record a confirmed seek, which ends these passes."""
         tables = [host.table for host in self._world.hosts.values() if host.table is not None]
         for run in runs:
-            # Who has done it is not known here; no later one than this.
-            left = Term(IN_PARTS, max(table.epoch(slots[run.topic]) for table in tables))
+            # The epoch that executed the seek is unknown, so use an upper bound.
+            left = Term(SHARDED, max(table.epoch(slots[run.topic]) for table in tables))
             run.left = run.left or left
 
     def given_up(self, at: Delivery, slots: Collection[int]) -> None:
-        """A node serves slots no more, and has written what it had to."""
+        """Record that a node has written its final progress and released these slots."""
         for key in [key for key in self._tenures[at] if key[2] in slots]:
             self._end(at, key)
 
     def divided(self, at: Delivery, live: Live) -> None:
-        """A node leaves a subscription to its parts, and has written what it had to."""
+        """Record that a node has written its final progress and sharded a subscription."""
         self._world.outcomes["divided"] += 1
-        if (key := (live.number, WITH_NAME, live.slot)) in self._tenures[at]:
+        if (key := (live.number, IN_NAME_SLOT, live.slot)) in self._tenures[at]:
             self._end(at, key)
 
     def _end(self, at: Delivery, key: tuple[int, int, int]) -> None:
@@ -232,17 +232,17 @@ class Ledger:
     # --- Messages. ---
 
     def expect(self, message: "Message") -> None:
-        """Somebody is about to publish a message."""
+        """Register a message before it is published."""
         self._by_key[message.topic, message.order_key].append((len(self._by_value), message))
         self._by_value[message.value] = message
 
     def given(self, at: Delivery, live: Live, shown: dict[str, Any]) -> None:
-        """What is given is committed, not settled, nobody else's, and the first of its key that is not."""
+        """Check that a delivered message is committed, unacked, unleased and next in key order."""
         host, config, account = at.host, live.config, self.accounts[live.name]
         message, ack_id = self._by_value[shown["payload"]], shown["ack_id"]
         term, slot = self._place(at, live, message)
-        what = f"{host.name} gives {message} to {account.name} at {term}"
-        assert message.topic in config.topics, f"{what}, which does not want it"
+        what = f"{host.name} delivers {message} to {account.name} at {term}"
+        assert message.topic in config.topics, f"{what}, which does not subscribe to its topic"
         run = account.run_of(live, message.topic, ack_id)
         tenure = self._tenures[at].setdefault((live.number, term.stage, slot), Tenure(slot))
         lease = self.leases[ack_id] = Lease(
@@ -259,28 +259,30 @@ class Ledger:
             self._world.now_ns,
             host.node_ns() + round(config.lease_s * SECOND_NS),
         )
-        self._world.oracle.look_at_delivery(host, message, lease.offset)
+        self._world.oracle.check_delivery(host, message, lease.offset)
         settled = run.settled.get(message)
-        assert settled is None or term < settled, f"{what}; its ack was answered at {settled}"
+        assert settled is None or term < settled, f"{what}; its ack was confirmed at {settled}"
         assert run.left is None or term < run.left, f"{what}, as before the seek at {run.left}"
         for other in run.leases.get(message, ()):
             assert not (other.left_ns(at) and self._binds(other, lease)), (
                 f"{what}; the lease that {other.node} gave at {other.term} has {other.left_ns(at)} ns left"
             )
         if config.order == "key" and message.order_key:
-            self._look_at_order(account, lease, what)
+            self._check_order(account, lease, what)
         run.leases.setdefault(message, []).append(lease)
         self._world.outcomes["given"] += 1
 
     def _binds(self, known: Lease, new: Lease) -> bool:
-        """Whether who gives a message again has to know of a lease: it gave that, or all is committed that the giver wrote as it let go.
+        """Return whether the node that redelivers a message must know of an earlier lease.
 
-        A planned move waits for that; a leader that dies, or is cut off, never gets there. No lease outlives its configuration.
+        It must if it granted that lease, or if the previous leader's final progress write was
+        committed. A leadership transfer waits for that write, but a failover does not. A
+        configuration change cancels all leases.
         """
         if known.config != new.config:
             return False
         if not new.config.consumers_settle:
-            # Its leases are not written.
+            # Auto-ack leases are not persisted.
             return known.tenure is new.tenure and len(self.accounts[new.name].configs) == 1
         if known.tenure is new.tenure:
             return True
@@ -288,23 +290,23 @@ class Ledger:
             return False
         return self._world.oracle.has_committed(known.tenure.slot, *known.tenure.end)
 
-    def _look_at_order(self, account: Account, lease: Lease, what: str) -> None:
+    def _check_order(self, account: Account, lease: Lease, what: str) -> None:
         message, run = lease.message, lease.run
         for other in self._before(account, lease):
-            assert other in run.acked, f"{what}, and nobody has acked {other} of its key"
-        # An ack that was cut has its message given again: by another leader, which begins there.
+            assert other in run.acked, f"{what}, before {other} of the same key is acked"
+        # If an ack is truncated, a new leader redelivers from there, so compare within a tenure.
         place = lease.tenure, message.order_key
         before = run.newest.get(place, lease)
         assert before.offset <= lease.offset, f"{what}, after {before.message} of its key"
         run.newest[place] = lease
 
     def _before(self, account: Account, lease: Lease) -> list["Message"]:
-        """Messages that have to be settled before this one is given: those of its key that are committed before it, unless their ack was answered."""
+        """Return the earlier committed messages of the same key whose ack is not confirmed."""
         run, oracle = lease.run, self._world.oracle
         is_as_made = len(account.configs) == 1 and not account.seeks_count
 
         def was_given(one: "Message") -> bool:
-            # A change that was cut may have had it begin earlier.
+            # A change that was later truncated may have moved the start back.
             given = run.leases.get(one, ())
             return any(is_as_made or each.tenure is lease.tenure for each in given)
 
@@ -318,59 +320,61 @@ class Ledger:
     def judged(
         self, at: Delivery, live: Live, verb: Verb, ack_ids: Sequence[str], outcome: list[str]
     ) -> None:
-        """A node has taken a verdict, as far as it serves its partitions."""
+        """Record the acks or nacks that a node processed for the partitions it serves."""
         account = self.accounts[live.name]
         for ack_id, result in zip(ack_ids, outcome, strict=True):
             lease = self.leases[ack_id]
             message = lease.message
-            # It was deleted; or a leader that was replaced has made one of this name, too, and that was cut.
+            # The ids differ after a deletion, or if a deposed leader's creation was truncated.
             known = ("ok", "stale", ELSEWHERE) if lease.number == live.number else ("foreign",)
             assert result in known, f"the id of {message} is {result} to {account.name}"
             if result != "ok":
                 continue
             lease.judged, _ = self._place(at, live, message)
-            # One from before its topic was taken away and added again counts there, given since or not.
+            # An ack from before the topic was removed and re-added applies to the new pass.
             run = account.run_of(live, message.topic, ack_id)
             if verb == "nack":
-                # Two leaders may have given it as the same attempt.
+                # Two leaders may have delivered it with the same attempt number.
                 for each in run.leases.get(message, ()):
-                    each.is_given_back = True
+                    each.is_nacked = True
             else:
                 account.ack(
                     run, message, lease.given_ns if run is lease.run else self._world.now_ns
                 )
 
-    def answered(self, verb: Verb, leases: list[Lease], outcome: list[str]) -> None:
-        """It is answered that verdicts count."""
+    def acked(self, verb: Verb, leases: list[Lease], outcome: list[str]) -> None:
+        """Record the results of acks or nacks that were returned to the consumer."""
         for lease, result in zip(leases, outcome, strict=True):
             message, settled = lease.message, lease.run.settled
-            assert result != ELSEWHERE, f"a consumer is told that {message} lies elsewhere"
+            assert result != ELSEWHERE, f"an internal routing result for {message} leaked"
             if result == "ok":
-                assert lease.judged is not None, f"nobody has taken the {verb} of {message}"
+                assert lease.judged is not None, f"no node accepted the {verb} of {message}"
                 if verb == "ack":
                     self._world.outcomes["settled"] += message not in settled
                     settled.setdefault(message, lease.judged)
 
-    # --- The end. ---
+    # --- Final checks ---
 
     def left(self) -> str:
-        """What is still to be done once all is healed; nothing when all is served, settled and answered."""
-        holders = [host.delivery for host in self._world.holders() if host.delivery is not None]
+        """Describe the first unfinished work after healing, or return "" if all is drained."""
+        storage_nodes = [
+            host.delivery for host in self._world.storage_nodes() if host.delivery is not None
+        ]
         for account in self.accounts.values():
-            if left := self._left_of(account, holders):
+            if left := self._left_of(account, storage_nodes):
                 return f"{account.name} {left}"
-        for at in holders:
+        for at in storage_nodes:
             listed = [one.name for one in at.all.page("", len(self.accounts) + 1, "")[0]]
             if listed != sorted(self.accounts):
                 return f"{at.host.name} lists {listed}"
             if at.waits_for_commit:
-                return f"{at.host.name} owes an answer"
+                return f"{at.host.name} has a pending response"
         return ""
 
-    def _left_of(self, account: Account, holders: list[Delivery]) -> str:
-        heads = [at.all.get(account.name) for at in holders if account.name in at.all]
-        if account.is_changing or len(heads) != 1:
-            return f"was made at {account.made}, and {len(heads)} nodes serve it"
+    def _left_of(self, account: Account, storage_nodes: list[Delivery]) -> str:
+        owners = [at.all.get(account.name) for at in storage_nodes if account.name in at.all]
+        if account.is_changing or len(owners) != 1:
+            return f"was made at {account.made}, and {len(owners)} nodes serve it"
         for topic, debt in account.debts.items():
             for message in self._world.messages[debt.first :]:
                 is_owed = message.topic == topic and message.offset is not None
@@ -381,12 +385,12 @@ class Ledger:
                 ):
                     nodes = [one.node for one in self.leases.values() if one.message is message]
                     return f"has no ack of {message}, which was given by {nodes}"
-        for at in holders:
-            if at.all.can_divide and not heads[0].revision:
-                return "is not in parts"
+        for at in storage_nodes:
+            if at.all.can_divide and not owners[0].revision:
+                return "is not sharded"
             for live in at.all.lives:
                 if live.name == account.name and live.number != account.number:
-                    return f"has a part at {at.host.name} from before it was deleted"
+                    return f"has a shard at {at.host.name} from before it was deleted"
             live = at.all.find(account.number)
             if live and (backlog := live.native.backlog(0, live.native.partitions_count)):
                 return f"has {backlog} messages at {at.host.name} that are not settled"
@@ -394,27 +398,27 @@ class Ledger:
             if (
                 holder is not None
             ) != account.config.hold_retention and at.host.replicator.context.is_active:
-                return f"holds retention at {at.host.name} otherwise than it is to"
+                return f"has the wrong retention hold at {at.host.name}"
             if holder and (backlog := holder.backlog(0, holder.partitions_count)):
                 return f"holds {backlog} messages at {at.host.name} that are settled"
         return ""
 
     def check_end(self) -> None:
-        """Nothing that was given has been cut since, and progress lies with its partition."""
-        host = self._world.holders()[0]
+        """Check that no delivered message was truncated, and that progress is in the right slot."""
+        host = self._world.storage_nodes()[0]
         stored = host.disk.messages().values()
         offsets = {value: offset for of_topic in stored for value, offset in of_topic.items()}
         for lease in self.leases.values():
             assert offsets.get(lease.message.value) == lease.offset, (
-                f"{lease.node} gave {lease.message} at offset {lease.offset}, where it is not"
+                f"{lease.node} delivered {lease.message} at the wrong offset {lease.offset}"
             )
         assert host.delivery is not None
         own, _ = by_slot(host.delivery.records())
-        lying = {(one.number, slot) for slot, of in own.items() for one in kept_in(slot, of)}
+        stored_in = {(one.number, slot) for slot, of in own.items() for one in kept_in(slot, of)}
         for account in self.accounts.values():
             for (number, topic, *_), run in account.runs.items():
                 for message, term in run.settled.items():
-                    is_part = number == account.number and term.stage == IN_PARTS
-                    assert not is_part or (number, message.slot) in lying, (
+                    is_part = number == account.number and term.stage == SHARDED
+                    assert not is_part or (number, message.slot) in stored_in, (
                         f"{account.name} has no progress in the slot of {topic}"
                     )

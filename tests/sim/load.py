@@ -1,8 +1,4 @@
-"""What simulated nodes have to do, and what the balancer has moved for it.
-
-In: a world, slots. Out: reports by gossip, then moves. What there is to do is drawn: a simulation has far too few messages for anybody
-to be busy.
-"""
+"""Feeds random load reports to the balancer, because simulated traffic is too light for it."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
@@ -14,41 +10,41 @@ from tests.unit.cluster.gossip.network import MS
 if TYPE_CHECKING:
     from tests.sim.host import Host
 
-# Messages a second.
+# Messages per second.
 _WORK_MAX: Final = 40_000
 
 
-def balance(home: "Host", slots: Sequence[int]) -> None:
-    """All nodes report work in these slots, and the home looks at what it has heard a moment later."""
-    world, table = home.world, home.state.table
-    assert table is not None, "who may spread has one"
+def balance(coordinator: "Host", slots: Sequence[int]) -> None:
+    """Gossip random load for these slots, and run the coordinator's balancer shortly afterwards."""
+    world, table = coordinator.world, coordinator.state.table
+    assert table is not None, "the coordinator has a slot table"
     rng = world.rng
-    told: dict[str, list[SlotLoad]] = {name: [] for name in (*table.members, *world.hosts)}
+    reported: dict[str, list[SlotLoad]] = {name: [] for name in (*table.members, *world.hosts)}
     for slot in slots:
-        # Who led a slot a moment ago may tell of it, too.
+        # Sometimes another node reports the slot, as a previous leader would.
         leader = table.leader_id(slot) if rng.random() < 0.9 else rng.choice(table.members)
         if leader is not None:
-            told[leader].append(SlotLoad(slot, rng.uniform(0, _WORK_MAX)))
+            reported[leader].append(SlotLoad(slot, rng.uniform(0, _WORK_MAX)))
     for name, host in world.hosts.items():
-        appended = sum(slot.work for slot in told[name])
-        rates = Rates(rng.uniform(0, 100), appended, slots=tuple(told[name]))
+        appended = sum(slot.work for slot in reported[name])
+        rates = Rates(rng.uniform(0, 100), appended, slots=tuple(reported[name]))
         world.report(name, world.now_ns, encode_rates(rates), host.disk.boot_count)
-        if host is home:
-            world.at(home, 20 * MS, _move, home, rates)
+        if host is coordinator:
+            world.at(coordinator, 20 * MS, _move, coordinator, rates)
 
 
-def _move(home: "Host", own: Rates) -> None:
-    """What the balancer does: of itself, or as somebody asks it to."""
-    world, table = home.world, home.state.table
-    if table is None or not home.replicator.leadership.may_spread:
+def _move(coordinator: "Host", own: Rates) -> None:
+    """Run one automatic or manual rebalancing step."""
+    world, table = coordinator.world, coordinator.state.table
+    if table is None or not coordinator.replicator.leadership.may_spread:
         return
-    reports = world.nodes[home.name].swim.reports(world.now_ns)
+    reports = world.nodes[coordinator.name].swim.reports(world.now_ns)
     loads = {name: rates for name, body in reports.items() if (rates := decode_rates(body))}
-    loads[home.name] = own
+    loads[coordinator.name] = own
     if world.rng.random() < 0.3:
-        plan = home.balancer.next_step(loads, table, world.now_ns)
-    elif (plan := home.balancer.plan_manual(loads, table)).moves:
-        home.balancer.begin(plan, world.now_ns)
+        plan = coordinator.balancer.next_step(loads, table, world.now_ns)
+    elif (plan := coordinator.balancer.plan_manual(loads, table)).moves:
+        coordinator.balancer.begin(plan, world.now_ns)
     for move in plan.moves:
-        home.replicator.leadership.move(move.slots, move.target)
-    home.turn()
+        coordinator.replicator.leadership.move(move.slots, move.target)
+    coordinator.turn()

@@ -1,7 +1,4 @@
-"""An event loop for those rooms of a simulated node that are the product's own tasks.
-
-In: callbacks and their times. Out: events of the world. Invariant: what a callback raises ends the life.
-"""
+"""An asyncio event loop on the virtual clock. An exception in a callback fails the run."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Loop(asyncio.AbstractEventLoop):
-    """The event loop of one process, on the virtual clock: what it was to do is gone with the process."""
+    """One process's event loop. Its pending callbacks are dropped when the process exits."""
 
     def __init__(self, host: "Host") -> None:
         self._host: Final = host
@@ -47,7 +44,7 @@ class Loop(asyncio.AbstractEventLoop):
             self.within(handle._run)
 
     def within(self, act: Callable[[], Any]) -> Any:
-        """Does something as a callback of this loop."""
+        """Call a function with this loop set as the running loop."""
         before = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
         try:
@@ -56,7 +53,7 @@ class Loop(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(before)
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """It is passed over when its time comes."""
+        """Do nothing. ``_run`` skips cancelled handles."""
 
     def create_future(self) -> "asyncio.Future[Any]":
         return asyncio.Future(loop=self)
@@ -67,7 +64,7 @@ class Loop(asyncio.AbstractEventLoop):
         return asyncio.Task(coro, loop=self, name=name, context=context)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":
-        """What the product has a thread do is done at once."""
+        """Run the function immediately instead of on a thread."""
         future = self.create_future()
         try:
             future.set_result(func(*args))
@@ -76,7 +73,7 @@ class Loop(asyncio.AbstractEventLoop):
         return future
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        # What a process was told as it ended, no task of it hears.
+        # The tasks of a crashed process never retrieve their exceptions.
         is_running = self._host.world.hosts.get(self._host.name) is self._host
         if is_running and isinstance(error := context.get("exception"), Exception):
             raise error

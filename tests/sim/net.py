@@ -1,8 +1,7 @@
-"""The network of a simulated cluster: datagrams as gossip's own simulation carries them, and links between nodes.
+"""The simulated network: gossip datagrams and connections between nodes.
 
-In: who is there, who is cut off. Out: messages, in order within a channel of a connection; word of links that come and go, to each
-side when it finds out. Invariant: of two connections nothing is taken for granted: what the older one carried is lost. Randomness
-from one generator. The product's links are tested on their own (tests/unit/cluster/links).
+Messages are ordered within one channel of a connection, and are lost when it closes. Each side
+detects a closed connection at a different time. All randomness comes from the seed.
 """
 
 import struct
@@ -18,33 +17,33 @@ from sprawl.cluster.links import Channel
 from tests.unit.cluster.gossip.network import MS, Network
 from tests.unit.cluster.gossip.network import Node as Gossiper
 
-# A link is given up when nothing came for so long.
+# A connection times out after this much silence.
 SILENT_NS: Final = 3 * SECOND_NS
-# When, and on which channel.
+# The arrival time and channel, for the trace hash.
 _ARRIVAL: Final = struct.Struct("<QB")
 
 
 class Side(Protocol):
-    """A node, as the network knows it."""
+    """The callbacks through which the network drives a node."""
 
     name: str
     links: dict[str, "Link"]
-    stands_until_ns: int
+    paused_until_ns: int
 
     def hear(self, peer: str, channel: Channel, body: bytes) -> None:
-        """A message of a peer."""
+        """Handle a peer's message."""
 
     def up(self, peer: str, link: "Link") -> None:
-        """There is a link."""
+        """Handle a new connection."""
 
     def down(self, peer: str) -> None:
-        """There is none any more."""
+        """Handle a closed connection."""
 
     def vacant(self, peer: str) -> None:
-        """Nobody listens there."""
+        """Handle a refused connection attempt, which shows that the peer's process is down."""
 
-    def heard_of(self) -> None:
-        """Gossip believes something else of somebody."""
+    def membership_changed(self) -> None:
+        """Handle a change in the gossip membership."""
 
 
 class Link:
@@ -57,11 +56,11 @@ class Link:
         self.is_over = False
         self.last_ns: dict[tuple[str, Channel], int] = {}
         self.held: list[tuple[str, str, Channel, bytes]] = []
-        """What cannot arrive while its receiver cannot be reached."""
+        """Messages delayed by a partition."""
 
 
 class Net(Network):
-    """Nodes come by ``join`` and go by ``part_with``; what happens to them goes through ``at``."""
+    """Connects the running nodes, and schedules their events with ``at``."""
 
     def __init__(self, rng: Random, folder: Path, timing: GossipTiming) -> None:
         super().__init__(rng.getrandbits(64), timing=timing)
@@ -76,40 +75,40 @@ class Net(Network):
     # --- Time. ---
 
     def at(self, side: Side, delay_ns: int, call: Callable[..., None], *given: object) -> None:
-        """Something happens to a node, unless its process has ended by then."""
+        """Schedule a call on a node. It is dropped if the process exits first."""
         self._at(self.now_ns + delay_ns, partial(self._happen, side, call, given))
 
     def _happen(self, side: Side, call: Callable[..., None], given: tuple[object, ...]) -> None:
         if self.sides.get(side.name) is not side:
             return
-        if self.now_ns < side.stands_until_ns:
-            self._at(side.stands_until_ns, partial(self._happen, side, call, given))
+        if self.now_ns < side.paused_until_ns:
+            self._at(side.paused_until_ns, partial(self._happen, side, call, given))
             return
         call(*given)
 
     # --- Nodes. ---
 
     def join(self, side: Side) -> None:
-        """A process has started."""
+        """Register a started process and connect it to the others."""
         self.sides[side.name] = side
         self._off.discard(side.name)
         for other in self.sides:
             self._dial_soon(side.name, other)
 
-    def say_farewell(self, name: str) -> None:
-        """Tells others by gossip that a node goes."""
+    def announce_leave(self, name: str) -> None:
+        """Announce by gossip that a node is leaving."""
         node = self.nodes[name]
         node.swim.leave()
         self._perform(name, node)
 
-    def say_of(self, name: str, meta: bytes) -> None:
-        """A node tells others by gossip something else of itself."""
+    def gossip_meta(self, name: str, meta: bytes) -> None:
+        """Set and gossip a node's metadata."""
         node = self.nodes[name]
         node.swim.set_meta(meta)
         self._perform(name, node)
 
-    def part_with(self, side: Side, *, has_power: bool) -> None:
-        """Its process has ended; the others notice at once where the machine can say so."""
+    def remove_process(self, side: Side, *, has_power: bool) -> None:
+        """Remove an exited process. Peers notice at once if its machine can reset connections."""
         del self.sides[side.name]
         self.kill(side.name)
         if not has_power:
@@ -118,17 +117,17 @@ class Net(Network):
             delay_ns = MS if has_power and self._reaches(side.name, peer) else self._silence_ns()
             self._at(self.now_ns + delay_ns, partial(self.end, link))
 
-    def stand_still(self, side: Side, seconds: float) -> None:
-        """A process does nothing for a while; what comes waits."""
-        until_ns = side.stands_until_ns = self.now_ns + round(seconds * SECOND_NS)
+    def pause_process(self, side: Side, seconds: float) -> None:
+        """Pause a process, queueing its events and messages."""
+        until_ns = side.paused_until_ns = self.now_ns + round(seconds * SECOND_NS)
         gossiper = self.nodes[side.name]
         gossiper.next_wake_ns = until_ns
-        self._at(until_ns, partial(self._go_on, side.name, gossiper))
+        self._at(until_ns, partial(self._resume, side.name, gossiper))
         for link in side.links.values():
             self._at(self.now_ns + self._silence_ns(), partial(self._end_silent, link))
 
-    def _go_on(self, name: str, node: Gossiper) -> None:
-        """As an event loop does: first what is due, then what has arrived."""
+    def _resume(self, name: str, node: Gossiper) -> None:
+        """Resume gossip in event loop order: timers first, then received datagrams."""
         if node is not self.nodes[name] or not node.is_up:
             return
         self._tick(name, node)
@@ -140,12 +139,12 @@ class Net(Network):
         before = self.changes_count
         super()._perform(name, node)
         if self.changes_count != before and name in self.sides:
-            self.at(self.sides[name], 0, self.sides[name].heard_of)
+            self.at(self.sides[name], 0, self.sides[name].membership_changed)
 
-    # --- Who reaches whom. ---
+    # --- Partitions ---
 
     def block(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """Nothing gets from the one to the other; their links end when that was so for a while."""
+        """Block traffic for (sender, receiver) pairs. Their connections eventually time out."""
         self.blocked.update(dict.fromkeys(pairs))
         for side in list(self.sides.values()):
             for link in side.links.values():
@@ -171,18 +170,18 @@ class Net(Network):
 
     def _end_silent(self, link: Link) -> None:
         one, other = link.names
-        if self._stands(one, other) or not self._reaches(one, other):
+        if self._is_paused(one, other) or not self._reaches(one, other):
             self.end(link)
 
-    def _stands(self, *names: str) -> bool:
-        """Whether one of them stands still."""
+    def _is_paused(self, *names: str) -> bool:
+        """Return whether any of these nodes is paused."""
         there = (self.sides[name] for name in names if name in self.sides)
-        return any(self.now_ns < side.stands_until_ns for side in there)
+        return any(self.now_ns < side.paused_until_ns for side in there)
 
     # --- Links. ---
 
     def end(self, link: Link) -> None:
-        """A connection is over; each side finds out."""
+        """Close a connection, and notify each side after a random delay."""
         if link.is_over:
             return
         link.is_over = True
@@ -211,14 +210,14 @@ class Net(Network):
         if one is None or other is None:
             there, gone = (other, pair[0]) if one is None else (one, pair[1])
             assert there is not None
-            # Its machine says that nobody listens; a restart dials anew.
+            # The machine refuses the connection. The node dials again when it restarts.
             if gone not in self._off and self._reaches(*pair):
                 self.at(there, 0, there.vacant, gone)
             else:
                 self._dial_soon(*pair)
             return
         known = one.links.get(other.name), other.links.get(one.name)
-        if known != (None, None) or not self._reaches(*pair) or self._stands(*pair):
+        if known != (None, None) or not self._reaches(*pair) or self._is_paused(*pair):
             if known[0] is not known[1] or known[0] is None:
                 self._dial_soon(*pair)
             return
@@ -228,7 +227,7 @@ class Net(Network):
         self.at(other, 0, other.up, one.name, link)
 
     def carry(self, link: Link, sender: str, receiver: str, channel: Channel, body: bytes) -> None:
-        """A message is on its way; it arrives behind those before it of its channel, or never."""
+        """Send a message with a random delay, preserving the order within its channel."""
         way, (least_ms, most_ms) = (sender, channel), self.delay_ms
         due_ns = self.now_ns + int((least_ms + (most_ms - least_ms) * self.rng.random()) * MS)
         due_ns = link.last_ns[way] = max(due_ns, link.last_ns.get(way, 0))
@@ -243,9 +242,9 @@ class Net(Network):
         if (sender, receiver) in self.blocked or link.held:
             link.held.append((sender, receiver, channel, body))
             return
-        if self.now_ns < side.stands_until_ns:
+        if self.now_ns < side.paused_until_ns:
             self._at(
-                side.stands_until_ns,
+                side.paused_until_ns,
                 partial(self._deliver, link, sender, receiver, channel, body),
             )
             return

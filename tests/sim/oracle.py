@@ -1,7 +1,6 @@
-"""What has to hold after each step of a simulated cluster, as guarantees.md lists it.
+"""Checks the log and leadership guarantees of docs/guarantees.md after each simulation step.
 
-In: looks at a node after each of its turns. Out: nothing, or an ``AssertionError`` that names what does not hold. It reads what the cores
-say of themselves and what lies on the disks, and never tells them anything.
+The oracle only reads node state and disks, and raises AssertionError on a violation.
 """
 
 from collections import defaultdict
@@ -17,48 +16,48 @@ if TYPE_CHECKING:
     from tests.sim.host import Host, Waiting
     from tests.sim.world import Message, World
 
-# For so long at least a slot waits for who may have what others have forgotten: four seconds of a clock that runs fast.
+# The minimum wait before an unclean election: four seconds on a fast clock.
 PATIENCE_NS: Final = 38 * SECOND_NS // 10
 
 
 class Oracle:
-    """Knows all that was ever agreed on, committed or answered."""
+    """The global history of Raft commands, leaders, committed entries and acks."""
 
     def __init__(self, world: "World", slots_count: int) -> None:
         self._world: Final = world
-        self.agreed: dict[int, bytes] = {}
-        """What was agreed on as which entry."""
+        self.commands: dict[int, bytes] = {}
+        """The command at each Raft index."""
         self.led: dict[int, str] = {}
-        """Who led which term of the agreement."""
+        """The leader of each Raft term."""
         self.served: dict[tuple[int, int], str] = {}
-        """Who took writes for which slot and epoch."""
+        """The node that accepted writes for each slot and epoch."""
         self.committed: list[list[bytes]] = [[] for _ in range(slots_count)]
-        """What was below a high watermark anywhere."""
-        # The envelope of each message among that.
+        """Each slot's entries that were below the high watermark on any node."""
+        # The committed entry that contains each payload.
         self._values: dict[bytes, bytes] = {}
         self.newest: dict[int, int] = defaultdict(int)
-        """The newest epoch of each slot in which something was answered."""
-        self._promised: dict[int, list[Waiting]] = defaultdict(list)
-        """By slot what was answered at `quorum`, until another leader has it."""
-        self._doubtful: set[tuple[int, int]] = set()
-        """Slots and epochs whose leader may lack such answers, as the product says."""
+        """The latest epoch in which each slot acknowledged a publish."""
+        self._quorum_acks: dict[int, list[Waiting]] = defaultdict(list)
+        """Each slot's publishes acked at `quorum`, until they are checked on the next leader."""
+        self._unclean: set[tuple[int, int]] = set()
+        """The slots and epochs whose election was reported as unclean."""
         self._vacant_ns: dict[tuple[int, int], int] = {}
-        """When a slot had no leader at an epoch for the first time."""
+        """When each slot was first seen leaderless in an epoch."""
         self._checked: dict[str, list[int]] = defaultdict(lambda: [0] * slots_count)
         # High watermarks, by process.
         self._marks: dict[Host, tuple[int, ...]] = {}
 
-    # --- The agreement. ---
+    # --- Raft and elections ---
 
     def watch(self, host: "Host") -> None:
-        """Sees each entry that a node applies, and whom it has lead."""
+        """Instrument a node to check every Raft command it applies and every election it decides."""
         self._watch_failover(host)
         consensus = host.consensus
         apply = consensus.apply
 
         def checked(command: bytes) -> None:
             index = consensus._engine.applied_index + 1
-            assert self.agreed.setdefault(index, command) == command, f"entry {index} differs"
+            assert self.commands.setdefault(index, command) == command, f"entry {index} differs"
             apply(command)
 
         consensus.apply = checked  # type: ignore[method-assign]
@@ -77,20 +76,20 @@ class Oracle:
             commands = take(*given)
             for slot in failover.unclean_slots:
                 _, epoch = place = slot, vacant[slot].epoch
-                self._doubtful.add(place)
+                self._unclean.add(place)
                 is_late = self._world.now_ns - self._vacant_ns[place] >= PATIENCE_NS
                 replicas = vacant[slot].replicas
-                sure = [name for name in replicas if self._is_sure(host, name, slot)]
-                assert is_late or 2 * len(sure) <= len(replicas), (
-                    f"{host.name} has {sure}, and goes on with slot {slot} at epoch {epoch} as if they were lost"
+                intact = [name for name in replicas if self._is_intact(host, name, slot)]
+                assert is_late or 2 * len(intact) <= len(replicas), (
+                    f"{host.name} held an unclean election in slot {slot}, epoch {epoch}, despite {intact}"
                 )
             return commands
 
         failover.set_vacancies = learned  # type: ignore[method-assign]
         failover.elect = checked  # type: ignore[method-assign]
 
-    def _is_sure(self, host: "Host", name: str, slot: int) -> bool:
-        """Whether a node has all that it ever said it has of a slot, and is not believed to be gone; a link alone may end at any time."""
+    def _is_intact(self, host: "Host", name: str, slot: int) -> bool:
+        """Return whether a replica has lost nothing in a slot and is not considered dead."""
         other = self._world.hosts.get(name)
         if other is None or (name in host.replicator.context.dead and name not in host.links):
             return False
@@ -101,14 +100,14 @@ class Oracle:
             or slot in other.log.doubtful()
         )
 
-    def look_at_term(self, host: "Host") -> None:
+    def check_term(self, host: "Host") -> None:
         state = host.state
         if state.is_leader:
             first = self.led.setdefault(state.term, host.name)
             assert first == host.name, f"{first} and {host.name} lead term {state.term}"
 
-    def look_at_routes(self, host: "Host") -> None:
-        """One node takes writes of a slot under an epoch."""
+    def check_routes(self, host: "Host") -> None:
+        """Check that only one node accepts writes for each slot and epoch."""
         table = host.table
         if table is None:
             return
@@ -120,8 +119,8 @@ class Oracle:
                 first = served.get((slot, epoch))
                 if first is None:
                     served[slot, epoch] = name
-                    if self._promised[slot]:
-                        self._look_at_promises(host, slot, epoch)
+                    if self._quorum_acks[slot]:
+                        self._check_quorum_acks(host, slot, epoch)
                 elif first != name:
                     raise AssertionError(
                         f"{first} and {name} both lead slot {slot} at epoch {epoch}"
@@ -129,24 +128,24 @@ class Oracle:
 
     # --- Logs. ---
 
-    def look_at_cuts(self, host: "Host", cuts: list[tuple[int, int]]) -> None:
-        """What was committed is not cut, unless it is appended once more by the same commit."""
+    def check_truncations(self, host: "Host", cuts: list[tuple[int, int]]) -> None:
+        """Check that no committed entry is truncated, unless the same write appends it again."""
         for slot, sequence in cuts:
             kept = self._checked[host.name][slot]
             assert host.disk.slots[slot][sequence:kept] == self.committed[slot][sequence:kept], (
-                f"{host.name} cuts slot {slot} at {sequence}, committed up to {kept}"
+                f"{host.name} truncates slot {slot} at {sequence}, committed up to {kept}"
             )
 
-    def look(self, host: "Host") -> None:
-        """Memory is within its bound, high watermarks rise, and all below them is the same everywhere."""
+    def check_log(self, host: "Host") -> None:
+        """Check the memory limit, monotonic high watermarks and identical committed entries."""
         held_bytes = host.engine.head_lsn() - host.engine.tail_lsn()
-        # What is appended once more is less than half of what is there, and may lie above the bound until it is sealed. So may
-        # what a leader sends, and records of subscriptions.
+        # Re-appended entries, at most half of the total, may exceed the limit until they are
+        # sealed. So may replicated entries and subscription records.
         assert 2 * held_bytes <= 3 * self._world.memory_bytes, (
             f"{host.name} holds {held_bytes} bytes"
         )
         stands = host.log.stands()
-        marks = tuple([stand[5] for stand in stands])
+        marks = tuple([position[5] for position in stands])
         before = self._marks.get(host, marks)
         if marks == before and host in self._marks:
             return
@@ -161,87 +160,87 @@ class Oracle:
                     f"the high watermark of slot {slot} on {host.name} fell from {last} to {mark}"
                 )
             if checked[slot] < mark:
-                # What is not synced yet takes the place of what lies there.
+                # Beyond the synced position, the disk may hold entries about to be replaced.
                 self._compare(host.name, slot, slots[slot], min(mark, synced))
 
     def _compare(self, name: str, slot: int, held: list[bytes], end: int) -> None:
-        """What a node has synced below its high watermark."""
+        """Compare a node's synced, committed entries with those of all other nodes."""
         committed, checked = self.committed[slot], self._checked[name]
         for sequence in range(checked[slot], end):
             if sequence == len(committed):
                 committed.append(held[sequence])
-                self._look_at_values(held[sequence])
+                self._check_duplicates(held[sequence])
             assert committed[sequence] == held[sequence], (
-                f"slot {slot} has two envelopes with sequence {sequence}, the other one on {name}"
+                f"slot {slot} has two entries with sequence {sequence}, the other one on {name}"
             )
         checked[slot] = max(checked[slot], end)
 
-    def _look_at_values(self, envelope: bytes) -> None:
-        """No message is committed twice, however often it was published."""
+    def _check_duplicates(self, envelope: bytes) -> None:
+        """Check that no message is committed twice, however often it was retried."""
         for value in values_of(envelope):
             assert value not in self._values, f"{value.decode()} is stored twice"
             self._values[value] = envelope
 
-    # --- Answers. ---
+    # --- Acknowledgements ---
 
-    def look_at_answer(self, host: "Host", waiting: "Waiting") -> None:
-        """What is answered is synced on a majority of the replicas, and no newer leader has answered before."""
+    def check_ack(self, host: "Host", waiting: "Waiting") -> None:
+        """Check that an acked message is synced on a majority, and its leader is not stale."""
         table, message = host.table, waiting.message
         assert table is not None
         place = host.disk.places.get((waiting.topic_id, waiting.partition, waiting.offset))
-        assert place is not None, f"{message} is answered, and not on the disk of {host.name}"
+        assert place is not None, f"{message} is acked, and not on the disk of {host.name}"
         slot, sequence = place
         assert slot == message.slot
         held = host.disk.slots[slot]
-        assert sequence < len(held), f"{message} is answered, and was cut on {host.name}"
+        assert sequence < len(held), f"{message} is acked, but was truncated on {host.name}"
         envelope = held[sequence]
-        assert message.value.encode() in envelope, f"{message} is answered, and another is there"
+        assert message.value.encode() in envelope, f"{message} is acked, but was overwritten"
         replicas = {table.members[at] for at in table.entries()[slot][2]}
         disks = self._world.disks
         having = {name for name in disks if disks[name].has(slot, sequence, envelope)}
         assert self._is_majority(having, replicas), (
-            f"{message} is answered by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
+            f"{message} is acked by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
         )
         assert waiting.epoch >= message.seen_epoch or self._is_repeated(waiting), (
-            f"{message} is answered at epoch {waiting.epoch}, after one at {message.seen_epoch}"
+            f"{message} is acked at epoch {waiting.epoch}, after one at {message.seen_epoch}"
         )
         self.newest[slot] = max(self.newest[slot], waiting.epoch)
 
-    def look_at_promise(self, waiting: "Waiting") -> None:
-        """Something is answered at `quorum`."""
+    def record_quorum_ack(self, waiting: "Waiting") -> None:
+        """Record a publish acked at `quorum`, and check that its leader is not stale."""
         slot, message = waiting.message.slot, waiting.message
         assert waiting.epoch >= message.seen_epoch or self._is_repeated(waiting), (
-            f"{message} is answered at epoch {waiting.epoch}, after one at {message.seen_epoch}"
+            f"{message} is acked at epoch {waiting.epoch}, after one at {message.seen_epoch}"
         )
-        self._promised[slot].append(waiting)
+        self._quorum_acks[slot].append(waiting)
         self.newest[slot] = max(self.newest[slot], waiting.epoch)
 
     def _is_repeated(self, waiting: "Waiting") -> bool:
-        """Whether a message was committed before it was published once more: also who does not lead any more may say where it is."""
+        """Return whether a message is already committed, so a stale leader may ack its retry."""
         value = waiting.message.value.encode()
         return any(value in envelope for envelope in self.committed[waiting.message.slot])
 
-    def _look_at_promises(self, host: "Host", slot: int, epoch: int) -> None:
-        """A new leader has what was answered at `quorum`, and it is committed by now, or most who had it had lost their memory."""
-        promised = self._promised.pop(slot)
-        # It may learn of its epoch after others have answered under later ones.
-        self._promised[slot] = [waiting for waiting in promised if waiting.epoch >= epoch]
-        for waiting in promised:
+    def _check_quorum_acks(self, host: "Host", slot: int, epoch: int) -> None:
+        """Check that a new leader has all `quorum` acks, unless an election was unclean."""
+        acks = self._quorum_acks.pop(slot)
+        # A leader may learn of its epoch after later epochs have already acked messages.
+        self._quorum_acks[slot] = [waiting for waiting in acks if waiting.epoch >= epoch]
+        for waiting in acks:
             if waiting.epoch < epoch and not self._has(host, waiting):
                 epochs = range(waiting.epoch + 1, epoch + 1)
-                assert any((slot, each) in self._doubtful for each in epochs), (
-                    f"{waiting.message} was answered at epoch {waiting.epoch}, and {host.name} leads {epoch} without it"
+                assert any((slot, each) in self._unclean for each in epochs), (
+                    f"{waiting.message} was acked at epoch {waiting.epoch}, and {host.name} leads {epoch} without it"
                 )
                 waiting.message.is_lost = True
 
     @staticmethod
     def _has(host: "Host", waiting: "Waiting") -> bool:
-        """Whether a leader has a message, on its disk or shown from memory."""
+        """Return whether a leader has a message, on disk or readable from memory."""
         message, now_ns = waiting.message, host.node_ns()
         value = message.value.encode()
         having = [each for each in host.disk.slots[message.slot] if value in each]
         if having:
-            # What only an earlier try stored, whose answer never came, is another one.
+            # A copy from an earlier, unacknowledged attempt has another offset and does not count.
             return any(waiting.offset == at for each in having for at in offsets_of(each, value))
         info = host.engine.topic_get(message.topic)
         if info is None or info["partitions"][0]["high_offset"] <= waiting.offset:
@@ -250,44 +249,44 @@ class Oracle:
         reader = host.engine.reader(message.topic, place, "ndjson", None, now_ns)
         return value in (reader.pull(1 << 20, 1, now_ns) or b"")
 
-    def look_at_delivery(self, host: "Host", message: "Message", offset: int) -> None:
-        """What a subscription gives is committed, or synced on a majority of the replicas and about to be known so."""
+    def check_delivery(self, host: "Host", message: "Message", offset: int) -> None:
+        """Check that a delivered message is committed, or at least synced on a majority."""
         if offset in self.offsets(message):
             return
         table, slot = host.table, message.slot
         assert table is not None
         disks = self._world.disks
-        having = {name for name in disks if _lies_in(disks[name].slots[slot], message, offset)}
+        having = {name for name in disks if _contains(disks[name].slots[slot], message, offset)}
         replicas = {table.members[at] for at in table.entries()[slot][2]}
         assert self._is_majority(having, replicas), (
-            f"{message} is given by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
+            f"{message} is delivered by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
         )
 
     def offsets(self, message: "Message") -> list[int]:
-        """Where a message was below a high watermark anywhere: at one offset, or nowhere."""
+        """Return the offset at which a message was committed, as a list of at most one."""
         value = message.value.encode()
         return offsets_of(self._values[value], value) if value in self._values else []
 
     def has_committed(self, slot: int, end: int, epoch: int) -> bool:
-        """Whether all of a slot was committed that a log had, which ended here with an envelope of this epoch."""
+        """Return whether a slot's log that ends at ``end`` in ``epoch`` was fully committed."""
         committed = self.committed[slot]
         return end <= len(committed) and epoch_of(committed[end - 1]) == epoch
 
     def _is_majority(self, having: set[str], replicas: set[str]) -> bool:
-        # Who has just been removed may have been of the majority.
+        # A node that was just removed may have been part of the majority.
         before = replicas | self._world.removed
-        return any(2 * len(having & seats) > len(seats) for seats in (replicas, before))
+        return any(2 * len(having & nodes) > len(nodes) for nodes in (replicas, before))
 
     def forget(self, host: "Host") -> None:
-        """Its process has ended."""
-        self.look(host)
+        """Run a last check on an exited process and drop its state."""
+        self.check_log(host)
         self._marks.pop(host, None)
 
     def forget_log(self, name: str) -> None:
-        """What a node had is gone."""
+        """Reset the checked positions of a node whose log was replaced."""
         self._checked.pop(name, None)
 
 
-def _lies_in(envelopes: list[bytes], message: "Message", offset: int) -> bool:
+def _contains(envelopes: list[bytes], message: "Message", offset: int) -> bool:
     value = message.value.encode()
     return any(value in each and offset in offsets_of(each, value) for each in envelopes)

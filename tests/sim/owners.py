@@ -1,7 +1,6 @@
-"""Who makes the subscriptions of a simulated cluster, changes, seeks and deletes them.
+"""Simulated administrators that create, update, seek and delete subscriptions.
 
-In: a seed's generator. Out: requests, each again and again until it is answered; the accounts say what is owed then. Invariant: the
-owner of a name wants one thing at a time.
+Each runs one operation at a time, retries it until it succeeds, and then updates the ledger.
 """
 
 from collections.abc import Awaitable, Callable
@@ -16,12 +15,12 @@ if TYPE_CHECKING:
     from tests.sim.consumers import Consumers
     from tests.sim.world import World
 
-# Seconds of a life after which no further change is begun.
+# No new change starts after this many seconds.
 CHANGES_S: Final = 24
 
 
 class Owner:
-    """Of one name."""
+    """Administers one subscription name."""
 
     def __init__(self, world: "World", consumers: "Consumers", account: Account) -> None:
         self._world: Final = world
@@ -29,12 +28,12 @@ class Owner:
         self._consumers: Final = consumers
         self._ledger: Final = consumers.ledger
         self._account: Final = account
-        # Every other one is left as it was made.
+        # Half of the subscriptions are never changed.
         self._end_ns: Final = world.now_ns + self._rng.choice((0, CHANGES_S * 10**9))
         self._began_ns = 0
 
     def make(self) -> None:
-        """Has the subscription made; then its consumers come."""
+        """Create the subscription, then start its consumers."""
         self._begin(self._account.config.start)
         self._put()
 
@@ -50,7 +49,7 @@ class Owner:
         self._consumers.request(self._account.name, work, done)
 
     def _begin(self, start: str) -> None:
-        """A change begins, by which partitions may go on from ``start``."""
+        """Mark the start of a change that may move partitions to the position ``start``."""
         account = self._account
         account.is_changing, self._began_ns = True, self._world.now_ns
         if start == "latest":
@@ -75,12 +74,12 @@ class Owner:
 
         async def put(at: Delivery) -> bool:
             if await at.succession.begin_if_unused():
-                # It has to go to the leader of its slot now.
+                # Subscriptions have just moved to their slots, so retry on the new owner.
                 return False
             if at.all.put(account.name, config, replaces=True) == "created":
-                self._ledger.look_at_absence(at, account)
+                self._ledger.check_absence(at, account)
             live, term = at.all.get(account.name), self._ledger.term(at, account)
-            self._ledger.look_at_presence(at, account, live)
+            self._ledger.check_presence(at, account, live)
             await at.settled()
             kept = account.debts if live.number == account.number else {}
             account.debts = {topic: kept[topic] for topic in config.topics if topic in kept}
@@ -100,7 +99,7 @@ class Owner:
             before,
             topics=topics,
             start=self._rng.choice(("earliest", "earliest", "latest")),
-            # No two are the same.
+            # Keep all configurations distinct.
             retry=(before.retry[0] + 0.001, 1),
             hold_retention=before.hold_retention != (self._rng.random() < 0.2),
         )
@@ -108,7 +107,7 @@ class Owner:
         self._begin(config.start)
 
     def _replace(self) -> None:
-        """With the same topics, one less, or one more: mostly one that it had."""
+        """Update the subscription by adding or removing a topic, usually one it had before."""
         configs, rng = self._account.configs, self._rng
         topics = set(configs[-1].topics)
         had = sorted({topic for config in configs for topic in config.topics})
@@ -118,14 +117,14 @@ class Owner:
         self._put()
 
     def _delete(self) -> None:
-        """And makes it anew."""
+        """Delete the subscription and create it again."""
         account = self._account
 
         async def delete(at: Delivery) -> bool:
             try:
                 live, term = at.all.get(account.name), self._ledger.term(at, account)
             except NotFound:
-                # Whether an earlier try lasts is not known.
+                # An earlier attempt may have deleted it without being committed.
                 return True
             at.all.delete(account.name)
             await at.settled()
@@ -139,7 +138,7 @@ class Owner:
 
     def _seek(self) -> None:
         account, start = self._account, self._rng.choice(("earliest", "latest"))
-        # Of others it is not known that they last.
+        # Only passes with a confirmed ack are known to be committed.
         runs = [
             run for key, run in account.runs.items() if run.settled and key[0] == account.number
         ]

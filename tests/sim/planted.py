@@ -1,6 +1,6 @@
-"""The defects that the simulation must find, each a patch of one method of a core.
+"""Bugs that the simulation must detect, each injected by patching production code.
 
-In: a name. Out: this process has that defect, for good. Invariant: nothing of this is in the product; the runner alone calls ``plant``.
+``plant`` changes the process permanently, so call it only in a dedicated process.
 """
 
 import asyncio
@@ -50,8 +50,8 @@ from tests.unit.cluster.replication import nodes
 _TOOK: Final = struct.Struct("<HHIQQ")
 
 
-class _Lying:
-    """A log that does not say, or do, quite what it should."""
+class _LogProxy:
+    """A proxy for the native log. Subclasses override methods to inject a bug."""
 
     def __init__(self, log: Any) -> None:
         object.__setattr__(self, "_log", log)
@@ -63,22 +63,22 @@ class _Lying:
         setattr(self._log, name, value)
 
 
-def _lie(liar: type[_Lying]) -> None:
-    """All replicators have such a log."""
+def _wrap_logs(proxy: type[_LogProxy]) -> None:
+    """Wrap the log of every replicator in the given proxy class."""
     made = Replicator.__init__
 
     def init(self: Replicator, node_id: str, log: Any, *args: Any, **named: Any) -> None:
-        made(self, node_id, liar(log), *args, **named)
+        made(self, node_id, proxy(log), *args, **named)
 
     Replicator.__init__ = init  # type: ignore[method-assign]
 
 
 def _count_followers(all_count: bool) -> None:
-    """A leader takes the word of each holder for that of a replica, or needs none and takes its own for that of a majority."""
-    duty = SlotRoles._role_in
+    """Count the acks of all followers toward the quorum, or of none."""
+    role_in = SlotRoles._role_in
 
     def counting(self: SlotRoles, *args: Any) -> Any:
-        found = duty(self, *args)
+        found = role_in(self, *args)
         if found is None or found.kind != "lead":
             return found
         followers = tuple((peer, all_count) for peer, _ in found.followers)
@@ -88,96 +88,96 @@ def _count_followers(all_count: bool) -> None:
 
 
 def _newcomer_behind() -> None:
-    """A node becomes a replica whatever it lacks."""
+    """A node becomes a replica without catching up."""
     world.clusters = ["abcd", "abcde"]
 
-    class Generous(_Lying):
+    class BuggyLog(_LogProxy):
         def lacks(self, *_: Any) -> bool:
             return False
 
-    _lie(Generous)
+    _wrap_logs(BuggyLog)
 
 
 def _replicas_alone_follow() -> None:
-    """A holder has only the slots for which it counts."""
+    """A storage node follows only its assigned slots."""
     world.clusters = ["abcd", "abcde"]
-    duty = SlotRoles._role_in
+    role_in = SlotRoles._role_in
 
-    def counted(self: SlotRoles, group: SlotGroup, comes: str) -> Any:
-        return duty(self, group, comes) if self._context.me in group.replicas else None
+    def counted(self: SlotRoles, group: SlotGroup, incoming: str) -> Any:
+        return role_in(self, group, incoming) if self._context.me in group.replicas else None
 
     SlotRoles._role_in = counted  # type: ignore[method-assign]
 
 
 def _confirm_before_sync() -> None:
-    """A follower says that it has synced what it has in memory."""
+    """A follower reports entries as synced while they are only in memory."""
 
-    class Hasty(_Lying):
+    class BuggyLog(_LogProxy):
         def took(self, peer: int) -> bytes | None:
-            said = self._log.took(peer)
-            if said is None:
+            body = self._log.took(peer)
+            if body is None:
                 return None
-            entries = _TOOK.iter_unpack(said[4:])
-            return bytes(said[:4]) + b"".join(
+            entries = _TOOK.iter_unpack(body[4:])
+            return bytes(body[:4]) + b"".join(
                 _TOOK.pack(slot, 0, epoch, end, end) for slot, _, epoch, end, _ in entries
             )
 
-    _lie(Hasty)
+    _wrap_logs(BuggyLog)
 
 
 def _quorum_of_one() -> None:
-    """A leader takes what it has sent for what others have in memory."""
+    """A leader treats sent entries as received."""
 
-    class Rash(_Lying):
+    class BuggyLog(_LogProxy):
         def feed(self, peer: int, bytes_max: int) -> bytes | None:
             runs: bytes | None = self._log.feed(peer, bytes_max)
             if runs is not None:
-                said = (
+                body = (
                     _TOOK.pack(slot, 0, epoch, 2**63, 0) for slot, epoch, *_ in self._log.stands()
                 )
-                self._log.hear(peer, b"\1\3\0\0" + b"".join(said), 0)
+                self._log.hear(peer, b"\1\3\0\0" + b"".join(body), 0)
             return runs
 
-    _lie(Rash)
+    _wrap_logs(BuggyLog)
 
 
 def _crash_forgotten() -> None:
-    """A replica that was killed says how it stands as if it had lost nothing."""
+    """A crashed replica does not report that it may have lost entries."""
 
-    class Proud(_Lying):
+    class BuggyLog(_LogProxy):
         def doubtful(self) -> list[int]:
             return []
 
-    _lie(Proud)
+    _wrap_logs(BuggyLog)
 
 
 def _unlinked_forgotten() -> None:
-    """Nobody waits for who has no link this moment, and may have what others have forgotten."""
+    """An unclean election does not wait for live replicas that are briefly disconnected."""
     decide = Elections._decide
 
-    def hasty(self: Elections) -> None:
-        places = self._context.assignments
-        self._context.assignments = dataclasses.replace(places, members=frozenset())
+    def buggy(self: Elections) -> None:
+        assignments = self._context.assignments
+        self._context.assignments = dataclasses.replace(assignments, members=frozenset())
         decide(self)
-        self._context.assignments = places
+        self._context.assignments = assignments
 
-    Elections._decide = hasty  # type: ignore[method-assign]
+    Elections._decide = buggy  # type: ignore[method-assign]
 
 
-def _void_answered() -> None:
-    """Whoever waits for what was cut is not turned away."""
+def _truncated_acked() -> None:
+    """Publishes whose entries were truncated are acknowledged instead of failed."""
 
-    class Deaf(_Lying):
+    class BuggyLog(_LogProxy):
         def hear(self, *args: Any) -> Any:
             heard = self._log.hear(*args)
             self._log.pass_void()
             return heard
 
-    _lie(Deaf)
+    _wrap_logs(BuggyLog)
 
 
 def _fencing_off() -> None:
-    """Another leader begins under the epoch of the one before."""
+    """A new leader reuses its predecessor's epoch."""
     change = Machine._change_slots
 
     def unfenced(self: Machine, nodes: Sequence[str], changes: Sequence[SlotChange]) -> Outcome:
@@ -194,31 +194,31 @@ def _fencing_off() -> None:
 
 
 def _shortest_elected() -> None:
-    """A replica in sync leads, whether it has the log or not."""
+    """Elections ignore log positions."""
     hear = Failover.record
 
-    def blind(self: Failover, node_id: str, stands: Any) -> None:
-        hear(self, node_id, [stand._replace(last_epoch=1, end=1) for stand in stands])
+    def buggy(self: Failover, node_id: str, stands: Any) -> None:
+        hear(self, node_id, [position._replace(last_epoch=1, end=1) for position in stands])
 
-    Failover.record = blind  # type: ignore[method-assign]
+    Failover.record = buggy  # type: ignore[method-assign]
 
 
 def _minority_elects() -> None:
-    """The word of one replica counts for all."""
+    """One replica's position report counts for all replicas."""
     hear = Failover.record
 
-    def hasty(self: Failover, node_id: str, stands: Any) -> None:
+    def buggy(self: Failover, node_id: str, stands: Any) -> None:
         known: list[LogPosition] = list(stands)
-        for stand in known:
-            vacancy = self._vacant.get(stand.slot)
+        for position in known:
+            vacancy = self._vacant.get(position.slot)
             for name in vacancy.replicas if vacancy else ():
-                hear(self, name, [stand])
+                hear(self, name, [position])
 
-    Failover.record = hasty  # type: ignore[method-assign]
+    Failover.record = buggy  # type: ignore[method-assign]
 
 
-def _goes_on_under_its_epoch() -> None:
-    """A node that starts again takes part as if it had never been away."""
+def _epoch_reused() -> None:
+    """A restarted node keeps leading in its old epoch."""
     made = Replicator.__init__
 
     def init(self: Replicator, *args: Any, is_rejoining: bool, **named: Any) -> None:
@@ -229,7 +229,7 @@ def _goes_on_under_its_epoch() -> None:
 
 
 def _committed_truncated() -> None:
-    """A start leaves out the newest envelopes of the log."""
+    """Recovery drops the last two log entries."""
     replay = nodes.replay
 
     def shorter(engine: Any, data: bytes, now_ns: int) -> None:
@@ -243,32 +243,32 @@ def _committed_truncated() -> None:
 
 
 def _vote_forgotten() -> None:
-    """A voter does not know that it has voted in this term."""
+    """A Raft voter can vote twice in one term."""
     receive = Engine.receive
 
-    def forgetful(self: Engine, node_id: str, frame: Frame, now_ns: int) -> None:
+    def buggy(self: Engine, node_id: str, frame: Frame, now_ns: int) -> None:
         if isinstance(frame, VoteRequest):
             self._raft._SyncObj__votedForNodeId = None
         receive(self, node_id, frame, now_ns)
 
-    Engine.receive = forgetful  # type: ignore[method-assign]
+    Engine.receive = buggy  # type: ignore[method-assign]
 
 
 def _stale_candidate_elected() -> None:
-    """Whoever asks gets the vote, whatever its log lacks."""
+    """Raft votes are granted to candidates with outdated logs."""
     receive = Engine.receive
 
-    def generous(self: Engine, node_id: str, frame: Frame, now_ns: int) -> None:
+    def buggy(self: Engine, node_id: str, frame: Frame, now_ns: int) -> None:
         if isinstance(frame, Canvass | VoteRequest):
             _, index, term = self._journal[-1]
             frame = structs.replace(frame, last_index=index, last_term=term)
         receive(self, node_id, frame, now_ns)
 
-    Engine.receive = generous  # type: ignore[method-assign]
+    Engine.receive = buggy  # type: ignore[method-assign]
 
 
 def _journal_unsynced() -> None:
-    """What the agreement writes down is on the disk only 20 records later."""
+    """The Raft journal is synced only every 20 records."""
     sync = Journal.sync
 
     def late(self: Journal) -> None:
@@ -283,24 +283,24 @@ def _journal_unsynced() -> None:
     Journal.sync = late  # type: ignore[method-assign]
 
 
-def _asks_once() -> None:
-    """A follower says where to begin to each leader once, and never again."""
+def _fetch_not_retried() -> None:
+    """A follower never retries a fetch request."""
     ask = PeerStreams.request_entries
 
-    def shy(self: PeerStreams, node_id: str) -> None:
+    def buggy(self: PeerStreams, node_id: str) -> None:
         asked = self.__dict__.setdefault("_asked", set())
         if self._context.table is not None and (node_id, self._context.table.epoch(0)) not in asked:
             asked.add((node_id, self._context.table.epoch(0)))
             ask(self, node_id)
 
-    PeerStreams.request_entries = shy  # type: ignore[method-assign]
+    PeerStreams.request_entries = buggy  # type: ignore[method-assign]
 
 
 def _stale_route_kept() -> None:
-    """A leader goes on by the table that made it one."""
+    """A leader ignores slot tables that depose it."""
     apply = Replicator._apply
 
-    def stubborn(self: Replicator, table: Any) -> None:
+    def buggy(self: Replicator, table: Any) -> None:
         names, me = table.members, self.context.me
         led = {
             slot
@@ -310,27 +310,27 @@ def _stale_route_kept() -> None:
         if self.context.assignments.led.keys() <= led:
             apply(self, table)
 
-    Replicator._apply = stubborn  # type: ignore[method-assign]
+    Replicator._apply = buggy  # type: ignore[method-assign]
 
 
-def _keeps_its_seat() -> None:
-    """One of two that stops gives up what it leads, and nothing else."""
+def _withdrawal_skipped() -> None:
+    """One of two nodes steps down at shutdown but remains a replica."""
     Leadership.withdraw = Leadership.step_down  # type: ignore[assignment,method-assign]
 
 
-def _goes_on_unasked() -> None:
-    """One of two goes on alone whatever it lacks."""
+def _forced_removal_unchecked() -> None:
+    """A forced removal skips the check for missing messages."""
 
-    def rash(self: Consensus, gone: str) -> str:
+    def buggy(self: Consensus, gone: str) -> str:
         if self._engine.leader_id is None:
             self._engine.go_on_alone(gone)
         return ""
 
-    Consensus.go_on_alone = rash  # type: ignore[method-assign]
+    Consensus.go_on_alone = buggy  # type: ignore[method-assign]
 
 
 def _removed_without_epoch() -> None:
-    """Others lead what a removed node led, and it may not know."""
+    """Removing a replica does not start a new epoch."""
     without = state_machine._without
 
     def unfenced(entry: state_machine.Entry, place: int) -> state_machine.Entry:
@@ -341,31 +341,31 @@ def _removed_without_epoch() -> None:
 
 
 def _moved_unverified() -> None:
-    """What was put into the cloud counts as being there, whatever the store made of it."""
+    """Uploaded objects are not verified."""
     cloud.share = 1
     SegmentWork.check = lambda *_: Answer({"is_equal": True})  # type: ignore[method-assign]
 
 
 def _bucket_left() -> None:
-    """A new home leaves in the bucket what the one before had put and not recorded."""
+    """A new coordinator does not delete orphaned objects."""
     cloud.share = 1
     cleared = Recorder.cleared
 
-    async def careless(self: Recorder) -> Listed:
+    async def buggy(self: Recorder) -> Listed:
         return dataclasses.replace(await cleared(self), objects=())
 
-    Recorder.cleared = careless  # type: ignore[method-assign]
+    Recorder.cleared = buggy  # type: ignore[method-assign]
 
 
 def _grant_outlives() -> None:
-    """Who led a slot has its build recorded, although another node leads it and has built the same."""
+    """A deposed leader can still commit its upload, duplicating its successor's."""
     cloud.share = 1
     Grants._leads = lambda *_: True  # type: ignore[method-assign]
     CloudTier._require_granted = lambda *_: None  # type: ignore[method-assign]
 
 
 def _windows_passed() -> None:
-    """Who gets more slots goes on with the window that it has come to."""
+    """A leader that gains slots does not revisit the log segments it has already uploaded."""
     cloud.share = 1
     assign = Mover._assign
 
@@ -378,25 +378,25 @@ def _windows_passed() -> None:
 
 
 def _uploads_cleared() -> None:
-    """The home removes what other nodes are putting."""
+    """The coordinator deletes the objects of uploads in progress."""
     cloud.share = 1
     Grants.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
 
 
 def _ack_before_commit() -> None:
-    """What is said to a subscription is answered once it is appended."""
+    """Subscription requests are confirmed before they are committed."""
     consumers.every = 1
     when_synced = DiskWaits.when_synced
 
-    def hasty(self: DiskWaits, mark: int, callback: Callable[[bool], None], **named: bool) -> None:
+    def buggy(self: DiskWaits, mark: int, callback: Callable[[bool], None], **named: bool) -> None:
         when_synced(self, mark, lambda _: None, **named)
         callback(True)
 
-    DiskWaits.when_synced = hasty  # type: ignore[method-assign]
+    DiskWaits.when_synced = buggy  # type: ignore[method-assign]
 
 
 def _ack_unwritten() -> None:
-    """What is settled is written once a second, as what was only given is."""
+    """Consumer acks are confirmed without waiting for the progress write."""
     consumers.every = 1
 
     def never(_self: Subscriptions, _live: Live) -> "asyncio.Future[None]":
@@ -408,63 +408,63 @@ def _ack_unwritten() -> None:
 
 
 def _progress_not_restored() -> None:
-    """The next leader of a subscription knows what it is, and not how far it came."""
+    """A subscription's new owner loads its configuration but not its progress."""
     consumers.every = 1
     take_over = Subscriptions.take_over
 
-    def anew(
+    def buggy(
         self: Subscriptions, slots: Iterable[int], found: Mapping[bytes, bytes], **named: bool
     ) -> list[str]:
         rest = {key: value for key, value in found.items() if not records.progress_place(key)}
         return take_over(self, slots, rest, **named)
 
-    Subscriptions.take_over = anew  # type: ignore[method-assign]
+    Subscriptions.take_over = buggy  # type: ignore[method-assign]
 
 
 def _served_from_windows() -> None:
-    """A slot is served without its committed records that no window has."""
+    """A new leader ignores committed subscription records that are not sealed yet."""
     consumers.every = 1
     Succession._unsealed = lambda _: {}  # type: ignore[assignment,method-assign]
 
 
 def _earlier_not_copied() -> None:
-    """Records of earlier versions are served, and not written to their slot."""
+    """Legacy subscription records are loaded but not migrated to their slot."""
     consumers.every = 1
     succession.with_earlier = lambda _slot, own, earlier, _records: own or earlier  # type: ignore[attr-defined,assignment]
 
 
 def _in_flight_settled() -> None:
-    """Who gives a subscription away takes what is in flight for done."""
+    """A node acks all in-flight messages when it releases a subscription."""
     consumers.every = 1
     give_up = Subscriptions.give_up
 
-    def tidy(self: Subscriptions, slots: Collection[int]) -> list[str]:
+    def buggy(self: Subscriptions, slots: Collection[int]) -> list[str]:
         for live in self.lives:
             if live.scope & slots_of(slots) if live.revision else live.slot in slots:
                 for consumer, _, _ in live.native.shares():
                     live.native.ack_all(consumer)
         return give_up(self, slots)
 
-    Subscriptions.give_up = tidy  # type: ignore[method-assign]
+    Subscriptions.give_up = buggy  # type: ignore[method-assign]
 
 
 def _leases_unwritten() -> None:
-    """Who gives a subscription away writes what was settled, and not what it has given since."""
+    """A node does not write its latest leases when it releases a subscription."""
     consumers.every = 1
     give_up, write = Subscriptions.give_up, subscriptions.write_progress  # type: ignore[attr-defined]
 
-    def hasty(self: Subscriptions, slots: Collection[int]) -> list[str]:
+    def buggy(self: Subscriptions, slots: Collection[int]) -> list[str]:
         self._write()
         subscriptions.write_progress = lambda *_: None  # type: ignore[attr-defined]
         names = give_up(self, slots)
         subscriptions.write_progress = write  # type: ignore[attr-defined]
         return names
 
-    Subscriptions.give_up = hasty  # type: ignore[method-assign]
+    Subscriptions.give_up = buggy  # type: ignore[method-assign]
 
 
 def _order_not_restored() -> None:
-    """A subscription that is taken up again gives messages whatever their keys are."""
+    """A reloaded subscription loses key ordering."""
     consumers.every = 1
     new_native = subscriptions.new_native  # type: ignore[attr-defined]
     made: set[int] = set()
@@ -479,33 +479,33 @@ def _order_not_restored() -> None:
 
 
 def _starts_win() -> None:
-    """Of two records of one revision that in the slot of the name counts."""
+    """Within one revision, the owner's start record overrides a shard's progress."""
     consumers.every = 1
     Kept.rank = lambda self, name_slot: (self.revision, self.slot == name_slot)  # type: ignore[method-assign]
 
 
 def _revision_ignored() -> None:
-    """The record of a partition counts, also where a later revision begins anew there."""
+    """A shard's progress overrides a later revision that resets it."""
     consumers.every = 1
     Kept.rank = lambda self, name_slot: (self.slot != name_slot, bool(self.revision))  # type: ignore[method-assign]
 
 
 def _part_answers_early() -> None:
-    """A part answers a verdict or a seek before that is committed."""
+    """A shard confirms an ack or a seek before it is committed."""
     consumers.every = 1
 
-    async def hasty(_self: Spread, _written: object) -> None:
+    async def buggy(_self: Spread, _written: object) -> None:
         pass
 
-    Spread._last = hasty  # type: ignore[assignment,method-assign]
+    Spread._last = buggy  # type: ignore[assignment,method-assign]
 
 
 def _parts_unused() -> None:
-    """A slot that has nothing but the progress of parts is taken for one without records."""
+    """A slot that contains only shard progress is treated as empty."""
     consumers.every = 1
     go_on = Succession._go_on
 
-    def forgetful(self: Succession, told: succession.Told) -> None:
+    def buggy(self: Succession, told: succession.Told) -> None:
         for key, value in told:
             slot, rest = records.split_key(key)
             is_new = slot not in self._used
@@ -513,37 +513,37 @@ def _parts_unused() -> None:
             if is_new and slot is not None and rest[:1] in (b"q", b"l"):
                 self._used.remove(slot)
 
-    Succession._go_on = forgetful  # type: ignore[method-assign]
+    Succession._go_on = buggy  # type: ignore[method-assign]
 
 
 def _leases_not_inherited() -> None:
-    """The next leader of a partition gives at once what is in flight."""
+    """A partition's new leader redelivers in-flight messages immediately."""
     consumers.every = 1
     spread._inherits = lambda *_: False  # type: ignore[assignment]
 
 
 def _part_not_asked_again() -> None:
-    """A head does not come back to a part when a lease is over there."""
+    """The owner does not poll a shard again when a lease expires there."""
     consumers.every = 1
     Parts._note_due = lambda *_: None  # type: ignore[method-assign]
 
 
 def _shares_ignored() -> None:
-    """What a stream has at other nodes does not count against its credit."""
+    """Messages in flight on other nodes do not count against a stream's credit."""
     consumers.every = 1
     Parts.owed = lambda *_: (0, 0)  # type: ignore[method-assign]
 
 
 def _holders_left_behind() -> None:
-    """Retention does not hear how far the parts have come."""
+    """Retention holds do not follow the progress of shards."""
     consumers.every = 1
     follow = Holders.follow
 
-    def deaf(self: Holders, kept: Kept, **named: bool) -> None:
+    def buggy(self: Holders, kept: Kept, **named: bool) -> None:
         if not kept.revision:
             follow(self, kept, **named)
 
-    Holders.follow = deaf  # type: ignore[method-assign]
+    Holders.follow = buggy  # type: ignore[method-assign]
 
 
 BUGS: Final[dict[str, Callable[[], None]]] = {
@@ -555,19 +555,19 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "quorum-of-one": _quorum_of_one,
     "crash-forgotten": _crash_forgotten,
     "unlinked-forgotten": _unlinked_forgotten,
-    "void-answered": _void_answered,
+    "truncated-acked": _truncated_acked,
     "fencing-off": _fencing_off,
     "shortest-elected": _shortest_elected,
     "minority-elects": _minority_elects,
-    "goes-on-under-its-epoch": _goes_on_under_its_epoch,
+    "epoch-reused": _epoch_reused,
     "committed-truncated": _committed_truncated,
     "vote-forgotten": _vote_forgotten,
     "stale-candidate-elected": _stale_candidate_elected,
     "journal-unsynced": _journal_unsynced,
-    "asks-once": _asks_once,
+    "fetch-not-retried": _fetch_not_retried,
     "stale-route-kept": _stale_route_kept,
-    "keeps-its-seat": _keeps_its_seat,
-    "goes-on-unasked": _goes_on_unasked,
+    "withdrawal-skipped": _withdrawal_skipped,
+    "forced-removal-unchecked": _forced_removal_unchecked,
     "removed-without-epoch": _removed_without_epoch,
     "moved-unverified": _moved_unverified,
     "bucket-left": _bucket_left,
@@ -593,17 +593,17 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
 }
 
 
-# Found in one of the first seeds, whatever these are.
+# Bugs that almost any short range of seeds detects.
 COMMON: Final = (
     "answer-before-quorum",
     "confirm-before-sync",
     "fencing-off",
     "journal-unsynced",
-    "asks-once",
+    "fetch-not-retried",
     "starts-win",
 )
 
 
 def plant(name: str) -> None:
-    """Patches one defect into this process; KeyError for an unknown one."""
+    """Inject a bug into this process. Raise KeyError for an unknown name."""
     BUGS[name]()

@@ -1,7 +1,7 @@
-"""Runs seeds in several processes, for a number of them or for a time.
+"""Runs simulation seeds in worker processes, optionally with a planted bug.
 
-In: seeds, and maybe the name of a planted defect. Out: ``Report``. Invariant: each process has the cores as they are but for the number
-of slots, and the same order of its sets (``PYTHONHASHSEED``): so a seed gives the same run wherever it is run.
+Workers use a reduced slot count and a fixed ``PYTHONHASHSEED``, so that a seed gives the same run
+on every machine.
 """
 
 import gc
@@ -34,21 +34,21 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
-# Of this many seeds one is run twice: both runs are the same, to the last message.
+# One in this many seeds runs twice, to check that the traces are identical.
 TWICE_EVERY: Final = 80
-# Beside one of this many there is a life of two nodes, which have rules of their own.
+# One in this many seeds also runs a two-node cluster, which has its own rules.
 PAIR_EVERY: Final = 16
-# Where lines are counted, one of this many lives has subscriptions, and one a cloud tier.
+# When measuring coverage, one in this many runs has subscriptions, and as many a cloud tier.
 _COUNTED_EVERY: Final = 11
-# The next seed that no process has begun; behind the last one once enough has failed.
+# The next seed to run, shared by all workers. Set to the end after too many failures.
 _next: "Synchronized[int]"
-_looking: "Coverage | None" = None
+_coverage: "Coverage | None" = None
 _library: "_Library"
 
 
 @dataclass(slots=True)
 class Report:
-    """What came of some seeds; ``failures`` say what did not hold, by seed. Of ``pairs``, clusters of two, nothing else is counted."""
+    """Totals over several seeds, with a traceback per failed seed. Two-node runs add no totals."""
 
     seeds: int = 0
     events: int = 0
@@ -78,8 +78,8 @@ class Report:
                 setattr(self, name, getattr(self, name) + getattr(other, name))
 
 
-def told(report: Report, bug: str = "") -> str:
-    """What failed, each with the command that repeats it."""
+def format_failures(report: Report, bug: str = "") -> str:
+    """Format each failure with the command that reproduces it."""
     planted = f" --bug {bug}" if bug else ""
     return "".join(
         f"\nseed {seed}: python -m tests.sim --first {seed} --seeds 1{planted}\n{why}"
@@ -89,7 +89,7 @@ def told(report: Report, bug: str = "") -> str:
 
 @contextmanager
 def _folder() -> Iterator[Path]:
-    """Where syncs cost nothing, if there is such a place."""
+    """Yield a temporary directory, in memory if possible so that fsync is free."""
     memory = Path("/dev/shm")
     place = memory if os.access(memory, os.W_OK) else None
     with tempfile.TemporaryDirectory(prefix="sprawl-sim-", dir=place) as name:
@@ -97,7 +97,7 @@ def _folder() -> Iterator[Path]:
 
 
 def _begin_run(next_seed: "Synchronized[int]", bug: str, lines: Path | None, nodes: int) -> None:
-    global _next  # noqa: PLW0603 # of the process
+    global _next  # noqa: PLW0603 # per-process state
     _next = next_seed
     begin(bug, lines)
     if nodes:
@@ -107,13 +107,13 @@ def _begin_run(next_seed: "Synchronized[int]", bug: str, lines: Path | None, nod
 
 
 def begin(bug: str = "", lines: Path | None = None) -> None:
-    """Makes this process one of simulations."""
-    global _looking, _library  # noqa: PLW0603 # of the process
+    """Patch this process for running simulations."""
+    global _coverage, _library  # noqa: PLW0603 # per-process state
     if lines is not None:
-        from tests.sim.cover import look
+        from tests.sim.cover import start_coverage
 
-        _looking = look(lines)
-    # Tests beside it wait for nodes.
+        _coverage = start_coverage(lines)
+    # Yield the CPU to concurrent tests that wait for real nodes.
     os.nice(5)
     from sprawl.cluster.control import engine
     from tests.sim import slots
@@ -122,13 +122,13 @@ def begin(bug: str = "", lines: Path | None = None) -> None:
     if lines is not None:
         from tests.sim import cloud, consumers
 
-        # Lines are counted in few lives, too few of which would have these.
+        # Coverage uses few seeds, so enable these features more often.
         cloud.share, consumers.every = 1 / _COUNTED_EVERY, _COUNTED_EVERY
     _library = _Library()
     engine.own_copy = _library.own_copy
-    # What nodes say of crashes and elections, and the library's debug lines.
+    # Silence the expected warnings about crashes and elections.
     logging.disable(logging.CRITICAL)
-    # A process may end before the first step of a task.
+    # A simulated process may exit before one of its tasks has started.
     warnings.filterwarnings("ignore", "coroutine .* was never awaited")
     if bug:
         from tests.sim.planted import plant
@@ -137,10 +137,10 @@ def begin(bug: str = "", lines: Path | None = None) -> None:
 
 
 class _Library:
-    """Gives what ``own_copy`` does; copies that one life had the next one has again."""
+    """A pool of private PySyncObj module copies, reused across runs for speed."""
 
     def __init__(self) -> None:
-        # It asks for a module of Python 2 first, which each copy would look for in all folders.
+        # The library first tries a Python 2 import, which would search the path for every copy.
         sys.modules.setdefault("Queue", None)  # type: ignore[arg-type]
         spec = importlib.util.find_spec("pysyncobj.syncobj")
         assert spec is not None
@@ -152,14 +152,14 @@ class _Library:
         self._copies: Final[list[tuple[ModuleType, dict[str, object]]]] = []
         self._used_count = 0
 
-    def end_life(self) -> None:
-        """No engine goes on; what they had put into their copies is taken out."""
+    def release_all(self) -> None:
+        """Undo the engines' patches and return all copies to the pool."""
         for module, names in self._copies[: self._used_count]:
             module.__dict__.update(names)
         self._used_count = 0
 
     def own_copy(self) -> ModuleType:
-        """One that no other engine of this life has."""
+        """Return a copy that no other engine of this run uses."""
         if self._used_count == len(self._copies):
             module = importlib.util.module_from_spec(self._spec)
             exec(self._code, module.__dict__)
@@ -168,27 +168,27 @@ class _Library:
         return self._copies[self._used_count - 1][0]
 
 
-def live(seed: int, life: Callable[["World"], Result], names: str = "") -> Result:
-    """One life of a cluster, maybe of these nodes, in a process that has begun with ``begin``."""
+def run_scenario(seed: int, scenario: Callable[["World"], Result], names: str = "") -> Result:
+    """Run a scenario on a new ``World`` and clean up. Call ``begin`` first."""
     from sprawl.log.readers import ReaderTable
     from tests.sim.world import World
 
     with _folder() as folder:
         world = World(seed, folder, names)
         try:
-            return life(world)
+            return scenario(world)
         finally:
-            _library.end_life()
+            _library.release_all()
             for shelf in world.shelves:
-                # It lies in the machine's memory, and would stay there.
+                # The table is in shared memory and would otherwise leak.
                 ReaderTable(shelf.store.path).remove()
 
 
 def run_seed(seed: int) -> tuple[Report, str]:
-    """One life as it comes, and its trace; raises AssertionError for what does not hold."""
-    from tests.sim.faults import befall
+    """Run one seed and return its report and trace hash. A violation raises AssertionError."""
+    from tests.sim.faults import schedule_faults
 
-    result = live(seed, lambda world: world.run(befall))
+    result = run_scenario(seed, lambda world: world.run(schedule_faults))
     report = Report(
         1,
         result.events,
@@ -209,15 +209,15 @@ def run_seed(seed: int) -> tuple[Report, str]:
 
 
 def _run_pair(seed: int) -> None:
-    """A life of two nodes."""
-    from tests.sim.faults import befall
+    """Run a seed with a two-node cluster."""
+    from tests.sim.faults import schedule_faults
     from tests.sim.world import PAIR
 
-    live(seed, lambda world: world.run(befall), PAIR)
+    run_scenario(seed, lambda world: world.run(schedule_faults), PAIR)
 
 
 def _take_seed(end: int) -> int | None:
-    """One that no process has begun."""
+    """Claim the next seed, or return None if none is left."""
     with _next.get_lock():
         seed = _next.value
         _next.value = min(seed + 1, end)
@@ -225,10 +225,10 @@ def _take_seed(end: int) -> int | None:
 
 
 def _run(end: int, end_s: float, failures_max: int) -> Report:
-    """One seed after another, as this process gets to them."""
+    """Run seeds in this worker until they, the time or the allowed failures run out."""
     total = Report()
     began_s = time.process_time()
-    # A life leaves circles; they are looked for between two, and not among the modules.
+    # Collect reference cycles only between runs, and exclude the imported modules.
     gc.disable()
     gc.collect()
     gc.freeze()
@@ -237,24 +237,24 @@ def _run(end: int, end_s: float, failures_max: int) -> Report:
             report, trace = run_seed(seed)
             if seed % TWICE_EVERY == 0:
                 report.twice = 1
-                assert run_seed(seed)[1] == trace, "its second run was another one"
+                assert run_seed(seed)[1] == trace, "the run is not deterministic"
             if seed % PAIR_EVERY == 0:
                 report.pairs = 1
                 _run_pair(seed)
-        except Exception:  # noqa: BLE001 # whatever a core raises is told with its seed
+        except Exception:  # noqa: BLE001 # any failure is reported with its seed
             report = Report(1, failures={seed: traceback.format_exc()})
         total.add(report)
         if len(total.failures) >= failures_max:
             _next.value = end
-        # Tasks that the first one closes have something to do in their world, which only the second one takes.
+        # The first pass closes coroutines, whose cleanup leaves garbage for the second.
         gc.collect()
         gc.collect()
-        # What outlives a life, as copies of the library, is not looked at again.
+        # Exclude long-lived objects, such as the library copies, from later passes.
         gc.freeze()
     total.cpu_s = time.process_time() - began_s
-    if _looking is not None:
-        _looking.stop()
-        _looking.save()
+    if _coverage is not None:
+        _coverage.stop()
+        _coverage.save()
     return total
 
 
@@ -269,9 +269,10 @@ def run(
     lines: Path | None = None,
     nodes: int = 0,
 ) -> Report:
-    """Runs seeds from ``first`` on, until all are done, the time is over, or some failed; a process that gets one runs it whatever the time.
+    """Run ``count`` seeds from ``first``, stopping early on the time or failure limit.
 
-    In the folder ``lines`` each leaves which lines of the cores it ran. With ``nodes`` all clusters have so many.
+    Each worker runs at least one seed if any is left. Coverage data is written to the directory
+    ``lines``, and ``nodes`` fixes the cluster size.
     """
     processes = min(count, processes or os.cpu_count() or 1)
     end_s = time.monotonic() + seconds

@@ -1,7 +1,7 @@
-"""The cores with 64 slots instead of 4096: a table of few entries costs little, and is as good a table.
+"""Reduces the cluster to 64 slots instead of 4,096, to make simulations faster.
 
-In: nothing. Out: ``few`` puts it into this process, for good. The rooms that go over all slots go over these; the native
-table that a log gets has the others as well, each as slot 0, and no topic of a simulation lies there.
+The native table still has all slots. The extra ones mirror slot 0, and no simulated topic hashes to
+them.
 """
 
 import struct
@@ -21,12 +21,12 @@ from sprawl.node import held_log, succession
 COUNT: Final = 64
 Entry = tuple[int | None, int, list[int], int]
 _HEAD: Final = struct.Struct("<BxHHxxQ")
-_NOBODY: Final = 0xFFFF
+_NO_LEADER: Final = 0xFFFF
 _OTHERS: Final = [(slot, 0) for slot in range(COUNT, SLOTS_COUNT)]
 
 
 class FewSlots:
-    """A slot table with the methods of the native one that rooms of the cluster call."""
+    """A 64-slot stand-in for the native ``SlotTable``."""
 
     __slots__ = ("_entries", "_groups", "_native", "_without", "members", "table_epoch")
 
@@ -81,17 +81,17 @@ class FewSlots:
 
     @property
     def native(self) -> SlotTable:
-        """What a log routes by."""
+        """The equivalent native table, which the log needs."""
         if self._native is None:
             self._native = self._encoded()
         return self._native
 
     def _encoded(self) -> SlotTable:
-        """Written as in docs/design/routing.md, which is ten times faster than 4096 tuples."""
+        """Build the native table from its binary format, which is ten times faster than tuples."""
         names = b"".join(bytes([len(name.encode())]) + name.encode() for name in self.members)
         known = [b""] * len(self._entries)
         for (leader, epoch, replicas, in_sync), slots in self.groups():
-            place, count = _NOBODY if leader is None else leader, len(replicas)
+            place, count = _NO_LEADER if leader is None else leader, len(replicas)
             entry = struct.pack(f"<IHBB{count}H", epoch, place, count, in_sync, *replicas)
             for slot in slots:
                 known[slot] = entry
@@ -102,7 +102,7 @@ class FewSlots:
 
 
 class FewReplicas:
-    """A log that may hold the other slots, too, and says nothing of them."""
+    """A proxy for the native log that hides the extra slots."""
 
     def __init__(self, engine: Engine) -> None:
         self.__dict__["_log"] = Replicas(engine)
@@ -110,7 +110,7 @@ class FewReplicas:
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._log, name)
         if callable(found):
-            # The next call finds it at once.
+            # Cache the bound method.
             self.__dict__[name] = found
         return found
 
@@ -122,16 +122,16 @@ class FewReplicas:
 
 
 def hold_others(engine: Engine, now_ns: int) -> None:
-    """Has a log hold the other slots, without a leader: it tells of subscriptions only once it holds all."""
+    """Track the extra slots as leaderless. The log reports subscriptions only if it tracks all."""
     Replicas(engine).rest(_OTHERS, now_ns)
 
 
-# By table epoch: nodes that agree have the same one, and lives begin alike.
+# The latest table for each table epoch. Nodes share tables, and runs start with the same ones.
 _newest: Final[dict[int, FewSlots]] = {}
 
 
 def _table(members: Sequence[str], entries: Sequence[Entry], table_epoch: int) -> FewSlots:
-    """A table, which is one that there is where that says the same."""
+    """Return a table, reusing the cached one if it is equal."""
     known = _newest.get(table_epoch)
     if known is None or known.members != members or known.entries() != entries:
         known = _newest[table_epoch] = FewSlots(members, entries, table_epoch)
@@ -139,13 +139,13 @@ def _table(members: Sequence[str], entries: Sequence[Entry], table_epoch: int) -
 
 
 @cache
-def _target_replicas(holders: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
-    """Those of the product, kept for each leader: here all of them are in one process."""
-    return reassignment.target_replicas.__wrapped__(holders, leader)[:COUNT]
+def _target_replicas(node_ids: tuple[str, ...], leader: str) -> list[tuple[str, ...]]:
+    """Call the real function with an unbounded cache, because all leaders share this process."""
+    return reassignment.target_replicas.__wrapped__(node_ids, leader)[:COUNT]
 
 
 def few() -> None:
-    """From now on this process has 64 slots; call it before anything of a cluster is made."""
+    """Permanently switch this process to 64 slots. Call it before creating any node."""
     for module in (
         state_machine,
         leadership,
@@ -162,7 +162,7 @@ def few() -> None:
 
 
 def topics(count: int) -> list[str]:
-    """Names of topics that lie in these slots, each in another one."""
+    """Return topic names that hash to distinct simulated slots."""
     found: dict[int, str] = {}
     number = 0
     while len(found) < count:

@@ -1,7 +1,4 @@
-"""A topic that is busy again and again finds room where it is, when its next time is known.
-
-From the work that nodes measure, by forecasts of the worker process, to the leaders of slots.
-"""
+"""With load forecasts, the balancer frees capacity before a periodic topic's next peak."""
 
 import asyncio
 import random
@@ -20,20 +17,20 @@ from tests.unit.cluster.balance.load_world import NODES, World
 HOT = 4_000
 PERIOD_S = 600
 MINUTES = 70
-# What each node has to do in the busiest minutes, if all have the same.
+# Each node's load during a peak, if perfectly balanced.
 FAIR = 40_000
 
 
 def _work(time_s: float) -> dict[int, float]:
-    """Steady topics, and one that is busy for two minutes of ten."""
+    """Return a steady load, plus one topic that is busy for two minutes in every ten."""
     steady = dict.fromkeys(range(1, 91), 1_000.0)
     return steady | ({HOT: 30_000.0} if time_s % PERIOD_S < 120 else {})
 
 
-async def _live(worker: Worker | None = None) -> tuple[float, float]:
-    """By how much the busiest node was above the mean, in the mean of the run; and the most it had to do.
+async def _run(worker: Worker | None = None) -> tuple[float, float]:
+    """Return the busiest node's average excess over the mean load, and its peak load.
 
-    With a worker process there are forecasts.
+    Forecasts are enabled if ``worker`` is given.
     """
     clock, excesses, most = ManualClock(), [], 0.0
     forecasts = None if worker is None else SlotForecasts(worker, clock.now_ns)
@@ -44,7 +41,7 @@ async def _live(worker: Worker | None = None) -> tuple[float, float]:
     world = World(_work, peaks=peaks)
     for _ in range(int(MINUTES * 60 / BALANCE_LOOK_S)):
         totals = world.totals().values()
-        # Two times have to be seen first.
+        # The forecast needs two full periods of history.
         if world.time_s >= 2.5 * PERIOD_S:
             excesses.append(max(totals) - sum(totals) / len(NODES))
             most = max(most, *totals)
@@ -65,8 +62,8 @@ async def test_with_forecasts_there_is_less_imbalance_than_without() -> None:
         clock=SystemClock(),
         rng=random.Random(7),
     )
-    without, most_without = await _live()
-    with_forecasts, most = await _live(worker)
+    without, most_without = await _run()
+    with_forecasts, most = await _run(worker)
     await worker.stop()
     assert with_forecasts < 0.95 * without
     assert most < 1.1 * FAIR

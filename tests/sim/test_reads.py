@@ -1,4 +1,4 @@
-"""Reads that any of three replicas may answer, sent through a fourth node whose engine chooses, in simulated time."""
+"""A proxy node's choice of replica for follower reads, in simulated time."""
 
 import heapq
 import itertools
@@ -16,24 +16,24 @@ from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.forward.test_latency import LOAD
 
 REPLICAS: Final = ("a", "b", "c")
-DOOR: Final = "d"
+PROXY: Final = "d"
 READ: Final = b"GET /v1/topics/t/messages?read=follower HTTP/1.1\r\nHost: d\r\n\r\n"
-ANSWER: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
-# Each way, and what an answer costs a replica.
+RESPONSE: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+# One-way network latency, and the service times of a read and a load request.
 _TRAVEL_S: Final = 0.0002
 _READ_S: Final = 0.001
 _LOAD_S: Final = 0.0001
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 _START_NS: Final = 1_700_000_000 * 1_000_000_000
 
 
 class World:
-    """Three replicas that do one thing at a time; ``slow`` says how many times as long it takes them now."""
+    """Three single-threaded replicas. ``slow`` gives a replica's slowdown factor at a time."""
 
     def __init__(self, seed: int, slow: Callable[[str, float], float] = lambda *_: 1.0) -> None:
         self.now_s = 0.0
         self.answered: list[tuple[float, str, float]] = []
-        """When each read came, who answered it, how long that took."""
+        """The arrival time, replica and latency of each read."""
         self._draw = Random(seed)
         self._slow = slow
         self._free_s = dict.fromkeys(REPLICAS, 0.0)
@@ -46,31 +46,31 @@ class World:
             dedup_keys_max=10,
             topics_max=10,
             seed=seed,
-            node_id=DOOR,
+            node_id=PROXY,
         )
-        self._table = SlotTable([*REPLICAS, DOOR], [(0, 1, [0, 1, 2], 0)] * SLOTS_COUNT, 2)
+        self._table = SlotTable([*REPLICAS, PROXY], [(0, 1, [0, 1, 2], 0)] * SLOTS_COUNT, 2)
         self._engine.set_slots(self._table)
-        self._latencies = Latencies(DOOR)
+        self._latencies = Latencies(PROXY)
 
     def run(self, per_s: float, seconds: float, choose: Callable[[], str] | None = None) -> None:
-        """So many reads a second; ``choose`` says where they go instead of the engine."""
-        self._look()
+        """Send ``per_s`` reads per second. ``choose`` overrides the engine's choice of replica."""
+        self._poll_load()
         arrival_s = 0.0
         while arrival_s < seconds:
             arrival_s += self._draw.expovariate(per_s)
             self._at(arrival_s, lambda: self._read(choose))
         while self._events:
             self.now_s, _, act = heapq.heappop(self._events)
-            if self.now_s < seconds or act != self._look:
+            if self.now_s < seconds or act != self._poll_load:
                 act()
 
     def shares(self, since_s: float = 0.0, until_s: float = float("inf")) -> dict[str, float]:
-        """Who answered how many of the reads that came in that time."""
+        """Return the fraction of an interval's reads that each replica served."""
         counts = Counter(name for at_s, name, _ in self.answered if since_s <= at_s < until_s)
         return {name: counts[name] / counts.total() for name in REPLICAS}
 
     def p99_s(self) -> float:
-        """How long the slowest hundredth took, at least."""
+        """Return the 99th percentile of the read latency."""
         taken = sorted(taken_s for _, _, taken_s in self.answered)
         return taken[int(0.99 * len(taken))]
 
@@ -81,7 +81,7 @@ class World:
         return _START_NS + int(self.now_s * 1e9)
 
     def _work(self, name: str, work_s: float) -> float:
-        """When the asking node has the answer."""
+        """Queue work on a replica, and return when its response reaches the proxy."""
         work_s *= self._slow(name, self.now_s)
         began_s = max(self._free_s[name], self.now_s + _TRAVEL_S)
         self._free_s[name] = began_s + work_s
@@ -98,22 +98,22 @@ class World:
         else:
             name = choose()
         end_s = self._work(name, self._draw.expovariate(1 / _READ_S))
-        self._at(end_s, lambda: self._answer(connection, name, came_s, is_asked=choose is None))
+        self._at(end_s, lambda: self._respond(connection, name, came_s, is_asked=choose is None))
 
-    def _answer(self, connection: Connection, name: str, came_s: float, *, is_asked: bool) -> None:
+    def _respond(self, connection: Connection, name: str, came_s: float, *, is_asked: bool) -> None:
         if is_asked:
-            assert connection.answered(ANSWER, self._now_ns()) == ANSWER
+            assert connection.answered(RESPONSE, self._now_ns()) == RESPONSE
             connection.forget()
         self.answered.append((came_s, name, self.now_s - came_s))
 
-    def _look(self) -> None:
-        """What the nodes say of their load, as soon as the last one has."""
-        loads = {DOOR: _load(0.0, 0.0)}
+    def _poll_load(self) -> None:
+        """Poll the load of all replicas, and apply the reports once the slowest has arrived."""
+        loads = {PROXY: _load(0.0, 0.0)}
         for name in REPLICAS:
             trip_s = self._work(name, _LOAD_S) - self.now_s
-            loads[name] = _load(min(self._worked_s[name] / _LOOK_S, 1.0), trip_s)
+            loads[name] = _load(min(self._worked_s[name] / _POLL_S, 1.0), trip_s)
             self._worked_s[name] = 0.0
-        self._at(self.now_s + _LOOK_S, self._look)
+        self._at(self.now_s + _POLL_S, self._poll_load)
         slowest_s = max(load.round_trip_s for load in loads.values())
         self._at(self.now_s + slowest_s, lambda: self._learn(loads))
 
@@ -131,7 +131,7 @@ def _load(busy: float, trip_s: float) -> Load:
     return structs.replace(LOAD, cpu_percent=100 * busy, round_trip_s=trip_s)
 
 
-def test_with_one_replica_ten_times_as_slow_reads_take_less_than_half_of_random_choice() -> None:
+def test_avoiding_a_slow_replica_halves_the_p99_of_random_choice() -> None:
     def slow(name: str, _: float) -> float:
         return 10.0 if name == "b" else 1.0
 
@@ -142,17 +142,17 @@ def test_with_one_replica_ten_times_as_slow_reads_take_less_than_half_of_random_
         assert chosen.p99_s() < 0.5 * random.p99_s()
 
 
-def test_replicas_that_are_alike_have_equal_shares() -> None:
+def test_equal_replicas_serve_similar_fractions_of_reads() -> None:
     for seed, per_s in enumerate((200, 2_500)):
         chosen, random = World(seed), World(seed)
         chosen.run(per_s, 10)
         random.run(per_s, 10, _at_random(seed))
         assert max(chosen.shares().values()) < 0.42
-        # The busier they are, the more it helps.
+        # The benefit grows with utilization.
         assert chosen.p99_s() < (1.3 if per_s == 200 else 0.8) * random.p99_s()
 
 
-def test_a_replica_gets_few_reads_while_it_is_slow_and_its_share_afterwards() -> None:
+def test_slow_replica_is_avoided_until_it_recovers() -> None:
     world = World(1, lambda name, now_s: 10.0 if name == "a" and 20 <= now_s < 40 else 1.0)
     world.run(200, 80)
     assert world.shares(26, 40)["a"] < 0.06

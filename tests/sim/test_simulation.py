@@ -1,17 +1,17 @@
-"""Whole clusters from seeds keep what guarantees.md lists, and a planted defect is found. ``make sim`` runs more of them."""
+"""Simulated clusters keep their guarantees and expose planted bugs. ``make sim`` runs more."""
 
 import random
 
 from tests.sim.planted import COMMON
-from tests.sim.runner import run, told
+from tests.sim.runner import format_failures, run
 
 SEEDS_COUNT = 40
 BUG_SEEDS_MAX = 200
 
 
-def test_clusters_keep_their_promises_whatever_befalls_them() -> None:
+def test_guarantees_hold_under_random_faults() -> None:
     report = run(0, SEEDS_COUNT)
-    assert not report.failures, told(report)
+    assert not report.failures, format_failures(report)
     assert report.seeds == SEEDS_COUNT
     assert report.pairs
     assert report.deliveries >= report.settled >= 100 * report.subscribed > 0
@@ -19,12 +19,12 @@ def test_clusters_keep_their_promises_whatever_befalls_them() -> None:
     assert report.virtual_s >= 30 * report.seeds
 
 
-def test_what_one_leader_lacked_may_come_back_where_its_receipt_says() -> None:
+def test_lost_message_may_reappear_at_its_acked_offset() -> None:
     report = run(790446101, 1)
-    assert not report.failures, told(report)
+    assert not report.failures, format_failures(report)
 
 
-def test_a_planted_defect_is_found() -> None:
+def test_planted_bug_is_detected() -> None:
     bug = random.choice(COMMON)
     report = run(0, BUG_SEEDS_MAX, bug=bug, failures_max=1)
     assert report.failures, f"{report.seeds} seeds did not find {bug}"

@@ -1,7 +1,4 @@
-"""The product's subscriptions, which tell the ledger what they do where they do it: at the node that serves a partition.
-
-In: what the product calls. Out: the same, and word to the ledger. Invariant: nothing is done otherwise than the product does it.
-"""
+"""Subclasses of the real subscription classes that report their actions to the ledger."""
 
 import asyncio
 from collections.abc import Collection, Sequence
@@ -20,17 +17,17 @@ if TYPE_CHECKING:
 
 
 def shown(given: Given | None) -> list[dict[str, Any]]:
-    """The messages, as a consumer reads them."""
+    """Decode a delivered batch as a consumer would."""
     return [] if given is None else orjson.loads(b"[%b]" % given.data)
 
 
 class _WatchedLive(Live):
     at: "Delivery"
     is_judged = False
-    """While it is, nobody is given what a verdict frees: the ledger has not heard of that yet."""
+    """True while an ack is processed. Deliveries are deferred until the ledger has seen it."""
 
     def __hash__(self) -> int:
-        # Records are written in the order of sets of these.
+        # Set order determines the order of written records, so it must be deterministic.
         return self.number
 
     def take(self, ask: Ask) -> Given | None:
@@ -45,7 +42,7 @@ class _WatchedLive(Live):
 
 
 class Watched(Subscriptions):
-    """Of one process."""
+    """One node's instrumented subscriptions."""
 
     def __init__(self, at: "Delivery", *given: Any, **named: Any) -> None:
         self._at = at

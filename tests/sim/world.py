@@ -1,8 +1,8 @@
-"""A whole cluster in one process, on a virtual clock, from a seed: nodes, clients, and what befalls them.
+"""A deterministic simulation of a whole cluster, with clients and faults, on a virtual clock.
 
-In: a seed. Out: ``Result``, with a hash that the same seed gives again. Invariants: those of ``oracle`` after each step; once all is
-healed, everybody has the same, everything that was answered is there once and where it was said to be, and what is left open gets
-its answer. Source: docs/guarantees.md (its page on the simulation).
+``oracle`` checks the invariants after each step. After healing, all nodes must have the same log,
+every acknowledged message must be stored once at its acknowledged offset, and every pending publish
+must complete. The same seed always gives the same trace hash. See docs/testing.md.
 """
 
 import heapq
@@ -42,19 +42,19 @@ from tests.sim.oracle import Oracle
 from tests.unit.cluster.gossip.network import MS
 
 TOPICS_COUNT: Final = 6
-# Messages of a run, over how long, and when all faults are over.
+# The number of messages in a run, and the period over which they are published.
 PUBLISHES_COUNT: Final = 300
 PUBLISHES_S: Final = 22
-# By then something grave has happened, while publishes still come.
-GRAVE_S: Final = 20
+# A crash or partition must have happened by this time, while publishing continues.
+FIRST_FAULT_S: Final = 20
 END_S: Final = 30
-# Longer than this nothing may take once everybody can speak again.
+# The deadline for recovery after all faults have healed.
 HEALED_S: Final = 40
-# Then all has moved to the cloud.
+# The deadline for uploading everything to the bucket.
 MOVED_S: Final = 60
 _DEDUP_WINDOW_S: Final = 600
 _EPOCH_NS: Final = 1_700_000_000 * SECOND_NS
-# Slower than the product: who notices a second later that somebody is gone has as much to get wrong, at a third of the cost.
+# Slower timers than in production exercise the same logic at a third of the cost.
 PACE: Final = GossipTiming(
     probe_interval_ns=7 * SECOND_NS // 4,
     broadcast_interval_ns=SECOND_NS // 2,
@@ -63,55 +63,56 @@ PACE: Final = GossipTiming(
 TIMING: Final = Timing(election_min_s=1.8, election_max_s=2.8, heartbeat_s=0.59, fallback_s=2.8)
 
 
-# Who is in one, one of them for each life: four nodes cost three quarters as much again, and five three times as much.
+# Each run picks one of these node sets. Four nodes cost 1.75 times as much as three, and five nodes
+# three times as much.
 clusters = [*27 * ["abc"], *4 * ["abcd"], "abcde"]
 PAIR: Final = "ab"
 
 
 @dataclass(slots=True, eq=False)
 class Message:
-    """What a client wants to publish, until it knows what became of it."""
+    """A message and what its publisher knows about it."""
 
     topic: str
     slot: int
     value: str
     key: str
     order_key: str = ""
-    """Subscriptions give those of a topic that have the same one after one another."""
+    """Subscriptions deliver a topic's messages with the same ordering key one at a time."""
     offset: int | None = None
-    """Where the answer says that it is."""
+    """The offset in the acknowledgement."""
     may_be_stored: bool = False
-    """Whether some try ended without an answer."""
+    """Whether an attempt ended with an unknown outcome."""
     is_open: bool = False
     is_given_up: bool = False
-    """Whether its client was told that it is not stored, and left it at that."""
+    """Whether it was rejected and the client did not retry."""
     is_lost: bool = False
-    """Whether it was answered at `quorum`, and most who had it lost their memory."""
+    """Whether it was acked at `quorum` and then lost in an unclean election."""
     seen_epoch: int = 0
-    """The newest epoch in which its slot had answered when it was published last."""
+    """The latest epoch in which its slot had acked anything at the time of the last attempt."""
 
     def __str__(self) -> str:
         return f"message {self.value} of {self.topic}"
 
 
 class Result(NamedTuple):
-    """What came of a seed."""
+    """The trace hash and statistics of one run."""
 
     trace: str
     events: int
     publishes: int
     acks: int
     acks_elsewhere: int
-    """Of nodes that are not the home."""
+    """Acks from nodes other than the coordinator."""
     acks_quorum: int
-    """Before they were synced."""
+    """Acks at level `quorum`, which do not wait for fsync."""
     lost: int
-    """Of these, after most who had them lost their memory."""
+    """Messages acked at `quorum` and lost in an unclean election."""
     unknown: int
     leader_changes: int
     deliveries: int
     settled: int
-    """Messages of which a subscription has answered an ack."""
+    """Messages with a confirmed consumer ack."""
     faults: tuple[str, ...]
     virtual_s: float
 
@@ -122,68 +123,68 @@ def _topics() -> tuple[tuple[str, int], ...]:
 
 
 class World(Net):
-    """A cluster of ``names``, else of three nodes or some more, of which the last may come later; ``run`` is its life."""
+    """A cluster of ``names``, or of three to five nodes. Nodes after the third may join late."""
 
     def __init__(self, seed: int, folder: Path, names: str = "") -> None:
         super().__init__(Random(seed), folder, PACE)
         self.now_ns = _EPOCH_NS
         self.shelves: Final[list[Shelf]] = []
-        """All that there have been."""
+        """Every store created during the run, for cleanup."""
         names = names or self.rng.choice(clusters)
         self.names: Final = tuple(names)
         self.awaited = set(names[3:]) if self.rng.random() < 0.5 else set()
-        """Those of them that are no members yet, and will be."""
+        """Nodes that will join later."""
         self.removed: set[str] = set()
         self.gone: set[str] = set()
-        """Those of them whose process has ended for good."""
+        """Removed nodes that have been stopped permanently."""
         self.left_alone = ""
-        """Who was told to go on without the other one of two."""
+        """The node of a pair on which a forced removal was requested."""
         self.stuck: set[str] = set()
-        """Who says that it cannot lead."""
+        """Nodes that report being stalled."""
         self.timing: Final = TIMING
         self.bucket: Final = (
             Bucket(self.rng, lambda: self.now_ns) if self.rng.random() < cloud.share else None
         )
-        """The object store of a life with a cloud tier."""
+        """The object store, in runs with a cloud tier."""
         self.moved_count = 0
-        """Windows that have left a disk for it."""
+        """The number of log segments deleted locally after upload."""
         self.disks: Final = {name: self._new_disk(name) for name in names}
         self.oracle: Final = Oracle(self, slots.COUNT)
         self.messages: list[Message] = []
         self.consumers: Final = (
             Consumers(self, dict(_topics())) if seed % consumers.every == 0 else None
         )
-        """Those of a life with subscriptions."""
+        """The consumers, in runs with subscriptions."""
         self.outcomes: Counter[str] = Counter()
         self.faults: list[str] = []
-        # Whether a process has crashed or the network was cut: a fault that was planned may have found nobody.
-        self._has_suffered = False
-        # In every other life memory has all of it.
+        # Whether a crash or partition has really happened. A scheduled fault may find no target.
+        self._had_severe_fault = False
+        # In half of the runs, the whole log stays in memory.
         self.window_bytes: Final = self.rng.choice((1 << 40, 2_000)) if not self.bucket else 2_000
-        # In every fourth one each process has a time of its own.
+        # In a quarter of the runs, each process has a clock offset.
         self.clock_s: Final = self.rng.choice((*9 * (0,), 2, 250, 86_400))
-        """By how much the time of a process is off at most."""
-        # In every fourth one each clock runs at a pace of its own.
+        """The maximum clock offset."""
+        # In a quarter of the runs, clocks drift.
         self._drifts: Final = Random(f"drift {seed}")
         self._drift_max: Final = self._drifts.choice((*6 * (0,), 0.001, 0.05))
-        # In every eighth one memory has room for a part of it only.
+        # In an eighth of the runs, the log does not fit in memory.
         self.memory_bytes: Final = self.rng.choice((*7 * (16 << 20,), 16 << 10))
-        # Soon enough for so short a life.
+        # Shorten these delays to fit in a run.
         mover.JANITOR_LATE_S, mover.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
-        # In every fifth one the agreement makes snapshots of itself, and sends them to who was away.
+        # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
         consensus.CONTROL_JOURNAL_BYTES_COMPACT = self.rng.choice((*4 * (8 << 20,), 1_500))  # type: ignore[attr-defined]
-        # In every other one who is away for some seconds is replaced.
+        # In half of the runs, a replica is replaced after a few seconds offline.
         limits.REPLICA_GONE_TICKS = self.rng.choice((5, 360))  # type: ignore[misc]
         limits.REPLICA_STEP_TICKS = 3  # type: ignore[misc]
-        # As long as in the product.
+        # The same duration as in production, given the longer simulated tick.
         limits.REPLICA_DOUBT_TICKS = 7  # type: ignore[misc]
-        # While an orderly stop is looked at, moves to the cloud kill nobody.
+        # Suppresses crashes during uploads while a graceful shutdown is being checked.
         self._is_spared = False
         self.kills_count = 0
-        """How many leaders end right after an answer at `quorum`."""
+        """How many more leaders to kill right after an ack at `quorum`."""
         limits.REPLICA_COME_TICKS = 3  # type: ignore[misc]
         limits.REPLICA_TORN_TICKS = 7  # type: ignore[misc]
-        # A look takes longer than a new connection.
+        # One simulated tick is already longer than a reconnect.
         limits.REPLICA_APART_TICKS = 1  # type: ignore[misc]
         limits.REPLICA_LOST_TICKS = 3  # type: ignore[misc]
         self._values = count(1)
@@ -210,11 +211,11 @@ class World(Net):
     # --- Time. ---
 
     def draw_drift(self) -> float:
-        """By which share the clocks of a process that starts run too fast; below 0, too slow."""
+        """Pick a new process's clock drift as a fraction. Negative values run slow."""
         return self._drifts.uniform(-1, 1) * self._drift_max
 
     def play_until(self, is_met: Callable[[], bool], seconds: float) -> bool:
-        """Whether the condition held in time; it is asked ten times a second."""
+        """Run until the condition holds, checking every 0.1 s. Return False on timeout."""
         end_ns = self.now_ns + round(seconds * SECOND_NS)
         while not is_met():
             if self.now_ns >= end_ns:
@@ -223,7 +224,7 @@ class World(Net):
         return True
 
     def play(self, seconds: float) -> None:
-        """What happens in so long a time."""
+        """Run all events of the next ``seconds`` of virtual time."""
         events, end_ns = self._events, self.now_ns + round(seconds * SECOND_NS)
         next_event, events_count = heapq.heappop, 0
         while events and events[0][0] <= end_ns:
@@ -239,7 +240,7 @@ class World(Net):
     # --- Nodes. ---
 
     def start(self, name: str, voters: tuple[str, ...] = ()) -> Host:  # type: ignore[override]
-        """Starts a process on the disk of a node."""
+        """Start a process on a node's existing disk."""
         disk = self.disks[name]
         is_rejoining = disk.boot_count > 0
         disk.boot_count += 1
@@ -251,22 +252,22 @@ class World(Net):
         return host
 
     def crash(self, name: str, *, has_power: bool) -> None:
-        """A process is gone at once; what its disk was about to have, it has or has not."""
+        """Kill a process. A commit that was being written survives half of the time."""
         host = self.hosts.get(name)
         if host is None:
             return
-        self._has_suffered = True
+        self._had_severe_fault = True
         if host.writing is not None and self.rng.random() < 0.5:
-            self.oracle.look_at_cuts(host, host.disk.write(host.writing[2]))
-        self.part_with(host, has_power=has_power)
+            self.oracle.check_truncations(host, host.disk.write(host.writing[2]))
+        self.remove_process(host, has_power=has_power)
         host.stop()
         self.oracle.forget(host)
         with (self.folder / name / "raft/journal").open("ab") as journal:
-            # The write that was under way.
+            # Simulate a torn write.
             journal.write(self.rng.randbytes(self.rng.randrange(40)))
 
     def block(self, pairs: Iterable[tuple[str, str]]) -> None:
-        self._has_suffered = True
+        self._had_severe_fault = True
         super().block(pairs)
 
     def restart(self, name: str) -> None:
@@ -274,13 +275,13 @@ class World(Net):
             self.start(name)
 
     def set_stuck(self, name: str, is_stuck: bool) -> None:
-        """A node says that it cannot lead, or can again; each hears of it when it asks next."""
+        """Set whether a node is stalled. Each peer finds out after a random delay."""
         (self.stuck.add if is_stuck else self.stuck.discard)(name)
         for host in self.hosts.values():
-            self.at(host, self.rng.randrange(2 * SECOND_NS), host.look_out)
+            self.at(host, self.rng.randrange(2 * SECOND_NS), host.refresh_stalled)
 
     def lose_log(self, name: str) -> None:
-        """A process ends, and starts again with an empty log: as with the copy of one that has nothing yet."""
+        """Restart a node with an empty log, as if from an empty snapshot."""
         self.crash(name, has_power=True)
         disk = self._new_disk(name)
         disk.boot_count, disk.is_replica = self.disks[name].boot_count, True
@@ -289,9 +290,9 @@ class World(Net):
         self.restart(name)
 
     def arrive(self, name: str) -> None:
-        """A new node asks another one to take it in, and again until one did."""
+        """Join a new node through a random member, retrying until it succeeds."""
 
-        def answered(outcome: Outcome | None) -> None:
+        def acked(outcome: Outcome | None) -> None:
             if outcome is not None and outcome.is_ok and name in self.awaited:
                 self.awaited.discard(name)
                 self.start(name, tuple(sorted(asked.state.voters)))
@@ -300,22 +301,22 @@ class World(Net):
             return
         if self.hosts:
             asked = self.rng.choice(list(self.hosts.values()))
-            asked.agree(Join(member_of(name, 1)), answered)
+            asked.agree(Join(member_of(name, 1)), acked)
         self.later(1, self.arrive, name)
 
     def remove(self, name: str) -> None:
-        """Somebody takes a node out of the cluster for good."""
+        """Propose a node's removal through another node."""
         asked = self.rng.choice([host for host in self.hosts.values() if host.name != name])
         asked.agree(Leave(name), lambda _: None)
 
     def lose(self, name: str) -> None:
-        """A node is no member any more."""
+        """Record that a node was removed, and schedule its shutdown."""
         if name not in self.removed:
             self.removed.add(name)
             self.later(self.rng.uniform(0, 2), self._end_removed, name)
 
     def _end_removed(self, name: str) -> None:
-        """Its process ends for good once nobody waits for its vote; until then, it is started again."""
+        """Stop a removed node permanently once it is no longer a voter."""
         newest = max(self.hosts.values(), key=lambda host: host.state.applied_index, default=None)
         if newest is None or name in newest.state.voters:
             self.later(0.5, self._end_removed, name)
@@ -324,41 +325,41 @@ class World(Net):
             self.crash(name, has_power=True)
 
     def form(self) -> None:
-        """The first founds a cluster, the others join it, and hold its slots in a moment."""
+        """Bootstrap the cluster on the first node and join the others."""
         first, *others = self.names
-        founder = self.start(first, (first,))
-        assert self.play_until(lambda: founder.state.is_leader, 5), "nobody leads"
-        self._agree(founder, Found("c", member_of(first, 1), SigningKey(1, bytes(SECRET_BYTES))))
+        first_host = self.start(first, (first,))
+        assert self.play_until(lambda: first_host.state.is_leader, 5), "no Raft leader"
+        self._agree(first_host, Found("c", member_of(first, 1), SigningKey(1, bytes(SECRET_BYTES))))
         if len(self.names) > 3 or self.rng.random() < 0.8:
-            self._agree(founder, SetFeatureLevel(FEATURE_QUORUM))
+            self._agree(first_host, SetFeatureLevel(FEATURE_QUORUM))
         self.burst(3)
         if self.consumers is not None:
             self.consumers.begin()
         for name in sorted(self.awaited):
             self.later(self.rng.uniform(2, 15), self.arrive, name)
         for name in sorted(set(others) - self.awaited):
-            self._agree(founder, Join(member_of(name, 1)))
-            self.start(name, tuple(sorted(founder.state.voters)))
+            self._agree(first_host, Join(member_of(name, 1)))
+            self.start(name, tuple(sorted(first_host.state.voters)))
         if self.rng.random() < 0.5:
-            # Else what befalls it may come while nodes begin to hold the slots.
+            # In the other runs, faults may strike while replicas are still being added.
             assert self.play_until(self._is_formed, 15), "the cluster does not form"
             if len(self.names) == 2:
                 self._is_spared = True
-                self._do_without_one()
+                self._check_withdrawal()
                 self._is_spared = False
 
-    def _do_without_one(self) -> None:
-        """One of two stops in order, and the other one takes publishes without it."""
+    def _check_withdrawal(self) -> None:
+        """Stop one of two nodes gracefully, and check that the other accepts publishes alone."""
         stops, stays = self.rng.sample(self.names, 2)
         ended: list[str] = []
         self.hosts[stops].leave(lambda: ended.append(stops))
         assert self.play_until(lambda: bool(ended), 7)
-        self.say_farewell(stops)
+        self.announce_leave(stops)
         self.crash(stops, has_power=True)
         self.burst(3)
         newest = self.messages[-3:]
         assert self.play_until(lambda: all(one.offset is not None for one in newest), 5), (
-            f"{stays} does not go on without {stops}"
+            f"{stays} does not continue without {stops}"
         )
         self.restart(stops)
 
@@ -377,31 +378,31 @@ class World(Net):
             for table in tables
         )
 
-    def holders(self) -> list[Host]:
-        """Those that hold the slots, as far as they run."""
-        home = self.home()
-        if home is None or home.table is None:
+    def storage_nodes(self) -> list[Host]:
+        """Return the running storage nodes."""
+        coordinator = self.coordinator()
+        if coordinator is None or coordinator.table is None:
             return []
-        places = {at for entry in home.table.entries() for at in entry[2]}
-        names = [home.table.members[at] for at in sorted(places)]
+        places = {at for entry in coordinator.table.entries() for at in entry[2]}
+        names = [coordinator.table.members[at] for at in sorted(places)]
         return [self.hosts[name] for name in names if name in self.hosts]
 
     def move(self) -> None:
-        """The home has some slots led by another node, if they may be, and will again."""
-        home = self.home()
-        if home is not None and home.replicator.leadership.may_spread:
+        """Make the coordinator move some slots, directly or through the balancer, if it may."""
+        coordinator = self.coordinator()
+        if coordinator is not None and coordinator.replicator.leadership.may_spread:
             topics = self.rng.sample(_topics(), self.rng.randint(2, TOPICS_COUNT))
             moved = [slot for _, slot in topics]
             if self.consumers is not None:
                 moved = sorted({*moved, *self.consumers.some_slots()})
             if self.rng.random() < 0.8:
-                home.replicator.leadership.move(moved, self.rng.choice(self.names))
+                coordinator.replicator.leadership.move(moved, self.rng.choice(self.names))
             else:
-                load.balance(home, moved)
-            home.turn()
+                load.balance(coordinator, moved)
+            coordinator.turn()
 
-    def home(self) -> Host | None:
-        """Who serves slot 0."""
+    def coordinator(self) -> Host | None:
+        """Return a node that serves slot 0, if any."""
         return next((host for host in self.hosts.values() if host.serves), None)
 
     # --- Clients. ---
@@ -412,7 +413,7 @@ class World(Net):
         for _ in range(number):
             topic, slot = self.rng.choice(topics)
             value = str(next(self._values))
-            # Who is ahead by more than the window for duplicates may not know a key again (docs/design/time.md).
+            # A clock offset beyond the deduplication window would expire idempotency keys.
             is_keyed = self.rng.random() < 0.6 and 2 * self.clock_s < _DEDUP_WINDOW_S
             key = f"k{value}" if is_keyed else ""
             found.append(Message(topic, slot, f"<{value}>", key))
@@ -422,11 +423,11 @@ class World(Net):
         return found
 
     def burst(self, size: int) -> None:
-        """Some clients publish at once."""
+        """Publish ``size`` new messages concurrently."""
         self.submit(*self._new_messages(size))
 
     def submit(self, *messages: Message) -> None:
-        """Clients ask some node who leads, and publish there."""
+        """Look up the slot leaders on a random node, and publish to them."""
         living = list(self.hosts.values())
         named = self.rng.choice(living).table if living else None
         by_leader: dict[str | None, list[Message]] = {}
@@ -435,29 +436,29 @@ class World(Net):
             by_leader.setdefault(leader, []).append(message)
         for leader, given in by_leader.items():
             if leader is None or leader not in self.hosts:
-                self._refused("no_leader", *given)
+                self._rejected("no_leader", *given)
             else:
                 host = self.hosts[leader]
                 self.later(self.rng.uniform(0, 0.002), self._publish, host, tuple(given))
 
     def _publish(self, host: Host, messages: tuple[Message, ...]) -> None:
         if self.hosts.get(host.name) is not host:
-            self._refused("gone", *messages)
+            self._rejected("gone", *messages)
             return
-        if self.now_ns < host.stands_until_ns:
-            self._at(host.stands_until_ns, partial(self._publish, host, messages))
+        if self.now_ns < host.paused_until_ns:
+            self._at(host.paused_until_ns, partial(self._publish, host, messages))
             return
         for message in messages:
             message.seen_epoch = self.oracle.newest[message.slot]
             why = host.publish(message)
             if why:
-                self._refused(why, message)
+                self._rejected(why, message)
             else:
                 message.is_open = True
         host.turn()
 
-    def _refused(self, why: str, *messages: Message) -> None:
-        """They are certainly not stored: most try again."""
+    def _rejected(self, why: str, *messages: Message) -> None:
+        """Handle rejected publishes, most of which are retried."""
         self.outcomes[why] += len(messages)
         again = [message for message in messages if message.key or self.rng.random() < 0.8]
         for message in messages:
@@ -466,28 +467,28 @@ class World(Net):
             self.later(self.rng.uniform(0.2, 1), self.submit, *again)
 
     def unknown(self, message: Message) -> None:
-        """Its connection ended: whoever can, tries again with the same key."""
+        """Handle a publish with an unknown outcome. It is retried if it has an idempotency key."""
         message.is_open, message.may_be_stored = False, True
         self.outcomes["unknown"] += 1
         if message.key:
             self.later(self.rng.uniform(0.1, 1), self.submit, message)
 
-    def answered(self, host: Host, waiting: Waiting) -> None:
+    def acked(self, host: Host, waiting: Waiting) -> None:
         message = waiting.message
         if waiting.level == "quorum":
-            self.oracle.look_at_promise(waiting)
+            self.oracle.record_quorum_ack(waiting)
             self.outcomes["quorum"] += 1
             if self.kills_count:
                 self.kills_count -= 1
                 self.later(self.rng.uniform(0, 0.002), self.kill_at_once, host)
         else:
-            self.oracle.look_at_answer(host, waiting)
+            self.oracle.check_ack(host, waiting)
         message.is_open, message.offset = False, waiting.offset
         self.outcomes["ok"] += 1
         self.outcomes["elsewhere"] += not host.serves
 
     def kill_at_once(self, host: Host) -> None:
-        """A process ends, as often as not before all that it had said has left the machine; now and then all end with it."""
+        """Kill a node, or sometimes all nodes. Half of the time its messages in flight are lost."""
         if self._is_spared or self.hosts.get(host.name) is not host:
             return
         links = list(host.links.items()) if self.rng.random() < 0.5 else []
@@ -498,14 +499,14 @@ class World(Net):
             if peer in self.hosts:
                 self.at(self.hosts[peer], 0, self._lose, self.hosts[peer], host.name, link)
 
-    # --- A life. ---
+    # --- A complete run ---
 
-    def run(self, befall: Callable[["World"], None]) -> Result:
-        """Forms, publishes while ``befall`` has its way, heals, and looks at what is left."""
+    def run(self, schedule_faults: Callable[["World"], None]) -> Result:
+        """Form the cluster, publish under the scheduled faults, heal, and run the final checks."""
         begin_ns = self.now_ns
         self.form()
         planned = len(self.messages)
-        # With more than three nodes replicas change, too: then there is something on its way more often.
+        # Larger clusters reassign replicas. Smaller bursts keep writes in flight during that.
         has_spare = len(self.names) > 3
         while planned < PUBLISHES_COUNT:
             size = self.rng.randint(3, 12) if has_spare else self.rng.randint(4, 28)
@@ -513,9 +514,9 @@ class World(Net):
             self.later(self.rng.uniform(0, PUBLISHES_S), self.burst, size)
         for _ in range(self.rng.randint(6, 16) if has_spare else self.rng.randint(2, 7)):
             self.later(self.rng.uniform(0, PUBLISHES_S), self.move)
-        befall(self)
-        self.play(max(0, GRAVE_S - (self.now_ns - begin_ns) / SECOND_NS))
-        if not self._has_suffered:
+        schedule_faults(self)
+        self.play(max(0, FIRST_FAULT_S - (self.now_ns - begin_ns) / SECOND_NS))
+        if not self._had_severe_fault:
             victim = self.rng.choice(sorted(self.hosts))
             self.crash(victim, has_power=True)
             self.later(self.rng.uniform(0, 5), self.restart, victim)
@@ -526,7 +527,7 @@ class World(Net):
             self.consumers.drain()
             self.heal_all()
         if self.bucket is not None and any(disk.is_replica for disk in self.disks.values()):
-            # One of two that was removed before it held anything leaves a node alone: its tier never began.
+            # If one of two nodes is removed before replication starts, no cloud tier ever runs.
             self.move_all(self.bucket)
         self.check_end()
         if self.consumers is not None:
@@ -552,14 +553,14 @@ class World(Net):
         )
 
     def heal_all(self) -> None:
-        """Everybody runs and reaches everybody; what is open gets its answer."""
+        """Undo all faults, restart all nodes, and wait until the cluster has converged."""
         self.heal()
         self.loss = self.duplicates = 0.0
         self.kills_count = 0
         for name in sorted(self.stuck):
             self.set_stuck(name, False)
         if self.bucket is not None:
-            self.bucket.trouble = 0
+            self.bucket.fault_rate = 0
         for name in self.names:
             self.restart(name)
         for host in self.hosts.values():
@@ -567,38 +568,42 @@ class World(Net):
         assert self.play_until(self._is_quiet, HEALED_S), f"not healed: {self._open()}"
 
     def move_all(self, bucket: Bucket) -> None:
-        """All messages get into the bucket, each once."""
+        """Wait until the bucket has every message exactly once."""
 
         def is_moved() -> bool:
-            home = self.home()
-            if home is None:
+            coordinator = self.coordinator()
+            if coordinator is None:
                 return False
-            for host in self.holders():
+            for host in self.storage_nodes():
                 host.seal(1)
-            return bucket.messages() == dict.fromkeys(home.disk.offsets(0, home.disk.sealed_lsn), 1)
+            return bucket.messages() == dict.fromkeys(
+                coordinator.disk.offsets(0, coordinator.disk.sealed_lsn), 1
+            )
 
         assert self.play_until(is_moved, MOVED_S), "not every message is in the bucket once"
 
     def _is_quiet(self) -> bool:
-        """Whether all nodes have the same, synced and committed, three of them count for each slot where there are so many, and every client knows."""
-        holders = self.holders()
-        if len(holders) < len(self.names) - len(self.removed):
+        """Return whether all logs match, are committed and replicated, and no client waits."""
+        storage_nodes = self.storage_nodes()
+        if len(storage_nodes) < len(self.names) - len(self.removed):
             return False
         count = min(3, len(self.names) - len(self.removed))
-        table = holders[0].table
-        # One that has just started may not know any.
+        table = storage_nodes[0].table
+        # A node that has just started may have no table.
         if table is None or any(len(entry[2]) != count for entry in table.entries()):
             return False
         if any(message.offset is None and not self._is_left(message) for message in self.messages):
             return False
-        first = holders[0].disk.slots
-        return all(host.disk.slots == first for host in holders) and all(
-            stand[3] == stand[4] == stand[5] for host in holders for stand in host.log.stands()
+        first = storage_nodes[0].disk.slots
+        return all(host.disk.slots == first for host in storage_nodes) and all(
+            position[3] == position[4] == position[5]
+            for host in storage_nodes
+            for position in host.log.stands()
         )
 
     @staticmethod
     def _is_left(message: Message) -> bool:
-        """Whether its client asks no more: it was refused, or nobody will ever know, since it has no key to try again."""
+        """Return whether the client gave up, after a rejection or an unknown, unkeyed publish."""
         return message.is_given_up or (
             message.may_be_stored and not message.key and not message.is_open
         )
@@ -609,21 +614,21 @@ class World(Net):
             name: (host.serves, host.state.leader_id, len(host.waiting), sorted(host.links))
             for name, host in self.hosts.items()
         }
-        return f"{len(waiting)} without an answer, as {waiting[:3]}; {hosts}"
+        return f"{len(waiting)} pending, such as {waiting[:3]}; {hosts}"
 
     def check_end(self) -> None:
-        """What was answered is there, once and everywhere; what was refused is not."""
-        holders = self.holders()
-        host = holders[0]
+        """Check that acked messages are stored once on all nodes, and rejected ones nowhere."""
+        storage_nodes = self.storage_nodes()
+        host = storage_nodes[0]
         stored, first = host.disk.messages(), {}
         for topic, _ in _topics():
             info = host.engine.topic_get(topic)
             first[topic] = stored.pop(self.topic_id(info["topic_id"]), {}) if info else {}
         assert not stored, f"topics {list(stored)} have messages and no name"
-        for host in holders:
+        for host in storage_nodes:
             name = host.name
             for topic, messages in first.items():
-                # What memory has let go of is read by the disk tier, which is not here.
+                # Evicted messages are not returned, because there is no real disk tier.
                 shown = host.read_all(topic)
                 assert shown.items() <= messages.items(), f"{name} shows what is not in {topic}"
                 assert shown == messages or host.engine.tail_lsn(), (
@@ -633,17 +638,17 @@ class World(Net):
         for message in self.messages:
             at = first[message.topic].get(message.value)
             if message.is_lost:
-                # Where the leader that lacked it committed nothing, the next may be one that had synced it: then its receipt holds.
-                # And an earlier try may have come to another node, and be what is left.
+                # A lost message can return at its acked offset, if the leader that lacked it
+                # committed nothing. A copy from an earlier attempt may also survive.
                 assert at in (None, message.offset) or message.may_be_stored, (
                     f"{message} was lost at {message.offset}, and is at {at}"
                 )
             elif message.offset is not None:
-                assert at == message.offset, (
-                    f"{message} was answered at {message.offset}, is at {at}"
-                )
+                assert at == message.offset, f"{message} was acked at {message.offset}, is at {at}"
             else:
-                assert at is None or message.may_be_stored, f"{message} was refused, and is at {at}"
+                assert at is None or message.may_be_stored, (
+                    f"{message} was rejected, but is at {at}"
+                )
             known[message.topic].add(message.value)
         for topic, values in first.items():
-            assert values.keys() <= known[topic], f"{topic} has what nobody published"
+            assert values.keys() <= known[topic], f"{topic} has unpublished messages"

@@ -68,7 +68,7 @@ class Cluster:
         self._isolated: list[str] = []
         """Nodes that currently receive no log entries."""
         self.nodes = {name: Node(name) for name in NAMES}
-        self.answered: set[tuple[int, int]] = set()
+        self.acked: set[tuple[int, int]] = set()
         members = [Member(name, "h", 1, 1, 1) for name in NAMES]
         self._commit(Found("c", members[0], SigningKey(1, bytes(32))))
         for member in members[1:]:
@@ -129,7 +129,7 @@ class Cluster:
         synced = sorted((match_index.get(name, 0) for name in quorum), reverse=True)
         end = synced[len(synced) // 2]
         if end and node.log[end - 1][0] == node.epoch:
-            self.answered.update(node.log[:end])
+            self.acked.update(node.log[:end])
             node.committed = max(node.committed, end)
 
     def _crash(self, node: Node) -> None:
@@ -216,7 +216,7 @@ class Cluster:
         """Assert that the elected leader has all acknowledged entries, even before it knows."""
         leader, epoch, _ = self.slot_entry()
         if leader:
-            missing = self.answered.difference(self.nodes[leader].log)
+            missing = self.acked.difference(self.nodes[leader].log)
             assert not missing, f"{leader} leads epoch {epoch} without {sorted(missing)}"
 
     def heal(self) -> None:

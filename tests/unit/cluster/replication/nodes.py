@@ -29,12 +29,12 @@ from sprawl.node.held_log import replay
 
 NAMES = ("a", "b", "c")
 # How many of these nodes start as storage nodes or candidates.
-SEATED_COUNT = 3
+STORAGE_COUNT = 3
 TOPICS = ("one", "two", "three")
 CREDIT = 1 << 20
 
 
-class Holder:
+class ReplicaNode:
     """A log and its replicator. Subclasses supply the network and Raft.
 
     With ``is_rejoining`` it replays ``kept``, the log that follows the segments below ``disk_lsn``.
@@ -63,7 +63,7 @@ class Holder:
             disk_lsn=disk_lsn,
         )
         self.table: SlotTable | None = None
-        self.is_home = False
+        self.is_coordinator = False
         # The slots whose subscriptions this node would own.
         self.served: frozenset[int] = frozenset()
         self.restore()
@@ -121,10 +121,10 @@ class Holder:
         del woken
 
     def become_coordinator(self) -> None:
-        self.is_home = True
+        self.is_coordinator = True
 
     def resign_coordinator(self) -> None:
-        self.is_home = False
+        self.is_coordinator = False
 
     def serve_slots(self, slots: frozenset[int]) -> None:
         found = slots.difference(self.served).intersection(self.log.unsettled())
@@ -149,7 +149,7 @@ class Holder:
         return found
 
 
-class Node(Holder):
+class Node(ReplicaNode):
     """A node of a ``World``. With ``copied``, it restarts from those log bytes."""
 
     def __init__(self, name: str, world: "World", copied: bytes = b"") -> None:
@@ -205,7 +205,7 @@ class Node(Holder):
             self.disk += data
             self.engine.synced(end_lsn, mark)
 
-    def answered(self) -> list[tuple[str, str, int]]:
+    def acked(self) -> list[tuple[str, str, int]]:
         """Remove and return the pending publishes that can now be acknowledged."""
         mark = self.engine.synced_mark
         done = [tuple(rest) for due, *rest in self.waiting if due <= mark]
@@ -223,7 +223,7 @@ class World:
         self.now_ns = 1_700_000_000_000_000_000
         self.links: dict[tuple[str, str], dict[Channel, deque[bytes]]] = {}
         self.commands: list[tuple[str, Command]] = []
-        self.answered: dict[tuple[str, str], int] = {}
+        self.acked: dict[tuple[str, str], int] = {}
         self.served: set[str] = set()
         self.leaders: set[tuple[str, str]] = set()
         self.dead: set[str] = set()
@@ -237,17 +237,17 @@ class World:
         self.agree(Found("c", members[0], SigningKey(1, bytes(32))))
         for member in members[1:]:
             self.agree(Join(member))
-        self.agreed_by = "a"
+        self.raft_leader = "a"
         for name in NAMES:
             self.learn(name)
         for one, other in itertools.combinations(NAMES, 2):
             self.connect(one, other)
         self.nodes["a"].publish("one", "before")
-        for name in NAMES[1:SEATED_COUNT]:
+        for name in NAMES[1:STORAGE_COUNT]:
             self.nodes["a"].replicator.add_candidates([name])
             self.nodes[name].replicator.follow("a")
 
-    def holders(self) -> set[str]:
+    def storage_nodes(self) -> set[str]:
         """Return the nodes that are a replica of any slot."""
         state = self._machine.state
         return {state.nodes[at] for entry in state.slots for at in entry[2]}
@@ -259,7 +259,7 @@ class World:
     def learn(self, name: str) -> None:
         state = self._machine.state
         table = SlotTable(state.nodes, state.slots, state.table_epoch)
-        self.nodes[name].replicator.update(table, self.agreed_by, self.dead, self.draining)
+        self.nodes[name].replicator.update(table, self.raft_leader, self.dead, self.draining)
 
     def connect(self, one: str, other: str) -> None:
         for pair in ((one, other), (other, one)):
@@ -285,18 +285,18 @@ class World:
             if other != name:
                 self.cut(name, other)
         self.dead.add(name)
-        self.agreed_by = self.rng.choice(self.living())
+        self.raft_leader = self.rng.choice(self.living())
 
     def begin_copy(self, name: str) -> None:
         """Suspend a node and start a snapshot of the coordinator's current log."""
         replicator = self.nodes[name].replicator
-        home = replicator.context.remote_coordinator
-        if name in self.copying or home is None:
+        coordinator = replicator.context.remote_coordinator
+        if name in self.copying or coordinator is None:
             return
         # The real driver also requests consolidation first.
-        self.nodes[home].replicator.leadership.consolidate()
-        if replicator.suspend_for_snapshot(home):
-            source = self.nodes[home]
+        self.nodes[coordinator].replicator.leadership.consolidate()
+        if replicator.suspend_for_snapshot(coordinator):
+            source = self.nodes[coordinator]
             assert source.table is not None
             self.copying[name] = source, source.engine.head_lsn(), source.table.epoch(0)
 
@@ -304,9 +304,9 @@ class World:
         """Restart a node from its snapshot, or resume if the snapshot is not fully committed."""
         source, end_lsn, epoch = self.copying.pop(name)
         assert source.table is not None
-        is_home = source.serves and source.table.epoch(0) == epoch
+        is_coordinator = source.serves and source.table.epoch(0) == epoch
         is_committed = len(source.disk) >= end_lsn and not Replicas(source.engine).awaited_bytes
-        if source.name in self.dead or not is_home or not is_committed:
+        if source.name in self.dead or not is_coordinator or not is_committed:
             self.nodes[name].replicator.resume()
             return
         others = [other for other in self.living() if other != name]
@@ -389,8 +389,8 @@ class World:
     def check(self) -> None:
         for name in self.living():
             node = self.nodes[name]
-            for topic, value, offset in node.answered():
-                self.answered[topic, value] = offset
+            for topic, value, offset in node.acked():
+                self.acked[topic, value] = offset
             if node.serves:
                 self.served.add(name)
 
@@ -446,5 +446,5 @@ class World:
     def check_kept(self, name: str) -> None:
         """Assert that a node has every acknowledged message at its acknowledged offset."""
         found = {topic: self.nodes[name].read_all(topic) for topic in TOPICS}
-        for (topic, value), offset in self.answered.items():
+        for (topic, value), offset in self.acked.items():
             assert found[topic].get(value) == offset, f"{value} of {topic} is lost"

@@ -18,16 +18,16 @@ def _pump(world: World, slow: tuple[str, ...] = ()) -> None:
 
 def test_draining_election_winner_transfers_leadership_after_catch_up() -> None:
     world = World(1, copies=0)
-    home = world.heal()
+    coordinator = world.heal()
     _pump(world)
-    drained, other = (name for name in world.nodes if name != home)
+    drained, other = (name for name in world.nodes if name != coordinator)
     world.draining.add(drained)
     # Only the draining follower has this message when the leader is killed.
-    world.nodes[home].publish("one", "X")
+    world.nodes[coordinator].publish("one", "X")
     for _ in range(3):
-        world.turn(slow=(home + other,))
-    assert ("one", "X") in world.answered
-    world.kill(home)
+        world.turn(slow=(coordinator + other,))
+    assert ("one", "X") in world.acked
+    world.kill(coordinator)
     for _ in range(5):
         world.turn()
     assert world.nodes[drained].leads("one")
@@ -39,10 +39,10 @@ def test_draining_election_winner_transfers_leadership_after_catch_up() -> None:
 
 def test_leader_without_bucket_access_transfers_all_slots() -> None:
     world = World(1, copies=0)
-    home = world.heal()
+    coordinator = world.heal()
     _pump(world)
-    able = max(name for name in world.nodes if name != home)
-    world.nodes[home].replicator.prefer_leaders(frozenset({able}))
+    able = max(name for name in world.nodes if name != coordinator)
+    world.nodes[coordinator].replicator.prefer_leaders(frozenset({able}))
     for _ in range(2):
         _pump(world)
         assert _leaders(world) == {able}
@@ -51,11 +51,11 @@ def test_leader_without_bucket_access_transfers_all_slots() -> None:
 
 def test_leadership_does_not_bounce_between_two_draining_nodes() -> None:
     world = World(1, copies=0)
-    home = world.heal()
+    coordinator = world.heal()
     _pump(world)
-    drained = [name for name in world.nodes if name != home]
+    drained = [name for name in world.nodes if name != coordinator]
     world.draining.update(drained)
-    world.kill(home)
+    world.kill(coordinator)
     _pump(world)
     (leader,) = _leaders(world)
     assert leader in drained
@@ -70,13 +70,13 @@ def test_leadership_does_not_bounce_between_two_draining_nodes() -> None:
 @pytest.mark.parametrize("is_taken", [True, False])
 def test_subscriptions_are_paused_during_a_leadership_transfer(is_taken: bool) -> None:
     world = World(1, copies=0)
-    home = world.heal()
+    coordinator = world.heal()
     _pump(world)
-    heir = min(world.nodes.keys() - {home})
+    successor = min(world.nodes.keys() - {coordinator})
     slot, every = slot_of("one", 0), frozenset(range(SLOTS_COUNT))
-    world.nodes[home].publish("one", "X")
-    world.nodes[home].replicator.leadership.move([slot], heir)
-    assert world.nodes[home].served == every - {slot}
-    _pump(world, () if is_taken else (home + heir,))
-    served = [world.nodes[name].served for name in (home, heir)]
+    world.nodes[coordinator].publish("one", "X")
+    world.nodes[coordinator].replicator.leadership.move([slot], successor)
+    assert world.nodes[coordinator].served == every - {slot}
+    _pump(world, () if is_taken else (coordinator + successor,))
+    served = [world.nodes[name].served for name in (coordinator, successor)]
     assert served == ([every - {slot}, {slot}] if is_taken else [every, set()])

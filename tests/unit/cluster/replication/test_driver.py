@@ -70,7 +70,7 @@ async def test_request_is_retried_after_a_non_utf8_response(
 ) -> None:
     monkeypatch.setattr(driver, "_INVITE_S", 0.01)
     nodes = [await Node(name).start() for name in "abc"]
-    home, *others = nodes
+    coordinator, *others = nodes
     asked: list[str] = []
 
     def response(_: str, request: bytes) -> bytes:
@@ -79,8 +79,8 @@ async def test_request_is_retried_after_a_non_utf8_response(
 
     for node in others:
         node.links.on_request(Channel.ACKS, response)
-        home.connect(node)
-    replication = replication_of(home, is_replica=False)
+        coordinator.connect(node)
+    replication = replication_of(coordinator, is_replica=False)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
     running = spawn("replication", replication.run())
@@ -99,7 +99,7 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
     monkeypatch.setattr(driver, "_INVITE_S", 0.01)
     monkeypatch.setattr(driver, "REPLICA_TICK_S", 0.01)
     nodes = [await Node(name).start() for name in "abd"]
-    home, *others = nodes
+    coordinator, *others = nodes
     asked: dict[str, set[bytes]] = {"b": set(), "d": set()}
 
     def responder(name: str) -> Callable[[str, bytes], bytes]:
@@ -111,9 +111,9 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
 
     for name, node in zip("bd", others, strict=True):
         node.links.on_request(Channel.ACKS, responder(name))
-        home.connect(node)
+        coordinator.connect(node)
     replication = replication_of(
-        home,
+        coordinator,
         is_replica=False,
         become_replica=AsyncMock(),
         take_over=Mock(),
@@ -147,12 +147,12 @@ async def test_unassigned_node_is_invited_to_replace_a_removed_replica(
 async def test_spare_node_is_throttled_only_under_light_traffic(
     peer: str, grown_bytes: int, sent_bytes: int, is_paused: bool
 ) -> None:
-    home, other = [await Node(name).start() for name in ("a", peer)]
+    coordinator, other = [await Node(name).start() for name in ("a", peer)]
     try:
         other.links.on_message(Channel.REPLICATION, Mock())
-        home.connect(other)
-        await until(lambda: peer in home.links.node_ids)
-        replication = replication_of(home, is_replica=True, heard=Mock())
+        coordinator.connect(other)
+        await until(lambda: peer in coordinator.links.node_ids)
+        replication = replication_of(coordinator, is_replica=True, heard=Mock())
         table = SlotTable(list("abcd"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
         replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
         replication._grown_bytes = grown_bytes
@@ -161,7 +161,7 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
         assert replication.credit(peer, Channel.ACKS) > 0
         await until(lambda: replication.credit(peer, Channel.REPLICATION) > 0)
     finally:
-        await home.links.stop()
+        await coordinator.links.stop()
         await other.links.stop()
 
 
@@ -170,7 +170,7 @@ async def test_failed_snapshot_does_not_block_other_candidates(
 ) -> None:
     monkeypatch.setattr(driver, "_INVITE_S", 0.01)
     nodes = [await Node(name).start() for name in "abcd"]
-    home, *others = nodes
+    coordinator, *others = nodes
     held: set[str] = set()
 
     def responder(name: str) -> Callable[[str, bytes], bytes]:
@@ -183,9 +183,9 @@ async def test_failed_snapshot_does_not_block_other_candidates(
 
     for name, node in zip("bcd", others, strict=True):
         node.links.on_request(Channel.ACKS, responder(name))
-        home.connect(node)
+        coordinator.connect(node)
     replication = replication_of(
-        home,
+        coordinator,
         is_replica=False,
         become_replica=AsyncMock(),
         is_whole=AsyncMock(return_value=False),
@@ -205,7 +205,7 @@ async def test_failed_snapshot_does_not_block_other_candidates(
 
 async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it() -> None:
     nodes = [await Node(name).start() for name in "ad"]
-    home, fourth = nodes
+    coordinator, fourth = nodes
     responses, asked = [b"", *2 * [b"it has no disk tier"]], list[bytes]()
 
     def response(_: str, request: bytes) -> bytes:
@@ -213,9 +213,9 @@ async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it()
         return responses.pop()
 
     fourth.links.on_request(Channel.ACKS, response)
-    home.connect(fourth)
+    coordinator.connect(fourth)
     replication = replication_of(
-        home,
+        coordinator,
         is_replica=False,
         is_shared=True,
         is_whole=AsyncMock(return_value=True),
@@ -236,7 +236,7 @@ async def test_feature_level_rises_for_a_fourth_storage_node_if_all_support_it()
 
     try:
         learn(1, 1)
-        await until(lambda: replication.may_spread and "d" in home.links.node_ids)
+        await until(lambda: replication.may_spread and "d" in coordinator.links.node_ids)
         await replication._invite()
         assert not asked
         learn(FEATURE_HOLDERS, 1)
@@ -297,14 +297,14 @@ async def test_quorum_level_is_enabled_on_first_use_if_all_support_it() -> None:
 async def replica_and_coordinator(new_copy: Mock) -> list[Node]:
     """Start follower a and coordinator b. Node a creates snapshots with ``new_copy``."""
     nodes = [await Node(name).start() for name in "ab"]
-    replica, home = nodes
+    replica, coordinator = nodes
     replication = replication_of(
         replica, is_replica=True, is_shared=True, is_empty=False, new_copy=new_copy, heard=Mock()
     )
     table = SlotTable(["a", "b", "c"], [(1, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
     replication.learn(ClusterState("a", "c1", table=table, leader_id="b"), ())
     replication.begin()
-    home.connect(replica)
+    coordinator.connect(replica)
     return nodes
 
 
@@ -314,12 +314,12 @@ async def test_replica_keeps_its_log_if_the_snapshot_source_is_corrupt(
     monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0)
     new_copy = Mock(side_effect=LogDamaged("the log of the other node is damaged, too"))
     nodes = await replica_and_coordinator(new_copy)
-    home = nodes[1]
+    coordinator = nodes[1]
     try:
-        await until(lambda: "a" in home.links.node_ids)
+        await until(lambda: "a" in coordinator.links.node_ids)
 
         async def renew() -> bytes:
-            return await home.links.call("a", Channel.ACKS, b"\1\x09\0\0", 60)
+            return await coordinator.links.call("a", Channel.ACKS, b"\1\x09\0\0", 60)
 
         assert await renew() == b"it gets a copy of the log"
         async with asyncio.timeout(60):
@@ -338,13 +338,15 @@ async def test_transient_snapshot_failures_are_retried_without_backoff(
     monkeypatch.setattr(driver, "_COPY_AGAIN_S", 0.001)
     new_copy = Mock(side_effect=Unavailable("a part of what is copied has changed or gone"))
     nodes = await replica_and_coordinator(new_copy)
-    home = nodes[1]
+    coordinator = nodes[1]
     try:
-        await until(lambda: "a" in home.links.node_ids)
+        await until(lambda: "a" in coordinator.links.node_ids)
         # With exponential backoff, the last delay would be hours.
         async with asyncio.timeout(60):
             while new_copy.call_count < 25:
-                response = await home.links.call("a", Channel.ACKS, driver._FETCH_SNAPSHOT, 60)
+                response = await coordinator.links.call(
+                    "a", Channel.ACKS, driver._FETCH_SNAPSHOT, 60
+                )
                 # That response would make the coordinator wait for minutes.
                 assert response.decode() != driver._FAILED
     finally:
@@ -354,7 +356,7 @@ async def test_transient_snapshot_failures_are_retried_without_backoff(
 
 async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> None:
     nodes = [await Node(name).start() for name in "abd"]
-    leader, home, late = nodes
+    leader, coordinator, late = nodes
     asked: list[str] = []
     entries = [(1, 1, [0, 1, 2], 0b111)] + [(0, 1, [0, 1, 2], 0b111)] * (SLOTS_COUNT - 1)
     table = SlotTable(["a", "b", "c", "d"], entries, 1)
@@ -368,7 +370,7 @@ async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> Non
 
         return response
 
-    home.links.on_request(Channel.ACKS, responder("the coordinator"))
+    coordinator.links.on_request(Channel.ACKS, responder("the coordinator"))
     replications = []
     for node in (leader, late):
         replication = replication_of(
@@ -381,12 +383,12 @@ async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> Non
         replication.learn(state, ())
         replication.begin()
         replications.append(replication)
-    home.links.on_request(Channel.REPLICATION, responder("for the log of the coordinator"))
+    coordinator.links.on_request(Channel.REPLICATION, responder("for the log of the coordinator"))
     agree = replications[1]._agree
     assert isinstance(agree, AsyncMock)
     agree.return_value = Outcome("ok", count=SLOTS_COUNT)
-    home.connect(leader)
-    home.connect(late)
+    coordinator.connect(leader)
+    coordinator.connect(late)
     leader.connect(late)
     try:
         await until(lambda: all(len(node.links.node_ids) == 2 for node in nodes))
@@ -401,18 +403,18 @@ async def test_unassigned_node_fetches_a_snapshot_without_consolidation() -> Non
 
 async def test_two_replicas_fetch_snapshots_one_at_a_time() -> None:
     nodes = [await Node(name).start() for name in "abc"]
-    home, second, third = nodes
-    replication = replication_of(home, is_replica=True, is_shared=True)
+    coordinator, second, third = nodes
+    replication = replication_of(coordinator, is_replica=True, is_shared=True)
     table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
     replication.learn(ClusterState("a", "c1", table=table, leader_id="a"), ())
-    home.connect(second)
+    coordinator.connect(second)
     try:
-        await until(lambda: home.links.node_ids == ("b",))
+        await until(lambda: coordinator.links.node_ids == ("b",))
         replication._needs_snapshot["b"] = None
         # Nothing can be committed without b in any case.
         assert replication._may_suspend("b")
-        home.connect(third)
-        await until(lambda: len(home.links.node_ids) == 2)
+        coordinator.connect(third)
+        await until(lambda: len(coordinator.links.node_ids) == 2)
         assert replication._may_suspend("b")
         # Now c needs a snapshot too.
         replication._needs_snapshot["c"] = None

@@ -15,12 +15,12 @@ def _run(seed: int, failover: Failover, *, is_imposed: bool = False) -> int:
     for _ in range(600):
         cluster.step()
     cluster.heal()
-    return len(cluster.answered)
+    return len(cluster.acked)
 
 
 def test_every_leader_has_all_acknowledged_entries() -> None:
-    answered = [_run(seed, Failover()) for seed in range(200)]
-    assert sum(answered) > 5 * len(answered)
+    acked = [_run(seed, Failover()) for seed in range(200)]
+    assert sum(acked) > 5 * len(acked)
 
 
 class _MinorityFailover(Failover):

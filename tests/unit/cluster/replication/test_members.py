@@ -35,7 +35,7 @@ class Changing(World):
         names = [node or f"free place {at}" for at, node in enumerate(state.nodes)]
         table = SlotTable(names, state.slots, state.table_epoch)
         self.nodes[name].replicator.update(
-            table, self.agreed_by, self.dead, self.draining, stalled=self.stalled
+            table, self.raft_leader, self.dead, self.draining, stalled=self.stalled
         )
 
     def remove(self, name: str) -> str:
@@ -91,7 +91,7 @@ def world(new_world: Changing) -> Changing:
     assert world.replicas() == {"a", "b", "c"}
     world.nodes["a"].publish("one", "X")
     world.pump("abc", 10, {"ab"})
-    assert ("one", "X") in world.answered
+    assert ("one", "X") in world.acked
     return world
 
 
@@ -124,10 +124,10 @@ def test_removed_replica_is_replaced_only_after_catch_up(
     world.pump("abd", 40)
     assert world.replicas() == {"a", "b", "d"}
     world.end("a")
-    world.agreed_by = "b"
+    world.raft_leader = "b"
     world.pump("bd", 60)
-    (heir,) = (name for name in "bd" if world.nodes[name].serves)
-    world.check_kept(heir)
+    (successor,) = (name for name in "bd" if world.nodes[name].serves)
+    world.check_kept(successor)
 
 
 def test_lagging_follower_cannot_become_the_only_replica(world: Changing) -> None:
@@ -137,7 +137,7 @@ def test_lagging_follower_cannot_become_the_only_replica(world: Changing) -> Non
     world.pump("ab", 40)
     assert world.remove("a") == "ok"
     world.end("a")
-    world.agreed_by = "b"
+    world.raft_leader = "b"
     world.pump("b", 40)
     assert world.nodes["b"].serves
     world.check_kept("b")
@@ -165,19 +165,19 @@ def test_lost_candidate_is_replaced_by_another_node(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool
 ) -> None:
     monkeypatch.setattr(limits, "REPLICA_AWAY_TICKS", 10)
-    world, home = new_world, new_world.nodes["a"].replicator
+    world, coordinator = new_world, new_world.nodes["a"].replicator
     world.end("c")
     if is_removed:
         assert world.remove("c") == "ok"
         world.learn("a")
     else:
         for _ in range(9):
-            home.tick()
-        assert home.storage_nodes == {"a", "b", "c"}
-        home.tick()
-    assert home.storage_nodes == {"a", "b"}
-    assert home.admissible_counts[0] == 1
-    home.add_candidates(["d"])
+            coordinator.tick()
+        assert coordinator.storage_nodes == {"a", "b", "c"}
+        coordinator.tick()
+    assert coordinator.storage_nodes == {"a", "b"}
+    assert coordinator.admissible_counts[0] == 1
+    coordinator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abd", 40)
     assert world.replicas() == {"a", "b", "d"}
@@ -207,11 +207,11 @@ def test_fourth_node_gains_replicas_and_a_dead_node_loses_them(
     assert world.copies() == Counter(dict.fromkeys("acd", SLOTS_COUNT))
     # The cluster now tolerates a second failure.
     world.end("a")
-    world.agreed_by = "c"
+    world.raft_leader = "c"
     world.pump("cd", 40)
-    (heir,) = (name for name in "cd" if world.nodes[name].serves)
-    assert ("one", "X") in world.answered
-    world.check_kept(heir)
+    (successor,) = (name for name in "cd" if world.nodes[name].serves)
+    assert ("one", "X") in world.acked
+    world.check_kept(successor)
 
 
 def test_throttled_node_is_assigned_slots_only_to_repair_them(
@@ -239,7 +239,7 @@ def test_log_is_retained_for_a_lagging_follower_outside_the_quorum(new_world: Ch
     topic = next(topic for topic in map(str, numbers) if 3 not in state.slots[slot_of(topic, 0)][2])
     world.nodes["a"].publish(topic, "X")
     world.pump("abcd", 5, {"ad"})
-    assert (topic, "X") in world.answered
+    assert (topic, "X") in world.acked
     assert engine.shared_lsn() < engine.head_lsn()
     world.pump("abcd", 5)
     assert engine.shared_lsn() == engine.head_lsn()
@@ -248,13 +248,13 @@ def test_log_is_retained_for_a_lagging_follower_outside_the_quorum(new_world: Ch
 def test_leadership_can_move_to_a_storage_node_outside_the_replica_set(new_world: Changing) -> None:
     world = new_world
     world.pump("abc", 40)
-    home = world.nodes["a"].replicator
-    home.add_candidates(["d"])
+    coordinator = world.nodes["a"].replicator
+    coordinator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 40)
     state = world._machine.state
     elsewhere = [slot for slot in range(SLOTS_COUNT) if 3 not in state.slots[slot][2]]
-    home.leadership.move(elsewhere, "d")
+    coordinator.leadership.move(elsewhere, "d")
     world.pump("abcd", 40)
     assert {state.slots[slot][0] for slot in elsewhere} == {3}
     assert world.copies().total() == 3 * SLOTS_COUNT
@@ -265,11 +265,11 @@ def test_new_node_is_assigned_only_after_catching_up_with_all_leaders(
 ) -> None:
     world = new_world
     world.pump("abc", 40)
-    home = world.nodes["a"].replicator
-    home.leadership.move([slot_of("one", 0)], "b")
+    coordinator = world.nodes["a"].replicator
+    coordinator.leadership.move([slot_of("one", 0)], "b")
     world.pump("abc", 20)
     assert world.nodes["b"].leads("one")
-    home.add_candidates(["d"])
+    coordinator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 20, {"bd"})
     assert world.copies()["d"] == 0
@@ -282,20 +282,20 @@ def test_new_node_is_assigned_only_after_catching_up_with_all_leaders(
 def test_removal_during_a_reassignment_loses_no_acked_message(
     world: Changing, slow: set[str]
 ) -> None:
-    home = world.nodes["a"].replicator
-    home.add_candidates(["d"])
+    coordinator = world.nodes["a"].replicator
+    coordinator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abcd", 10, slow)
     assert world.remove("c") == "ok"
     world.pump("abd", 10, slow)
     world.end("a")
-    world.agreed_by = "b"
+    world.raft_leader = "b"
     world.pump("bd", 60)
-    heirs = [name for name in "bd" if world.nodes[name].leads("one")]
+    successors = [name for name in "bd" if world.nodes[name].leads("one")]
     # If d received nothing, no survivor has the message and the slot must stay leaderless.
-    assert len(heirs) == ("ad" not in slow)
-    for heir in heirs:
-        world.check_kept(heir)
+    assert len(successors) == ("ad" not in slow)
+    for successor in successors:
+        world.check_kept(successor)
 
 
 def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
@@ -357,16 +357,16 @@ def test_failed_reassignments_back_off(
 ) -> None:
     world, slot = new_world, slot_of("one", 0)
     world.pump("abc", 40)
-    home = world.nodes["a"].replicator
-    log = home._log
+    coordinator = world.nodes["a"].replicator
+    log = coordinator._log
     unlucky = Mock(wraps=log)
     unlucky.lacks = lambda peer, slots: slot in slots or log.lacks(peer, slots)
-    monkeypatch.setattr(home._transfers, "_log", unlucky)
+    monkeypatch.setattr(coordinator._transfers, "_log", unlucky)
     monkeypatch.setattr(limits, "REPLICA_STEP_TICKS", 5)
     monkeypatch.setattr(limits, "REPLICA_COME_TICKS", 5)
     world.end("c")
     assert world.remove("c") == "ok"
-    home.add_candidates(["d"])
+    coordinator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     world.pump("abd", 60)
     assert world.copies()["d"] == SLOTS_COUNT - 1
@@ -381,32 +381,32 @@ def test_failed_reassignments_back_off(
 def test_incoming_replica_joins_the_quorum_before_it_is_assigned(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    home = world.nodes["a"].replicator
-    home.add_candidates(["d"])
+    coordinator = world.nodes["a"].replicator
+    coordinator.add_candidates(["d"])
     world.nodes["d"].replicator.follow("a")
     with monkeypatch.context() as waiting:
         # Hold back Raft proposals.
         waiting.setattr(world, "decide", lambda: False)
         world.pump("abcd", 10)
-        assert home._transfers._current is not None
-        plans = home._transfers._current.plans
+        assert coordinator._transfers._current is not None
+        plans = coordinator._transfers._current.plans
         topic = next(topic for topic in nodes.TOPICS if slot_of(topic, 0) in plans)
         (goes,) = {"b", "c"}.difference(plans[slot_of(topic, 0)].replicas)
         (stays,) = {"b", "c"} - {goes}
         world.nodes["a"].publish(topic, "Y")
         world.pump("abcd", 10, {"ad", "a" + stays})
-        assert (topic, "Y") not in world.answered
+        assert (topic, "Y") not in world.acked
     world.pump("abcd", 20)
-    assert (topic, "Y") in world.answered
+    assert (topic, "Y") in world.acked
 
 
 @pytest.mark.long
 def test_slots_without_a_quorum_do_not_block_a_second_failover(
     wide_world: Changing,
 ) -> None:
-    world, home = wide_world, wide_world.nodes["a"].replicator
+    world, coordinator = wide_world, wide_world.nodes["a"].replicator
     for first, name in ((1_000, "b"), (2_000, "c")):
-        home.leadership.move(range(first, first + 1_000), name)
+        coordinator.leadership.move(range(first, first + 1_000), name)
         world.pump("abcde", 6)
     for name, other in itertools.product("bc", "abcdef"):
         world.cut(name, other)
@@ -424,16 +424,16 @@ def test_slots_without_a_quorum_do_not_block_a_second_failover(
 
 
 def test_losing_two_replicas_at_once_does_not_block_acks(wide_world: Changing) -> None:
-    world, home = wide_world, wide_world.nodes["a"]
+    world, coordinator = wide_world, wide_world.nodes["a"]
     topics = list(map(str, range(SLOTS_COUNT)))
     hit = next(topic for topic in topics if world.replicas_of(topic) == set("abc"))
     other = next(topic for topic in topics if world.replicas_of(topic) == set("ade"))
     world.end("b")
     world.end("c")
-    home.publish(hit, "X")
-    home.publish(other, "Y")
+    coordinator.publish(hit, "X")
+    coordinator.publish(other, "Y")
     world.pump("ade", 20)
-    assert {(hit, "X"), (other, "Y")} <= world.answered.keys()
+    assert {(hit, "X"), (other, "Y")} <= world.acked.keys()
 
 
 def test_leader_with_a_stalled_disk_is_deposed(world: Changing) -> None:
@@ -443,22 +443,22 @@ def test_leader_with_a_stalled_disk_is_deposed(world: Changing) -> None:
         world.stalled = frozenset(stalled)
         world.pump("abc", 10)
         assert world.led_by() == led
-    world.agreed_by, world.stalled = "b", frozenset("a")
+    world.raft_leader, world.stalled = "b", frozenset("a")
     world.pump("abc", 20)
-    (home,) = world.led_by()
-    assert home != "a"
-    world.nodes[home].publish("one", "Z")
+    (coordinator,) = world.led_by()
+    assert coordinator != "a"
+    world.nodes[coordinator].publish("one", "Z")
     world.pump("abc", 10)
-    assert ("one", "Z") in world.answered
+    assert ("one", "Z") in world.acked
     # The disk recovers, and the node stays a follower.
     world.stalled = frozenset()
     world.pump("abc", 20)
-    assert world.led_by().keys() == {home}
-    world.end(home)
-    world.agreed_by = "a"
-    world.pump("abc".replace(home, ""), 60)
-    (heir,) = (name for name in "abc" if name != home and world.nodes[name].serves)
-    world.check_kept(heir)
+    assert world.led_by().keys() == {coordinator}
+    world.end(coordinator)
+    world.raft_leader = "a"
+    world.pump("abc".replace(coordinator, ""), 60)
+    (successor,) = (name for name in "abc" if name != coordinator and world.nodes[name].serves)
+    world.check_kept(successor)
 
 
 @pytest.mark.long
@@ -473,20 +473,20 @@ def test_leaderless_slot_does_not_block_acks_in_other_slots(
     old.publish(hit, "X")
     for name in "bc":
         world.end(name)
-    world.agreed_by = "d"
+    world.raft_leader = "d"
     # Depose the leader, as after a brief outage.
     old.replicator._elections.depose("a")
     world.pump("ade", 30)
     state = world._machine.state
     assert state.slots[slot_of(hit, 0)][0] is None
-    (home,) = (name for name in "ade" if world.nodes[name].serves)
-    world.nodes[home].replicator.leadership.move([slot_of(other, 0)], "a")
+    (coordinator,) = (name for name in "ade" if world.nodes[name].serves)
+    world.nodes[coordinator].replicator.leadership.move([slot_of(other, 0)], "a")
     world.pump("ade", 10)
     assert old.leads(other)
     old.publish(other, "Y")
     world.pump("ade", 10)
-    assert (other, "Y") in world.answered
-    assert (hit, "X") not in world.answered
+    assert (other, "Y") in world.acked
+    assert (hit, "X") not in world.acked
 
 
 @pytest.mark.long
@@ -506,16 +506,16 @@ def test_new_coordinator_replaces_replicas_to_commit_inherited_entries(
         world.nodes[name].take_commit()
         world.nodes[name].sync()
     world.end("a")
-    world.agreed_by = next(name for name in "bcde" if name not in (one, two))
+    world.raft_leader = next(name for name in "bcde" if name not in (one, two))
     world.pump("bcde", 10, {one + two, two + one})
     state = world._machine.state
-    home = state.nodes[state.slots[0][0] or 0]
-    assert home in (one, two)
-    assert not world.nodes[home].serves
-    world.end(two if home == one else one)
+    coordinator = state.nodes[state.slots[0][0] or 0]
+    assert coordinator in (one, two)
+    assert not world.nodes[coordinator].serves
+    world.end(two if coordinator == one else one)
     world.pump("".join(world.nodes.keys() - world.dead - {"f"}), 20)
-    assert world.nodes[home].serves
-    world.check_kept(home)
+    assert world.nodes[coordinator].serves
+    world.check_kept(coordinator)
 
 
 @pytest.mark.long
@@ -528,14 +528,14 @@ def test_node_is_added_while_some_slots_have_no_quorum(
     world.pump("abcde", 6)
     world.end("b")
     world.end("c")
-    world.agreed_by = "d"
+    world.raft_leader = "d"
     world.pump("ade", 10)
     assert any(leader is None for leader, *_ in world._machine.state.slots)
     assert world.remove("b") == "ok"
     assert world.remove("c") == "last_replica"
-    (home,) = (name for name in "ade" if world.nodes[name].serves)
-    world.nodes[home].replicator.add_candidates(["f"])
-    world.nodes["f"].replicator.follow(home)
+    (coordinator,) = (name for name in "ade" if world.nodes[name].serves)
+    world.nodes[coordinator].replicator.add_candidates(["f"])
+    world.nodes["f"].replicator.follow(coordinator)
     world.pump("adef", 40)
     assert world.copies()["f"] > 0
 

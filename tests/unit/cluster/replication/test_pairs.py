@@ -19,12 +19,12 @@ def _pair(seed: int, monkeypatch: pytest.MonkeyPatch) -> World:
     return world
 
 
-def _until(world: World, holders: set[str]) -> None:
+def _until(world: World, storage_nodes: set[str]) -> None:
     for _ in range(60):
-        if world.holders() == holders:
+        if world.storage_nodes() == storage_nodes:
             return
         world.turn()
-    raise AssertionError(f"{world.holders()} hold the slots, not {holders}")
+    raise AssertionError(f"{world.storage_nodes()} hold the slots, not {storage_nodes}")
 
 
 @pytest.fixture
@@ -36,8 +36,8 @@ def _withdraw(world: World, *names: str) -> str:
     """Withdraw these nodes concurrently, and return the remaining storage node."""
     world.draining.update(names)
     for _ in range(60):
-        if len(world.holders()) == 1:
-            (left,) = world.holders()
+        if len(world.storage_nodes()) == 1:
+            (left,) = world.storage_nodes()
             return left
         for name in names:
             world.nodes[name].replicator.leadership.withdraw()
@@ -49,9 +49,9 @@ def test_publish_is_acked_only_when_both_nodes_have_it(pair: World) -> None:
     pair.nodes["a"].publish("one", "X")
     for _ in range(5):
         pair.turn(slow={"ab"})
-    assert ("one", "X") not in pair.answered
+    assert ("one", "X") not in pair.acked
     pair.turn()
-    assert ("one", "X") in pair.answered
+    assert ("one", "X") in pair.acked
 
 
 @pytest.mark.parametrize(("stops", "stays"), ["ab", "ba"])
@@ -63,12 +63,12 @@ def test_withdrawing_node_leaves_all_slots_to_the_other(
     # Its pending publishes are acknowledged, and it is not assigned again.
     for _ in range(20):
         pair.turn()
-    assert ("one", "X") in pair.answered
-    assert pair.holders() == {stays}
+    assert ("one", "X") in pair.acked
+    assert pair.storage_nodes() == {stays}
     pair.kill(stops)
     pair.nodes[stays].publish("one", "Y")
     pair.turn()
-    assert ("one", "Y") in pair.answered
+    assert ("one", "Y") in pair.acked
     pair.check_kept(stays)
 
 
@@ -95,8 +95,8 @@ def test_concurrent_withdrawal_leaves_one_node_with_all_slots(pair: World) -> No
     left = _withdraw(pair, "a", "b")
     for _ in range(5):
         pair.turn()
-    assert pair.holders() == {left}
-    assert ("one", "X") in pair.answered
+    assert pair.storage_nodes() == {left}
+    assert ("one", "X") in pair.acked
     pair.check_kept(left)
 
 
@@ -122,7 +122,7 @@ def test_withdrawal_waits_for_the_other_node_to_catch_up(pair: World) -> None:
     for _ in range(20):
         pair.nodes["a"].replicator.leadership.withdraw()
         pair.turn(slow={"ab"})
-    assert pair.holders() == {"a", "b"}
+    assert pair.storage_nodes() == {"a", "b"}
     assert _withdraw(pair, "a") == "b"
     pair.check_kept("b")
 
@@ -137,12 +137,12 @@ def test_withdrawal_under_random_faults_loses_no_acked_message(
         world.step()
     world.draining.update(stopping)
     for _ in range(2_000):
-        if len(world.holders()) == 1:
+        if len(world.storage_nodes()) == 1:
             break
         if world.rng.random() < 0.05:
             world.nodes[world.rng.choice(stopping)].replicator.leadership.withdraw()
         world.step()
-    if len(world.holders()) == 2:
+    if len(world.storage_nodes()) == 2:
         # The connection was down throughout.
         world.cut("a", "b")
         world.connect("a", "b")

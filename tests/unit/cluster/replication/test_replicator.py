@@ -19,46 +19,46 @@ def test_acked_messages_survive_the_loss_of_the_leader(
     world = World(seed)
     for _ in range(600):
         world.step()
-    home = world.heal()
-    world.check_kept(home)
-    world.kill(home)
+    coordinator = world.heal()
+    world.check_kept(coordinator)
+    world.kill(coordinator)
     for _ in range(400):
         world.step()
-    heir = world.heal()
-    assert heir != home
-    world.check_kept(heir)
-    before = len(world.answered)
+    successor = world.heal()
+    assert successor != coordinator
+    world.check_kept(successor)
+    before = len(world.acked)
     (leader,) = (name for name in world.living() if world.nodes[name].leads("one"))
     world.nodes[leader].publish("one", "after")
     world.heal()
-    assert len(world.answered) == before + 1
-    world.check_kept(heir)
+    assert len(world.acked) == before + 1
+    world.check_kept(successor)
 
 
 def test_node_sends_no_acks_during_a_snapshot_transfer() -> None:
     world = World(1)
-    home = world.heal()
-    one, other = (name for name in world.nodes if name != home)
-    world.cut(home, other)
+    coordinator = world.heal()
+    one, other = (name for name in world.nodes if name != coordinator)
+    world.cut(coordinator, other)
     assert world.nodes[one].engine.is_in_sync
     world.begin_copy(one)
     # Its log is going stale, so it must not serve reads.
     assert not world.nodes[one].engine.is_in_sync
-    world.nodes[home].publish("two", "late")
+    world.nodes[coordinator].publish("two", "late")
     for _ in range(20):
         world.turn()
-    assert world.nodes[home].waiting
+    assert world.nodes[coordinator].waiting
     # The snapshot is rejected while an entry is uncommitted, so the node resumes and acks it.
     world.end_copy(one)
     assert world.copied_count == 0
     for _ in range(20):
         world.turn()
-    assert not world.nodes[home].waiting
+    assert not world.nodes[coordinator].waiting
     assert world.nodes[one].engine.is_in_sync
     world.begin_copy(one)
     world.end_copy(one)
     assert world.copied_count == 1
-    world.kill(home)
+    world.kill(coordinator)
     world.check_kept(world.heal())
 
 
@@ -76,22 +76,22 @@ def test_replica_knows_whether_its_log_is_redundant() -> None:
 
 def test_resume_without_suspension_does_not_interrupt_replication() -> None:
     world = World(1)
-    home = world.heal()
+    coordinator = world.heal()
     for _ in range(40):
         # Let the followers send their fetch requests.
         world.turn()
     # As if a snapshot failed that the node had started before it became leader.
-    world.nodes[home].replicator.resume()
-    world.nodes[home].publish("two", "late")
+    world.nodes[coordinator].replicator.resume()
+    world.nodes[coordinator].publish("two", "late")
     for _ in range(20):
         world.turn()
-    assert not world.nodes[home].waiting
+    assert not world.nodes[coordinator].waiting
 
 
 def test_restarted_node_does_not_serve_its_previous_slots() -> None:
     world = World(1)
-    home = world.heal()
-    back = world.nodes[home] = Node(home, world, world.nodes[home].disk)
-    world.learn(home)
+    coordinator = world.heal()
+    back = world.nodes[coordinator] = Node(coordinator, world, world.nodes[coordinator].disk)
+    world.learn(coordinator)
     back.replicator.flush()
     assert not back.served

@@ -49,52 +49,52 @@ def leads(world: World) -> dict[str, int]:
 
 
 def test_coordinator_spreads_and_consolidates_leadership(world: World) -> None:
-    home = world.nodes["a"].replicator
-    home.leadership.move(range(1_000, 3_000), "b")
+    coordinator = world.nodes["a"].replicator
+    coordinator.leadership.move(range(1_000, 3_000), "b")
     for _ in range(10):
         world.turn()
-    home.leadership.move(range(2_000, 4_000), "c")
+    coordinator.leadership.move(range(2_000, 4_000), "c")
     for _ in range(20):
         world.turn()
     # Node c received slots from both b and the coordinator.
     assert leads(world) == {"a": 1_096, "b": 1_000, "c": 2_000}
-    assert home.leadership.may_spread
-    home.leadership.consolidate()
+    assert coordinator.leadership.may_spread
+    coordinator.leadership.consolidate()
     for _ in range(40):
         world.turn()
     assert leads(world) == {"a": 4_096, "b": 0, "c": 0}
-    assert home.context.assignments.has_single_leader
-    assert not home.leadership.may_spread
+    assert coordinator.context.assignments.has_single_leader
+    assert not coordinator.leadership.may_spread
 
 
 def test_transfer_to_an_unresponsive_node_is_aborted(world: World) -> None:
-    home = world.nodes["a"]
+    coordinator = world.nodes["a"]
     world.cut("a", "b")
-    home.replicator.leadership.move(range(10), "b")
+    coordinator.replicator.leadership.move(range(10), "b")
     world.turn()
-    assert home.table is not None
-    assert home.table.leader_id(0) == "a"
+    assert coordinator.table is not None
+    assert coordinator.table.leader_id(0) == "a"
     world.connect("a", "b")
     # The target is connected but silent, so the transfer times out and publishes resume.
-    home.replicator.leadership.move(range(5_00), "b")
-    assert home.table.leader_id(0) is None
+    coordinator.replicator.leadership.move(range(5_00), "b")
+    assert coordinator.table.leader_id(0) is None
     for _ in range(20):
         world.turn("ac")
-    assert home.table.leader_id(0) == "a"
+    assert coordinator.table.leader_id(0) == "a"
     assert leads(world)["a"] == 4_096
 
 
 def test_node_with_the_longest_log_can_step_down(world: World) -> None:
-    home = world.nodes["a"]
-    before = len(world.answered)
-    home.publish("one", "last")
-    home.take_commit()
-    home.sync()
+    coordinator = world.nodes["a"]
+    before = len(world.acked)
+    coordinator.publish("one", "last")
+    coordinator.take_commit()
+    coordinator.sync()
     # No follower has that message yet, so a plain election would pick this node again.
-    assert home.replicator.leadership.step_down()
+    assert coordinator.replicator.leadership.step_down()
     while world.decide():
         pass
     for _ in range(20):
         world.turn()
     assert leads(world)["a"] == 0
-    assert len(world.answered) == before + 1
+    assert len(world.acked) == before + 1
