@@ -72,6 +72,13 @@ class Fencing(Protocol):
         """On the coordinator, exchange that state with a follower."""
 
 
+class Expediter(Protocol):
+    """Handles requests for an immediate upload."""
+
+    async def handle_request(self, lasts: BySlot) -> str:
+        """Schedule this node's slots for upload up to ``lasts``. Return its upload error, or ""."""
+
+
 class Cloud(Protocol):
     """The parts of the local cloud tier that serve peer requests."""
 
@@ -84,14 +91,15 @@ class Cloud(Protocol):
         """The bucket ownership state."""
 
     @property
-    def pledge(self) -> Binding:
+    def binding(self) -> Binding:
         """The bucket binding."""
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Return the batch that starts at ``offset``, or b"" if it is deleted or corrupt."""
 
-    async def hurry(self, lasts: BySlot) -> str:
-        """Trigger uploads of locally led slots up to ``lasts``. Return the upload error or ""."""
+    @property
+    def expediter(self) -> Expediter:
+        """The handler of requests for an immediate upload."""
 
 
 _Number = Annotated[int, Meta(ge=0)]
@@ -402,7 +410,7 @@ class TieringRpc:
     async def _local_status(self, claim: str) -> list[BucketStatus]:
         """Return the local bucket status as a one-item list, or [] without a disk tier."""
         if self._cloud is not None:
-            return [await self._cloud.pledge.sight(self.cluster_id, claim)]
+            return [await self._cloud.binding.sight(self.cluster_id, claim)]
         why = "its cloud tier is off, start it with SPRAWL_STORAGE_CLOUD_ENABLED=true"
         return [_unknown_status(why)] if self._has_disk else []
 
@@ -424,6 +432,6 @@ async def _dispatch_upload(
         case _Commit(number):
             return await cloud.recorder.commit(node_id, number)
         case _UploadNow(lasts):
-            return await cloud.hurry(lasts)
+            return await cloud.expediter.handle_request(lasts)
         case _SyncOwnership(body):
             return await cloud.fencing.handle_sync(body)

@@ -20,7 +20,7 @@ from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, StoreUnreachable
 from sprawl.limits import CLOUD_LOOK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
 from sprawl.log.catalogue import Claim, claim_of
-from sprawl.log.cloud.contact import look
+from sprawl.log.cloud.history import look
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import WORK_MODULE, RemoteStore
 from sprawl.node.directory import looked_at

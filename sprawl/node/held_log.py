@@ -4,10 +4,9 @@ In: engine, disk tier, cloud tier, who has which subscriptions. Out: ``HeldLog``
 recorded by the home, which leads slot 0. Source: docs/design/leaders.md, docs/design/replication.md.
 """
 
-import asyncio
 import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine, Replicas
 from sprawl.edge.interfaces import Listener
@@ -21,46 +20,12 @@ from sprawl.node.succession import Succession
 if TYPE_CHECKING:
     # Loaded with the cluster, which a node alone does without.
     from sprawl.cluster.history_placement import HistoryPlacement
+    from sprawl.log.cloud.tier import CloudTier
 
 # Cluster id and history, each of 32 hex digits.
 _CLAIM: Final = re.compile(rb"[0-9a-f]{64}")
 # The same of a log that is volatile; older versions take it for a bucket, and stay away.
 _VOLATILE: Final = b"volatile"
-
-
-class Cloud(Protocol):
-    """The cloud tier, as far as copies need it; ``sprawl.log.cloud.host.CloudTier``."""
-
-    @property
-    def claim(self) -> str:
-        """Where the objects of this log lie, and which log that is; empty while others need no cloud tier."""
-
-    @property
-    def is_waiting(self) -> bool:
-        """Whether others hold the log that may have no cloud tier yet."""
-
-    @property
-    def relievers(self) -> frozenset[str]:
-        """Who had better lead, since they can use the bucket and this node cannot."""
-
-    @property
-    def recording(self) -> asyncio.Lock:
-        """Held while it is recorded what was moved there."""
-
-    async def inherit(self) -> None:
-        """Has the log go on as another one."""
-
-    async def offer(self) -> str:
-        """Has the log say so to who copies it; why that cannot be, or nothing."""
-
-    async def objection(self, claim: str) -> str:
-        """Why this node does not see the objects of a log with a claim; nothing when it does."""
-
-    def lead(self, epoch: int) -> None:
-        """This node moves what is to be moved."""
-
-    def follow(self) -> None:
-        """It does not any more."""
 
 
 def replay(engine: Engine, data: bytes, now_ns: int, was_clean: bool = False) -> None:
@@ -82,7 +47,7 @@ class HeldLog:
         disk: DiskTier,
         succession: Succession,
         *,
-        cloud: Cloud | None,
+        cloud: "CloudTier | None",
         start_again: Callable[[str], None],
         is_volatile: bool = False,
     ) -> None:
@@ -174,7 +139,7 @@ class HeldLog:
     @property
     def relievers(self) -> frozenset[str]:
         """Who had better lead, since they can move it to the cloud and this node cannot."""
-        return frozenset() if self._cloud is None else self._cloud.relievers
+        return frozenset() if self._cloud is None else self._cloud.outage.preferred_leaders
 
     async def let_go(self) -> None:
         """Lets memory go of everything that it has now."""
@@ -187,18 +152,20 @@ class HeldLog:
 
     async def is_whole(self) -> bool:
         """Whether its envelopes alone tell all of it; what lies in the cloud they do not."""
-        return (self._cloud is None or not self._cloud.claim) and await self._disk.is_replayable()
+        return (
+            self._cloud is None or not self._cloud.admission.claim
+        ) and await self._disk.is_replayable()
 
     @property
     def claim(self) -> bytes:
         """What of the cloud others have to see that hold it, too; empty without a cloud tier."""
         if self.is_volatile:
             return _VOLATILE
-        return b"" if self._cloud is None else self._cloud.claim.encode()
+        return b"" if self._cloud is None else self._cloud.admission.claim.encode()
 
     async def refusal(self) -> str:
         """Why others cannot hold it; empty when they can."""
-        return "" if self._cloud is None else await self._cloud.offer()
+        return "" if self._cloud is None else await self._cloud.admission.prepare_source()
 
     async def objection(self, claim: bytes) -> str:
         """Why this node cannot hold the log of another one, whose claim this is; empty when it can."""
@@ -211,12 +178,12 @@ class HeldLog:
             return "its cloud tier is off, and that of the cluster is on" if claim else ""
         if not claim:
             why = "its cloud tier is on, and that of the cluster is off"
-            return "" if self._cloud.is_waiting else why
+            return "" if self._cloud.binding.is_waiting else why
         if not _CLAIM.fullmatch(claim):
             raise InvalidRequest(f"{len(claim)} bytes are no claim on a bucket")
         asked = claim.decode()
         if asked != self._seen:
-            if why := await self._cloud.objection(asked):
+            if why := await self._cloud.admission.check_claim(asked):
                 return why
             self._seen = asked
         return ""
@@ -224,7 +191,7 @@ class HeldLog:
     async def inherit(self) -> None:
         """Goes on without the nodes that held it, too: should they come back, they do not touch its bucket."""
         if self._cloud is not None:
-            await self._cloud.inherit()
+            await self._cloud.session.begin_takeover()
         else:
             await self._disk.replica.forget_history()
 
@@ -234,7 +201,7 @@ class HeldLog:
             await self._disk.replica.become_replica()
         else:
             # A move of a node alone has no name by which another leader, or the next start, could end it.
-            async with self._cloud.recording:
+            async with self._cloud.recorder.recording:
                 await self._disk.replica.become_replica()
         self._disk.watch_progress(changed)
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
     from sprawl.edge.interfaces import Listener as Listening
-    from sprawl.log.cloud.host import CloudTier
+    from sprawl.log.cloud.tier import CloudTier
     from sprawl.log.tier import DiskTier
     from sprawl.node.first_contact import FirstContact
     from sprawl.node.held_log import HeldLog
@@ -151,7 +151,7 @@ Build = Callable[[Settings, LiveView, Tasks, Directory], Rooms]
 _LOADED: Final = (
     "sprawl.edge.server",
     "sprawl.log.startup",
-    "sprawl.log.cloud.host",
+    "sprawl.log.cloud.tier",
     "sprawl.delivery.push.pushing",
 )
 
@@ -685,8 +685,8 @@ def _cloud_tier(
     may_join: bool,
 ) -> "CloudTier":
     from sprawl._native import Replicas
-    from sprawl.log.cloud.host import CloudTier
     from sprawl.log.cloud.remote import RemoteStore
+    from sprawl.log.cloud.tier import CloudTier
     from sprawl.log.tiering_source import TieringSource
 
     assert disk.catalogue is not None, "the disk tier knows of the cloud"

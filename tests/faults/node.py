@@ -36,7 +36,7 @@ _PROGRAMS: Final = {
     "spread and yielding": [
         "-c",
         (
-            "from sprawl.log.cloud import host, relief; host.CLOUD_ALONE_ASK_S = relief.CLOUD_ALONE_S = 1; "
+            "from sprawl.log.cloud import outage; outage.CLOUD_ALONE_ASK_S = outage.CLOUD_ALONE_S = 1; "
             "from tests.cluster.apart import spread; raise SystemExit(spread())"
         ),
     ],
@@ -55,7 +55,7 @@ _PROGRAMS: Final = {
         (
             "import asyncio; from sprawl.cluster.replication import driver; from sprawl import limits; from sprawl.log.pruning import pruner; "
             "driver.FEATURE_SHEDDING = driver.FEATURE_HOLDERS; limits.REPLICA_STEP_TICKS = 1; "
-            "from sprawl.log.cloud import host as cloud; cloud.COVERED_KEPT_S = 0; "
+            "from sprawl.log.cloud import window_tracker; window_tracker.COVERED_KEPT_S = 0; "
             "pruner.Pruner._backfill_retained = lambda *_: asyncio.sleep(0); "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
@@ -92,10 +92,10 @@ _PROGRAMS: Final = {
     "hasty": [
         "-c",
         (
-            "from sprawl import limits; from sprawl.log.cloud import host, mover; "
+            "from sprawl import limits; from sprawl.log.cloud import builder, mover, session; "
             "from sprawl.worker import host as worker; worker.WORKER_STUCK_S = 60; "
-            "limits.COLD_TIMEOUT_S = host.CLOUD_OBJECT_TIMEOUT_S = 3; limits.CLOUD_LOOK_TIMEOUT_S = 0.3; "
-            "host.CLOUD_OPEN_TIMEOUT_S = mover.CLOUD_RETRY_S_MAX = mover.JANITOR_INTERVAL_S = 1; "
+            "limits.COLD_TIMEOUT_S = builder.CLOUD_OBJECT_TIMEOUT_S = 3; limits.CLOUD_LOOK_TIMEOUT_S = 0.3; "
+            "session.CLOUD_OPEN_TIMEOUT_S = mover.CLOUD_RETRY_S_MAX = mover.JANITOR_INTERVAL_S = 1; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],
@@ -112,8 +112,8 @@ _PROGRAMS: Final = {
     "patient": [
         "-c",
         (
-            "from sprawl import limits; from sprawl.log.cloud import host; "
-            "limits.COLD_TIMEOUT_S = host.CLOUD_OPEN_TIMEOUT_S = 3600; limits.CLOUD_LOOK_TIMEOUT_S = 0.3; "
+            "from sprawl import limits; from sprawl.log.cloud import session; "
+            "limits.COLD_TIMEOUT_S = session.CLOUD_OPEN_TIMEOUT_S = 3600; limits.CLOUD_LOOK_TIMEOUT_S = 0.3; "
             "from sprawl.cli.node import main; raise SystemExit(main())"
         ),
     ],

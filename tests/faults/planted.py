@@ -259,12 +259,12 @@ def _start_empty() -> None:
 
 def _move_unchecked() -> None:
     """What was put into the bucket is not read back before its window goes."""
-    from sprawl.log.cloud.host import CloudTier
+    from sprawl.log.cloud.builder import SegmentBuilder
 
-    async def believed(self: CloudTier, built: object) -> bool:
+    async def believed(self: SegmentBuilder, built: object) -> bool:
         return True
 
-    CloudTier._is_equal = believed  # type: ignore[method-assign]
+    SegmentBuilder.verify = believed  # type: ignore[method-assign]
 
 
 # The same as in the model, where the product has the seam for it.

@@ -57,7 +57,7 @@ from sprawl.limits import (
     LINK_RECORD_BYTES_MAX,
     MEMBERS_COUNT_MAX,
 )
-from sprawl.log.cloud.grants import Grants
+from sprawl.log.cloud.permits import Grants
 from sprawl.log.pruning.remote_fetch import Asked, Envelopes
 from sprawl.model import Absence, Share
 from sprawl.security import KeyRing
@@ -278,7 +278,11 @@ class _Log:
         return self
 
     @property
-    def pledge(self) -> "_Log":
+    def expediter(self) -> "_Log":
+        return self
+
+    @property
+    def binding(self) -> "_Log":
         return self
 
     async def sight(self, cluster_id: str, claim: str) -> tuple[str, str, str, str, bool]:
@@ -289,7 +293,7 @@ class _Log:
         self, node_id: str, epochs: Mapping[int, int], lasts: Mapping[int, int]
     ) -> tuple[int, Mapping[int, int]]:
         assert epochs.keys() == lasts.keys()
-        await self.hurry(lasts)
+        await self.handle_request(lasts)
         return 1, lasts
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
@@ -298,7 +302,7 @@ class _Log:
     async def commit(self, node_id: str, number: int) -> bool:
         return Grants(lambda _: {}).verify(node_id, number)
 
-    async def hurry(self, lasts: Mapping[int, int]) -> str:
+    async def handle_request(self, lasts: Mapping[int, int]) -> str:
         assert all(0 <= slot < 4_096 and 0 <= last < 1 << 64 for slot, last in lasts.items())
         return ""
 

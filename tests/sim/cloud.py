@@ -41,12 +41,12 @@ from sprawl.log.checkpoint import (
     subscription_changes,
     subscription_records,
 )
-from sprawl.log.cloud.building import SegmentWork
-from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Bytes, Deadline, ObjectInfo, Upload
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
+from sprawl.log.cloud.segment_work import SegmentWork
+from sprawl.log.cloud.tier import CloudTier
 from sprawl.log.cloud.work import ObjectWork
 from sprawl.log.maintenance import Lost
 from sprawl.log.manifest_apply import learn

@@ -70,7 +70,7 @@ CORES: Final = {
         "spread",
         "subscriptions",
     ),
-    "log/cloud": ("building", "grants", "mover", "parts", "recorder"),
+    "log/cloud": ("interfaces", "mover", "permits", "recorder", "segment_work"),
 }
 
 

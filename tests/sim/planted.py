@@ -35,11 +35,11 @@ from sprawl.delivery.parts import Parts
 from sprawl.delivery.shelf import Kept
 from sprawl.delivery.spread import Spread
 from sprawl.delivery.subscriptions import Subscriptions
-from sprawl.log.cloud.building import SegmentWork
-from sprawl.log.cloud.grants import Grants
-from sprawl.log.cloud.host import CloudTier
+from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.mover import Listed, Mover
+from sprawl.log.cloud.permits import Grants
 from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.cloud.segment_work import SegmentWork
 from sprawl.model import slots_of
 from sprawl.node import succession
 from sprawl.node.succession import Succession
@@ -361,7 +361,7 @@ def _grant_outlives() -> None:
     """A deposed leader can still commit its upload, duplicating its successor's."""
     cloud.share = 1
     Grants._leads = lambda *_: True  # type: ignore[method-assign]
-    CloudTier._require_granted = lambda *_: None  # type: ignore[method-assign]
+    CoordinatorClient.require_valid = lambda *_: None  # type: ignore[method-assign]
 
 
 def _windows_passed() -> None:

@@ -25,6 +25,7 @@ from sprawl.limits import (
     DISK_PAGE_BYTES,
 )
 from sprawl.log.cloud.cold_page import PageAsked, PageFound, Place
+from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.reads import ColdWant, Parts, Want
 from sprawl.log.stats import DamagedRange
 from sprawl.worker.frames import Body
@@ -75,7 +76,7 @@ class ColdReads:
     def __init__(
         self,
         store: Calling,
-        prefix: str,
+        prefix: Prefix,
         *,
         run: Run,
         look: Callable[[Want, int], ColdWant | Parts],
@@ -86,7 +87,7 @@ class ColdReads:
         self.damaged_count = 0
         self._damaged: dict[tuple[int, int, int], DamagedRange] = {}
         self._store = store
-        self.prefix = prefix
+        self._prefix = prefix
         """Below which the objects lie; a replica that waits learns it later."""
         self._run = run
         self._look = look
@@ -194,7 +195,7 @@ class ColdReads:
         topic_id, partition, offset, since_ns, _, records_max = cold.want
         first = max(offset, cold.found.first)
         asked = PageAsked(
-            prefix=self.prefix,
+            prefix=self._prefix.path,
             topic_id=topic_id,
             partition=partition,
             offset=first,

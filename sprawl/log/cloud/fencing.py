@@ -12,11 +12,11 @@ from typing import Final, TypeVar
 import msgspec
 
 from sprawl.errors import InvalidRequest, LinkBroken, SprawlError
-from sprawl.log.cloud.contact import put_history
 from sprawl.log.cloud.generations import Location
+from sprawl.log.cloud.history import put_history
+from sprawl.log.cloud.interfaces import Others
 from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix, object_name
 from sprawl.log.cloud.ownership import POLL_S
-from sprawl.log.cloud.parts import Others
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.owner_record import OwnerRecord
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.limits import STATES_PUT_MAX
+from sprawl.log.cloud.interfaces import Disk
 from sprawl.log.cloud.layout import TRASH_PREFIX
 from sprawl.log.cloud.objects import ObjectInfo
-from sprawl.log.cloud.parts import Disk
 from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.store import LogStore, counter, counter_of
 

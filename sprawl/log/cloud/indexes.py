@@ -19,8 +19,8 @@ from sprawl.log.catalogue import (
     window_ends,
 )
 from sprawl.log.checkpoint import cut_sequence
-from sprawl.log.cloud.grants import Epochs, Sequences
-from sprawl.log.cloud.parts import Disk
+from sprawl.log.cloud.interfaces import Disk
+from sprawl.log.cloud.permits import Epochs, Sequences
 from sprawl.log.store import LogStore
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
 
@@ -69,6 +69,15 @@ class Indexes:
         ]
         ends = self.window_ends(places).values()
         return max(ends, default=0) if all(ends) else None
+
+    def first_partly_uploaded(self) -> Window | None:
+        """Return the oldest window in which some slots are uploaded and others are not."""
+        for window in self._windows.all:
+            newest = newest_sequences(self._store, window)
+            are_covered = {self._catalogue.cover(slot) >= at for slot, at in newest.items()}
+            if len(are_covered) > 1:
+                return window
+        return None
 
     def cuts(self, lasts: Sequences) -> dict[int, int]:
         """Up to which sequence slots were cut or cleaned away, of those that were and whose cover is below ``lasts``."""

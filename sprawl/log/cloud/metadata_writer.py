@@ -13,8 +13,8 @@ from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.checkpoint import load_subscriptions
+from sprawl.log.cloud.interfaces import Engine
 from sprawl.log.cloud.metadata import MetadataSnapshot, encode_snapshot
-from sprawl.log.cloud.parts import Engine
 from sprawl.log.store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")

@@ -19,8 +19,8 @@ from msgspec.structs import replace
 from sprawl.errors import Unavailable
 from sprawl.log.cloud import generations
 from sprawl.log.cloud.generations import Generation, Location
+from sprawl.log.cloud.interfaces import Disk
 from sprawl.log.cloud.layout import PROBE_KEY
-from sprawl.log.cloud.parts import Disk
 from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.owner_record import OWNER_KEY, OwnerRecord, decode_owner
 from sprawl.log.store import LogStore

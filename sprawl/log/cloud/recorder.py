@@ -38,8 +38,8 @@ from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud import grace
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.bucket import build_of
-from sprawl.log.cloud.grants import Epochs, Grant, Grants, Sequences
 from sprawl.log.cloud.indexes import ALL_SLOTS, Indexes
+from sprawl.log.cloud.interfaces import Disk, Engine, Others, Records, Stands
 from sprawl.log.cloud.inventory import Inventory
 from sprawl.log.cloud.layout import (
     SUBSCRIPTIONS_KEY,
@@ -53,7 +53,7 @@ from sprawl.log.cloud.layout import (
 )
 from sprawl.log.cloud.objects import ObjectInfo, Upload
 from sprawl.log.cloud.ownership import Ownership
-from sprawl.log.cloud.parts import Disk, Engine, Others, Records, Stands
+from sprawl.log.cloud.permits import Epochs, Grant, Grants, Sequences
 from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.owner_record import OWNER_KEY

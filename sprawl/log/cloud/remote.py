@@ -19,7 +19,7 @@ from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Answer
 
-WORK_MODULE: Final = "sprawl.log.cloud.building"
+WORK_MODULE: Final = "sprawl.log.cloud.segment_work"
 """What the worker imports for these calls."""
 
 

@@ -12,9 +12,11 @@ import pytest
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.log.catalogue import CLUSTER_STATE, COLD_STATE, COVER_STATE
 from sprawl.log.cloud.covered import CoveredWindows
-from sprawl.log.cloud.host import CloudTier, local_window
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.tier import CloudTier
+from sprawl.log.cloud.uploader import Uploader
+from sprawl.log.cloud.window_tracker import local_window
 from sprawl.log.reads import ColdWant
 from sprawl.log.recovery import damaged_state
 from sprawl.log.snapshot import send as lending_module
@@ -23,7 +25,6 @@ from sprawl.log.snapshot.send import Entry, SnapshotSender
 from sprawl.log.store import Cleaned, Damage, Database, counter
 from sprawl.log.windows import Window
 from sprawl.worker.host import Worker
-from tests.unit.log.cloud.test_host import _cloud_tier
 from tests.unit.log.cloud.test_replicas import (
     EACH,
     TOPICS,
@@ -35,6 +36,7 @@ from tests.unit.log.cloud.test_replicas import (
     until,
     write,
 )
+from tests.unit.log.cloud.test_tier import _cloud_tier
 from tests.unit.log.test_cleaning import SECOND, House
 from tests.unit.log.test_copies import copied, nothing
 
@@ -107,9 +109,9 @@ async def test_a_copy_has_the_pieces_of_every_cover(
     monkeypatch.setattr(lending_module, "COPY_PAGE_BYTES", 1)
     entries = SnapshotSender.entries
     async with running(house, worker, place) as cloud:
-        assert await cloud.offer() == ""
+        assert await cloud.admission.prepare_source() == ""
         await house.publish(last, EACH)
-        await moved(house, cloud, lambda: cloud.moved_windows > 0)
+        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
         for topic in others:
             await house.publish(topic, EACH)
 
@@ -181,7 +183,7 @@ async def test_what_is_over_goes_though_older_ones_lie_in_the_cloud_that_are_ove
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
         await house.publish("b", EACH)
-        await moved(house, cloud, lambda: cloud.moved_windows > 0)
+        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
     await house.publish("a", 3)
     await house.tier.let_go()
     house.now_ns += 3_600 * SECOND
@@ -200,7 +202,7 @@ async def test_retention_passes_what_left_the_cloud_before_the_disk(
     house.engine.topic_put("a", {"retention": {"age_s": 600}})
     async with running(house, worker, place) as cloud:
         await house.publish("a", 2)
-        await moved(house, cloud, lambda: cloud.moved_windows > 0)
+        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
         older = dict(cloud.catalogue.pieces())
         house.tier.maintenance._is_pinned = lambda: True
         await house.publish("a", EACH - 2)
@@ -269,7 +271,7 @@ async def test_a_start_skips_no_offsets_for_damage_from_before_the_oldest_window
     house.open()
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        await moved(house, cloud, lambda: cloud.moved_windows > 0)
+        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
     await house.publish("b", 1)
     await house.tier.let_go()
     # The leader moved both at once, so the piece ends with the window that is left here.
@@ -381,13 +383,13 @@ async def test_others_wait_for_the_rest_of_a_move_that_was_cut_off(
         await house.publish(topic, EACH)
     await house.tier.let_go()
     (window,) = house.tier.windows.all
-    built = await cloud._built(local_window(window))
+    built = await cloud._builder.build(local_window(window))
     some = built.records[:2]
     await cloud.recorder.record_slots(some, {slot: window.end_lsn for slot, _ in some}, 0)
-    assert await cloud.offer() == "a move to the cloud has not ended"
+    assert await cloud.admission.prepare_source() == "a cloud upload has not finished"
     moving = asyncio.ensure_future(cloud.run())
-    await until(lambda: cloud.moved_windows > 0)
-    assert await cloud.offer() == ""
+    await until(lambda: cloud.figures().moved_windows > 0)
+    assert await cloud.admission.prepare_source() == ""
     assert all(is_moved(house, topic) for topic in TOPICS)
     assert set(in_bucket(place).values()) == {1}
     await ended(moving, writing)
@@ -404,15 +406,15 @@ async def test_who_is_deposed_removes_what_it_was_putting(
     await house.tier.maintenance.put_states({CLUSTER_STATE: bytes(16)})
     await house.tier.replica.become_replica()
     lead(house, 1, [])
-    put = CloudTier._put
+    put = Uploader._put
     there: list[list[Path]] = []
 
-    async def deposed(self: CloudTier, window: LocalWindow, built: BuiltObject) -> None:
+    async def deposed(self: Uploader, window: LocalWindow, built: BuiltObject) -> None:
         await put(self, window, built)
         there.append(segments(place))
-        self.follow()
+        cloud.follow()
 
-    monkeypatch.setattr(CloudTier, "_put", deposed)
+    monkeypatch.setattr(Uploader, "_put", deposed)
     async with running(house, worker, place) as cloud:
         cloud.lead(1)
         await house.publish("a", EACH)
@@ -433,7 +435,7 @@ async def test_what_was_over_and_left_the_bucket_is_no_damage_to_who_has_not_hea
     house.engine.topic_put("a", {"ttl_s": 60})
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        await moved(house, cloud, lambda: cloud.moved_windows > 0)
+        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
         house.now_ns += 3_600 * SECOND if is_over else 0
         house.engine.sweep(house.now_ns)
         for path in segments(place):

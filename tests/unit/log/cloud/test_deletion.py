@@ -32,7 +32,7 @@ async def cloud(house, worker, place):
     async with running(house, worker, place) as cloud:
         house.engine.topic_put("a", {"ttl_s": 60})
         await house.publish("a", 3)
-        await moved(house, cloud, lambda: cloud.moved_windows > 0)
+        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
         yield cloud
 
 

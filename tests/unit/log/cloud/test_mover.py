@@ -18,7 +18,6 @@ from sprawl.limits import (
     UPLOAD_AGE_S,
     UPLOADS_INTERVAL_S,
 )
-from sprawl.log.cloud.host import local_window
 from sprawl.log.cloud.mover import (
     Asked,
     Build,
@@ -46,6 +45,7 @@ from sprawl.log.cloud.mover import (
     orphans,
 )
 from sprawl.log.cloud.objects import ObjectInfo, Upload
+from sprawl.log.cloud.window_tracker import local_window
 from sprawl.log.windows import Window
 
 DAY = 86_400 * SECOND

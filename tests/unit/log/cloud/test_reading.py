@@ -11,7 +11,7 @@ from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.log.cloud.cold_page import PageAsked, PageFound, Place
 from sprawl.log.cloud.reading import Kept
 from tests.models import segment
-from tests.unit.log.cloud.test_building import PREFIX, Work
+from tests.unit.log.cloud.test_segment_work import PREFIX, Work
 
 MIB = 1 << 20
 

@@ -17,16 +17,17 @@ from sprawl.clock import SystemClock
 from sprawl.errors import InvalidRequest, StartError
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.catalogue import BINDING_STATE, CLUSTER_STATE
-from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Deadline
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.cloud.tier import CloudTier
+from sprawl.log.cloud.uploader import Uploader
 from sprawl.log.snapshot.receive import install_copy
 from sprawl.node.held_log import HeldLog
 from sprawl.worker.host import Worker
 from tests.unit.log.cloud.conftest import new_store
-from tests.unit.log.cloud.test_host import _cloud_tier
+from tests.unit.log.cloud.test_tier import _cloud_tier
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_copies import copied, nothing, said
 
@@ -132,12 +133,12 @@ async def test_who_sees_another_bucket_cannot_hold_the_log(
     house.open()
     cloud = _cloud_tier(house, worker, place)
     await cloud.open()
-    assert await cloud.objection(cloud.claim) == ""
-    another = "1" * 32 + cloud.claim[32:]
-    for claim in (another, cloud.claim[:32] + "1" * 32):
-        assert "is not the one of the cluster" in await cloud.objection(claim)
+    assert await cloud.admission.check_claim(cloud.admission.claim) == ""
+    another = "1" * 32 + cloud.admission.claim[32:]
+    for claim in (another, cloud.admission.claim[:32] + "1" * 32):
+        assert "is not the cluster's bucket" in await cloud.admission.check_claim(claim)
     held = [_held(house, one) for one in (cloud, None)]
-    assert [one.claim for one in held] == [cloud.claim.encode(), b""]
+    assert [one.claim for one in held] == [cloud.admission.claim.encode(), b""]
     assert [await one.objection(one.claim) for one in held] == ["", ""]
     assert await held[0].objection(b"") == "its cloud tier is on, and that of the cluster is off"
     assert await held[1].objection(held[0].claim) == (
@@ -306,7 +307,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     writing = asyncio.ensure_future(write(first))
     cloud = _cloud_tier(first, worker, place)
     await cloud.open()
-    assert await cloud.offer() == ""
+    assert await cloud.admission.prepare_source() == ""
     await copied(first, directories[1], nothing)
     await ended(writing)
     install_copy(directories[1])
@@ -327,11 +328,11 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     await first.tier.let_go()
     is_dead = asyncio.Event()
     name = "record_slots" if dies == "half" else dies
-    owner = CloudTier if dies == "_drop" else Recorder
+    owner = Uploader if dies == "_drop" else Recorder
     act = getattr(owner, name)
 
     async def die(self: object, first: Any, *rest: Any) -> None:
-        if not cloud.uploaded_bytes:
+        if not cloud.figures().uploaded_bytes:
             # A window of the log's own records.
             await act(self, first, *rest)
             return

@@ -14,14 +14,14 @@ from sprawl.clock import SystemClock
 from sprawl.cluster.control.commands import FEATURE_PAIRS, FEATURE_UPLOADS, Member
 from sprawl.errors import StoreUnreachable, Timeout
 from sprawl.limits import SLOTS_COUNT
-from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY
 from sprawl.log.cloud.mover import BuiltObject, List, Listed, LocalWindow
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.remote import WORK_MODULE, RemoteStore
+from sprawl.log.cloud.uploader import Uploader
 from sprawl.worker.host import Worker
-from tests.unit.log.cloud.test_others import (
+from tests.unit.log.cloud.test_peers import (
     ONE,
     THEIRS,
     TWO,
@@ -50,7 +50,7 @@ async def pair(worker: Worker, place: StorePlace, tmp_path: Path) -> AsyncIterat
     )
     async with two(worker, place, tmp_path, level=FEATURE_UPLOADS) as sides, telling(*sides):
         one, other = sides
-        other.cloud._remote = RemoteStore(own, place, timeout_s=30)
+        other.cloud._builder._remote = RemoteStore(own, place, timeout_s=30)
         await publish_all(one, other)
         await until(lambda: is_equal(one, other))
         await one.house.tier.let_go()
@@ -77,11 +77,11 @@ def halt_after_puts(side: Side) -> tuple[asyncio.Event, asyncio.Event]:
     has_put, goes_on = asyncio.Event(), asyncio.Event()
 
     async def put(window: LocalWindow, built: BuiltObject) -> None:
-        await CloudTier._put(side.cloud, window, built)
+        await Uploader._put(side.cloud._uploader, window, built)
         has_put.set()
         await goes_on.wait()
 
-    side.cloud._put = put  # type: ignore[method-assign]
+    side.cloud._uploader._put = put  # type: ignore[method-assign]
     return has_put, goes_on
 
 
@@ -112,7 +112,7 @@ async def test_each_uploads_what_it_leads_when_one_is_asked(pair: Pair, place: S
         for key in {piece.key for piece in pieces}
     }
     assert slots == {frozenset(slot_of(topic, 0) for topic in some) for some in (OURS, THEIRS)}
-    assert one.cloud.uploaded_bytes > 0 and other.cloud.uploaded_bytes > 0
+    assert one.cloud.figures().uploaded_bytes > 0 and other.cloud.figures().uploaded_bytes > 0
     assert objects(place, SUBSCRIPTIONS_KEY)
     await until(lambda: one.cloud.figures().waiting_windows == 0)
     assert not one.cloud.figures().is_degraded and not other.cloud.figures().is_degraded
@@ -141,7 +141,7 @@ async def test_the_home_leaves_alone_what_another_node_is_putting(
     one.cloud.ask()
     await has_put.wait()
     await until(have_moved(one, OURS))
-    listed = await one.cloud._perform(List())
+    listed = await one.cloud._uploader._perform(List())
     assert isinstance(listed, Listed)
     assert len(segments(place)) == 2
     assert {path.stem for path in segments(place)} <= listed.named
@@ -209,13 +209,13 @@ async def test_who_waits_for_a_leader_without_a_store_names_it(
     async def put(window: LocalWindow, built: BuiltObject) -> None:
         raise StoreUnreachable("nobody listens")
 
-    other.cloud._put = put  # type: ignore[method-assign]
+    other.cloud._uploader._put = put  # type: ignore[method-assign]
     one.cloud.ask()
-    told = "since node two cannot move the slots that it leads: uploading: nobody listens"
+    told = "because node two cannot upload the slots it leads: uploading: nobody listens"
     await until(lambda: told in caplog.text)
     await until(have_moved(one, OURS))
     assert one.cloud.figures().waiting_windows > 0
-    del other.cloud._put
+    del other.cloud._uploader._put
     await until(have_moved(one))
     assert is_there_once(place)
 
@@ -224,17 +224,19 @@ async def test_only_who_uses_the_bucket_is_able_and_only_for_who_does_not(
     pair: Pair, place: StorePlace
 ) -> None:
     one, other = pair
-    assert await other.cloud._able() == []
-    other.cloud._remote = RemoteStore(
-        other.cloud._remote._worker, dataclasses.replace(place, bucket="another"), timeout_s=30
+    assert await other.cloud.outage._poll_peers() == []
+    other.cloud.session._remote = RemoteStore(
+        other.cloud.session._remote._worker,
+        dataclasses.replace(place, bucket="another"),
+        timeout_s=30,
     )
     assert await other.cloud.check_store()
-    assert await other.cloud._able() == [ONE]
+    assert await other.cloud.outage._poll_peers() == [ONE]
     (history,) = objects(place, "history")
     history.unlink()
     # It has not met that yet.
     assert not one.cloud.figures().is_degraded
-    assert await other.cloud._able() == []
+    assert await other.cloud.outage._poll_peers() == []
 
 
 @pytest.mark.parametrize("is_home", [True, False])
@@ -242,12 +244,16 @@ async def test_moves_that_fail_count_against_nobody_where_the_home_has_no_contac
     pair: Pair, monkeypatch: pytest.MonkeyPatch, is_home: bool
 ) -> None:
     asks, asked = pair if is_home else pair[::-1]
-    monkeypatch.setattr(asks.cloud, "_open", AsyncMock(side_effect=StoreUnreachable("away")))
-    monkeypatch.setattr(asked.cloud, "hurry", AsyncMock(return_value="recording manifests: away"))
+    monkeypatch.setattr(
+        asks.cloud.session, "_connect", AsyncMock(side_effect=StoreUnreachable("away"))
+    )
+    monkeypatch.setattr(
+        asked.cloud.expediter, "handle_request", AsyncMock(return_value="recording manifests: away")
+    )
     assert await asks.cloud.check_store()
-    assert await asks.cloud._able() == ([TWO] if is_home else [])
-    asks.cloud._relief.nodes = frozenset({asked.node.node_id})
-    assert await asks.cloud._able() == [asked.node.node_id]
+    assert await asks.cloud.outage._poll_peers() == ([TWO] if is_home else [])
+    asks.cloud.outage._healthy.nodes = frozenset({asked.node.node_id})
+    assert await asks.cloud.outage._poll_peers() == [asked.node.node_id]
 
 
 async def test_a_home_that_cannot_record_what_others_put_finds_that_it_has_no_contact(
@@ -258,10 +264,12 @@ async def test_a_home_that_cannot_record_what_others_put_finds_that_it_has_no_co
     one.cloud.ask()
     await has_put.wait()
     await until(lambda: have_moved(one, OURS)() and not one.cloud._mover.is_uploading)
-    monkeypatch.setattr(one.cloud._remote, "get", AsyncMock(side_effect=StoreUnreachable("away")))
-    monkeypatch.setattr("sprawl.log.cloud.host.CLOUD_ALONE_ASK_S", 0.05)
-    monkeypatch.setattr("sprawl.log.cloud.relief.CLOUD_ALONE_S", 0)
-    seeking = asyncio.ensure_future(one.cloud._seek_relief())
+    monkeypatch.setattr(
+        one.cloud.session._remote, "get", AsyncMock(side_effect=StoreUnreachable("away"))
+    )
+    monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_ALONE_ASK_S", 0.05)
+    monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_ALONE_S", 0)
+    seeking = asyncio.ensure_future(one.cloud.outage.run())
     goes_on.set()
-    await until(lambda: one.cloud.relievers == {TWO})
+    await until(lambda: one.cloud.outage.preferred_leaders == {TWO})
     await ended(seeking)

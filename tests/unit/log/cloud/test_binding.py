@@ -12,17 +12,18 @@ from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE
 from sprawl.log.checkpoint import slot_states
-from sprawl.log.cloud.contact import put_history
-from sprawl.log.cloud.host import CloudTier, _Duty
+from sprawl.log.cloud.binding_plan import Sight
+from sprawl.log.cloud.coordinator_client import Assignment
+from sprawl.log.cloud.history import put_history
 from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
-from sprawl.log.cloud.sights import Sight
+from sprawl.log.cloud.tier import CloudTier
 from sprawl.log.recovery import DAMAGED_STATE, FLAWED_STATE, damaged_state
 from sprawl.log.windows import newest_sequences
 from sprawl.worker.host import Worker
-from tests.unit.log.cloud.test_host import _cloud_tier
 from tests.unit.log.cloud.test_replicas import _held
+from tests.unit.log.cloud.test_tier import _cloud_tier
 from tests.unit.log.test_cleaning import House
 
 pytestmark = pytest.mark.parametrize("kind", ["folder", "moto"])
@@ -87,13 +88,13 @@ async def replica(remote: RemoteStore, worker: Worker, tmp_path: Path) -> AsyncI
 
 async def test_a_pledge_outlives_a_start_and_is_not_yet_a_beginning(replica: Replica) -> None:
     with pytest.raises(Unavailable, match="waits"):
-        await replica.cloud.pledge.require_agreed()
+        await replica.cloud.binding.require_agreed()
     await replica.start()
-    assert (replica.cloud.claim, replica.cloud.is_waiting) == (CLAIM, True)
+    assert (replica.cloud.admission.claim, replica.cloud.binding.is_waiting) == (CLAIM, True)
     assert await replica.cloud.check_store()
-    assert await replica.cloud.offer()
+    assert await replica.cloud.admission.prepare_source()
     replica.members.other = Sight(found=CLAIM, pledged=CLAIM)
-    await replica.cloud._wait_for_all()
+    await replica.cloud.session.wait_for_binding()
     assert replica.cloud.figures().prefix == cluster_prefix(CLUSTER)
     assert replica.cloud.catalogue.cluster_id() + replica.cloud.catalogue.history() == CLAIM
 
@@ -121,9 +122,9 @@ async def test_who_founds_a_cluster_of_a_log_without_segments_takes_a_new_bucket
     replica: Replica, remote: RemoteStore
 ) -> None:
     await _start_without_its_bucket(replica, remote)
-    await replica.cloud.inherit()
-    assert await replica.cloud._contact() == ""
-    assert replica.cloud.claim != CLAIM
+    await replica.cloud.session.begin_takeover()
+    assert await replica.cloud.session.reconnect() == ""
+    assert replica.cloud.admission.claim != CLAIM
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
     assert "name the right one" in await replica.cloud.check_store()
@@ -136,7 +137,7 @@ async def test_nobody_is_pledged_to_the_objects_of_another_log(
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     replica.members.other = Sight()
     with pytest.raises(Unavailable, match="objects of another log"):
-        await replica.cloud.pledge.require_agreed()
+        await replica.cloud.binding.require_agreed()
     assert len(await remote.page("", limit=2)) == 1
 
 
@@ -147,22 +148,22 @@ async def test_who_founds_a_cluster_without_a_pledge_leaves_the_history_to_the_o
     await _held(replica.house, replica.cloud if has_cloud else None).inherit()
     await replica.start()
     with pytest.raises(Unavailable, match="none of this cluster"):
-        await replica.cloud.pledge.require_agreed()
-    assert replica.cloud.claim == ""
+        await replica.cloud.binding.require_agreed()
+    assert replica.cloud.admission.claim == ""
 
 
 async def test_who_waits_holds_for_any_home_whose_bucket_it_sees(replica: Replica) -> None:
     held = _held(replica.house, replica.cloud)
     assert await held.objection(b"") == ""
-    assert "is not the one" in await held.objection((CLUSTER + "e" * 32).encode())
+    assert "is not the cluster's bucket" in await held.objection((CLUSTER + "e" * 32).encode())
     assert held.claim == b""
     assert await held.objection(CLAIM.encode()) == ""
     assert held.claim == CLAIM.encode()
 
 
 async def test_who_founds_a_cluster_takes_the_bucket_of_its_pledge_over(replica: Replica) -> None:
-    await replica.cloud.pledge.give(CLAIM)
-    await replica.cloud.inherit()
+    await replica.cloud.binding.give(CLAIM)
+    await replica.cloud.session.begin_takeover()
     assert replica.cloud.catalogue.heir()[0] == HISTORY
     assert replica.cloud.catalogue.cluster_id() == CLUSTER
 
@@ -170,7 +171,7 @@ async def test_who_founds_a_cluster_takes_the_bucket_of_its_pledge_over(replica:
 async def test_what_cleaning_names_is_gone_only_where_no_window_has_messages(
     replica: Replica,
 ) -> None:
-    house, indexes = replica.house, replica.cloud._indexes
+    house, indexes = replica.house, replica.cloud._builder._indexes
     slot = slot_of("t", 0)
     house.engine.set_slots(SlotTable.single("n", 1))
     Replicas(house.engine).lead([(n, 1) for n in range(SLOTS_COUNT)], [], house.now_ns)
@@ -197,11 +198,11 @@ async def test_what_cleaning_names_is_gone_only_where_no_window_has_messages(
 async def test_a_leader_that_knows_of_damage_has_no_cover_pass_what_it_lacks(
     replica: Replica, state: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cloud, at_home = replica.cloud, AsyncMock(return_value=(1, {}))
+    cloud, call = replica.cloud, AsyncMock(return_value=(1, {}))
     if state:
         await replica.house.tier.maintenance.put_states({state: damaged_state([1])[DAMAGED_STATE]})
     monkeypatch.setattr("sprawl.log.cloud.indexes.cut_sequence", lambda *_: 7)
-    monkeypatch.setattr(cloud, "_at_home", at_home)
-    cloud._duty, cloud._hurried = _Duty({5: 1}), {5: 7}
-    await cloud._telling(cloud._cover_gone())
-    assert at_home.called == (not state)
+    monkeypatch.setattr(cloud._coordinator, "_call", call)
+    cloud._coordinator.assignment, cloud.expediter._peer_request = Assignment({5: 1}), {5: 7}
+    await cloud._health.attempt(cloud.expediter.skip_deleted())
+    assert call.called == (not state)

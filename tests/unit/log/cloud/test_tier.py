@@ -9,9 +9,9 @@ import pytest
 
 from sprawl._native import Engine, Replicas, topic_id_parse
 from sprawl.log.cloud.grace import RELEASED_GRACE_S
-from sprawl.log.cloud.host import CloudTier
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
+from sprawl.log.cloud.tier import CloudTier
 from sprawl.log.reads import ColdWant
 from sprawl.log.retention import ColdSpan
 from sprawl.log.tiering_source import TieringSource
@@ -81,7 +81,7 @@ async def test_an_index_that_the_start_looked_over_is_looked_at_again_before_the
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.moved_windows > 0)
+    await _until(house, lambda: cloud.figures().moved_windows > 0)
     assert looked_at == [window]
     moving.cancel()
     await asyncio.wait({moving})
@@ -127,7 +127,7 @@ async def test_publishes_go_on_while_what_is_over_leaves_the_cloud(
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.moved_windows > 0)
+    await _until(house, lambda: cloud.figures().moved_windows > 0)
     assert cloud.catalogue.segments_count == 1
     # Cleared is once an hour.
     house.now_ns += 7_200 * SECOND
@@ -161,7 +161,7 @@ async def test_a_window_of_the_logs_own_records_moves_without_leaving_new_ones(
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.moved_windows > 0)
+    await _until(house, lambda: cloud.figures().moved_windows > 0)
     assert house.engine.head_lsn() == end_lsn
     moving.cancel()
     await asyncio.wait({moving})
@@ -186,7 +186,7 @@ async def test_room_ahead_of_the_time_is_made_by_as_many_windows_as_it_takes(
     # One byte more than the first window has; asked once, as if the first one had to stay for others.
     cloud.make_room(ahead_bytes=first.end_lsn - first.first_lsn + 1)
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.moved_windows == 2)
+    await _until(house, lambda: cloud.figures().moved_windows == 2)
     assert [*house.tier.windows.all[: len(rest)]] == rest
     moving.cancel()
     await asyncio.wait({moving})
@@ -208,7 +208,7 @@ async def test_what_fails_since_the_node_stops_is_not_told_of(
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
-    await _until(house, lambda: cloud.moved_windows > 0)
+    await _until(house, lambda: cloud.figures().moved_windows > 0)
     found = house.engine.topic_get("a")
     assert found is not None
     topic_id = topic_id_parse(found["topic_id"])

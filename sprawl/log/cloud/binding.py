@@ -18,11 +18,11 @@ from sprawl.log.catalogue import (
     Catalogue,
     new_history,
 )
-from sprawl.log.cloud.contact import CLAIM, claim_parts, history_of, lost, put_history
+from sprawl.log.cloud.binding_plan import Begin, Bind, Mark, Sight, Step, Wait, next_step
+from sprawl.log.cloud.history import CLAIM, claim_parts, history_of, lost, put_history
+from sprawl.log.cloud.interfaces import Disk, Others
 from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
-from sprawl.log.cloud.parts import Disk, Others
 from sprawl.log.cloud.remote import RemoteStore
-from sprawl.log.cloud.sights import Begin, Bind, Mark, Sight, Step, Wait, next_step
 
 
 class Pledge:

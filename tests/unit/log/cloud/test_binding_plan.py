@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from sprawl.log.cloud.sights import Begin, Bind, Mark, Sight, Wait, next_step
+from sprawl.log.cloud.binding_plan import Begin, Bind, Mark, Sight, Wait, next_step
 
 OURS, OTHER = "a" * 64, "b" * 64
 EMPTY = Sight(place="bucket x")

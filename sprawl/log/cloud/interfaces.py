@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from sprawl.log.cloud.grants import Epochs, Sequences
+from sprawl.log.cloud.permits import Epochs, Sequences
 from sprawl.log.maintenance import Lost
 from sprawl.log.retention import ColdSpan, Expiring
 from sprawl.log.windows import Window

@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl.errors import InvalidRequest
-from sprawl.log.cloud.grants import Epochs, Grant, Grants
+from sprawl.log.cloud.permits import Epochs, Grant, Grants
 
 NAME = "a" * 32 + "-0000"
 KEYS = (f"data/day=2026-01-01/{NAME}.parquet", f"_sprawl/manifest/day=2026-01-01/{NAME}")

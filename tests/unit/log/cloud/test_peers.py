@@ -17,13 +17,13 @@ from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.cloud import recorder
-from sprawl.log.cloud.host import CloudTier, local_window
 from sprawl.log.cloud.mover import List, Listed
 from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.tier import CloudTier
+from sprawl.log.cloud.window_tracker import local_window
 from sprawl.log.snapshot.receive import install_copy
 from sprawl.worker.host import Worker
 from tests.unit.cluster.links.nodes import Node
-from tests.unit.log.cloud.test_host import _cloud_tier
 from tests.unit.log.cloud.test_replicas import (
     EACH,
     TOPICS,
@@ -35,6 +35,7 @@ from tests.unit.log.cloud.test_replicas import (
     until,
     write,
 )
+from tests.unit.log.cloud.test_tier import _cloud_tier
 from tests.unit.log.test_cleaning import House
 from tests.unit.log.test_copies import copied, nothing
 
@@ -96,7 +97,7 @@ async def two(
             first = sides[0]
             await first.cloud.open()
             writing = asyncio.ensure_future(write(first.house))
-            assert await first.cloud.offer() == ""
+            assert await first.cloud.admission.prepare_source() == ""
             await copied(first.house, directory, nothing)
             await ended(writing)
             install_copy(directory)
@@ -184,7 +185,7 @@ async def test_who_is_not_the_home_has_nothing_recorded(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     async with two(worker, place, tmp_path) as (one, other):
-        others = other.cloud._others()
+        others = other.cloud._coordinator._others()
         assert others is not None
         head_lsn = one.house.engine.head_lsn()
         with pytest.raises(Unavailable, match="is no longer the coordinator"):
@@ -220,13 +221,13 @@ async def test_a_new_home_removes_nothing_before_it_knows_what_others_have_recor
             await one.house.tier.let_go()
         # As the home before had it, in a slot that the first node leads; a third one has it, too.
         one.cloud.lead(1)
-        built = await one.cloud._built(local_window(one.house.tier.windows.all[-1]))
+        built = await one.cloud._builder.build(local_window(one.house.tier.windows.all[-1]))
         take_duties(one, agreed(TWO), is_counted=False)
         writing = asyncio.ensure_future(write(one.house))
         await one.cloud.recorder.append([one for one in built.records if one[0]])
         await ended(writing)
         other.cloud.lead(2)
-        listing = asyncio.ensure_future(other.cloud._perform(List()))
+        listing = asyncio.ensure_future(other.cloud._uploader._perform(List()))
         await asyncio.wait({listing}, timeout=0.1)
         assert not listing.done()
         async with telling(one, other):
@@ -246,12 +247,12 @@ async def test_what_is_damaged_at_the_home_is_moved_as_others_have_it(
         one.cloud.lead(1)
         window = next(w for w in one.house.tier.windows.all if w.records >= 3)
         await damage(one.house, b"2....")
-        built = await one.cloud._built(local_window(window))
+        built = await one.cloud._builder.build(local_window(window))
         assert records(built) == 3
         # Nobody has it.
         await damage(other.house, b"2....")
-        assert records(await one.cloud._built(local_window(window))) == 2
+        assert records(await one.cloud._builder.build(local_window(window))) == 2
         # Nobody knows whether the other one has.
         await other.node.links.stop()
         with pytest.raises(Unavailable, match="did not return it"):
-            await one.cloud._built(local_window(window))
+            await one.cloud._builder.build(local_window(window))

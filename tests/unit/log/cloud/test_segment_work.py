@@ -8,9 +8,9 @@ import pytest
 
 from sprawl._native import SegmentManifest, snapshot_pack
 from sprawl.errors import ObjectNotFound
-from sprawl.log.cloud.building import handlers
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY, manifest_key, pack_values, topics_key
 from sprawl.log.cloud.place import StorePlace, parse_place
+from sprawl.log.cloud.segment_work import handlers
 from sprawl.worker.work import Answer, Call, Handler
 from tests.models import segment
 from tests.models.bucket import DAY_NS, topic_record

@@ -1,0 +1,116 @@
+"""The uploader's side of the permit protocol: grant, announce, upload, commit."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+from msgspec import Struct
+
+from sprawl.errors import SprawlError, Unavailable
+from sprawl.log.catalogue import Place
+from sprawl.log.cloud.fencing import Fencing
+from sprawl.log.cloud.indexes import ALL_SLOTS
+from sprawl.log.cloud.interfaces import Others
+from sprawl.log.cloud.permits import Epochs, Sequences
+from sprawl.log.cloud.recorder import Recorder
+
+T = TypeVar("T")
+
+
+class CoordinatorUnavailable(Unavailable):
+    """A request to the coordinator failed, possibly only because of a leader change."""
+
+
+class PermitRevoked(CoordinatorUnavailable):
+    """An upload must restart, because a slot's epoch, the coordinator or the prefix changed."""
+
+
+class Assignment(Struct, frozen=True):
+    """The slots that this node uploads, and the node id and epoch of the coordinator."""
+
+    slots: Epochs
+    coordinator: tuple[str | None, int] = (None, 0)
+
+    def includes(self, other: "Assignment") -> bool:
+        """Return whether an upload started under ``other`` is still valid under this assignment."""
+        return self.coordinator == other.coordinator and other.slots.items() <= self.slots.items()
+
+
+class HeldPermit(Struct, frozen=True):
+    """An upload permit held by this node. ``covered`` has each slot's last uploaded sequence."""
+
+    number: int
+    assignment: Assignment
+    covered: list[Place]
+
+
+class CoordinatorClient:
+    """Tracks this node's assignment and sends requests to the coordinator, local or remote.
+
+    A failed request raises CoordinatorUnavailable.
+    """
+
+    def __init__(
+        self, recorder: Recorder, fencing: Fencing, others: Callable[[], Others | None]
+    ) -> None:
+        self._recorder: Final = recorder
+        self._fencing: Final = fencing
+        self._others: Final = others
+        self.assignment: Assignment | None = None
+        """None on a standalone node, which uploads whole windows without permits."""
+
+    def refresh_assignment(self) -> bool:
+        """Update ``assignment``. Return whether it has new slots, epochs or a new coordinator."""
+        before, self.assignment = self.assignment, self._current_assignment()
+        if before is None:
+            return True
+        return before.slots is not self.assignment.slots and not before.includes(self.assignment)
+
+    def require_valid(self, permit: HeldPermit | None) -> None:
+        """Raise PermitRevoked if leadership has changed since the permit was granted."""
+        if permit is not None and not self._current_assignment().includes(permit.assignment):
+            raise leader_changed()
+
+    async def request_permit(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
+        """Ask to upload slots up to ``lasts``. Return the permit number and upload watermarks."""
+        return await self._call(self._recorder.grant, lambda peers: peers.grant, epochs, lasts)
+
+    async def announce(self, number: int, keys: Sequence[str]) -> bool:
+        """Register object keys before uploading them. Return False if the permit was revoked."""
+        return await self._call(self._recorder.announce, lambda peers: peers.announce, number, keys)
+
+    async def commit(self, number: int) -> bool:
+        """Commit the objects uploaded under a permit. Return False if it was revoked."""
+        return await self._call(self._recorder.commit, lambda peers: peers.commit, number)
+
+    async def sync_prefix(self) -> None:
+        """Adopt the coordinator's prefix, which a fork may have changed."""
+        await self._call(lambda _: self._fencing.sync(), lambda _: self._fencing.sync)
+
+    def _current_assignment(self) -> Assignment:
+        try:
+            others = self._others()
+            if others is None:
+                return Assignment({} if self._recorder.epoch is None else ALL_SLOTS)
+            return Assignment(others.uploads(others.node_id), others.home())
+        except Unavailable:
+            # A node without a cluster leads no slots.
+            return Assignment({})
+
+    async def _call(
+        self,
+        local: Callable[..., Awaitable[T]],
+        remote: Callable[[Others], Callable[..., Awaitable[T]]],
+        *arguments: object,
+    ) -> T:
+        try:
+            others = self._others()
+            if others is None or not others.is_elsewhere(0):
+                return await local("" if others is None else others.node_id, *arguments)
+            return await remote(others)(*arguments)
+        except SprawlError as error:
+            raise CoordinatorUnavailable(error.detail, retry_after_s=1) from error
+
+
+def leader_changed() -> PermitRevoked:
+    """Return the error for a permit that a leader change has revoked."""
+    return PermitRevoked("a slot's leader changed during the upload", retry_after_s=1)

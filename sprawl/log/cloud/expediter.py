@@ -1,0 +1,156 @@
+"""Upload windows before they reach the configured age, on request or to free disk space.
+
+A replica's window holds slots of several leaders, so each of them is asked to upload its part.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.errors import Unavailable
+from sprawl.limits import CLOUD_HURRIED_WINDOWS_MAX, CLOUD_LEARN_S
+from sprawl.log.cloud import mover as plan
+from sprawl.log.cloud.coordinator_client import CoordinatorClient
+from sprawl.log.cloud.health import Health
+from sprawl.log.cloud.indexes import Indexes
+from sprawl.log.cloud.interfaces import Disk, Engine, Others
+from sprawl.log.cloud.permits import Sequences
+from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler, wait_and_clear
+from sprawl.log.cloud.window_tracker import WindowTracker
+from sprawl.log.windows import Windows
+from sprawl.model import short_id
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class Expediter:
+    """Sends and handles requests for an immediate upload."""
+
+    def __init__(
+        self,
+        *,
+        scheduler: Scheduler,
+        coordinator: CoordinatorClient,
+        tracker: WindowTracker,
+        health: Health,
+        engine: Engine,
+        disk: Disk,
+        windows: Windows,
+        indexes: Indexes,
+        now_ns: Callable[[], int],
+        others: Callable[[], Others | None],
+        is_coordinator: Callable[[], bool],
+    ) -> None:
+        self._scheduler: Final = scheduler
+        self._coordinator: Final = coordinator
+        self._tracker: Final = tracker
+        self._health: Final = health
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._windows: Final = windows
+        self._indexes: Final = indexes
+        self._now_ns: Final = now_ns
+        self._others: Final = others
+        self._is_coordinator: Final = is_coordinator
+        self._wakeup: Final = asyncio.Event()
+        self._requested_lsn = 0
+        self._failing_peers: Final[set[str]] = set()
+        # The latest request from a peer, limited to the slots that this node leads.
+        self._peer_request: Sequences = {}
+        self._last_skip_ns = 0
+
+    def request(self, end_lsn: int) -> None:
+        """Schedule the windows below ``end_lsn`` for upload, here and on the other leaders."""
+        self._scheduler.notify(plan.Asked(end_lsn))
+        if end_lsn > self._requested_lsn:
+            self._requested_lsn = end_lsn
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        """Resend outstanding requests to the other leaders every second, until cancelled."""
+        while True:
+            await wait_and_clear(self._wakeup, POLL_INTERVAL_S)
+            await self._health.attempt(self._send_requests())
+            if self._health.error is None:
+                await self._health.attempt(self._tracker.seal_under_pressure())
+
+    async def handle_request(self, lasts: Sequences) -> str:
+        """Schedule the slots that this node leads for upload up to the sequences in ``lasts``.
+
+        Return why uploads are failing on this node, or "".
+        """
+        assignment = self._coordinator.assignment
+        slots = {} if assignment is None else assignment.slots
+        ours = {slot: last for slot, last in lasts.items() if slot in slots}
+        self._peer_request = ours
+        end_lsn = await self._indexes.look(self._indexes.sealed_until, ours)
+        if end_lsn is None or end_lsn > self._engine.tail_lsn():
+            await self._disk.let_go()
+            end_lsn = await self._indexes.look(self._indexes.sealed_until, ours)
+        self._scheduler.notify(plan.Asked(self._engine.tail_lsn() if end_lsn is None else end_lsn))
+        return self._health.error or ""
+
+    async def skip_deleted(self) -> None:
+        """Advance upload watermarks past requested data that was deleted before tiering began.
+
+        Runs between uploads. Data that still exists locally is uploaded first. Peers that retained
+        more can then drop it, so this raises Unavailable if they may have the only intact copy.
+        """
+        assignment, now_ns = self._coordinator.assignment, self._now_ns()
+        is_due = now_ns - self._last_skip_ns >= CLOUD_LEARN_S * SECOND_NS
+        is_uploading = self._scheduler.mover.is_uploading
+        if assignment is None or not self._peer_request or not is_due or is_uploading:
+            return
+        lasts = {
+            slot: last for slot, last in self._peer_request.items() if slot in assignment.slots
+        }
+        self._peer_request = {}
+        if not await self._indexes.look(self._indexes.cuts, lasts):
+            return
+        self._last_skip_ns = now_ns
+        if not self._is_coordinator():
+            # Sealing applies the manifest records of this node's own uploads.
+            await self._disk.seal_until_now()
+        deleted, end_lsn = await self._indexes.look(self._indexes.gone, lasts)
+        self._scheduler.notify(plan.Asked(end_lsn))
+        if deleted:
+            if await self._disk.knows_damage():
+                raise Unavailable(
+                    "peers are waiting for messages that this node may have lost to corruption; "
+                    "transfer its leadership with sprawlctl cluster drain",
+                    retry_after_s=1,
+                )
+            epochs = {slot: assignment.slots[slot] for slot in deleted}
+            number, _ = await self._coordinator.request_permit(epochs, deleted)
+            if await self._coordinator.announce(number, []):
+                await self._coordinator.commit(number)
+
+    async def _send_requests(self) -> None:
+        """Ask the other leaders to upload their slots in the oldest requested windows."""
+        first_lsn, end_lsn = self._scheduler.mover.covered_lsn, self._requested_lsn
+        windows = [one for one in self._windows.all if first_lsn < one.end_lsn <= end_lsn]
+        if (
+            not windows
+            or self._coordinator.assignment is None
+            or (others := self._others()) is None
+        ):
+            return
+        lasts: dict[int, int] = {}
+        for window in windows[:CLOUD_HURRIED_WINDOWS_MAX]:
+            lasts |= await self._indexes.look(self._indexes.lasts, window)
+        requests = (self._send_request(others, node_id, lasts) for node_id in others.uploaders())
+        await asyncio.gather(*map(self._health.attempt, requests))
+
+    async def _send_request(self, others: Others, node_id: str, lasts: Sequences) -> None:
+        if not (reason := await others.hurry(node_id, lasts)):
+            self._failing_peers.discard(node_id)
+        elif node_id not in self._failing_peers:
+            self._failing_peers.add(node_id)
+            _log.warning(
+                "windows stay on this disk because node %s cannot upload the slots it leads: %s; "
+                "fix the cause, or transfer its leadership with sprawlctl cluster drain",
+                short_id(node_id),
+                reason,
+            )

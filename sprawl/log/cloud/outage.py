@@ -1,0 +1,98 @@
+"""Find peers that should take over leadership while this node cannot reach the bucket.
+
+No peer qualifies while the store is down for all nodes, or just after it has recovered for some.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.errors import SprawlError
+from sprawl.limits import CLOUD_ALONE_ASK_S, CLOUD_ALONE_S
+from sprawl.log.cloud.binding_plan import Sight
+from sprawl.log.cloud.health import Health
+from sprawl.log.cloud.interfaces import Disk, Others
+from sprawl.log.cloud.permits import Grants
+from sprawl.log.cloud.session import BucketSession
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class HealthyPeers:
+    """The peers that have reached the bucket for ``CLOUD_ALONE_S`` while this node could not."""
+
+    def __init__(self) -> None:
+        self.nodes: frozenset[str] = frozenset()
+        self._since_ns: dict[str, int] = {}
+
+    def update(self, healthy: Iterable[str], now_ns: int) -> None:
+        """Apply the result of one poll. ``healthy`` is empty once this node has reconnected."""
+        self._since_ns = {node_id: self._since_ns.get(node_id, now_ns) for node_id in healthy}
+        until_ns = now_ns - CLOUD_ALONE_S * SECOND_NS
+        self.nodes = frozenset(name for name, at_ns in self._since_ns.items() if at_ns <= until_ns)
+
+
+class OutageMonitor:
+    """Polls the bucket status of peers while this node is disconnected from the bucket."""
+
+    def __init__(
+        self,
+        *,
+        session: BucketSession,
+        health: Health,
+        grants: Grants,
+        disk: Disk,
+        claim: Callable[[], str],
+        others: Callable[[], Others | None],
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._session: Final = session
+        self._health: Final = health
+        self._grants: Final = grants
+        self._disk: Final = disk
+        self._claim: Final = claim
+        self._others: Final = others
+        self._now_ns: Final = now_ns
+        self._healthy: Final = HealthyPeers()
+
+    @property
+    def preferred_leaders(self) -> frozenset[str]:
+        """The peers that should lead this node's slots. Empty while the bucket is reachable."""
+        return frozenset() if self._session.is_connected else self._healthy.nodes
+
+    async def run(self) -> None:
+        """Poll every ``CLOUD_ALONE_ASK_S`` until cancelled."""
+        while True:
+            await asyncio.sleep(CLOUD_ALONE_ASK_S)
+            if self._disk.is_replica and (self._health.error or self._grants.is_busy):
+                # Some steps, and commits for other nodes, fail without checking the connection.
+                await self._session.check_writable()
+            before, healthy = self.preferred_leaders, []
+            try:
+                healthy = await self._poll_peers()
+            except SprawlError as error:
+                _log.debug("failed to get the bucket status of peers: %s", error.detail)
+            self._healthy.update(healthy, self._now_ns())
+            if self.preferred_leaders and not before:
+                _log.warning("transferring leadership to nodes that can reach the bucket")
+
+    async def _poll_peers(self) -> list[str]:
+        """While disconnected, return the peers that reach the bucket and upload without errors.
+
+        A disconnected coordinator makes all uploads fail, until shortly after it has transferred
+        leadership. Those failures do not disqualify a peer.
+        """
+        if (
+            self._session.is_connected
+            or not self._disk.is_replica
+            or (others := self._others()) is None
+        ):
+            return []
+        statuses = {node_id: Sight(*one) for node_id, one in (await others.sights("")).items()}
+        connected = [name for name, status in statuses.items() if status.uses(self._claim())]
+        if not others.is_elsewhere(0):
+            return connected
+        known = self._healthy.nodes
+        return [name for name in connected if name in known or not await others.hurry(name, {})]

@@ -1,0 +1,375 @@
+"""Assemble and run the cloud tier of a node.
+
+Invariants:
+
+- A window leaves the disk only after its objects were read back and its manifest records in
+  ``$sys.manifest`` are durable.
+- Nothing blocks the event loop, and an unreachable store blocks neither publishing nor startup.
+- In a cluster, each node uploads the slots it leads, under a permit from the coordinator.
+- If the tier is enabled on an existing cluster, uploads wait until all nodes use one bucket.
+
+See docs/design/cloud.md.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from sprawl._native import SegmentManifest
+from sprawl.clock import SECOND_NS
+from sprawl.log.catalogue import Catalogue
+from sprawl.log.cloud import mover as plan
+from sprawl.log.cloud.admission import ReplicaAdmission
+from sprawl.log.cloud.binding import Pledge
+from sprawl.log.cloud.builder import SegmentBuilder
+from sprawl.log.cloud.cold import ColdReads, Run
+from sprawl.log.cloud.coordinator_client import CoordinatorClient
+from sprawl.log.cloud.expediter import Expediter
+from sprawl.log.cloud.fencing import Fencing
+from sprawl.log.cloud.health import Health
+from sprawl.log.cloud.indexes import Indexes
+from sprawl.log.cloud.interfaces import Disk, Engine, Others, Stands
+from sprawl.log.cloud.layout import cluster_prefix
+from sprawl.log.cloud.metadata import METADATA_KEY
+from sprawl.log.cloud.metadata_writer import MetadataWriter
+from sprawl.log.cloud.mover import Mover
+from sprawl.log.cloud.outage import OutageMonitor
+from sprawl.log.cloud.place import StorePlace
+from sprawl.log.cloud.recorder import Recorder
+from sprawl.log.cloud.remote import RemoteStore
+from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler
+from sprawl.log.cloud.session import BucketSession
+from sprawl.log.cloud.uploader import Uploader
+from sprawl.log.cloud.window_tracker import WindowTracker
+from sprawl.log.reads import ColdWant, Parts, Want
+from sprawl.log.stats import CloudStats
+from sprawl.log.store import LogStore
+from sprawl.log.windows import Windows
+from sprawl.worker.host import Worker
+
+_log: Final = logging.getLogger("sprawl.log")
+
+
+class CloudTier:
+    """Owns the cloud tier's components and background tasks.
+
+    Create it on the event loop after the disk tier, call ``open`` once, then start ``run`` as a
+    task. Reads work immediately, because everything read from the bucket is verified.
+
+    ``others`` returns None on a standalone node and raises Unavailable while membership is unknown.
+    """
+
+    def __init__(
+        self,
+        *,
+        worker: Worker,
+        remote: RemoteStore,
+        cluster_id: str,
+        engine: Engine,
+        disk: Disk,
+        store: LogStore,
+        windows: Windows,
+        catalogue: Catalogue,
+        age_s: float,
+        local_bytes_max: int,
+        now_ns: Callable[[], int],
+        run: Run,
+        look: Callable[[Want, int], ColdWant | Parts],
+        stands: Stands,
+        others: Callable[[], Others | None] = lambda: None,
+        may_claim: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self.place: Final[StorePlace] = remote.place
+        self.catalogue: Final = catalogue
+        self._worker: Final = worker
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._windows: Final = windows
+        self._now_ns: Final = now_ns
+        cluster_id = catalogue.owner().for_history(catalogue.history()).fork_id or cluster_id
+        indexes = Indexes(store, windows, catalogue, disk)
+        self._mover: Final = Mover(
+            age_s=int(age_s), local_bytes_max=local_bytes_max, leads=not disk.is_replica
+        )
+        self._scheduler: Final = Scheduler(self._mover, now_ns)
+        self.binding: Final = Pledge(remote, catalogue, disk, others)
+        self.recorder: Final[Recorder] = Recorder(
+            remote=remote,
+            prefix=cluster_prefix(cluster_id),
+            engine=engine,
+            disk=disk,
+            store=store,
+            catalogue=catalogue,
+            indexes=indexes,
+            now_ns=now_ns,
+            stands=stands,
+            others=others,
+            history=lambda: self.session.history,
+            # The session depends on the recorder, so it is looked up late.
+            check_contact=lambda: self.session.check_connection(),  # noqa: PLW0108
+            may_grant=lambda: self._coordinator.assignment is not None and self._mover.has_cleared,
+            tell=self._scheduler.notify,
+        )
+        self._ownership: Final = self.recorder.ownership
+        self._prefix: Final = self.recorder.prefix
+        self._health: Final = Health(
+            lambda: worker.is_stopped or bool(self._ownership.fence_reason)
+        )
+        self.session: Final[BucketSession] = BucketSession(
+            remote=remote,
+            cluster_id=cluster_id,
+            catalogue=catalogue,
+            disk=disk,
+            binding=self.binding,
+            recorder=self.recorder,
+            mover=self._mover,
+            health=self._health,
+            stands=stands,
+            others=others,
+            may_claim=may_claim,
+        )
+        self.reads: Final = ColdReads(
+            remote,
+            self._prefix,
+            run=run,
+            look=look,
+            check_store=self.session.check_connection,
+            pass_over=self._skip_expired,
+        )
+        self.fencing: Final = Fencing(
+            self.recorder,
+            others=others,
+            is_bound=self.session.is_bound,
+            switch_prefix=self._switch_prefix,
+        )
+        self._coordinator: Final[CoordinatorClient] = CoordinatorClient(
+            self.recorder, self.fencing, others
+        )
+        self._tracker: Final = WindowTracker(
+            mover=self._mover,
+            engine=engine,
+            disk=disk,
+            store=store,
+            windows=windows,
+            catalogue=catalogue,
+            now_ns=now_ns,
+            is_coordinator=self._is_coordinator,
+            # Waiting for the other nodes can take arbitrarily long.
+            trusts_indexes=not self.binding.is_waiting,
+        )
+        self.expediter: Final = Expediter(
+            scheduler=self._scheduler,
+            coordinator=self._coordinator,
+            tracker=self._tracker,
+            health=self._health,
+            engine=engine,
+            disk=disk,
+            windows=windows,
+            indexes=indexes,
+            now_ns=now_ns,
+            others=others,
+            is_coordinator=self._is_coordinator,
+        )
+        self._builder: Final = SegmentBuilder(
+            remote=remote,
+            recorder=self.recorder,
+            engine=engine,
+            disk=disk,
+            store=store,
+            windows=windows,
+            catalogue=catalogue,
+            indexes=indexes,
+            others=others,
+        )
+        self._uploader: Final = Uploader(
+            scheduler=self._scheduler,
+            session=self.session,
+            binding=self.binding,
+            tracker=self._tracker,
+            builder=self._builder,
+            coordinator=self._coordinator,
+            expediter=self.expediter,
+            recorder=self.recorder,
+            health=self._health,
+            disk=disk,
+        )
+        self.admission: Final = ReplicaAdmission(
+            place=remote.place,
+            session=self.session,
+            binding=self.binding,
+            recorder=self.recorder,
+            scheduler=self._scheduler,
+            catalogue=catalogue,
+            indexes=indexes,
+            disk=disk,
+        )
+        self.outage: Final = OutageMonitor(
+            session=self.session,
+            health=self._health,
+            grants=self.recorder.grants,
+            disk=disk,
+            claim=lambda: self.admission.claim,
+            others=others,
+            now_ns=now_ns,
+        )
+        self._metadata: Final = MetadataWriter(
+            engine=engine,
+            store=store,
+            catalogue=catalogue,
+            now_ns=now_ns,
+            epoch=self._metadata_epoch,
+            upload=self._upload_metadata,
+        )
+
+    async def open(self) -> None:
+        """Connect to the bucket. Raises StoreRefused or StartError if the node must not start."""
+        await self.session.open()
+
+    async def run(self) -> None:
+        """Run the background tasks until cancelled."""
+        await asyncio.gather(self._run_once_bound(), self.outage.run())
+
+    async def stop(self) -> None:
+        """Stop the metadata writer, pending reads and the worker process."""
+        await self._metadata.stop()
+        await self.reads.stop()
+        await self._worker.stop()
+
+    def lead(self, epoch: int) -> None:
+        """Become the coordinator. ``epoch`` must exceed that of every previous coordinator.
+
+        The local log does not have to be committed or sealed yet.
+        """
+        self.recorder.lead(epoch)
+        self._scheduler.notify(plan.Leads())
+
+    def follow(self) -> None:
+        """Step down as the coordinator."""
+        self.recorder.lead(None)
+        self._scheduler.notify(plan.Follows())
+
+    async def check_store(self) -> str:
+        """Return why the bucket cannot be written to now, or "" if it can."""
+        return await self.session.check_writable()
+
+    async def fork(self) -> None:
+        """Start moving a fenced cluster to a new prefix; ``figures`` reports the progress."""
+        await self.fencing.start_fork()
+
+    def ask(self) -> None:
+        """Schedule the metadata and all sealed windows for upload, regardless of their age."""
+        self._metadata.request()
+        if windows := self._windows.all:
+            self.expediter.request(windows[-1].end_lsn)
+
+    def make_room(self, *, ahead_bytes: int = 0) -> None:
+        """Free disk space by uploading the oldest windows, regardless of their age.
+
+        By default, drop the oldest window even if a lagging replica needs it. With ``ahead_bytes``,
+        upload that many bytes in advance and retain them for lagging replicas as usual.
+        """
+        if windows := self._windows.all:
+            if not ahead_bytes:
+                self._tracker.reclaim(windows[0].end_lsn)
+            until_lsn = windows[0].first_lsn + ahead_bytes
+            last = next((one for one in windows if one.end_lsn >= until_lsn), windows[-1])
+            self.expediter.request(last.end_lsn)
+
+    async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
+        """Read the local log entry at an offset for a peer. Empty if it is deleted or corrupt."""
+        return await self._disk.envelope(topic_id, partition, offset)
+
+    def figures(self) -> CloudStats:
+        """Return the status and statistics of the tier."""
+        covered_lsn = self._mover.covered_lsn
+        waiting = [w for w in self._windows.all if w.records and w.end_lsn > covered_lsn]
+        now_ns = self._now_ns()
+        stats = self.reads.stats
+        oldest_ns, newest_ns = self.catalogue.times
+        fence_reason = self._ownership.fence_reason
+        return CloudStats(
+            endpoint=self.place.shown,
+            bucket=self.place.bucket,
+            prefix=self._prefix.path,
+            is_degraded=self._health.error is not None or bool(fence_reason),
+            error=fence_reason or self._health.error or "",
+            is_fenced=bool(fence_reason),
+            is_forking=self.fencing.is_forking,
+            fork_status=self.fencing.fork_status,
+            segments_count=self.catalogue.segments_count,
+            stored_bytes=self.catalogue.stored_bytes,
+            oldest_ns=oldest_ns,
+            newest_ns=newest_ns,
+            moved_windows=self._tracker.dropped_count,
+            uploaded_bytes=self._uploader.uploaded_bytes,
+            waiting_windows=len(waiting),
+            lag_s=max(0, now_ns - waiting[0].newest_ns) / SECOND_NS if waiting else 0.0,
+            reads=stats.reads,
+            requests=stats.requests,
+            fetched_bytes=stats.fetched_bytes,
+            kept_reads=stats.kept_reads,
+            failed_reads=stats.failed,
+            damaged=self.reads.damaged,
+            damaged_count=self.reads.damaged_count,
+        )
+
+    def _is_coordinator(self) -> bool:
+        return self.recorder.epoch is not None
+
+    async def _run_once_bound(self) -> None:
+        await self.session.wait_for_binding()
+        await asyncio.gather(
+            self._uploader.run(),
+            self._resolve_permits(),
+            self.expediter.run(),
+            self._metadata.run(),
+            self.fencing.run(),
+        )
+
+    async def _resolve_permits(self) -> None:
+        """On the coordinator, commit or clean up abandoned uploads every second."""
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            if self.recorder.grants.is_busy and not self._ownership.fence_reason:
+                await self._health.attempt(self.recorder.settle_left())
+
+    async def _switch_prefix(self, fork_id: str) -> None:
+        """Continue under the prefix of a committed fork."""
+        if fork_id != self.session.cluster_id:
+            self.session.set_cluster_id(fork_id)
+            self._uploader.abandon_upload()
+            self._ownership.reset()
+            self._mover.retry_now()
+            self._health.error = None
+            _log.warning("the cloud tier continues under the new prefix %s", self._prefix.path)
+        await self.session.persist_fork_id(fork_id)
+
+    def _metadata_epoch(self) -> int | None:
+        """Return the coordinator epoch if this node has caught up and owns the bucket."""
+        owns_bucket = self.session.is_bound() and self._ownership.is_owner
+        return self.recorder.epoch if owns_bucket and self._mover.has_cleared else None
+
+    async def _upload_metadata(self, data: bytes, epoch: int) -> None:
+        await self._ownership.acquire()
+        self.recorder.require_leading(epoch)
+        await self._prefix.put(METADATA_KEY, data)
+
+    def _skip_expired(self, cold: ColdWant) -> bool:
+        """Advance the log start offset past a missing range if it and all older data has expired.
+
+        The coordinator can delete an expired segment before this node applies the deletion. Return
+        False if the range should still exist.
+        """
+        topic_id, partition, *_ = cold.want
+        manifest = SegmentManifest(cold.found.piece)
+        ((slot, *_),) = manifest.covers
+        now_ns = self._now_ns()
+        for found in self.catalogue.ranges(slot, topic_id, partition):
+            is_expired = 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
+            if self._engine.is_needed(topic_id, partition, found.last + 1) and not is_expired:
+                return False
+            if found.last >= cold.found.last:
+                break
+        self._engine.pass_over_cold(manifest.spans(topic_id, partition))
+        return True

@@ -1,0 +1,135 @@
+"""Report local windows to the mover, and drop them from disk once they are uploaded."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from sprawl.clock import SECOND_NS
+from sprawl.limits import CLOUD_LEARN_S, COVERED_KEPT_S
+from sprawl.log.catalogue import Catalogue
+from sprawl.log.cloud import mover as plan
+from sprawl.log.cloud.covered import CoveredWindows
+from sprawl.log.cloud.interfaces import Disk, Engine
+from sprawl.log.cloud.mover import LocalWindow, Mover
+from sprawl.log.store import LogStore
+from sprawl.log.windows import Window, Windows
+
+
+class WindowTracker:
+    """Tracks which local windows can be uploaded, have been uploaded, and may be dropped.
+
+    ``trusts_indexes`` skips the index check for existing windows, which startup has just verified.
+    """
+
+    def __init__(
+        self,
+        *,
+        mover: Mover,
+        engine: Engine,
+        disk: Disk,
+        store: LogStore,
+        windows: Windows,
+        catalogue: Catalogue,
+        now_ns: Callable[[], int],
+        is_coordinator: Callable[[], bool],
+        trusts_indexes: bool,
+    ) -> None:
+        self._mover: Final = mover
+        self._engine: Final = engine
+        self._disk: Final = disk
+        self._windows: Final = windows
+        self._catalogue: Final = catalogue
+        self._now_ns: Final = now_ns
+        self._is_coordinator: Final = is_coordinator
+        self._covered: Final = CoveredWindows(store, windows, catalogue, engine, now_ns)
+        # (end LSN, time first seen) of uploaded ranges that are retained for lagging replicas.
+        self._retained: Final[deque[tuple[int, int]]] = deque()
+        self._released_lsn = 0
+        self._reported_lsn = 0
+        self._verified_lsn = windows.all[-1].end_lsn if windows.all and trusts_indexes else 0
+        # The disk needs the space below this LSN.
+        self._pressure_lsn = 0
+        self._last_seal_ns = 0
+        self.dropped_count = 0
+
+    async def report_sealed(self) -> None:
+        """Report windows that were evicted from memory, and windows that were deleted."""
+        windows, tail_lsn, now_ns = self._windows.all, self._engine.tail_lsn(), self._now_ns()
+        self._mover.receive(
+            plan.Gone(windows[0].first_lsn if windows else self._reported_lsn), now_ns
+        )
+        for window in windows:
+            if window.first_lsn < self._reported_lsn:
+                continue
+            if window.end_lsn > tail_lsn:
+                return
+            is_verified = window.end_lsn <= self._verified_lsn
+            if not (is_verified or await self._disk.has_whole_index(window)):
+                return  # The next call reports it, with its index rebuilt.
+            # Window boundaries differ between replicas, so replicas rely on ``report_covered``.
+            is_covered = not self._disk.is_replica and await asyncio.to_thread(
+                self._catalogue.is_covered, window
+            )
+            self._reported_lsn = window.end_lsn
+            self._mover.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)
+
+    async def report_covered(self) -> None:
+        """On a replica, report which windows the cluster has uploaded and which may be dropped."""
+        if self._disk.is_replica:
+            end_lsn = await asyncio.to_thread(self._covered.end, self._reported_lsn)
+            self._release(end_lsn)
+            self._mover.receive(plan.Released(self._released_lsn), self._now_ns())
+            self._mover.receive(plan.Covered(end_lsn), self._now_ns())
+
+    def reclaim(self, end_lsn: int) -> None:
+        """Stop retaining windows below ``end_lsn`` for lagging replicas: the disk needs space."""
+        self._pressure_lsn = end_lsn
+        self._released_lsn = max(self._released_lsn, end_lsn)
+
+    def urgent_drop(self) -> LocalWindow | None:
+        """Return the uploaded window that a non-coordinator should drop now to free disk space."""
+        window = self._mover.droppable
+        if self._is_coordinator() or window is None or window.end_lsn > self._pressure_lsn:
+            return None
+        return window
+
+    async def drop(self, window: LocalWindow) -> None:
+        """Delete an uploaded window from disk, if it is still the oldest one."""
+        for oldest in self._windows.all[:1]:
+            if oldest.first_lsn == window.first_lsn:
+                unreadable = self._covered.lost if self._disk.is_replica else None
+                await self._disk.hand_over(oldest, unreadable)
+                self.dropped_count += 1
+
+    async def seal_under_pressure(self) -> None:
+        """Seal a window at most every ``CLOUD_LEARN_S`` while disk space depends on an upload.
+
+        Nodes other than the coordinator apply manifest records only when they seal a window.
+        """
+        is_waiting = not self._is_coordinator() and self._pressure_lsn > self._mover.covered_lsn
+        is_due = self._now_ns() - self._last_seal_ns >= CLOUD_LEARN_S * SECOND_NS
+        is_local = any(oldest.end_lsn <= self._pressure_lsn for oldest in self._windows.all[:1])
+        if is_waiting and is_due and is_local:
+            self._last_seal_ns = self._now_ns()
+            await self._disk.seal_until_now()
+
+    def _release(self, covered_lsn: int) -> None:
+        """Release uploaded windows that all replicas have, or after ``COVERED_KEPT_S``.
+
+        The delay lets a replica that was briefly offline catch up from this disk.
+        """
+        now_ns = self._now_ns()
+        if not self._retained or self._retained[-1][0] < covered_lsn:
+            self._retained.append((covered_lsn, now_ns))
+        while self._retained and now_ns - self._retained[0][1] >= COVERED_KEPT_S * SECOND_NS:
+            self._released_lsn = max(self._released_lsn, self._retained.popleft()[0])
+        if self._is_coordinator():
+            self._released_lsn = max(self._released_lsn, self._engine.shared_lsn())
+
+
+def local_window(window: Window) -> LocalWindow:
+    """Convert a window to the mover's representation."""
+    return LocalWindow(
+        window.first_lsn, window.end_lsn, window.oldest_ns, window.newest_ns, window.cleaned_bytes
+    )
