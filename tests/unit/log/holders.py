@@ -1,7 +1,8 @@
-"""Holders of one log in one process: real tiers and real ``HistoryPlacement``, with calls in the place of links.
+"""Five in-process storage nodes with real disk tiers, connected by direct calls.
 
-The log of ``a`` has its topics between each other, in three windows. The others got it as followers do, so that the same batches
-lie elsewhere there. Time, tables and rounds are in the hands of the test.
+Node ``a`` has its topics interleaved in three windows. The others received them as followers, so
+the same batches have different positions there. The test controls time, slot tables and pruning
+rounds.
 """
 
 import asyncio
@@ -33,23 +34,23 @@ from tests.unit.log.test_copies import feed
 NAMES: Final = "abcde"
 TOPICS: Final = tuple(f"t{number}" for number in range(12))
 COUNT: Final = 12
-"""Messages of each topic."""
+"""The number of messages per topic."""
 
 OLD_NS: Final = NOW + 7_200 * SECOND
-"""When all of them have the age at which they are shed."""
+"""A time at which all messages are old enough to be pruned."""
 
 _WINDOWS: Final = 3
 _LED: Final = [(slot, 1) for slot in range(SLOTS_COUNT)]
 
 
 def keepers(topic: str, holders: Iterable[str] = NAMES) -> list[str]:
-    """Who has a topic in its share."""
+    """Return the nodes that retain a topic."""
     shares = shares_of(frozenset(holders))
     return sorted(name for name, slots in shares.items() if slots >> slot_of(topic, 0) & 1)
 
 
 SHED: Final = tuple(topic for topic in TOPICS if "a" not in keepers(topic))
-"""What ``a`` sheds, of five holders."""
+"""The topics that ``a`` prunes in a five-node cluster."""
 
 KEPT: Final = tuple(topic for topic in TOPICS if topic not in SHED)
 
@@ -57,7 +58,7 @@ KEPT: Final = tuple(topic for topic in TOPICS if topic not in SHED)
 def state_of(
     node_id: str, holders: str, epoch: int, level: int = FEATURE_SHEDDING, members: str = NAMES
 ) -> ClusterState:
-    """What a node knows by a table in which these are replicas."""
+    """Return a node's cluster state for a slot table with the given storage nodes."""
     ones = [[at] for at in range(len(holders))]
     entries: Any = [(at, 1, ones[at], 1) for at in range(len(holders))] * SLOTS_COUNT
     return ClusterState(
@@ -70,7 +71,7 @@ def state_of(
 
 
 async def make_logs(folder: Path) -> None:
-    """Makes the directories ``led`` and ``followed``, of nodes that have ended in order."""
+    """Create the data directories ``led`` and ``followed`` of two cleanly stopped nodes."""
     leader, follower = House(folder / "led", 1), House(folder / "followed", 1)
     for house in (leader, follower):
         house.directory.mkdir()
@@ -89,7 +90,7 @@ async def make_logs(folder: Path) -> None:
 
 
 class Holder(House):
-    """One of them, with what it knows of the cluster."""
+    """A storage node with its own view of the cluster."""
 
     state: ClusterState
     shares: HistoryPlacement
@@ -117,29 +118,29 @@ class Holder(House):
         return await HeldLog.lend_stream(cast(HeldLog, self), slot, first, end)
 
     async def round(self) -> None:
-        """Sheds and refills once, and no window rests."""
+        """Advance time past any retry delay and run one pruning round."""
         self.now_ns += 10 * SECOND
         await self.tier.pruner.round()
 
     def batches(self, slots: Slots = ALL_SLOTS) -> list[Batch]:
-        """What its index names."""
+        """Return the indexed batches, including pruned ones."""
         windows = self.tier.windows.all
         return [one for window in windows for one in batches_of(self.tier.store, window, slots)]
 
     def stored(self) -> dict[tuple[int, int], bytes]:
-        """The envelopes that it has itself, by topic id and offset."""
+        """Return the locally stored entries by topic id and offset."""
         batches = self.batches()
         parts = self.tier.store.read_ranges([(one.lsn, one.length) for one in batches])
         found = zip(batches, parts, strict=True)
         return {(one.topic_id, one.base): part for one, part in found if isinstance(part, bytes)}
 
     def log(self) -> bytes:
-        """All bytes of its windows; fails where some are not there."""
+        """Return all bytes of the sealed log. Fails if any are absent."""
         first, end = self.tier.windows.all[0].first_lsn, self.tier.windows.all[-1].end_lsn
         return self.tier.store.read_log(first, end - first)
 
     async def give_up(self, topic: str, end: int) -> None:
-        """Its low offset rises to there, and what lies below is not there any more, as after windows were dropped."""
+        """Advance a topic's log start offset to ``end`` and remove the data below it."""
         slots, store = 1 << slot_of(topic, 0), self.tier.store
         await self.tier.remote_fetcher._discard(
             [one for one in self.batches(slots) if one.base < end]
@@ -152,7 +153,7 @@ class Holder(House):
                     store.rewrite(planned[0])
 
     async def read(self, topic: str) -> tuple[list[int], list[tuple[int, int, str]]]:
-        """The offsets and gaps that a client gets from the earliest on. Raises Unavailable where it gets 503."""
+        """Return the offsets and gaps that a consumer sees. Raise Unavailable for a 503."""
         reader, out = self.engine.reader(topic, b"from=earliest", "ndjson", None, self.now_ns), b""
         while True:
             out += reader.pull(1 << 20, 1_000, self.now_ns) or b""
@@ -170,14 +171,14 @@ class Holder(House):
         return [one["offset"] for one in told if "gap" not in one], gaps
 
     async def reads_all(self, topics: Iterable[str] = TOPICS) -> bool:
-        """Whether a client gets every message of these, and no gap."""
+        """Return True if a consumer gets every message of ``topics`` without a gap."""
         return all([await self.read(topic) == ([*range(COUNT)], []) for topic in topics])
 
 
 class Holders:
-    """Five members, of which all hold the log at first; who is ``silent`` answers nothing.
+    """Five members that all start with the full log. Nodes in ``silent`` are unreachable.
 
-    ``before`` happens before a node answers, with the names of both.
+    ``before`` is called with the caller's and the callee's name before each response.
     """
 
     def __init__(self, logs: Path, folder: Path) -> None:
@@ -194,11 +195,11 @@ class Holders:
         return self._all[name]
 
     def start(self, name: str, directory: Path, number: int) -> Holder:
-        """Has a node begin with a directory, and go on where its last life was."""
+        """Start a node on a directory, keeping its previous time and cluster state."""
         last = self._all.get(name)
         holder = self._all[name] = Holder(directory, number, last.now_ns if last else OLD_NS)
         holder.open()
-        # Each is the only one that counts for what it appends.
+        # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
         holder.shares = holder.tier.remote_fetcher.lenders = holder.tier.pruner.holders = (
@@ -214,25 +215,25 @@ class Holders:
         return holder
 
     async def restart(self, name: str, directory: Path | None = None) -> Holder:
-        """Ends a node in order, and starts it with its directory or another one."""
+        """Stop a node cleanly and restart it, optionally on another directory."""
         last = self[name]
         assert await last.tier.stop()
         number = 3 if directory else last.number + 1
         return self.start(name, directory or last.directory, number)
 
     def agree(self, holders: str, told: str = NAMES, members: str = NAMES) -> None:
-        """There is another table, of which some are told."""
+        """Create a new slot table and deliver it to the nodes in ``told``."""
         self.epoch += 1
         for name in told:
             self[name].state = state_of(name, holders, self.epoch, members=members)
 
     async def settle(self, names: str = NAMES) -> None:
-        """Enough rounds to refill, and to shed what was refilled elsewhere."""
+        """Run enough rounds to backfill and then prune the surplus copies."""
         for name in names * 2:
             await self[name].round()
 
     def copies(self, names: str = NAMES) -> set[int]:
-        """On how many disks messages lie."""
+        """Return the distinct copy counts of all messages."""
         counts = Counter(place for name in names for place in self[name].stored())
         return set(counts.values()) | ({0} if len(counts) < COUNT * len(TOPICS) else set())
 
@@ -257,7 +258,7 @@ class _Links:
 def logs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("logs")
     with ThreadPoolExecutor(1) as thread:
-        # A loop of its own leaves those of tests alone.
+        # Use a separate event loop so that the tests' loops are unaffected.
         thread.submit(asyncio.run, make_logs(folder)).result()
     return folder
 
@@ -266,7 +267,7 @@ def logs(tmp_path_factory: pytest.TempPathFactory) -> Path:
 async def holders(
     logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Holders]:
-    """A window takes several transactions, and nobody waits before asking again."""
+    """A cluster in which a window takes several transactions and retries have no delay."""
     monkeypatch.setattr("sprawl.log.pruning.state.SHED_STEP_BYTES", 30_000)
     monkeypatch.setattr("sprawl.log.pruning.remote_fetch.BORROW_AGAIN_S", 0)
     monkeypatch.setattr("sprawl.cluster.history_placement.BORROW_AGAIN_S", 0)
