@@ -278,10 +278,10 @@ class Listener(Watcher, Protocol):
 
 
 class NewListener(Protocol):
-    """Makes the compiled side of a port: ``sprawl._hot.listener.Listener``.
+    """The constructor of ``sprawl._hot.listener.Listener``.
 
-    ``caps`` is asked in ``connection_made`` and told in ``connection_lost``. With ``is_hot`` false
-    every request is cold (the health port).
+    ``caps`` admits and counts connections. If ``is_hot`` is false, as on the health port,
+    no request is served natively.
     """
 
     def __call__(
