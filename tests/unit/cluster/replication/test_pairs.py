@@ -13,7 +13,7 @@ from tests.unit.cluster.replication.nodes import World
 def _pair(seed: int, monkeypatch: pytest.MonkeyPatch) -> World:
     """Return a cluster in which a and b replicate all slots and a leads them."""
     monkeypatch.setattr(nodes, "NAMES", ("a", "b"))
-    monkeypatch.setattr(nodes, "SEATED_COUNT", 2)
+    monkeypatch.setattr(nodes, "STORAGE_COUNT", 2)
     world = World(seed, copies=0)
     _until(world, {"a", "b"})
     return world

@@ -14,7 +14,7 @@ def test_acked_messages_survive_the_loss_of_the_leader(
 ) -> None:
     if seed % 3 == 2:
         monkeypatch.setattr(nodes, "NAMES", ("a", "b", "c", "d"))
-        monkeypatch.setattr(nodes, "SEATED_COUNT", 4)
+        monkeypatch.setattr(nodes, "STORAGE_COUNT", 4)
         monkeypatch.setattr(limits, "REPLICA_STEP_SLOTS", SLOTS_COUNT)
     world = World(seed)
     for _ in range(600):
