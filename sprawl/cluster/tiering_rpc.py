@@ -61,7 +61,7 @@ class Recorder(Protocol):
 class Binding(Protocol):
     """The node's durable binding to one bucket."""
 
-    async def sight(self, cluster_id: str, claim: str) -> BucketStatus:
+    async def status(self, cluster_id: str, claim: str) -> BucketStatus:
         """Return the bucket status for a cluster, first binding to it if it matches ``claim``."""
 
 
@@ -203,11 +203,11 @@ class TieringRpc:
         self._table()
         return self._state().cluster_id
 
-    def is_elsewhere(self, slot: int) -> bool:
+    def is_remote(self, slot: int) -> bool:
         """Return True if this node does not lead the slot."""
         return self._table().leader_id(slot) != self.node_id
 
-    def home(self) -> tuple[str | None, int]:
+    def coordinator(self) -> tuple[str | None, int]:
         """Return the coordinator (the leader of slot 0) and its epoch."""
         table = self._table()
         return table.leader_id(0), table.epoch(0)
@@ -219,11 +219,13 @@ class TieringRpc:
         """
         if (state := self._state()) is not self._seen:
             self._uploads = {}
-            if state.table is not None and (home := state.table.leader_id(0)) is not None:
+            if state.table is not None and (coordinator := state.table.leader_id(0)) is not None:
                 for (leader, epoch, *_), slots in state.table.groups():
                     if leader is not None:
                         name = state.table.members[leader]
-                        name = name if self._knows(name) and self._knows(home) else home
+                        name = (
+                            name if self._knows(name) and self._knows(coordinator) else coordinator
+                        )
                         self._uploads.setdefault(name, {}).update(dict.fromkeys(slots, epoch))
             self._seen = state
         return self._uploads.setdefault(node_id, {})
@@ -252,7 +254,7 @@ class TieringRpc:
         """
         return _decode_response(await self._call_coordinator(_Commit(number)), bool)
 
-    async def hurry(self, node_id: str, lasts: BySlot) -> str:
+    async def request_upload(self, node_id: str, lasts: BySlot) -> str:
         """Make a peer upload its slots up to ``lasts`` now. Return its upload error or ""."""
         return _decode_response(await self._call(node_id, _UploadNow(dict(lasts))), str)
 
@@ -271,7 +273,7 @@ class TieringRpc:
         others = sorted(self._state().members.keys() - {self.node_id})
         return [node_id for node_id in others if self._knows(node_id) and self.uploads(node_id)]
 
-    async def sights(self, claim: str) -> dict[str, BucketStatus]:
+    async def bucket_statuses(self, claim: str) -> dict[str, BucketStatus]:
         """Return the bucket status of every peer with a disk tier.
 
         A peer whose bucket matches ``claim`` binds itself to it. Raises Unavailable while the
@@ -353,10 +355,12 @@ class TieringRpc:
         return await self._links.call(node_id, Channel.CLOUD, body, CLOUD_ASK_TIMEOUT_S)
 
     async def _call_coordinator(self, request: _Request) -> bytes:
-        home = self._leader(self._table(), 0)
-        if not self._knows(home):
-            raise Unavailable(f"node {short_id(home)} moves all slots itself", retry_after_s=1)
-        return await self._call(home, request)
+        coordinator = self._leader(self._table(), 0)
+        if not self._knows(coordinator):
+            raise Unavailable(
+                f"node {short_id(coordinator)} moves all slots itself", retry_after_s=1
+            )
+        return await self._call(coordinator, request)
 
     def _table(self) -> SlotTable:
         table = self._state().table
@@ -410,7 +414,7 @@ class TieringRpc:
     async def _local_status(self, claim: str) -> list[BucketStatus]:
         """Return the local bucket status as a one-item list, or [] without a disk tier."""
         if self._cloud is not None:
-            return [await self._cloud.binding.sight(self.cluster_id, claim)]
+            return [await self._cloud.binding.status(self.cluster_id, claim)]
         why = "its cloud tier is off, start it with SPRAWL_STORAGE_CLOUD_ENABLED=true"
         return [_unknown_status(why)] if self._has_disk else []
 

@@ -33,7 +33,7 @@ class TieringSource:
         """Whether other nodes also store this log."""
         return self._tier.replica.is_replica
 
-    async def has_whole_index(self, window: Window) -> bool:
+    async def verify_index(self, window: Window) -> bool:
         """Return True if the window's index is intact. Otherwise rebuild it and return False."""
         try:
             await self._tier.pool.run(partial(self._tier.windows.verify_window_index, window))
@@ -42,7 +42,7 @@ class TieringSource:
             return False
         return True
 
-    def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
         """Return a context in which the window at ``first_lsn`` has all batches of ``slots``.
 
         Entering it fetches pruned batches from peers, and raises Unavailable if that fails.
@@ -50,7 +50,7 @@ class TieringSource:
         found = [window for window in self._tier.windows.all if window.first_lsn == first_lsn]
         return self._tier.pruner.whole(found[0], slots_of(slots)) if found else nullcontext()
 
-    async def knows_damage(self) -> bool:
+    async def has_corruption(self) -> bool:
         """Return True if corruption was ever found, so missing data may be lost, not expired."""
         names = (DAMAGED_STATE, FLAWED_STATE)
         is_recorded = await self._tier.pool.run(lambda: any(map(self._tier.store.state_get, names)))

@@ -20,7 +20,7 @@ from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, StoreUnreachable
 from sprawl.limits import CLOUD_LOOK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
 from sprawl.log.catalogue import Claim, claim_of
-from sprawl.log.cloud.history import look
+from sprawl.log.cloud.history import check_before_start
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import WORK_MODULE, RemoteStore
 from sprawl.node.directory import looked_at
@@ -84,7 +84,7 @@ class FirstContact:
         # wait for both, and the process goes on starting.
         await asyncio.gather(reach(place), store.load())
         async with asyncio.timeout(CLOUD_LOOK_TIMEOUT_S):
-            await look(store, cluster_id, claim)
+            await check_before_start(store, cluster_id, claim)
 
     def _spawn(self, name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         life = asyncio.create_task(work, name=name)

@@ -201,7 +201,7 @@ class HeldLog:
             await self._disk.replica.become_replica()
         else:
             # A move of a node alone has no name by which another leader, or the next start, could end it.
-            async with self._cloud.recorder.recording:
+            async with self._cloud.recorder.commit_lock:
                 await self._disk.replica.become_replica()
         self._disk.watch_progress(changed)
 

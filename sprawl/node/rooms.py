@@ -709,9 +709,9 @@ def _cloud_tier(
         local_bytes_max=settings.disk_max_size,
         now_ns=view.now_ns,
         run=disk.pool.run,
-        look=disk.reader.read_unverified,
-        stands=Replicas(engine).stands,
-        others=others,
+        locate=disk.reader.read_unverified,
+        positions=Replicas(engine).stands,
+        peers=others,
         # One that may join a cluster gives up the bucket of its own for that of the cluster.
         may_claim=lambda: not may_join or engine.head_lsn() > 0,
     )

@@ -586,7 +586,7 @@ def test_a_bucket_that_cannot_be_made_is_one_line_at_the_start(tmp_path: Path) -
     ):
         node.start()
     (line,) = failed.value.text.splitlines()
-    assert "cannot make its directory" in line
+    assert "cannot create its directory" in line
     assert (failed.value.status, (tmp_path / "data").exists()) == (1, False)
 
 
@@ -621,7 +621,7 @@ def test_no_bucket_is_made_for_a_start_that_its_directory_refuses(
     assert why in line
     store = open_store(place)
     with pytest.raises(ObjectNotFound):
-        store.prepare(Deadline(SystemClock(), 60), may_make=False)
+        store.prepare(Deadline(SystemClock(), 60), may_create=False)
     store.close()
 
 
@@ -691,7 +691,7 @@ def test_a_bucket_that_vanishes_is_waited_for_and_not_made_anew(
     shown = tiers(node)["cloud"]
     assert shown["state"] == "degraded"
     assert "bucket sprawl-vanishes at" in shown["last_error"]
-    require_refused_move(node, "b", "is not the one of this log")
+    require_refused_move(node, "b", "does not belong to this log")
     assert bucket.exists() == is_emptied
     if is_emptied:
         # Fails when anything was put there.
@@ -776,7 +776,7 @@ def test_a_segment_that_is_gone_or_changed_is_a_gap_with_a_reason(
         assert {d["topic_id"] for d in shown["cloud"]["damaged"]} == {topic_id}
         assert (shown["cloud"]["damaged_count"], shown["disk"]["damaged_count"]) == (2, 0)
         assert metric(node, "sprawl_cloud_damaged_ranges_total") == 2
-    assert "damaged segment" in node.log.read_text()
+    assert "corrupt segment" in node.log.read_text()
 
 
 def test_the_tier_cannot_be_turned_off_while_messages_lie_there(

@@ -298,9 +298,9 @@ REFUSALS: dict[str, tuple[Fault, str]] = {
     "keys rotated": (broken.status(403, "InvalidAccessKeyId"), "does not accept the keys"),
     "clock": (
         broken.status(403, "RequestTimeTooSkewed", "Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n"),
-        "the clock here is",
+        "the local clock is",
     ),
-    "bucket deleted": (broken.status(404, "NoSuchBucket"), "is not the one of this log"),
+    "bucket deleted": (broken.status(404, "NoSuchBucket"), "does not belong to this log"),
 }
 
 

@@ -57,8 +57,8 @@ from sprawl.limits import (
     LINK_RECORD_BYTES_MAX,
     MEMBERS_COUNT_MAX,
 )
-from sprawl.log.cloud.permits import Grants
-from sprawl.log.pruning.remote_fetch import Asked, Envelopes
+from sprawl.log.cloud.permits import Permits
+from sprawl.log.pruning.remote_fetch import Envelopes, Requested
 from sprawl.model import Absence, Share
 from sprawl.security import KeyRing
 from tests.unit.cluster.control.test_golden import COMMANDS, MEMBER
@@ -285,7 +285,7 @@ class _Log:
     def binding(self) -> "_Log":
         return self
 
-    async def sight(self, cluster_id: str, claim: str) -> tuple[str, str, str, str, bool]:
+    async def status(self, cluster_id: str, claim: str) -> tuple[str, str, str, str, bool]:
         assert len(bytes.fromhex(claim)) in {0, 32}
         return "", "bucket", claim, claim, False
 
@@ -297,10 +297,10 @@ class _Log:
         return 1, lasts
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
-        return Grants(lambda _: {}).announce(node_id, number, tuple(keys))
+        return Permits(lambda _: {}).announce(node_id, number, tuple(keys))
 
     async def commit(self, node_id: str, number: int) -> bool:
-        return Grants(lambda _: {}).verify(node_id, number)
+        return Permits(lambda _: {}).verify(node_id, number)
 
     async def handle_request(self, lasts: Mapping[int, int]) -> str:
         assert all(0 <= slot < 4_096 and 0 <= last < 1 << 64 for slot, last in lasts.items())
@@ -352,7 +352,7 @@ class _Shed:
     def kept_ends(self) -> Mapping[int, int]:
         return {7: 1}
 
-    async def lend(self, asked: Asked) -> Sequence[bytes | Absence]:
+    async def lend(self, asked: Requested) -> Sequence[bytes | Absence]:
         places = [(*place, base) for *place, bases in asked for base in bases]
         assert len(places) <= BORROW_BATCHES_MAX
         # As keys of the index have them; the offset behind each is looked at, too.

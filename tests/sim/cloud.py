@@ -146,11 +146,11 @@ class Bucket:
     def abort(self, upload: Upload, deadline: Deadline) -> None:
         raise AssertionError(f"{upload} was never begun")
 
-    def prepare(self, deadline: Deadline, *, may_make: bool = True) -> None:
-        del deadline, may_make
+    def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
+        del deadline, may_create
         self._may_fail()
 
-    def try_out(self, deadline: Deadline) -> None:
+    def check_creatable(self, deadline: Deadline) -> None:
         del deadline
 
     def close(self) -> None:
@@ -232,11 +232,11 @@ class _Disk:
     def is_replica(self) -> bool:
         return self._host.disk.is_replica
 
-    async def has_whole_index(self, window: Window) -> bool:
+    async def verify_index(self, window: Window) -> bool:
         self._shelf.windows.verify_window_index(window)
         return True
 
-    def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
         """Do nothing, because the simulation never prunes replicas."""
         return nullcontext()
 
@@ -416,9 +416,9 @@ class Cloud:
             local_bytes_max=1 << 30,
             now_ns=host.node_ns,
             run=_unexpected_read,
-            look=_unexpected_read,
-            stands=host.log.stands,
-            others=lambda: moves,
+            locate=_unexpected_read,
+            positions=host.log.stands,
+            peers=lambda: moves,
         )
         ownership = tier.recorder.ownership
         # Both reach the links, and a seed must send the same bytes in every run.

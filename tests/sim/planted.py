@@ -37,7 +37,7 @@ from sprawl.delivery.spread import Spread
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.mover import Listed, Mover
-from sprawl.log.cloud.permits import Grants
+from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.segment_work import SegmentWork
 from sprawl.model import slots_of
@@ -349,18 +349,18 @@ def _moved_unverified() -> None:
 def _bucket_left() -> None:
     """A new coordinator does not delete orphaned objects."""
     cloud.share = 1
-    cleared = Recorder.cleared
+    cleared = Recorder.clean_up
 
     async def buggy(self: Recorder) -> Listed:
         return dataclasses.replace(await cleared(self), objects=())
 
-    Recorder.cleared = buggy  # type: ignore[method-assign]
+    Recorder.clean_up = buggy  # type: ignore[method-assign]
 
 
 def _grant_outlives() -> None:
     """A deposed leader can still commit its upload, duplicating its successor's."""
     cloud.share = 1
-    Grants._leads = lambda *_: True  # type: ignore[method-assign]
+    Permits._leads = lambda *_: True  # type: ignore[method-assign]
     CoordinatorClient.require_valid = lambda *_: None  # type: ignore[method-assign]
 
 
@@ -370,9 +370,9 @@ def _windows_passed() -> None:
     assign = Mover._assign
 
     def going_on(self: Mover) -> None:
-        moved_lsn = self._moved_lsn
+        moved_lsn = self._uploaded_lsn
         assign(self)
-        self._moved_lsn = moved_lsn
+        self._uploaded_lsn = moved_lsn
 
     Mover._assign = going_on  # type: ignore[method-assign]
 
@@ -380,7 +380,7 @@ def _windows_passed() -> None:
 def _uploads_cleared() -> None:
     """The coordinator deletes the objects of uploads in progress."""
     cloud.share = 1
-    Grants.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
+    Permits.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
 
 
 def _ack_before_commit() -> None:

@@ -153,7 +153,7 @@ def restore(
 def query(sql: str, output: str, **place: Any) -> None:
     """Run one SELECT over the messages of a bucket, as the view `messages`.
 
-    Needs DuckDB: pip install 'sprawl-node[sql]'. Bytes are shown as text where they are UTF-8, else
+    Needs DuckDB: pip install '.[sql]' in a checkout. Bytes are shown as text if valid UTF-8, else
     as {"base64": …}. "offset" is a word of SQL and wants quotes.
     """
     from sprawl.cli.ctl.offline import Source, show_rows

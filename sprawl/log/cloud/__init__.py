@@ -1,7 +1,16 @@
-"""Object stores: where the cloud tier keeps its segments.
+"""The cloud tier: upload sealed log windows to an object store and read them back.
 
-In: keys and bytes. Out: the same bytes, or one of the errors that ``objects.py`` names. Invariants:
-only ``s3.py`` imports minio, and only the worker process imports ``s3.py``; every call has a
-deadline; no key of an account is in a log line or an error. Layer: a part of the log.
-Source: docs/dependencies.md; hazards of S3 in docs/guarantees.md.
+``tier.py`` assembles the components. ``mover.py`` plans uploads, ``uploader.py`` performs them,
+``recorder.py`` commits them to the log, and ``cold.py`` serves reads.
+
+Terms:
+
+- Segment: a Parquet object with messages. Its manifest lists offsets and checksums.
+- Build: the segments and metadata objects created from one window.
+- Cover, or upload watermark: the last sequence of a slot that is committed to the bucket.
+- History id: a random id, stored in the log and the bucket, that ties the two together.
+- Claim: a cluster id followed by a history id, which nodes use to compare their buckets.
+
+A node imports minio only in its worker process. Every store call has a deadline, and credentials
+never appear in logs or errors. See docs/design/cloud.md.
 """

@@ -6,8 +6,8 @@ from typing import Final
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue import CLUSTER_STATE, Catalogue
 from sprawl.log.cloud import mover as plan
-from sprawl.log.cloud.binding import Pledge
-from sprawl.log.cloud.history import claim_parts
+from sprawl.log.cloud.binding import BucketBinding
+from sprawl.log.cloud.history import split_claim
 from sprawl.log.cloud.indexes import Indexes
 from sprawl.log.cloud.interfaces import Disk
 from sprawl.log.cloud.place import StorePlace
@@ -25,7 +25,7 @@ class ReplicaAdmission:
         *,
         place: StorePlace,
         session: BucketSession,
-        binding: Pledge,
+        binding: BucketBinding,
         recorder: Recorder,
         scheduler: Scheduler,
         catalogue: Catalogue,
@@ -70,7 +70,7 @@ class ReplicaAdmission:
         if reason := await self._resume_partial_commit():
             return reason
         # Append a record: a copy of an empty log is indistinguishable from no copy.
-        await self._recorder.name_build("", self._recorder.epoch)
+        await self._recorder.set_open_build("", self._recorder.epoch)
         await self._disk.put_states({CLUSTER_STATE: bytes.fromhex(self._session.cluster_id)})
         return ""
 
@@ -79,13 +79,13 @@ class ReplicaAdmission:
 
         On a match, a replica that is still waiting for a bucket binds to the claim.
         """
-        cluster_id, history = claim_parts(claim)
+        cluster_id, history = split_claim(claim)
         try:
             found = await self._session.read_history(cluster_id)
         except SprawlError as error:
             return f"its object store cannot be used: {error.detail}"
         if found == history:
-            await self._binding.give(claim)
+            await self._binding.bind(claim)
             return ""
         return (
             f"its bucket {self._place.bucket} at {self._place.shown} is not the cluster's bucket; "
@@ -100,9 +100,9 @@ class ReplicaAdmission:
         try:
             window = await asyncio.to_thread(self._indexes.first_partly_uploaded)
         except IndexDamaged as error:
-            await self._disk.has_whole_index(error.window)
+            await self._disk.verify_index(error.window)
             return f"index of window {error.window.first_lsn} was corrupt and has been rebuilt"
         if window is None:
             return ""
-        self._scheduler.notify(plan.Asked(window.end_lsn))
+        self._scheduler.notify(plan.Requested(window.end_lsn))
         return "a cloud upload has not finished"

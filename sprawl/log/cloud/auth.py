@@ -20,7 +20,7 @@ _URL: Final = re.compile(r"https?://[^\s@?#]+")
 
 @dataclass(frozen=True, slots=True)
 class AuthOptions:
-    """Credential settings besides the key pair. ``environment`` supplies the ``AWS_*`` variables."""
+    """Credential settings besides the key pair. ``environment`` has the ``AWS_*`` variables."""
 
     mode: str = "static"
     endpoint: str = ""
@@ -30,7 +30,7 @@ class AuthOptions:
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """A source of temporary credentials: STS if there is a ``token_file``, else a metadata service."""
+    """A source of temporary credentials: STS with a ``token_file``, else a metadata service."""
 
     endpoint: str
     token_file: str = ""
@@ -39,7 +39,7 @@ class Role:
 
 
 def resolve_role(options: AuthOptions) -> Role | None:
-    """Return the configured role, or None for static keys. Raise SettingsError for invalid settings."""
+    """Return the configured role, or None for static keys. Raises SettingsError if invalid."""
     mode, environment = options.mode.lower(), options.environment
     if mode == "static":
         if options.endpoint:

@@ -1,8 +1,8 @@
-"""How a replica that began without a cloud tier comes to the bucket of all: performs what ``sights.py`` decides.
+"""Bind all replicas to one bucket when the cloud tier is enabled on an existing cluster.
 
-In: the bucket, the other members. Out: a history there, the states ``pledge``, ``cluster`` and ``history``, what this
-node sees. Invariants: a pledge is durable before it is told, and never becomes another one; nothing is put but a
-history where nothing is; only who has put it is the first to ask for pledges. Source: docs/design/cloud.md, Turning it on.
+This module performs the steps that ``binding_plan.py`` chooses. A binding is durable before it is
+reported, and never changes. The only object written is a history marker under an empty prefix, and
+only the node that wrote it may request the first bindings.
 """
 
 import asyncio
@@ -18,17 +18,31 @@ from sprawl.log.catalogue import (
     Catalogue,
     new_history,
 )
-from sprawl.log.cloud.binding_plan import Begin, Bind, Mark, Sight, Step, Wait, next_step
-from sprawl.log.cloud.history import CLAIM, claim_parts, history_of, lost, put_history
-from sprawl.log.cloud.interfaces import Disk, Others
+from sprawl.log.cloud.binding_plan import (
+    Activate,
+    Bind,
+    BucketStatus,
+    Step,
+    Wait,
+    WriteMarker,
+    next_step,
+)
+from sprawl.log.cloud.history import (
+    CLAIM,
+    missing_history_error,
+    put_history,
+    read_history,
+    split_claim,
+)
+from sprawl.log.cloud.interfaces import Disk, Peers
 from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
 from sprawl.log.cloud.remote import RemoteStore
 
 
-class Pledge:
-    """Of one node with a cloud tier, whether it waits or not: each tells what it sees.
+class BucketBinding:
+    """This node's durable commitment to one bucket, and its part in agreeing on that bucket.
 
-    ``others`` raises Unavailable while the node has no cluster.
+    ``peers`` raises Unavailable while the node has no cluster.
     """
 
     def __init__(
@@ -36,97 +50,101 @@ class Pledge:
         remote: RemoteStore,
         catalogue: Catalogue,
         disk: Disk,
-        others: Callable[[], Others | None],
+        peers: Callable[[], Peers | None],
     ) -> None:
         self._remote: Final = remote
         self._catalogue: Final = catalogue
         self._disk: Final = disk
-        self._others: Final = others
+        self._peers: Final = peers
         self._place: Final = f"bucket {remote.place.bucket} at {remote.place.shown}"
-        self._giving: Final = asyncio.Lock()
+        self._lock: Final = asyncio.Lock()
         self.claim = catalogue.pledge()
-        """To which the log is pledged; empty: it is not yet, or had a cloud tier before others held it."""
+        """The bound claim. Empty if unbound, or if the cloud tier predates replication."""
         self.is_waiting = disk.is_replica and not catalogue.cluster_id()
-        """Whether others hold the log, and it has not begun to use a bucket."""
+        """Whether the log is replicated and has not started to use a bucket."""
 
-    async def require_agreed(self) -> None:
-        """Does the steps that can be done now; returns when this node is pledged, and may begin.
+    async def require_agreement(self) -> None:
+        """Run one round of the protocol. On return, this node is bound and may activate.
 
-        Raises Unavailable with whom it waits for, and what the store raises.
+        Raises Unavailable with the reason to wait. Store errors propagate.
         """
-        step = await self._step()
-        if isinstance(step, Mark):
-            await self._mark()
-            step = await self._step()
+        step = await self._next_step()
+        if isinstance(step, WriteMarker):
+            await self._write_marker()
+            step = await self._next_step()
         if isinstance(step, Bind):
             if step.is_first:
-                await self._require_own(step.claim)
-            step = await self._step(step.claim)
-        if not isinstance(step, Begin):
-            why = step.why if isinstance(step, Wait) else "it waits for the other nodes"
-            raise Unavailable(why, retry_after_s=1)
-        # Where another one has begun, a copy of the log may have taken the pledge.
-        await self.give(step.claim)
+                await self._require_own_marker(step.claim)
+            step = await self._next_step(step.claim)
+        if not isinstance(step, Activate):
+            reason = step.reason if isinstance(step, Wait) else "waiting for the other nodes"
+            raise Unavailable(reason, retry_after_s=1)
+        # If a peer is already active, a snapshot transfer may have erased the local binding.
+        await self.bind(step.claim)
 
-    async def give(self, claim: str) -> None:
-        """Pledges a log that waits to a claim which its bucket has; durable on return. An earlier pledge stays."""
-        async with self._giving:
+    async def bind(self, claim: str) -> None:
+        """Durably bind a waiting log to a claim found in its bucket, unless it is already bound."""
+        async with self._lock:
             if self.is_waiting and not self.claim:
                 await self._disk.put_states({BINDING_STATE: bytes.fromhex(claim)})
                 self.claim = claim
 
-    async def begin(self) -> None:
-        """Has the log say what one says that always had the cloud tier to which it is pledged."""
-        cluster_id, history = map(bytes.fromhex, claim_parts(self.claim))
+    async def activate(self) -> None:
+        """Store the bound cluster id and history id as the log's own, and stop waiting."""
+        cluster_id, history = map(bytes.fromhex, split_claim(self.claim))
         states = {CLUSTER_STATE: cluster_id, HISTORY_STATE: history}
-        # A restored log that had no cloud tier at its first start has no other bucket to take over.
+        # A restored log that first started without a cloud tier has no takeover to complete.
         await self._disk.put_states(states, [TAKEOVER_STATE])
         self.is_waiting = False
 
-    async def sight(self, cluster_id: str, claim: str = "") -> Sight:
-        """What this node sees below the id of its cluster; where that is ``claim``, it is pledged to it first."""
+    async def status(self, cluster_id: str, claim: str = "") -> BucketStatus:
+        """Return this node's bucket status, first binding to ``claim`` if the bucket matches it."""
         try:
-            pledged, has_begun = await asyncio.to_thread(self._bond)
-            cluster_id = claim_parts(pledged)[0] or cluster_id
-            found = await self._found(cluster_id)
-            if found and found == claim and not pledged:
-                await self.give(claim)
-                pledged = self.claim
+            bound, is_active = await asyncio.to_thread(self._bound_claim)
+            cluster_id = split_claim(bound)[0] or cluster_id
+            found = await self._read_claim(cluster_id)
+            if found and found == claim and not bound:
+                await self.bind(claim)
+                bound = self.claim
         except SprawlError as error:
-            return Sight(f"its object store cannot be used: {error.detail}")
+            return BucketStatus(f"its object store cannot be used: {error.detail}")
         if not found and self._catalogue.segments_count:
-            return Sight(lost(self._remote.place, cluster_prefix(cluster_id)).detail)
+            return BucketStatus(
+                missing_history_error(self._remote.place, cluster_prefix(cluster_id)).detail
+            )
         if not self._disk.is_replica and found == claim:
-            # It notes nothing: who asks it to hold the log names the claim again.
-            pledged = claim
-        return Sight("", self._place, found, pledged, has_begun)
+            # Nothing is stored: the request to become a replica will repeat the claim.
+            bound = claim
+        return BucketStatus("", self._place, found, bound, is_active)
 
-    def _bond(self) -> tuple[str, bool]:
-        """The claim of a log that others hold, too, and whether it has begun with it; blocks."""
+    def _bound_claim(self) -> tuple[str, bool]:
+        """Return a replica's bound claim and whether the binding is active. Blocks."""
         if not self._disk.is_replica:
             return "", False
         if cluster_id := self._catalogue.cluster_id():
             return cluster_id + self._catalogue.history(), True
         return self.claim, False
 
-    async def _step(self, claim: str = "") -> Step:
-        """Asks all members, and has those pledge themselves that see ``claim``."""
-        others = self._members()
-        own, told = await asyncio.gather(self.sight(others.cluster_id, claim), others.sights(claim))
-        sights = {node_id: Sight(*one) for node_id, one in told.items()}
-        return next_step(own, sights, is_home=not others.is_elsewhere(0))
+    async def _next_step(self, claim: str = "") -> Step:
+        """Poll all members and choose the next step. Members that find ``claim`` bind to it."""
+        peers = self._members()
+        own, responses = await asyncio.gather(
+            self.status(peers.cluster_id, claim), peers.bucket_statuses(claim)
+        )
+        statuses = {node_id: BucketStatus(*one) for node_id, one in responses.items()}
+        return next_step(own, statuses, is_coordinator=not peers.is_remote(0))
 
-    def _members(self) -> Others:
-        others = self._others()
-        if others is None:
-            raise Unavailable("this node is in no cluster yet", retry_after_s=1)
-        return others
+    def _members(self) -> Peers:
+        peers = self._peers()
+        if peers is None:
+            raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+        return peers
 
-    async def _found(self, cluster_id: str) -> str:
-        """The claim that the bucket has below a cluster id; empty: none. Raises Unavailable for one that is none."""
+    async def _read_claim(self, cluster_id: str) -> str:
+        """Return the claim under a cluster's prefix, or "". Raises Unavailable if malformed."""
         prefix = cluster_prefix(cluster_id)
         try:
-            history = await history_of(self._remote, prefix)
+            history = await read_history(self._remote, prefix)
         except ObjectNotFound:
             return ""
         if not CLAIM.fullmatch(cluster_id + history):
@@ -134,8 +152,11 @@ class Pledge:
             raise Unavailable(detail, retry_after_s=1)
         return cluster_id + history
 
-    async def _mark(self) -> None:
-        """Puts a new history, which the log notes first. Raises Unavailable where objects lie: the home would remove them."""
+    async def _write_marker(self) -> None:
+        """Store a new history id in the log and then in the bucket.
+
+        Raises Unavailable if the prefix is not empty, to protect its objects from cleanup.
+        """
         cluster_id = self._members().cluster_id
         prefix = cluster_prefix(cluster_id)
         await self._remote.prepare()
@@ -144,17 +165,18 @@ class Pledge:
                 f"{self._place} holds objects of another log under {prefix}: use another bucket",
                 retry_after_s=1,
             )
-        # Never the one that the log had, which another bucket may have got before.
+        # Always use a new id, because the old one may have been written to another bucket.
         history = new_history()
         await self._disk.put_states({HISTORY_STATE: history})
         await put_history(self._remote, cluster_id, history.hex())
 
-    async def _require_own(self, claim: str) -> None:
-        """Raises Unavailable unless this log has put the history of a claim: two clusters may have one id."""
-        cluster_id, history = claim_parts(claim)
+    async def _require_own_marker(self, claim: str) -> None:
+        """Raise Unavailable unless this log wrote the claim's marker. Cluster ids can collide."""
+        cluster_id, history = split_claim(claim)
         if history != await asyncio.to_thread(self._catalogue.history):
             raise Unavailable(
-                f"it waits for the node that put {cluster_prefix(cluster_id)}{HISTORY_KEY} into {self._place}; "
-                "if that is none of this cluster, use another bucket, or remove the object where no other cluster runs",
+                f"waiting for the node that wrote {cluster_prefix(cluster_id)}{HISTORY_KEY} to "
+                f"{self._place}; if that node is not in this cluster, use another bucket, or "
+                "delete the object if no other cluster uses it",
                 retry_after_s=1,
             )

@@ -1,8 +1,7 @@
-"""Whether replicas that began without a cloud tier may begin with one.
+"""Choose the next step in enabling the cloud tier on an existing cluster. No I/O.
 
-In: what each member with a disk tier sees. Out: the next step of the node that has asked. Invariants: nobody is
-pledged before all see one bucket; nobody begins before all are pledged to it. No I/O. Source:
-docs/design/cloud.md, Turning it on.
+No node binds until all members with a disk tier see the same bucket. No node activates until all of
+them are bound.
 """
 
 from collections.abc import Mapping
@@ -13,79 +12,90 @@ from msgspec import Struct
 from sprawl.model import short_id
 
 
-class Sight(NamedTuple):
-    """What a node says of its bucket; a claim is a cluster id and a history, in hex."""
+class BucketStatus(NamedTuple):
+    """A node's report on its bucket. A claim is a cluster id followed by a history id, in hex."""
 
-    why: str = ""
-    """Why it cannot tell; empty when it can."""
+    reason: str = ""
+    """Why the status is unavailable, or ""."""
     place: str = ""
-    """The bucket, as people know it."""
+    """The bucket's name and endpoint, for messages."""
     found: str = ""
-    """The claim that lies there; empty: none."""
-    pledged: str = ""
-    """The claim to which its log is bound; empty: none."""
-    has_begun: bool = False
+    """The claim found in the bucket, or ""."""
+    bound: str = ""
+    """The claim that the node's log is bound to, or ""."""
+    is_active: bool = False
 
     def uses(self, claim: str) -> bool:
-        """Whether it has begun with a claim, and finds that."""
-        return self.has_begun and self.found == self.pledged == claim
+        """Return whether the node has activated ``claim`` and finds it in its bucket."""
+        return self.is_active and self.found == self.bound == claim
 
 
 class Wait(Struct, frozen=True):
-    """Nothing can be done now."""
+    """No progress is possible now, for the given reason."""
 
-    why: str
+    reason: str
 
 
-class Mark(Struct, frozen=True):
-    """Put a new history into the bucket, unless one is there."""
+class WriteMarker(Struct, frozen=True):
+    """Write a new history marker to the bucket, unless one exists."""
 
 
 class Bind(Struct, frozen=True):
-    """Have all pledge themselves to a claim; ``is_first`` when nobody has yet."""
+    """Ask all members to bind to ``claim``. ``is_first`` means that none is bound yet."""
 
     claim: str
     is_first: bool
 
 
-class Begin(Struct, frozen=True):
-    """Go on as a replica whose objects lie under a claim."""
+class Activate(Struct, frozen=True):
+    """Start using the bucket under ``claim``."""
 
     claim: str
 
 
-Step = Wait | Mark | Bind | Begin
+Step = Wait | WriteMarker | Bind | Activate
 
 
-def next_step(own: Sight, others: Mapping[str, Sight], *, is_home: bool) -> Step:
-    """What a node does that has heard all other members, by their ids."""
-    if why := own.why or _broken(own):
-        return Wait(why)
-    if own.found and any(one.has_begun and one.pledged == own.found for one in others.values()):
-        # All were pledged then, so nobody who is away by now is waited for.
-        return Begin(own.found)
-    faults = {node_id: _fault(own, one) for node_id, one in sorted(others.items())}
-    if named := [f"node {short_id(node_id)}: {why}" for node_id, why in faults.items() if why]:
-        return Wait(f"it waits for {'; and for '.join(named)}")
-    pledges = [one.pledged for one in (own, *others.values())]
+def next_step(
+    own: BucketStatus, peers: Mapping[str, BucketStatus], *, is_coordinator: bool
+) -> Step:
+    """Choose this node's next step from its own status and those of all peers, by node id."""
+    if reason := own.reason or _binding_error(own):
+        return Wait(reason)
+    if own.found and any(one.is_active and one.bound == own.found for one in peers.values()):
+        # An active peer proves that all members were bound, so offline ones need not be awaited.
+        return Activate(own.found)
+    faults = {node_id: _peer_error(own, one) for node_id, one in sorted(peers.items())}
+    if named := [
+        f"node {short_id(node_id)}: {reason}" for node_id, reason in faults.items() if reason
+    ]:
+        return Wait(f"waiting for {'; and for '.join(named)}")
+    bindings = [one.bound for one in (own, *peers.values())]
     if not own.found:
-        return Mark() if is_home else Wait(f"it waits for the home to mark {own.place}")
-    return Begin(own.found) if all(pledges) else Bind(own.found, is_first=not any(pledges))
-
-
-def _fault(own: Sight, other: Sight) -> str:
-    if other.why:
-        return other.why
-    if other.found != own.found:
-        return f"its {other.place} is not {own.place} as seen here, give all the same one"
-    return _broken(other)
-
-
-def _broken(sight: Sight) -> str:
-    """Says so where a bucket lacks the claim of the log: put again, that might lie in two."""
-    if sight.pledged not in {"", sight.found}:
         return (
-            f"{sight.place} is not the one that all nodes had agreed on, name that with "
-            "MINIO_ENDPOINT and SPRAWL_S3_BUCKET, or bring its objects back"
+            WriteMarker()
+            if is_coordinator
+            else Wait(f"waiting for the coordinator to mark {own.place}")
+        )
+    return Activate(own.found) if all(bindings) else Bind(own.found, is_first=not any(bindings))
+
+
+def _peer_error(own: BucketStatus, other: BucketStatus) -> str:
+    if other.reason:
+        return other.reason
+    if other.found != own.found:
+        return f"its {other.place} is not {own.place}; configure the same bucket on all nodes"
+    return _binding_error(other)
+
+
+def _binding_error(status: BucketStatus) -> str:
+    """Return an error if a node's bucket lacks its bound claim, otherwise "".
+
+    The marker is never rewritten, because it could then exist in two buckets.
+    """
+    if status.bound not in {"", status.found}:
+        return (
+            f"{status.place} is not the bucket that all nodes agreed on; check MINIO_ENDPOINT "
+            "and SPRAWL_S3_BUCKET, or restore the bucket's objects"
         )
     return ""

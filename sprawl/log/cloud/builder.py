@@ -15,12 +15,12 @@ from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD
 from sprawl.log.catalogue import Catalogue, Record, slot_records
 from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud.coordinator_client import HeldPermit
-from sprawl.log.cloud.indexes import ALL_SLOTS, OWN_IDS_MAX, Indexes
-from sprawl.log.cloud.interfaces import Disk, Engine, Others
+from sprawl.log.cloud.indexes import ALL_SLOTS, INTERNAL_TOPIC_ID_MAX, Indexes
+from sprawl.log.cloud.interfaces import Disk, Engine, Peers
 from sprawl.log.cloud.layout import SUBSCRIPTIONS_KEY, TOPICS_PREFIX, build_name
 from sprawl.log.cloud.mover import BuiltObject, LocalWindow
 from sprawl.log.cloud.permits import Epochs, Sequences
-from sprawl.log.cloud.recorder import Recorder, packed_states
+from sprawl.log.cloud.recorder import Recorder, pack_states
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.recovery import damaged_ranges
 from sprawl.log.store import Damage, LogBytes, LogStore
@@ -79,7 +79,7 @@ class SegmentBuilder:
         windows: Windows,
         catalogue: Catalogue,
         indexes: Indexes,
-        others: Callable[[], Others | None],
+        peers: Callable[[], Peers | None],
     ) -> None:
         self._remote: Final = remote
         self._recorder: Final = recorder
@@ -89,14 +89,14 @@ class SegmentBuilder:
         self._windows: Final = windows
         self._catalogue: Final = catalogue
         self._indexes: Final = indexes
-        self._others: Final = others
+        self._peers: Final = peers
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
         """Return the last sequence in the window for each of ``slots`` that needs an upload."""
         if not slots or (stored := self._find(window)) is None:
             return {}
         await self._require_intact_index(window)
-        return await self._indexes.look(self._indexes.lasts, stored, slots)
+        return await self._indexes.query(self._indexes.lasts, stored, slots)
 
     async def build(self, window: LocalWindow, permit: HeldPermit | None = None) -> WindowBuild:
         """Build the objects for a whole window, or only for the slots of ``permit``."""
@@ -156,7 +156,7 @@ class SegmentBuilder:
     async def _require_intact_index(self, window: LocalWindow) -> None:
         # A build from an incomplete index would omit topics.
         stored = self._find(window)
-        if stored is not None and not await self._disk.has_whole_index(stored):
+        if stored is not None and not await self._disk.verify_index(stored):
             raise LogDamaged(f"index of window {window.first_lsn} was corrupt and has been rebuilt")
 
     async def _fetch_from_peers(self, window: LocalWindow, start: int, end: int) -> bytes:
@@ -165,16 +165,16 @@ class SegmentBuilder:
         Replicas drop their copies after the upload, so this raises Unavailable if a peer that may
         have a batch does not respond.
         """
-        others, stored = self._others(), self._find(window)
-        if others is None or stored is None:
+        peers, stored = self._peers(), self._find(window)
+        if peers is None or stored is None:
             return b""
         entries = await asyncio.to_thread(
             lambda: sorted(self._windows.batches_at(stored, start, end), key=itemgetter(4))
         )
         intact: list[bytes] = []
         for topic_id, partition, offset, _, _, length in entries:
-            if topic_id > OWN_IDS_MAX:
-                data = await others.envelope(topic_id, partition, offset)
+            if topic_id > INTERNAL_TOPIC_ID_MAX:
+                data = await peers.envelope(topic_id, partition, offset)
                 if len(data) == length:
                     intact.append(data)
         _log.warning(
@@ -203,7 +203,7 @@ class SegmentBuilder:
         else:
             scope = {"covered": permit.covered, "epoch": permit.number}
         slots = ALL_SLOTS if permit is None else permit.assignment.slots
-        async with self._disk.whole(window.first_lsn, slots):
+        async with self._disk.unpruned(window.first_lsn, slots):
             body, sizes = await asyncio.to_thread(self._request_body, window, ids, patches, permit)
         response = await self._remote.call(
             "segments.build", {**sizes, **scope}, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
@@ -229,8 +229,8 @@ class SegmentBuilder:
         subscriptions = load_subscriptions(self._store) if permit is None else {}
         sections = {
             "topics_bytes": msgspec.json.encode(names),
-            "states_bytes": packed_states(states),
-            "subscriptions_bytes": packed_states(list(subscriptions.items())),
+            "states_bytes": pack_states(states),
+            "subscriptions_bytes": pack_states(list(subscriptions.items())),
         }
         sizes = {name: len(value) for name, value in sections.items()}
         chunks = self._read_window(window, patches)

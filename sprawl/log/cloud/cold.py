@@ -1,10 +1,8 @@
-"""Reads of what lies in the cloud alone.
+"""Serve reads of data that exists only in the bucket, as pages like those read from disk.
 
-In: what a reader wants and the range of a segment that begins it. Out: a page, as from disk.
-Invariants: what the manifest does not vouch for is never given out; the files' bytes stay in the
-worker process, which fetches, verifies, keeps and decodes them (``reading.py``): only finished
-batches come here; while somebody reads on, what follows is fetched ahead.
-Source: docs/design/cloud.md.
+The worker process (``reading.py``) downloads, caches and decodes segments, and verifies them
+against their manifests. Only decoded batches reach this process. Sequential reads trigger
+read-ahead.
 """
 
 import asyncio
@@ -24,8 +22,9 @@ from sprawl.limits import (
     DAMAGED_LISTED_MAX,
     DISK_PAGE_BYTES,
 )
-from sprawl.log.cloud.cold_page import PageAsked, PageFound, Place
+from sprawl.log.cloud.cold_page import ByteRange, PageRequest, PageResponse
 from sprawl.log.cloud.prefix import Prefix
+from sprawl.log.pool import Run
 from sprawl.log.reads import ColdWant, Parts, Want
 from sprawl.log.stats import DamagedRange
 from sprawl.worker.frames import Body
@@ -36,7 +35,7 @@ _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
 
 
-class Calling(Protocol):
+class WorkerCaller(Protocol):
     """The part of ``RemoteStore`` that reads use."""
 
     async def call(
@@ -46,18 +45,11 @@ class Calling(Protocol):
         *body: Body,
         urgency: int = BACKGROUND,
     ) -> Answer:
-        """A request to the worker that uses the store."""
-
-
-class Run(Protocol):
-    """Runs a function on a pool thread."""
-
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
-        """Its result."""
+        """Send the worker a request that needs the open store."""
 
 
 class ColdStats(msgspec.Struct):
-    """Counts since the start; ``kept_reads`` needed no request."""
+    """Read counters since startup. ``kept_reads`` counts cache hits."""
 
     reads: int = 0
     requests: int = 0
@@ -67,43 +59,43 @@ class ColdStats(msgspec.Struct):
 
 
 class ColdReads:
-    """Cold pages of one node; on its loop. ``look`` says what follows an offset, in which tier.
+    """Reads pages from the bucket. Use it on the event loop only.
 
-    ``check_store`` says why the store as a whole cannot be used, nothing when it can; ``pass_over`` whether
-    what is missing there was over, so that who moves has removed it.
+    ``locate`` finds the data that follows an offset, in the bucket or on disk. ``check_store``
+    returns why the store is unusable, or "". ``skip_expired`` skips a missing range and returns
+    True if that range had expired.
     """
 
     def __init__(
         self,
-        store: Calling,
+        store: WorkerCaller,
         prefix: Prefix,
         *,
         run: Run,
-        look: Callable[[Want, int], ColdWant | Parts],
+        locate: Callable[[Want, int], ColdWant | Parts],
         check_store: Callable[[], Awaitable[str]],
-        pass_over: Callable[[ColdWant], bool],
+        skip_expired: Callable[[ColdWant], bool],
     ) -> None:
         self.stats: Final = ColdStats()
         self.damaged_count = 0
         self._damaged: dict[tuple[int, int, int], DamagedRange] = {}
         self._store = store
         self._prefix = prefix
-        """Below which the objects lie; a replica that waits learns it later."""
         self._run = run
-        self._look = look
+        self._locate = locate
         self._check_store = check_store
-        self._pass_over = pass_over
-        self._places = asyncio.Semaphore(COLD_FETCHES_MAX)
+        self._skip_expired = skip_expired
+        self._fetch_limit = asyncio.Semaphore(COLD_FETCHES_MAX)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_stopped = False
 
     @property
     def damaged(self) -> tuple[DamagedRange, ...]:
-        """What reads found damaged since the start, at most ``DAMAGED_LISTED_MAX`` of it."""
+        """The corrupt ranges found since startup, at most ``DAMAGED_LISTED_MAX``."""
         return tuple(self._damaged.values())
 
     def read(self, want: ColdWant, done: Callable[[Page | None], None]) -> None:
-        """Reads a page and calls ``done`` in the loop; None when the store cannot be read now."""
+        """Read a page in the background and pass it to ``done``, or None if the read fails."""
 
         async def act() -> None:
             page = None
@@ -114,13 +106,13 @@ class ColdReads:
                 if not self._is_stopped:
                     _log.error("the cloud tier cannot be read: %s", error.detail)
             finally:
-                # Whoever waits is told in any case.
+                # Always notify the caller, even on cancellation.
                 done(page)
 
         self._start(act())
 
     async def stop(self) -> None:
-        """Ends what is under way; who waits for it is told None. What fails from then on is not reported."""
+        """Cancel pending reads, whose callbacks get None, and stop logging read failures."""
         self._is_stopped = True
         tasks = tuple(self._tasks)
         for task in tasks:
@@ -129,55 +121,57 @@ class ColdReads:
             await asyncio.wait(tasks)
 
     async def page(self, cold: ColdWant) -> Page:
-        """What ``cold`` asks for, as much as a page takes, on through segments and disk.
+        """Read up to one page of the requested range, continuing across segments and onto disk.
 
-        Where an object is gone or not what its manifest says, the offsets of its range are a gap.
-        Raises StoreUnreachable, StoreRefused, Timeout, WorkerLost.
+        The offsets of a missing or corrupt segment become a gap. Raises StoreUnreachable,
+        StoreRefused, Timeout or WorkerLost.
         """
         self.stats.reads += 1
-        want, found = cold.want, _Found([], [], 0)
+        want, found = cold.want, _PageBuilder([], [], 0)
         following: ColdWant | Parts = cold
         for _ in range(COLD_SEGMENTS_MAX):
             if isinstance(following, Parts):
-                found.take_parts(following)
+                found.add_disk_parts(following)
                 break
-            await self._take(following, found)
+            await self._read_segment(following, found)
             is_cut = found.end < min(following.end, following.found.last + 1)
             is_enough = 0 < want[5] <= found.records
             if is_cut or is_enough or found.end >= want[4] or found.size >= DISK_PAGE_BYTES:
                 break
             rest = (want[0], want[1], found.end, 0, want[4], want[5] and want[5] - found.records)
             left = DISK_PAGE_BYTES - found.size
-            following = await self._run(partial(self._look, rest, left))
+            following = await self._run(partial(self._locate, rest, left))
         return await self._run(partial(_page_of, want, found))
 
-    async def _take(self, cold: ColdWant, found: "_Found") -> None:
-        for is_anew in (False, True):
+    async def _read_segment(self, cold: ColdWant, found: "_PageBuilder") -> None:
+        for bypass_cache in (False, True):
             try:
-                found.take(*await self._envelopes(cold, DISK_PAGE_BYTES - found.size, is_anew))
+                found.add_entries(
+                    *await self._fetch_entries(cold, DISK_PAGE_BYTES - found.size, bypass_cache)
+                )
             except StoreRefused:
-                # Whoever looks at the tier is to be told, too.
+                # Make the failure visible in the tier's status too.
                 await self._check_store()
                 raise
             except (LogDamaged, ObjectNotFound) as error:
-                # What came over the network may be at fault: once more, nothing kept.
-                if is_anew:
-                    # What the bucket of another log has, or a missing one, says nothing of this log's.
+                # The download may have been corrupted in transit, so retry once without the cache.
+                if bypass_cache:
+                    # A wrong or missing bucket is no evidence that this log's data is corrupt.
                     if why := await self._check_store():
                         raise StoreRefused(why) from error
                     if isinstance(error, ObjectNotFound) and await self._run(
-                        partial(self._pass_over, cold)
+                        partial(self._skip_expired, cold)
                     ):
                         found.end = min(cold.found.last + 1, cold.end)
                         return
                     gap = _gap(cold, error)
-                    found.take_gap(gap.first, gap.end)
-                    self._note_damage(cold, gap)
+                    found.add_gap(gap.first, gap.end)
+                    self._record_corruption(cold, gap)
             else:
                 return
 
-    def _note_damage(self, cold: ColdWant, gap: DamagedRange) -> None:
-        """Counts what a segment has of a partition once, however many reads miss offsets of it."""
+    def _record_corruption(self, cold: ColdWant, gap: DamagedRange) -> None:
+        """Record a corrupt range, counting it once per segment and partition."""
         place = (gap.topic_id, gap.partition, cold.found.first)
         known = self._damaged.get(place)
         if known is not None:
@@ -188,13 +182,13 @@ class ColdReads:
         if len(self._damaged) < DAMAGED_LISTED_MAX:
             self._damaged[place] = gap
 
-    async def _envelopes(
-        self, cold: ColdWant, bytes_max: int, is_anew: bool
+    async def _fetch_entries(
+        self, cold: ColdWant, bytes_max: int, bypass_cache: bool
     ) -> tuple[Body, int, int]:
-        """Envelopes from a segment that begin with what is wanted, the offset after them, and how many they hold."""
+        """Read log entries from one segment. Return them, their end offset and the record count."""
         topic_id, partition, offset, since_ns, _, records_max = cold.want
         first = max(offset, cold.found.first)
-        asked = PageAsked(
+        request = PageRequest(
             prefix=self._prefix.path,
             topic_id=topic_id,
             partition=partition,
@@ -202,28 +196,28 @@ class ColdReads:
             since_ns=since_ns,
             records_max=records_max,
             bytes_max=bytes_max,
-            is_anew=is_anew,
+            bypass_cache=bypass_cache,
         )
-        async with self._places:
-            answer = await self._store.call(
-                "segments.page", msgspec.to_builtins(asked), cold.found.piece, urgency=URGENT
+        async with self._fetch_limit:
+            response = await self._store.call(
+                "segments.page", msgspec.to_builtins(request), cold.found.piece, urgency=URGENT
             )
-        page = msgspec.convert(answer.members, PageFound)
+        page = msgspec.convert(response.members, PageResponse)
         self._count(page.requests, page.fetched_bytes)
         self.stats.kept_reads += page.requests == 0
         if page.ahead is not None:
             self._start(self._read_ahead(page.ahead))
         end = min(page.end, cold.end)
-        return answer.body, end, min(page.records, end - first)
+        return response.body, end, min(page.records, end - first)
 
-    async def _read_ahead(self, place: Place) -> None:
+    async def _read_ahead(self, place: ByteRange) -> None:
         try:
-            answer = await self._store.call("segments.ahead", {"place": place})
+            response = await self._store.call("segments.ahead", {"place": place})
         except SprawlError as error:
-            # Whoever wants it will ask, and be told.
+            # A reader that needs this range will fetch it and get the error.
             _log.debug("read-ahead of %s failed: %s", place[0], error.detail)
         else:
-            found = msgspec.convert(answer.members, dict[str, int])
+            found = msgspec.convert(response.members, dict[str, int])
             self._count(found["requests"], found["fetched_bytes"])
 
     def _count(self, requests: int, fetched_bytes: int) -> None:
@@ -237,8 +231,8 @@ class ColdReads:
         return task
 
 
-class _Found(msgspec.Struct):
-    """A page in the making: everything up to ``end``."""
+class _PageBuilder(msgspec.Struct):
+    """Accumulates the entries and gaps of a page, up to the offset ``end``."""
 
     parts: list[Body]
     gaps: list[tuple[int, int]]
@@ -246,31 +240,31 @@ class _Found(msgspec.Struct):
     size: int = 0
     records: int = 0
 
-    def take(self, envelopes: Body, end: int, records: int) -> None:
-        """Envelopes of a segment."""
+    def add_entries(self, envelopes: Body, end: int, records: int) -> None:
+        """Append log entries read from a segment."""
         self.parts.append(envelopes)
         self.records += records
         self.size += len(envelopes)
         self.end = end
 
-    def take_gap(self, first: int, end: int) -> None:
-        """Offsets that cannot be read."""
+    def add_gap(self, first: int, end: int) -> None:
+        """Append a range of unreadable offsets."""
         self.gaps.append((first, end))
         self.end = end
 
-    def take_parts(self, parts: Parts) -> None:
-        """What follows on disk; where something there is damaged, the next read says so."""
+    def add_disk_parts(self, parts: Parts) -> None:
+        """Append entries read from disk. If any is corrupt, leave them all to the next read."""
         if len(parts.sound) == len(parts.data) and not parts.gaps:
             self.parts += parts.sound
             self.end = parts.end
 
 
-def _page_of(want: Want, found: _Found) -> Page:
+def _page_of(want: Want, found: _PageBuilder) -> Page:
     try:
         parts = [memoryview(part).toreadonly() for part in found.parts]
         return Page(want, found.end, parts, found.gaps, is_cold=True)
     except ValueError as error:
-        # Row groups were checked before they were decoded, so this came from disk or is a defect.
+        # Row groups are verified before decoding, so this is disk corruption or a bug.
         raise LogDamaged(f"topic id {want[0]:x}, partition {want[1]}: {error}") from error
 
 
@@ -279,7 +273,7 @@ def _gap(cold: ColdWant, error: SprawlError) -> DamagedRange:
     end = min(cold.found.last + 1, cold.end)
     first = max(offset, cold.found.first)
     _log.error(
-        "damaged segment: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
+        "corrupt segment: topic id %x, partition %d, offsets %d to %d cannot be read: %s",
         topic_id,
         partition,
         first,

@@ -1,19 +1,18 @@
-"""What the node and its worker process say to each other of a page from the cloud.
+"""The ``segments.page`` messages between ``cold.py`` and ``reading.py`` in the worker process.
 
-Members of ``segments.page``, asked by ``cold.py`` and answered by ``reading.py``; both are of one
-installation. Source: docs/design/cloud.md.
+Both processes run the same version, so the format can change freely.
 """
 
 import msgspec
 
-Place = tuple[str, int, int]
-"""Key, first byte, bytes."""
+ByteRange = tuple[str, int, int]
+"""Object key, start offset and length in bytes."""
 
 
-class PageAsked(msgspec.Struct):
-    """Members of ``segments.page``: what is wanted of the segment that the body describes.
+class PageRequest(msgspec.Struct):
+    """A request for records from the segment whose manifest is in the request body.
 
-    ``records_max``: 0 for no bound. ``is_anew``: nothing that is kept of it may be used.
+    ``records_max`` is 0 for no limit. ``bypass_cache`` discards the segment's cached bytes first.
     """
 
     prefix: str
@@ -23,18 +22,18 @@ class PageAsked(msgspec.Struct):
     since_ns: int
     records_max: int
     bytes_max: int
-    is_anew: bool
+    bypass_cache: bool
 
 
-class PageFound(msgspec.Struct):
-    """Members of its answer; the body is the envelopes.
+class PageResponse(msgspec.Struct):
+    """The response to a page request. The response body holds the log entries.
 
-    ``end`` is the offset after them, ``ahead`` what a reader who goes on will want next, when that is
-    not kept.
+    ``end`` is the offset after them. ``ahead`` is the byte range to prefetch for the next page,
+    unless this read already covered it.
     """
 
     end: int
     records: int
-    ahead: Place | None
+    ahead: ByteRange | None
     requests: int
     fetched_bytes: int

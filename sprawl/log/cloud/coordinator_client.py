@@ -9,7 +9,7 @@ from sprawl.errors import SprawlError, Unavailable
 from sprawl.log.catalogue import Place
 from sprawl.log.cloud.fencing import Fencing
 from sprawl.log.cloud.indexes import ALL_SLOTS
-from sprawl.log.cloud.interfaces import Others
+from sprawl.log.cloud.interfaces import Peers
 from sprawl.log.cloud.permits import Epochs, Sequences
 from sprawl.log.cloud.recorder import Recorder
 
@@ -50,11 +50,11 @@ class CoordinatorClient:
     """
 
     def __init__(
-        self, recorder: Recorder, fencing: Fencing, others: Callable[[], Others | None]
+        self, recorder: Recorder, fencing: Fencing, peers: Callable[[], Peers | None]
     ) -> None:
         self._recorder: Final = recorder
         self._fencing: Final = fencing
-        self._others: Final = others
+        self._peers: Final = peers
         self.assignment: Assignment | None = None
         """None on a standalone node, which uploads whole windows without permits."""
 
@@ -88,10 +88,10 @@ class CoordinatorClient:
 
     def _current_assignment(self) -> Assignment:
         try:
-            others = self._others()
-            if others is None:
+            peers = self._peers()
+            if peers is None:
                 return Assignment({} if self._recorder.epoch is None else ALL_SLOTS)
-            return Assignment(others.uploads(others.node_id), others.home())
+            return Assignment(peers.uploads(peers.node_id), peers.coordinator())
         except Unavailable:
             # A node without a cluster leads no slots.
             return Assignment({})
@@ -99,14 +99,14 @@ class CoordinatorClient:
     async def _call(
         self,
         local: Callable[..., Awaitable[T]],
-        remote: Callable[[Others], Callable[..., Awaitable[T]]],
+        remote: Callable[[Peers], Callable[..., Awaitable[T]]],
         *arguments: object,
     ) -> T:
         try:
-            others = self._others()
-            if others is None or not others.is_elsewhere(0):
-                return await local("" if others is None else others.node_id, *arguments)
-            return await remote(others)(*arguments)
+            peers = self._peers()
+            if peers is None or not peers.is_remote(0):
+                return await local("" if peers is None else peers.node_id, *arguments)
+            return await remote(peers)(*arguments)
         except SprawlError as error:
             raise CoordinatorUnavailable(error.detail, retry_after_s=1) from error
 

@@ -15,7 +15,7 @@ from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.health import Health
 from sprawl.log.cloud.indexes import Indexes
-from sprawl.log.cloud.interfaces import Disk, Engine, Others
+from sprawl.log.cloud.interfaces import Disk, Engine, Peers
 from sprawl.log.cloud.permits import Sequences
 from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler, wait_and_clear
 from sprawl.log.cloud.window_tracker import WindowTracker
@@ -40,7 +40,7 @@ class Expediter:
         windows: Windows,
         indexes: Indexes,
         now_ns: Callable[[], int],
-        others: Callable[[], Others | None],
+        peers: Callable[[], Peers | None],
         is_coordinator: Callable[[], bool],
     ) -> None:
         self._scheduler: Final = scheduler
@@ -52,7 +52,7 @@ class Expediter:
         self._windows: Final = windows
         self._indexes: Final = indexes
         self._now_ns: Final = now_ns
-        self._others: Final = others
+        self._peers: Final = peers
         self._is_coordinator: Final = is_coordinator
         self._wakeup: Final = asyncio.Event()
         self._requested_lsn = 0
@@ -63,7 +63,7 @@ class Expediter:
 
     def request(self, end_lsn: int) -> None:
         """Schedule the windows below ``end_lsn`` for upload, here and on the other leaders."""
-        self._scheduler.notify(plan.Asked(end_lsn))
+        self._scheduler.notify(plan.Requested(end_lsn))
         if end_lsn > self._requested_lsn:
             self._requested_lsn = end_lsn
             self._wakeup.set()
@@ -85,11 +85,13 @@ class Expediter:
         slots = {} if assignment is None else assignment.slots
         ours = {slot: last for slot, last in lasts.items() if slot in slots}
         self._peer_request = ours
-        end_lsn = await self._indexes.look(self._indexes.sealed_until, ours)
+        end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
         if end_lsn is None or end_lsn > self._engine.tail_lsn():
             await self._disk.let_go()
-            end_lsn = await self._indexes.look(self._indexes.sealed_until, ours)
-        self._scheduler.notify(plan.Asked(self._engine.tail_lsn() if end_lsn is None else end_lsn))
+            end_lsn = await self._indexes.query(self._indexes.sealed_until, ours)
+        self._scheduler.notify(
+            plan.Requested(self._engine.tail_lsn() if end_lsn is None else end_lsn)
+        )
         return self._health.error or ""
 
     async def skip_deleted(self) -> None:
@@ -107,16 +109,16 @@ class Expediter:
             slot: last for slot, last in self._peer_request.items() if slot in assignment.slots
         }
         self._peer_request = {}
-        if not await self._indexes.look(self._indexes.cuts, lasts):
+        if not await self._indexes.query(self._indexes.deleted_sequences, lasts):
             return
         self._last_skip_ns = now_ns
         if not self._is_coordinator():
             # Sealing applies the manifest records of this node's own uploads.
             await self._disk.seal_until_now()
-        deleted, end_lsn = await self._indexes.look(self._indexes.gone, lasts)
-        self._scheduler.notify(plan.Asked(end_lsn))
+        deleted, end_lsn = await self._indexes.query(self._indexes.fully_deleted, lasts)
+        self._scheduler.notify(plan.Requested(end_lsn))
         if deleted:
-            if await self._disk.knows_damage():
+            if await self._disk.has_corruption():
                 raise Unavailable(
                     "peers are waiting for messages that this node may have lost to corruption; "
                     "transfer its leadership with sprawlctl cluster drain",
@@ -131,20 +133,16 @@ class Expediter:
         """Ask the other leaders to upload their slots in the oldest requested windows."""
         first_lsn, end_lsn = self._scheduler.mover.covered_lsn, self._requested_lsn
         windows = [one for one in self._windows.all if first_lsn < one.end_lsn <= end_lsn]
-        if (
-            not windows
-            or self._coordinator.assignment is None
-            or (others := self._others()) is None
-        ):
+        if not windows or self._coordinator.assignment is None or (peers := self._peers()) is None:
             return
         lasts: dict[int, int] = {}
         for window in windows[:CLOUD_HURRIED_WINDOWS_MAX]:
-            lasts |= await self._indexes.look(self._indexes.lasts, window)
-        requests = (self._send_request(others, node_id, lasts) for node_id in others.uploaders())
+            lasts |= await self._indexes.query(self._indexes.lasts, window)
+        requests = (self._send_request(peers, node_id, lasts) for node_id in peers.uploaders())
         await asyncio.gather(*map(self._health.attempt, requests))
 
-    async def _send_request(self, others: Others, node_id: str, lasts: Sequences) -> None:
-        if not (reason := await others.hurry(node_id, lasts)):
+    async def _send_request(self, peers: Peers, node_id: str, lasts: Sequences) -> None:
+        if not (reason := await peers.request_upload(node_id, lasts)):
             self._failing_peers.discard(node_id)
         elif node_id not in self._failing_peers:
             self._failing_peers.add(node_id)

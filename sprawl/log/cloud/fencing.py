@@ -14,7 +14,7 @@ import msgspec
 from sprawl.errors import InvalidRequest, LinkBroken, SprawlError
 from sprawl.log.cloud.generations import Location
 from sprawl.log.cloud.history import put_history
-from sprawl.log.cloud.interfaces import Others
+from sprawl.log.cloud.interfaces import Peers
 from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix, object_name
 from sprawl.log.cloud.ownership import POLL_S
 from sprawl.log.cloud.recorder import Recorder
@@ -51,13 +51,13 @@ class Fencing:
         self,
         recorder: Recorder,
         *,
-        others: Callable[[], Others | None],
+        peers: Callable[[], Peers | None],
         is_bound: Callable[[], bool],
         switch_prefix: Callable[[str], Awaitable[None]],
     ) -> None:
         self._recorder = recorder
         self._ownership = recorder.ownership
-        self._others = others
+        self._peers = peers
         self._is_bound = is_bound
         self._switch_prefix = switch_prefix
         # Kept after a failed fork, so that a retry leaves no second partial copy.
@@ -72,7 +72,7 @@ class Fencing:
         await asyncio.gather(_repeat(self._poll), _repeat(self._reconcile))
 
     async def start_fork(self) -> None:
-        """Start copying this cluster's objects to a new prefix. Raises InvalidRequest unless fenced."""
+        """Start copying all objects to a new prefix. Raises InvalidRequest unless fenced."""
         if self._recorder.epoch is None:
             await self.sync(starts_fork=True)
         elif not self.is_forking:
@@ -85,11 +85,11 @@ class Fencing:
 
     async def sync(self, *, starts_fork: bool = False) -> None:
         """On a follower, exchange ownership state with the coordinator."""
-        ownership, others = self._ownership, self._others()
-        if others is None or not others.is_elsewhere(0):
+        ownership, peers = self._ownership, self._peers()
+        if peers is None or not peers.is_remote(0):
             return
         request = _Request(ownership.record, ownership.is_owner, ownership.location, starts_fork)
-        if not (body := await others.sync_ownership(msgspec.msgpack.encode(request))):
+        if not (body := await peers.sync_ownership(msgspec.msgpack.encode(request))):
             return
         response = _decode(body, _Response)
         if await self._learn(response.record) and self._recorder.epoch is None:
@@ -116,7 +116,7 @@ class Fencing:
         return msgspec.msgpack.encode(response)
 
     async def _learn(self, record: OwnerRecord) -> bool:
-        """Apply a peer's record. Return False if one of the two nodes has not copied the log yet."""
+        """Apply a peer's record. Return False if either node has not copied the log yet."""
         if record.history != self._ownership.record.history:
             return False
         await self._ownership.learn(record)
@@ -153,8 +153,8 @@ class Fencing:
         recorder, source, epoch = self._recorder, self._recorder.prefix, self._recorder.epoch
         fork_id = self._fork_id = self._fork_id or secrets.token_hex(16)
         target = cluster_prefix(fork_id)
-        async with recorder.recording:
-            # Drop open grants and finish a partly recorded build, as a new coordinator does.
+        async with recorder.commit_lock:
+            # Drop open permits and finish a partly recorded build, as a new coordinator does.
             recorder.require_leading(epoch)
             recorder.lead(epoch)
             await recorder.catch_up()

@@ -1,10 +1,10 @@
-"""An object store in a local directory: ``file://`` endpoints and development.
+"""An object store in a local directory, for ``file://`` endpoints and development.
 
-In and out: as ``objects.py``. Invariants: an object is a file written and synced under another name
-and then renamed (or linked, when it must be new), and the directories that lead to it are synced,
-so that it is whole or absent after a power cut; a file that was being written is an unfinished
-upload; only ``prepare`` makes the bucket's own directory, so where a share is gone nothing is put.
-Layout: ``<path>/<bucket>/<key>``, and ``.uploads/`` beside the keys.
+Objects are stored at ``<path>/<bucket>/<key>``. Each is written and fsynced in ``.uploads/``, then
+renamed (or hard-linked, for create-only puts), and its directories are fsynced. After a power loss
+an object is therefore complete or absent.
+
+Only ``prepare`` creates the bucket directory, so writes fail if a network share is unmounted.
 """
 
 import contextlib
@@ -45,18 +45,18 @@ _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EISDIR})
 
 
 class FolderStore:
-    """Objects as files; ``prepare`` makes the directory."""
+    """Implements ``Store`` with one file per object."""
 
     def __init__(self, place: StorePlace) -> None:
         self._shown = place.shown
         self._root = Path(place.folder) / place.bucket
         self._uploads = self._root / _UPLOADS
 
-    def prepare(self, deadline: Deadline, *, may_make: bool = True) -> None:
-        """Makes the directories, and writes a file to see that it can; or only looks."""
-        self._require_time(deadline)
-        with self._translated("make its directory"):
-            if not may_make:
+    def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
+        """Create the directories and test a write. Without ``may_create``, only check existence."""
+        self._check_deadline(deadline)
+        with self._translated("create its directory"):
+            if not may_create:
                 if not self._root.is_dir():
                     raise ObjectNotFound(f"no directory {self._root}")
                 return
@@ -65,19 +65,19 @@ class FolderStore:
             _write(probe, b"")
             probe.unlink()
 
-    def try_out(self, deadline: Deadline) -> None:
-        """Looks at the rights alone: the directory may belong below one that has to be empty yet."""
-        self._require_time(deadline)
-        with self._translated("make its directory"):
+    def check_creatable(self, deadline: Deadline) -> None:
+        """Check permissions without creating anything: a parent may have to stay empty for now."""
+        self._check_deadline(deadline)
+        with self._translated("create its directory"):
             require_writable(self._uploads)
 
     def put(
         self, key: str, data: Bytes, deadline: Deadline, *, create_only: bool = False
     ) -> ObjectInfo:
-        """Writes, syncs and renames."""
+        """Store an object atomically and durably."""
         require_key(key)
         require_size(key, data)
-        self._require_time(deadline)
+        self._check_deadline(deadline)
         path = self._root / key
         with self._translated(f"put {key}"):
             _make_folders(path.parent, below=self._root)
@@ -89,7 +89,9 @@ class FolderStore:
                     try:
                         os.link(written, path)
                     except FileExistsError as error:
-                        raise ObjectExists(f"object {key} is at {self._shown} already") from error
+                        raise ObjectExists(
+                            f"object {key} already exists at {self._shown}"
+                        ) from error
                 else:
                     written.replace(path)
             finally:
@@ -100,17 +102,17 @@ class FolderStore:
     def get(
         self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
     ) -> bytes:
-        """Reads the range."""
+        """Read a byte range of an object."""
         require_key(key)
-        self._require_time(deadline)
+        self._check_deadline(deadline)
         with self._translated(f"get {key}", key), (self._root / key).open("rb") as file:
             file.seek(start)
             return file.read(-1 if length is None else length)
 
     def head(self, key: str, deadline: Deadline) -> ObjectInfo:
-        """Looks at the file."""
+        """Return an object's metadata."""
         require_key(key)
-        self._require_time(deadline)
+        self._check_deadline(deadline)
         with self._translated(f"head {key}", key):
             path = self._root / key
             if path.is_dir():
@@ -120,9 +122,9 @@ class FolderStore:
     def page(
         self, prefix: str, deadline: Deadline, *, after: str = "", limit: int = OBJECTS_PAGE_MAX
     ) -> list[ObjectInfo]:
-        """Walks the directory that the prefix names and sorts what is there."""
+        """List up to ``limit`` objects under ``prefix`` with keys after ``after``, in key order."""
         assert 0 < limit <= OBJECTS_PAGE_MAX
-        self._require_time(deadline)
+        self._check_deadline(deadline)
         if folder := prefix.rpartition("/")[0]:
             require_key(folder)
         found: list[ObjectInfo] = []
@@ -131,15 +133,15 @@ class FolderStore:
             for key in keys:
                 if len(found) == limit:
                     break
-                # What vanished since it was seen is not there.
+                # Skip files that were deleted during the walk.
                 with contextlib.suppress(FileNotFoundError):
                     found.append(_info(key, (self._root / key).stat()))
         return found
 
     def delete(self, key: str, deadline: Deadline) -> None:
-        """Removes the file; its directories stay."""
+        """Delete an object if it exists, leaving its directories in place."""
         require_key(key)
-        self._require_time(deadline)
+        self._check_deadline(deadline)
         with self._translated(f"delete {key}"):
             try:
                 (self._root / key).unlink()
@@ -150,9 +152,9 @@ class FolderStore:
             sync_folder((self._root / key).parent)
 
     def uploads(self, prefix: str, deadline: Deadline) -> list[Upload]:
-        """Files that were being written; their keys are not known, so each prefix shows all."""
+        """List all temporary files. Their target keys are unknown, so ``prefix`` is ignored."""
         del prefix
-        self._require_time(deadline)
+        self._check_deadline(deadline)
         found: list[Upload] = []
         with self._translated("list unfinished uploads"):
             if not self._uploads.exists():
@@ -163,15 +165,15 @@ class FolderStore:
         return found
 
     def abort(self, upload: Upload, deadline: Deadline) -> None:
-        """Removes the file."""
-        self._require_time(deadline)
+        """Delete the temporary file of an unfinished upload."""
+        self._check_deadline(deadline)
         if "/" in upload.upload_id or upload.upload_id in ("", ".", ".."):
-            raise StoreRefused(f"no upload is called {upload.upload_id!r}")
+            raise StoreRefused(f"invalid upload id {upload.upload_id!r}")
         with self._translated("abort an upload"):
             (self._uploads / upload.upload_id).unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Nothing is held open."""
+        """Do nothing: this store keeps no files open."""
 
     def _keys(self, prefix: str) -> Iterator[str]:
         top = self._root / prefix.rpartition("/")[0]
@@ -181,9 +183,9 @@ class FolderStore:
             for file in files:
                 yield (Path(folder) / file).relative_to(self._root).as_posix()
 
-    def _require_time(self, deadline: Deadline) -> None:
+    def _check_deadline(self, deadline: Deadline) -> None:
         if deadline.has_passed:
-            raise StoreUnreachable(f"the object store {self._shown} was not asked: no time is left")
+            raise StoreUnreachable(f"deadline exceeded before the request to {self._shown}")
 
     @contextlib.contextmanager
     def _translated(self, what: str, key: str = "") -> Iterator[None]:
@@ -222,7 +224,7 @@ def _write(path: Path, data: Bytes) -> None:
 
 
 def _make_folders(path: Path, below: Path | None = None) -> None:
-    """Makes the folder and what leads to it from ``below`` on, and syncs each name that is new."""
+    """Create a directory and its missing parents durably. ``below`` must already exist."""
     if path.is_dir():
         return
     if path == below:

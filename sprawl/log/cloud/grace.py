@@ -1,7 +1,7 @@
 """Grace periods before objects are deleted (docs/design/cloud.md, Deletion).
 
 A released segment stays in place, where a copy of this cluster can still read it. An aborted upload
-moves to the trash instead, because queries would see its messages twice once they are uploaded again.
+moves to the trash instead, because queries would see its messages twice after the retry.
 """
 
 import asyncio
@@ -19,14 +19,14 @@ from sprawl.log.store import LogStore, counter, counter_of
 RELEASED_GRACE_S: Final = 86_400
 ABORTED_GRACE_S: Final = 86_400
 
-# Followed by a segment key; the time at which this node first saw that nobody can read the segment.
+# Followed by a segment key; the time at which this node first saw it without readable records.
 _RELEASED_STATE: Final = b"released:"
 
 
 async def due_segments(
     store: LogStore, disk: Disk, released: Collection[str], now_ns: int
 ) -> list[str]:
-    """Start the grace period of newly released segments, and return those whose period has ended."""
+    """Start the grace period of newly released segments. Return those whose period has ended."""
 
     def load() -> dict[bytes, int]:
         return {name: counter_of(name, value) for name, value in store.state_iter(_RELEASED_STATE)}

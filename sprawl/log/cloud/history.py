@@ -1,9 +1,4 @@
-"""Whose the objects in a bucket are.
-
-In: a store, the prefix of a cluster, what the log says of its bucket. Out: nothing, or an error that
-names what a person has to change. Invariant: a look makes or puts nothing on either side, but for the S3 bucket
-of a log that has nothing in it yet. Source: docs/design/cloud.md, First contact.
-"""
+"""Read and write the history marker, which identifies the log that owns a prefix."""
 
 import re
 from typing import Final
@@ -17,50 +12,51 @@ from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import RemoteStore
 
 CLAIM: Final = re.compile(r"[0-9a-f]{64}")
-"""What nodes tell each other of a bucket: a cluster id and a history."""
+"""The format of a claim: a cluster id followed by a history id, in hex."""
 
 _ID_LENGTH: Final = 32
 
 
-async def look(remote: RemoteStore, cluster_id: str, claim: Claim) -> None:
-    """Asks whether a node may have its cloud tier here, before it starts.
+async def check_before_start(remote: RemoteStore, cluster_id: str, claim: Claim) -> None:
+    """Check before startup that this log may use the bucket.
 
-    ``cluster_id`` is empty for a directory that is not there yet. A bucket that is missing has to be one
-    that can be made, while the log has nothing in it. Raises StoreRefused, StartError, and what a call raises
-    that got no sound answer.
+    ``cluster_id`` is empty if the data directory does not exist yet. A missing bucket is accepted
+    if the log has no segments and the bucket can be created. Creating a missing S3 bucket is the
+    only possible side effect. Raises StartError or a store error.
     """
     prefix = cluster_prefix(claim.cluster_id or cluster_id)
     try:
-        await remote.prepare(may_make=False)
-        # Which objects are those of a replica that waits, only its cluster can tell.
+        await remote.prepare(may_create=False)
+        # A replica that is not bound yet learns its prefix from the cluster.
         if cluster_id and not claim.is_waiting:
             await require_history(remote, prefix, claim.history, claim.heir_of)
     except ObjectNotFound:
         if claim.has_segments and not claim.is_waiting:
-            raise lost(remote.place, prefix) from None
-        # The right to make it may lack.
-        await remote.try_out()
+            raise missing_history_error(remote.place, prefix) from None
+        # The credentials may lack the permission to create the bucket.
+        await remote.check_creatable()
 
 
 async def require_history(
-    remote: RemoteStore, prefix: str, history: str, heir_of: str = ""
+    remote: RemoteStore, prefix: str, history: str, predecessor: str = ""
 ) -> None:
-    """Raises StartError when the objects are of another log, ObjectNotFound when they are of none.
+    """Raise StartError if another log owns the prefix, or ObjectNotFound if it has no marker.
 
-    ``heir_of`` is the log whose objects may become this one's; empty: none.
+    The history id ``predecessor``, if given, is accepted too because this log may take over from
+    it.
     """
-    found = await history_of(remote, prefix)
-    if not found or found not in {history, heir_of}:
+    found = await read_history(remote, prefix)
+    if not found or found not in {history, predecessor}:
         raise StartError(
             f"bucket {remote.place.bucket} at {remote.place.shown} holds objects of another log "
-            f"under {prefix}: use another bucket, or an empty data directory, to join the nodes that use "
-            "this one now; where none does, make it with sprawlctl tier restore",
+            f"under {prefix}: use another bucket, or join the cluster that uses this one with an "
+            "empty data directory; if that cluster is gone, run sprawlctl tier restore",
             location="MINIO_ENDPOINT",
         )
 
 
-async def history_of(remote: RemoteStore, prefix: str) -> str:
-    """Which log the objects are of, empty when that cannot be read. Raises ObjectNotFound when nothing says so."""
+async def read_history(remote: RemoteStore, prefix: str) -> str:
+    """Return a prefix's history id, or "" if its marker is malformed. Raises ObjectNotFound."""
     data = await remote.get(prefix + HISTORY_KEY)
     try:
         return str(orjson.loads(data)["history"])
@@ -71,7 +67,7 @@ async def history_of(remote: RemoteStore, prefix: str) -> str:
 async def put_history(
     remote: RemoteStore, cluster_id: str, history: str, *, create_only: bool = True
 ) -> bool:
-    """Notes whose the objects below a cluster id are; False when that is noted already."""
+    """Write a cluster's history marker. With ``create_only``, return False if one exists."""
     note = {"version": 1, "cluster_id": cluster_id, "history": history}
     key = cluster_prefix(cluster_id) + HISTORY_KEY
     try:
@@ -81,16 +77,16 @@ async def put_history(
     return True
 
 
-def claim_parts(claim: str) -> tuple[str, str]:
-    """Cluster id and history of a claim; both empty of an empty one."""
+def split_claim(claim: str) -> tuple[str, str]:
+    """Split a claim into its cluster id and history id. Both are empty for an empty claim."""
     return claim[:_ID_LENGTH], claim[_ID_LENGTH:]
 
 
-def lost(place: StorePlace, prefix: str) -> StartError:
-    """The bucket has nothing of a log that has segments there, or that others hold, too."""
+def missing_history_error(place: StorePlace, prefix: str) -> StartError:
+    """Return the error for a bucket that lacks the history marker that this log expects."""
     return StartError(
-        f"bucket {place.bucket} at {place.shown} is not the one of this log: it has no "
-        f"{prefix}{HISTORY_KEY}; name the right one with SPRAWL_S3_BUCKET and "
-        "MINIO_ENDPOINT, or bring its objects back",
+        f"bucket {place.bucket} at {place.shown} does not belong to this log: it has no "
+        f"{prefix}{HISTORY_KEY}; check SPRAWL_S3_BUCKET and MINIO_ENDPOINT, "
+        "or restore the bucket's objects",
         location="SPRAWL_S3_BUCKET",
     )

@@ -1,8 +1,4 @@
-"""What the indexes of the local windows say of slots, for moves.
-
-In: windows, what the manifests name. Out: topics, slot sequences, log positions. Invariant: nothing changes, but that
-a damaged index is built again. Its looks block: ``look`` runs them on a thread. Source: docs/design/cloud.md.
-"""
+"""Query the indexes of local windows for the slots and topics that need uploading."""
 
 import asyncio
 from collections.abc import Callable, Collection
@@ -25,10 +21,10 @@ from sprawl.log.store import LogStore
 from sprawl.log.windows import IndexDamaged, Window, Windows, newest_sequences
 
 ALL_SLOTS: Final[Epochs] = dict.fromkeys(range(SLOTS_COUNT), 0)
-"""What a node leads that holds the log without others."""
+"""The slots and epochs that a standalone node leads."""
 
-OWN_IDS_MAX: Final = 3
-"""Topic ids up to this one are the log's own."""
+INTERNAL_TOPIC_ID_MAX: Final = 3
+"""The highest id of an internal topic."""
 
 _PARTITION_ORDER: Final = b"\x01"
 
@@ -37,7 +33,7 @@ T = TypeVar("T")
 
 
 class Indexes:
-    """Those of one log; each look raises IndexDamaged."""
+    """Read-only index queries. They block and can raise IndexDamaged; run them with ``query``."""
 
     def __init__(self, store: LogStore, windows: Windows, catalogue: Catalogue, disk: Disk) -> None:
         self._store: Final = store
@@ -45,23 +41,26 @@ class Indexes:
         self._catalogue: Final = catalogue
         self._disk: Final = disk
 
-    async def look(self, look: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """What a thread finds in the indexes of windows; one that is damaged is built again."""
+    async def query(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run a query on a thread. If an index is corrupt, rebuild it and retry once."""
         try:
-            return await asyncio.to_thread(look, *args, **kwargs)
+            return await asyncio.to_thread(function, *args, **kwargs)
         except IndexDamaged as error:
-            await self._disk.has_whole_index(error.window)
-            return await asyncio.to_thread(look, *args, **kwargs)
+            await self._disk.verify_index(error.window)
+            return await asyncio.to_thread(function, *args, **kwargs)
 
     def window_ends(self, places: Collection[Place]) -> dict[Place, int]:
-        """The end of the window that has each place; 0 where none has."""
+        """Map each (slot, sequence) to the end LSN of the window containing it, or to 0."""
         newest = (
             (window.end_lsn, newest_sequences(self._store, window)) for window in self._windows.all
         )
         return window_ends(places, partial(cut_sequence, self._store), newest)
 
     def sealed_until(self, lasts: Sequences) -> int | None:
-        """Where the windows end that have what the cloud lacks of some slots; None while some of it is in no window."""
+        """Return the end LSN of the windows needed to upload each slot up to ``lasts``.
+
+        Return 0 if nothing needs uploading, or None if some of the data is not sealed yet.
+        """
         places = [
             (slot, last)
             for slot, last in lasts.items()
@@ -79,37 +78,45 @@ class Indexes:
                 return window
         return None
 
-    def cuts(self, lasts: Sequences) -> dict[int, int]:
-        """Up to which sequence slots were cut or cleaned away, of those that were and whose cover is below ``lasts``."""
+    def deleted_sequences(self, lasts: Sequences) -> dict[int, int]:
+        """Return the highest locally deleted sequence of each slot not uploaded up to ``lasts``.
+
+        Slots from which retention and cleaning have deleted nothing are omitted.
+        """
         behind = (slot for slot, last in lasts.items() if self._catalogue.cover(slot) < last)
         return {slot: cut for slot in behind if (cut := cut_sequence(self._store, slot)) >= 0}
 
-    def gone(self, lasts: Sequences) -> tuple[dict[int, int], int]:
-        """The sequences of such slots up to which no message is left to move, and where the windows end that have the next of the others.
+    def fully_deleted(self, lasts: Sequences) -> tuple[dict[int, int], int]:
+        """Find the slots whose remaining messages up to ``lasts`` were all deleted before upload.
 
-        Cleaning leaves messages in a window, and older windows as they are: what it names is not gone for that.
+        Return those entries of ``lasts``, and the LSN up to which windows must be uploaded next for
+        the partly deleted slots. Cleaning can leave older messages in place, so the highest deleted
+        sequence alone proves nothing.
         """
-        cuts, end_lsn = self.cuts(lasts), 0
-        gone: list[int] = []
+        deleted_sequences, end_lsn = self.deleted_sequences(lasts), 0
+        fully_deleted: list[int] = []
         for window in self._windows.all:
-            if not cuts:
+            if not deleted_sequences:
                 break
-            # A missing piece of the index would hide messages.
+            # An incomplete index would hide messages.
             self._windows.verify_window_index(window)
-            newest, unmoved = newest_sequences(self._store, window), self.lasts(window, cuts)
-            for slot in cuts.keys() & newest.keys():
-                is_beyond = lasts[slot] <= cuts[slot] < newest[slot]
-                if slot in unmoved and not is_beyond:
+            newest, pending = (
+                newest_sequences(self._store, window),
+                self.lasts(window, deleted_sequences),
+            )
+            for slot in deleted_sequences.keys() & newest.keys():
+                is_beyond = lasts[slot] <= deleted_sequences[slot] < newest[slot]
+                if slot in pending and not is_beyond:
                     end_lsn = window.end_lsn
-                    del cuts[slot]
+                    del deleted_sequences[slot]
                 elif lasts[slot] <= newest[slot]:
-                    gone.append(slot)
-                    del cuts[slot]
-        gone += [slot for slot, cut in cuts.items() if lasts[slot] <= cut]
-        return {slot: lasts[slot] for slot in gone}, end_lsn
+                    fully_deleted.append(slot)
+                    del deleted_sequences[slot]
+        fully_deleted += [slot for slot, cut in deleted_sequences.items() if lasts[slot] <= cut]
+        return {slot: lasts[slot] for slot in fully_deleted}, end_lsn
 
     def lasts(self, window: Window, slots: Epochs = ALL_SLOTS) -> dict[int, int]:
-        """The newest sequence in a window of those slots that have messages there, and no cover over them."""
+        """Return the last sequence of each of ``slots`` with messages to upload in a window."""
         newest = newest_sequences(self._store, window)
         return {
             slot: newest[slot]
@@ -118,8 +125,10 @@ class Indexes:
         }
 
     def topics(self, first_lsn: int) -> set[tuple[int, int]]:
-        """Id and slot of each topic that has messages in a window."""
+        """Return (topic id, slot) for each user topic with messages in a window."""
         found: set[tuple[int, int]] = set()
         for _, value in self._store.index_iter(first_lsn.to_bytes(8, "big") + _PARTITION_ORDER):
-            found |= {(one[0], one[2]) for one in last_entries(value) if one[0] > OWN_IDS_MAX}
+            found |= {
+                (one[0], one[2]) for one in last_entries(value) if one[0] > INTERNAL_TOPIC_ID_MAX
+            }
         return found

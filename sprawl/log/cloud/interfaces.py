@@ -1,7 +1,4 @@
-"""What the cloud tier needs of the rest of a node: its engine, its disk tier, the other nodes.
-
-In: nothing. Out: protocols. Source: docs/design/cloud.md.
-"""
+"""The interfaces that the cloud tier needs from the engine, the disk tier and the cluster."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -12,44 +9,44 @@ from sprawl.log.maintenance import Lost
 from sprawl.log.retention import ColdSpan, Expiring
 from sprawl.log.windows import Window
 
-Stand = tuple[int, int, int, int, int, int]
-"""Slot, two epochs, the sequence behind its newest envelope, behind what is synced, behind what is committed."""
+ReplicaPosition = tuple[int, int, int, int, int, int]
+"""Slot, current epoch, last entry's epoch, and the appended, synced and committed end sequences."""
 
 Records = Sequence[tuple[bytes, bytes | None]]
-"""Keys and values of ``$sys.manifest``; without a value a key is taken back."""
+"""Keys and values for ``$sys.manifest``. A value of None is a tombstone."""
 
 
-class Stands(Protocol):
-    """How the slots stand that other nodes hold, too."""
+class ReplicaPositions(Protocol):
+    """Reports this replica's log position in each replicated slot."""
 
-    def __call__(self, slots: Sequence[int] | None = None) -> Sequence[Stand]:
-        """All of them, or some."""
+    def __call__(self, slots: Sequence[int] | None = None) -> Sequence[ReplicaPosition]:
+        """Return the positions of ``slots``, or of all slots if None."""
 
 
 class Engine(Expiring, Protocol):
-    """What moving needs of the engine; its methods may be called on any thread."""
+    """The engine methods that the cloud tier uses. They are thread-safe."""
 
     def tail_lsn(self) -> int:
-        """Where memory begins."""
+        """Return the oldest LSN that is still in memory."""
 
     def shared_lsn(self) -> int:
-        """Below this all replicas have what this node leads."""
+        """Return the LSN below which all replicas have the entries of this node's slots."""
 
     def settled_lsn(self) -> int:
-        """What lies below is synced, and a majority has it where several nodes hold it; or it is void."""
+        """Return the LSN below which every entry is either synced and committed, or truncated."""
 
     def record_manifests(
         self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
     ) -> int:
-        """Appends records of ``$sys.manifest``; the log position after them."""
+        """Append records to a slot of ``$sys.manifest``, and return the LSN after them."""
 
     def topics_for_segment(
         self, ids: Sequence[int]
     ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
-        """Names and lifetimes of topics."""
+        """Return the id, name and TTL history of each topic."""
 
     def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
-        """Records of topics as they are now."""
+        """Return the current state record of each topic."""
 
     def export_topics(
         self, after: tuple[int, int] | None, limit: int
@@ -57,105 +54,114 @@ class Engine(Expiring, Protocol):
         """List one page of topic records with their partitions' offsets."""
 
     def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Whether records that end there can still be read, as far as offsets tell."""
+        """Return whether records before offset ``end`` are still retained, ignoring TTLs."""
 
     def is_cold(self, topic_id: int, partition: int) -> bool:
-        """Whether the cloud alone has the oldest of a partition."""
+        """Return whether a partition's oldest records exist only in the bucket."""
 
     def last_expiry(self, data: bytes) -> int | None:
-        """When the last record of an envelope is over; None for never."""
+        """Return when the last record of a log entry expires, or None if it never does."""
 
     def kept_until(self, since_ns: int, until_ns: int) -> int:
-        """When what was appended at ``since_ns`` and expires at ``until_ns`` may go."""
+        """Return the earliest deletion time for data appended and expiring at the given times."""
 
     def pass_over_cold(self, spans: Sequence[ColdSpan]) -> None:
-        """Raises low offsets over what lies in the cloud alone."""
+        """Advance log start offsets past ranges that exist only in the bucket."""
 
 
 class Disk(Protocol):
-    """What moving needs of the disk tier."""
+    """The disk tier methods that the cloud tier uses."""
 
     @property
     def is_replica(self) -> bool:
-        """Whether other nodes hold the log, too."""
+        """Whether the log is replicated."""
 
-    async def has_whole_index(self, window: Window) -> bool:
-        """Whether the index of a window is whole; one that is not is built again."""
+    async def verify_index(self, window: Window) -> bool:
+        """Return whether a window's index was intact. A corrupt index is rebuilt."""
 
-    def whole(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
-        """Inside of it the window that begins there has all that it had shed of some slots. Raises Unavailable."""
+    def unpruned(self, first_lsn: int, slots: Iterable[int]) -> AbstractAsyncContextManager[None]:
+        """Fetch a window's pruned batches for ``slots`` and keep them while the context is open.
 
-    async def knows_damage(self) -> bool:
-        """Whether it has met damage, since the start or before."""
+        Raises Unavailable if peers cannot supply them.
+        """
+
+    async def has_corruption(self) -> bool:
+        """Return whether corruption was found in the log, in this run or an earlier one."""
 
     async def durable(self, end_lsn: int) -> None:
-        """Returns once the disk has everything below a position."""
+        """Wait until everything below ``end_lsn`` is on disk."""
 
     async def put_states(self, states: dict[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
-        """Puts named states; synced on return."""
+        """Write and delete state entries, and fsync."""
 
     async def write_lows(self) -> None:
-        """Makes the low offsets durable."""
+        """Persist the log start offsets."""
 
     async def hand_over(self, window: Window, lost: Lost | None = None) -> None:
-        """Lets the oldest window go to the cloud, and what is lost by that; nothing when it is gone already."""
+        """Drop the oldest window after its upload, unless it is already gone.
+
+        ``lost`` returns the offset ranges that no tier will have afterwards.
+        """
 
     async def let_go(self) -> None:
-        """Lets memory go of everything that it has now."""
+        """Evict everything that is currently in the memory tier."""
 
     async def seal_until_now(self) -> int:
-        """Has all in windows that was appended until now, once that is committed; where they end."""
+        """Seal everything appended so far, once it is committed. Return the sealed end LSN."""
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """The batch that begins at an offset; empty where it is not there any more, or damaged."""
+        """Read the log entry that starts at an offset. Empty if it is deleted or corrupt."""
 
 
-class Others(Protocol):
-    """The other nodes of the cluster; each method raises SprawlError while one does not answer."""
+class Peers(Protocol):
+    """The cluster view and RPCs to other nodes. A failed RPC raises SprawlError."""
 
     @property
     def node_id(self) -> str:
-        """Of this node."""
+        """This node's id."""
 
     @property
     def cluster_id(self) -> str:
-        """Of the cluster, as it was agreed on."""
+        """The cluster id committed by the metadata Raft group."""
 
-    def is_elsewhere(self, slot: int) -> bool:
-        """Whether this node does not lead a slot."""
+    def is_remote(self, slot: int) -> bool:
+        """Return True unless this node leads the slot."""
 
-    def home(self) -> tuple[str | None, int]:
-        """Who leads slot 0, and under which epoch."""
+    def coordinator(self) -> tuple[str | None, int]:
+        """Return the node id and epoch of the coordinator, the leader of slot 0."""
 
     def uploads(self, node_id: str) -> Epochs:
-        """The slots that a node moves to the cloud."""
+        """Return the slots that a node is responsible for uploading."""
 
     def uploaders(self) -> Sequence[str]:
-        """The other nodes that move slots."""
+        """Return the ids of the other nodes that upload slots."""
 
     async def grant(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """``Recorder.grant`` of the home."""
+        """Call ``Recorder.grant`` on the coordinator."""
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
-        """``Recorder.announce`` of the home."""
+        """Call ``Recorder.announce`` on the coordinator."""
 
     async def commit(self, number: int) -> bool:
-        """``Recorder.commit`` of the home."""
+        """Call ``Recorder.commit`` on the coordinator."""
 
-    async def hurry(self, node_id: str, lasts: Sequences) -> str:
-        """``CloudTier.hurry`` of another node."""
+    async def request_upload(self, node_id: str, lasts: Sequences) -> str:
+        """Ask a peer to upload its slots up to ``lasts`` now. Return its upload error, or ""."""
 
     async def sync_ownership(self, body: bytes) -> bytes:
         """Call ``Fencing.handle_sync`` on the coordinator. Empty if its version has no fencing."""
 
-    async def sights(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
-        """``Pledge.sight`` of all other members but those without a disk tier; of one that does not tell, why."""
+    async def bucket_statuses(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
+        """Return the bucket status of each peer with a disk tier, or why it is unavailable.
+
+        Peers that find ``claim`` in their bucket bind to it first.
+        """
 
     async def record(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Has records appended to slots that others lead; a majority has them on return."""
+        """Append manifest records to slots led by other nodes, and wait until they commit."""
 
     async def ends(self) -> Mapping[int, int]:
-        """The sequence behind what a majority has by now, of each slot that another node leads."""
+        """Return the committed end sequence of each slot that another node leads."""
 
     async def envelope(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """A batch that cannot be read here; empty where nobody can read it."""
+        """Fetch a locally unreadable log entry from a peer. Empty if no peer can read it."""

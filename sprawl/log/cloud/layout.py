@@ -1,8 +1,7 @@
-"""Where objects lie in a bucket.
+"""Object key layout of a bucket.
 
-In: a cluster's id, keys of segments. Out: keys. Invariants: a key follows from what the object
-covers; what query engines read lies under ``data/``, ours under ``_sprawl/``, which they pass over.
-Source: docs/design/cloud.md.
+A segment's key is derived from the log ranges it contains. Segments are under ``data/``. Internal
+objects are under ``_sprawl/``, which query engines ignore. See docs/design/cloud.md.
 """
 
 import re
@@ -13,13 +12,13 @@ from typing import Final
 from sprawl.errors import ObjectDamaged
 
 ROOT_PREFIX: Final = "sprawl/"
-"""What every key of ours begins with."""
+"""The prefix of every key that Sprawl writes."""
 
 HISTORY_KEY: Final = "_sprawl/history"
-"""Which log the objects of a cluster id are of."""
+"""The marker that identifies the log owning a cluster's prefix."""
 
 SUBSCRIPTIONS_KEY: Final = "_sprawl/subscriptions"
-"""What subscriptions and groups had settled when the newest window was built."""
+"""The progress of subscriptions and consumer groups at the time of the latest build."""
 
 DATA_PREFIX: Final = "data/"
 MANIFESTS_PREFIX: Final = "_sprawl/manifest/"
@@ -40,59 +39,59 @@ _LENGTH: Final = struct.Struct("<I")
 
 
 def cluster_prefix(cluster_id: str) -> str:
-    """What every key of a cluster begins with; several may share a bucket."""
+    """Return a cluster's key prefix. Several clusters can share a bucket."""
     return f"{ROOT_PREFIX}{cluster_id}/"
 
 
 def segment_name(key: str) -> str:
-    """``{cover}-{part}`` of a segment's key."""
+    """Extract ``{build}-{part}`` from a segment key."""
     match = _parsed(key)
     return f"{match['cover']}-{match['part']}"
 
 
 def build_name(key: str) -> str:
-    """``{cover}`` of a segment's key."""
+    """Extract the build name from a segment key."""
     return _parsed(key)["cover"]
 
 
 def object_name(key: str) -> str:
-    """``{cover}-{part}`` or ``{cover}`` of any object of a build; empty for other keys."""
+    """Extract ``{build}-{part}`` or ``{build}`` from the key of a build object, or return ""."""
     match = _OF_BUILD.fullmatch(key)
     return "" if match is None else match["name"]
 
 
 def object_day(key: str) -> str:
-    """The day of such an object, as ``YYYY-MM-DD``; empty for other keys."""
+    """Extract the ``YYYY-MM-DD`` date from the key of a build object, or return ""."""
     match = _OF_BUILD.fullmatch(key)
     return "" if match is None else match["day"]
 
 
 def manifest_key(key: str) -> str:
-    """Where the copy of a segment's manifest lies."""
+    """Return the key of the manifest for a segment key."""
     match = _parsed(key)
     return f"{MANIFESTS_PREFIX}{match['day']}/{match['cover']}-{match['part']}"
 
 
 def topics_key(key: str) -> str:
-    """Where the topics of a segment's build lie."""
+    """Return the key of the build's topic configurations for a segment key."""
     match = _parsed(key)
     return f"{TOPICS_PREFIX}{match['day']}/{match['cover']}"
 
 
 def pack_values(values: Iterable[bytes]) -> bytes:
-    """Values with their lengths before them."""
+    """Concatenate values, each prefixed with its length."""
     return b"".join(_LENGTH.pack(len(value)) + value for value in values)
 
 
 def unpack_values(data: bytes) -> Iterator[bytes]:
-    """The values of ``pack_values``; ObjectDamaged when they do not fill ``data``."""
+    """Decode the output of ``pack_values``. Raises ObjectDamaged if it is truncated."""
     at = 0
     while at < len(data):
         end = at + _LENGTH.size
         if end <= len(data):
             end += _LENGTH.unpack_from(data, at)[0]
         if end > len(data):
-            raise ObjectDamaged(f"values of {len(data)} bytes end inside of one at byte {at}")
+            raise ObjectDamaged(f"truncated value at byte {at} of {len(data)}")
         yield data[at + _LENGTH.size : end]
         at = end
 
@@ -100,5 +99,5 @@ def unpack_values(data: bytes) -> Iterator[bytes]:
 def _parsed(key: str) -> re.Match[str]:
     match = _SEGMENT.fullmatch(key)
     if match is None:
-        raise ObjectDamaged(f"{key!r} is no key of a segment")
+        raise ObjectDamaged(f"{key!r} is not a segment key")
     return match

@@ -22,11 +22,11 @@ class MetadataSnapshot(msgspec.Struct, frozen=True):
     """Topics, offsets and subscriptions as the coordinator saw them."""
 
     covers: dict[int, int]
-    """Last uploaded sequence of each slot. An upload that goes further is newer than the snapshot."""
+    """Last uploaded sequence of each slot. An upload beyond it is newer than the snapshot."""
     topics: dict[bytes, bytes]
     """Records of ``$sys.topics``, including deleted topics that can still be undeleted."""
     offsets: list[tuple[int, int, int, int]]
-    """Topic id, partition, log start offset and a lower bound of the end offset, unless both are 0."""
+    """Topic id, partition, log start offset and minimum end offset, unless both are 0."""
     subscriptions: dict[bytes, bytes]
     """Records of ``$sys.subscriptions``."""
     taken_ns: int

@@ -1,12 +1,13 @@
-"""Which windows go to the cloud tier, in which steps, and what is cleared away there.
+"""The state machine that plans uploads, window drops and bucket cleanup. No I/O, no clock.
 
-In: events (a window was sealed, a step is done or failed, time) with the node's time in nanoseconds.
-Out: effects that a host performs, one at a time; it reports each back before the next is given.
-Invariants: a window is dropped only after every object of its build was read back and found equal
-and its manifest records are durable, or when it was covered before; nothing is remembered that a
-crash could lose: the same window is simply moved again. Of several nodes that hold the log each moves the
-slots that it leads, oldest window first, and all drop what is covered; the home alone removes, first of all
-what earlier ones left. No I/O, no clock. Source: docs/design/cloud.md.
+The driver passes in events, performs one effect at a time, and reports each result.
+
+- A window is dropped only once it is covered: its objects were read back and its manifest records
+  are durable.
+- No state needs to survive a crash. An interrupted window is uploaded again.
+- In a cluster, each node uploads the slots it leads, oldest window first, and all nodes drop
+  covered windows.
+- Only the coordinator cleans up the bucket, starting with its predecessors' leftovers.
 """
 
 import sys
@@ -35,9 +36,9 @@ from sprawl.log.cloud.objects import ObjectInfo, Upload
 
 
 class LocalWindow(Struct, frozen=True):
-    """A sealed window of the local log, ``[first_lsn, end_lsn)``; times of its batches.
+    """A sealed window ``[first_lsn, end_lsn)`` of the local log, with its range of append times.
 
-    ``cleaned_bytes`` of its positions hold nothing any more.
+    ``cleaned_bytes`` is the part of it that log cleaning has already freed.
     """
 
     first_lsn: int
@@ -48,59 +49,59 @@ class LocalWindow(Struct, frozen=True):
 
     @property
     def used_bytes(self) -> int:
-        """Bytes of the log that it still has."""
+        """The size of the window, excluding cleaned ranges."""
         return self.end_lsn - self.first_lsn - self.cleaned_bytes
 
 
 class BuiltObject(Struct, frozen=True):
-    """An object of a build: its key below the cluster's prefix, its bytes and their SHA-256."""
+    """An object to upload. ``key`` is relative to the cluster's prefix."""
 
     key: str
     size_bytes: int
     sha256: bytes
 
 
-# --- Effects: the host performs one and reports it back with Built, Listed, UploadsListed, Done or Failed. ---
+# --- Effects: the driver performs each one and reports its result as an event ---
 
 
 class Build(Struct, frozen=True):
-    """Build the segments of a window and keep their bytes until it is dropped or built again."""
+    """Build a window's segments, and keep them until the window is dropped or rebuilt."""
 
     window: LocalWindow
 
 
 class Put(Struct, frozen=True):
-    """Store an object of the build; what lies there under its key is overwritten."""
+    """Upload an object of the build, overwriting any object with the same key."""
 
     window: LocalWindow
     built: BuiltObject
 
 
 class Check(Struct, frozen=True):
-    """Read an object back whole and compare it; ``Differs`` if it is not there or not equal."""
+    """Read an uploaded object back. Report ``Mismatch`` if it is missing or different."""
 
     window: LocalWindow
     built: BuiltObject
 
 
 class Record(Struct, frozen=True):
-    """Append the window's manifest records unless the log has them; done when they are durable."""
+    """Commit the window's manifest records durably, unless the log already has them."""
 
     window: LocalWindow
 
 
 class Drop(Struct, frozen=True):
-    """Let the window go from the local log."""
+    """Delete the window from the local log."""
 
     window: LocalWindow
 
 
 class List(Struct, frozen=True):
-    """List all objects below the cluster's prefix."""
+    """List the objects under the cluster's prefix for cleanup."""
 
 
 class ListUploads(Struct, frozen=True):
-    """List the multipart uploads below the cluster's prefix that have not ended."""
+    """List the unfinished uploads under the cluster's prefix."""
 
 
 class Delete(Struct, frozen=True):
@@ -112,73 +113,73 @@ class Delete(Struct, frozen=True):
 
 Effect = Build | Put | Check | Record | Drop | List | ListUploads | Delete
 
-# --- Events. ---
+# --- Events ---
 
 
 class Sealed(Struct, frozen=True):
-    """A window is sealed and durable; at start: each one there is, oldest first.
+    """A window is sealed and durable. At startup, sent for each existing window, oldest first.
 
-    ``is_covered``: the log holds the window's manifest records already.
+    ``is_covered`` means that the log already has the window's manifest records.
     """
 
     window: LocalWindow
     is_covered: bool = False
 
 
-class Asked(Struct, frozen=True):
-    """What lies below a log position is to move now, whatever its age."""
+class Requested(Struct, frozen=True):
+    """The windows below ``end_lsn`` should be uploaded now, regardless of their age."""
 
     end_lsn: int
 
 
 class Covered(Struct, frozen=True):
-    """The cloud has all of the windows below a log position."""
+    """The windows below ``end_lsn`` are fully uploaded."""
 
     end_lsn: int
 
 
 class Released(Struct, frozen=True):
-    """Windows below a log position may go once they are covered; before the first one all may."""
+    """Only uploaded windows below ``end_lsn`` may be dropped. Initially there is no limit."""
 
     end_lsn: int
 
 
-class Leads(Struct, frozen=True):
-    """This node is the home from now on, in the place of another or once more."""
+class Elected(Struct, frozen=True):
+    """This node became the coordinator, or started a new epoch as the coordinator."""
 
 
-class Follows(Struct, frozen=True):
-    """Another node is the home, or nobody is: what is under way is left."""
+class Deposed(Struct, frozen=True):
+    """This node is no longer the coordinator, and abandons its planned steps."""
 
 
 class Assigned(Struct, frozen=True):
-    """This node moves slots that it did not, or for another home: it looks at all windows again.
+    """This node gained slots or the coordinator changed, so all windows must be reconsidered.
 
-    Not while a step is under way that was taken.
+    Must not be sent between taking an effect and reporting its result.
     """
 
 
-class Littered(Struct, frozen=True):
-    """The home has removed what another node was putting: more of it may still arrive."""
+class OrphansRemoved(Struct, frozen=True):
+    """The coordinator removed the objects of a revoked permit. More of them may still arrive."""
 
 
-class Gone(Struct, frozen=True):
-    """Retention let all windows below a log position go."""
+class WindowsDeleted(Struct, frozen=True):
+    """The windows below ``end_lsn`` were deleted locally, for example by retention."""
 
     end_lsn: int
 
 
 class Built(Struct, frozen=True):
-    """``Build`` is done: the objects of the window, each segment before its manifest."""
+    """The result of ``Build``: the objects to upload, each segment before its manifest."""
 
     objects: tuple[BuiltObject, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """``List`` is done: objects of aborted uploads and released segments, and the names that manifest records name.
+    """The result of ``List``: the deletion candidates, and the names that are still referenced.
 
-    ``is_final``: no other of these objects will ever be named, or put again.
+    ``is_final`` means that no unreferenced candidate will ever be committed or uploaded again.
     """
 
     objects: tuple[ObjectInfo, ...]
@@ -187,72 +188,72 @@ class Listed:
 
 
 class UploadsListed(Struct, frozen=True):
-    """``ListUploads`` is done."""
+    """The result of ``ListUploads``."""
 
     uploads: tuple[Upload, ...]
 
 
 class Done(Struct, frozen=True):
-    """The effect under way is done."""
+    """The current effect succeeded."""
 
 
 class PartDone(Struct, frozen=True):
-    """``Record`` is done for the slots of this node; ``Covered`` tells when the cloud has the others, too."""
+    """``Record`` succeeded for this node's slots. ``Covered`` follows when all are uploaded."""
 
 
-class Differs(Struct, frozen=True):
-    """What ``Check`` read is not what was put."""
+class Mismatch(Struct, frozen=True):
+    """``Check`` found the object missing or different from what was uploaded."""
 
 
 class Failed(Struct, frozen=True):
-    """The effect under way failed; whether it took place is not known."""
+    """The current effect failed. It may or may not have been applied."""
 
     reason: str
-    is_void: bool = False
-    """What was built is not there any more: the window is built again."""
-    is_passing: bool = False
-    """As when a slot or the home changes: it is soon tried again, and an error only when it stays so."""
+    needs_rebuild: bool = False
+    """The build is no longer valid, so the window must be rebuilt."""
+    is_transient: bool = False
+    """Likely caused by a leader change: retry soon, and report an error only if it persists."""
 
 
 class Tick(Struct, frozen=True):
-    """Time has passed; at the latest due at ``Mover.wakes_ns``."""
+    """Time has passed. Send it no later than ``Mover.wakes_ns``."""
 
 
-_Report = Built | Listed | UploadsListed | Done | PartDone | Differs | Failed
-_Duty = Leads | Follows | Assigned | Littered
-Event = Sealed | Asked | Covered | Released | Gone | Tick | _Duty | _Report
+_Report = Built | Listed | UploadsListed | Done | PartDone | Mismatch | Failed
+_RoleChange = Elected | Deposed | Assigned | OrphansRemoved
+Event = Sealed | Requested | Covered | Released | WindowsDeleted | Tick | _RoleChange | _Report
 
 
 class Mover:
-    """The plan of one node's moves: give it events, perform what ``take`` gives.
+    """Plans one node's uploads. Pass events to ``receive`` and perform the effects from ``take``.
 
-    One that does not lead from the beginning on waits for ``Leads``, or for ``Assigned``.
+    With ``leads=False``, it uploads nothing until it receives ``Elected`` or ``Assigned``.
     """
 
     def __init__(self, *, age_s: int, local_bytes_max: int, leads: bool = True) -> None:
         self._leads = leads
-        self._has_cleared = True
-        """Whether what other leaders left in the bucket is gone."""
+        self._has_cleaned_up = True
+        """Whether the objects orphaned by earlier coordinators have been removed."""
         self._age_ns = age_s * SECOND_NS
         self._local_bytes_max = local_bytes_max
         self._windows: list[LocalWindow] = []
         self._is_assigned = False
         self._covered_lsn = 0
-        self._moved_lsn = 0
-        """Below this the cloud has what this node is to move."""
-        self._counts = True
-        """Whether the build under way has all the slots that this node is to move."""
+        self._uploaded_lsn = 0
+        """This node's slots are uploaded below this LSN."""
+        self._build_has_all_slots = True
+        """Whether the current build includes all slots assigned to this node."""
         self._released_lsn = sys.maxsize
-        self._asked_lsn = 0
+        self._requested_lsn = 0
         self._steps: list[Effect] = []
-        """What is left to do, next first; empty: nothing is being moved."""
-        self._under_way: Effect | None = None
-        self._given = False
+        """The remaining steps in order. Empty when idle."""
+        self._in_progress: Effect | None = None
+        self._is_taken = False
         self._retry_ns = 0
         self._failures = 0
-        self._passing_ns: int | None = None
-        """Since when steps fail for reasons that pass."""
-        self._differs = 0
+        self._transient_since_ns: int | None = None
+        """When the current run of transient failures began."""
+        self._mismatches = 0
         self._janitor_ns: int | None = None
         self._late_ns = 0
         self._uploads_ns = 0
@@ -260,38 +261,38 @@ class Mover:
 
     @property
     def error(self) -> str | None:
-        """Why the last step failed; None while the tier works."""
+        """Why the last step failed, or None if it succeeded."""
         return self._error
 
     @property
     def covered_lsn(self) -> int:
-        """The cloud has all of the windows below this log position."""
+        """The LSN below which all windows are fully uploaded."""
         return self._covered_lsn
 
     @property
-    def has_cleared(self) -> bool:
-        """Whether this node is the home, and what other homes left in the bucket is gone."""
-        return self._leads and self._has_cleared
+    def has_cleaned_up(self) -> bool:
+        """Whether this node is the coordinator and has removed its predecessors' orphans."""
+        return self._leads and self._has_cleaned_up
 
     @property
     def is_uploading(self) -> bool:
-        """Whether something was built that is still to be put or recorded."""
+        """Whether a build still has to be uploaded or committed."""
         return bool(self._steps) and isinstance(self._steps[-1], Record)
 
     @property
     def droppable(self) -> LocalWindow | None:
-        """The oldest window, if it may go."""
+        """The oldest window if it is uploaded and released, otherwise None."""
         until_lsn = min(self._covered_lsn, self._released_lsn)
         return self._windows[0] if self._windows and self._windows[0].end_lsn <= until_lsn else None
 
     @property
     def lag_windows(self) -> int:
-        """Sealed windows that are still local."""
+        """The number of sealed windows that are still on disk."""
         return len(self._windows)
 
     def wakes_ns(self, now_ns: int) -> int:
-        """When a ``Tick`` is due at the latest if nothing else happens."""
-        if self._under_way is not None:
+        """Return the latest time at which the driver must send a ``Tick``."""
+        if self._in_progress is not None:
             return now_ns + CLOUD_RETRY_S_MAX * SECOND_NS
         wakes = [self._retry_ns] if self._steps else []
         if (waiting := self._waiting()) and not self._steps:
@@ -300,14 +301,14 @@ class Mover:
             )
             wakes.append(max(self._retry_ns, due_ns))
         if self._leads:
-            if not self._has_cleared:
+            if not self._has_cleaned_up:
                 wakes.append(self._retry_ns)
             if self._janitor_ns is not None:
                 wakes.append(max(self._retry_ns, min(self._janitor_ns, self._uploads_ns)))
         return min(wakes, default=now_ns + CLOUD_RETRY_S_MAX * SECOND_NS)
 
     def receive(self, event: Event, now_ns: int) -> None:
-        """Takes an event; ``take`` then gives what follows from it."""
+        """Apply an event. Call ``take`` afterwards for the next effect."""
         if self._janitor_ns is None:
             self._janitor_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
             self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
@@ -316,20 +317,20 @@ class Mover:
                 self._windows.append(event.window)
                 if event.is_covered:
                     self._covered_lsn = max(self._covered_lsn, event.window.end_lsn)
-            case Asked():
-                self._asked_lsn = max(self._asked_lsn, event.end_lsn)
+            case Requested():
+                self._requested_lsn = max(self._requested_lsn, event.end_lsn)
             case Covered():
                 self._covered_lsn = max(self._covered_lsn, event.end_lsn)
             case Released():
                 self._released_lsn = event.end_lsn
-            case Leads() | Follows():
-                self._turn(now_ns, leads=isinstance(event, Leads))
+            case Elected() | Deposed():
+                self._change_role(now_ns, leads=isinstance(event, Elected))
             case Assigned():
                 self._assign()
-            case Littered():
+            case OrphansRemoved():
                 self._late_ns = now_ns + JANITOR_LATE_S * SECOND_NS
                 self._janitor_ns = min(self._janitor_ns, self._late_ns)
-            case Gone():
+            case WindowsDeleted():
                 self._forget(event.end_lsn)
             case Tick():
                 pass
@@ -339,134 +340,142 @@ class Mover:
 
     def retry_now(self) -> None:
         """Forget the last error and its backoff, because the cause has been removed."""
-        self._error, self._passing_ns = None, None
+        self._error, self._transient_since_ns = None, None
         self._retry_ns = self._failures = 0
 
     def take(self) -> Effect | None:
-        """The effect to perform now; None while one is under way or nothing is due."""
-        if self._given:
+        """Return the next effect, or None if one is in progress or nothing is due."""
+        if self._is_taken:
             return None
-        self._given = self._under_way is not None
-        return self._under_way
+        self._is_taken = self._in_progress is not None
+        return self._in_progress
 
-    def _turn(self, now_ns: int, *, leads: bool) -> None:
-        # A step that was taken is reported first; what would follow it is left.
+    def _change_role(self, now_ns: int, *, leads: bool) -> None:
+        # Abandon the remaining steps. An effect in progress still reports its result.
         del self._steps[:]
-        if not self._given:
-            self._under_way = None
-        self._leads, self._has_cleared = leads, not leads
+        if not self._is_taken:
+            self._in_progress = None
+        self._leads, self._has_cleaned_up = leads, not leads
         self._retry_ns = self._failures = 0
-        # Whoever led before may have been about to put something.
+        # Uploads started under the previous coordinator may arrive late.
         self._janitor_ns = now_ns + (JANITOR_LATE_S if leads else JANITOR_INTERVAL_S) * SECOND_NS
         self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
 
     def _assign(self) -> None:
-        assert not self._given, "slots change between two steps"
-        # A cover never passes over what an older window has of its slot.
+        assert not self._is_taken, "the assignment may change only between steps"
+        # Restart from the oldest window: a slot's watermark must not skip older data.
         if self._steps and isinstance(self._steps[0], Build):
-            self._steps, self._under_way = [], None
-        self._is_assigned, self._counts = True, False
-        self._moved_lsn = self._retry_ns = self._failures = 0
+            self._steps, self._in_progress = [], None
+        self._is_assigned, self._build_has_all_slots = True, False
+        self._uploaded_lsn = self._retry_ns = self._failures = 0
 
     def _forget(self, end_lsn: int) -> None:
         self._windows = [window for window in self._windows if window.end_lsn > end_lsn]
-        # A step under way is reported first; what would follow it is left.
-        if self._steps and self._moving(self._steps[0], end_lsn):
+        # Abandon the remaining steps. An effect in progress still reports its result.
+        if self._steps and self._is_for_window_below(self._steps[0], end_lsn):
             del self._steps[:]
 
     @staticmethod
-    def _moving(step: Effect, end_lsn: int) -> bool:
+    def _is_for_window_below(step: Effect, end_lsn: int) -> bool:
         return not isinstance(step, List | ListUploads | Delete) and step.window.end_lsn <= end_lsn
 
     def _report(self, event: _Report, now_ns: int) -> None:
-        effect = self._under_way
-        assert effect is not None, f"{event} of no effect"
-        assert self._given, f"{event} of an effect that was not taken"
-        self._under_way, self._given = None, False
-        is_left = not self._steps or self._steps[0] is not effect
+        effect = self._in_progress
+        assert effect is not None, f"{event} reported without an effect"
+        assert self._is_taken, f"{event} reported for an effect that was not taken"
+        self._in_progress, self._is_taken = None, False
+        is_abandoned = not self._steps or self._steps[0] is not effect
         match event:
             case Failed():
-                self._failed(effect, event, now_ns, is_left=is_left)
+                self._handle_failure(effect, event, now_ns, is_abandoned=is_abandoned)
                 return
-            case Differs():
+            case Mismatch():
                 assert isinstance(effect, Check)
-                self._differs += 1
-                if not is_left:
+                self._mismatches += 1
+                if not is_abandoned:
                     self._steps.insert(0, Put(effect.window, effect.built))
-                if self._differs >= CLOUD_DIFFERS_MAX:
-                    self._differs = 0
-                    self._fail(f"{effect.built.key} reads back different from what was put", now_ns)
+                if self._mismatches >= CLOUD_DIFFERS_MAX:
+                    self._mismatches = 0
+                    self._back_off(f"{effect.built.key} differs from what was uploaded", now_ns)
                 return
-        self._failures, self._error, self._passing_ns = 0, None, None
+        self._failures, self._error, self._transient_since_ns = 0, None, None
         if isinstance(effect, Check):
-            self._differs = 0
+            self._mismatches = 0
         if isinstance(effect, Drop):
             self._forget(effect.window.end_lsn)
-        if is_left or not self._steps:
+        if is_abandoned or not self._steps:
             return
         del self._steps[0]
         if isinstance(event, Built):
             assert isinstance(effect, Build)
-            self._steps, self._counts = _after_build(effect.window, event.objects), True
+            self._steps, self._build_has_all_slots = (
+                _after_build(effect.window, event.objects),
+                True,
+            )
         elif isinstance(event, Listed):
-            self._steps = self._clearing(event, now_ns)
-            self._has_cleared = self._has_cleared or not self._steps
+            self._steps = self._cleanup_steps(event, now_ns)
+            self._has_cleaned_up = self._has_cleaned_up or not self._steps
         elif isinstance(effect, Delete) and effect.keys:
-            self._has_cleared = True
+            self._has_cleaned_up = True
         elif isinstance(event, UploadsListed):
             limit_ns = now_ns - UPLOAD_AGE_S * SECOND_NS
             left = tuple(upload for upload in event.uploads if upload.begun_ns < limit_ns)
             self._steps = [Delete((), left)] if left else []
         elif isinstance(effect, Record) and not isinstance(event, PartDone):
             self._covered_lsn = max(self._covered_lsn, effect.window.end_lsn)
-        elif isinstance(effect, Record) and self._counts:
-            self._moved_lsn = effect.window.end_lsn
+        elif isinstance(effect, Record) and self._build_has_all_slots:
+            self._uploaded_lsn = effect.window.end_lsn
 
-    def _failed(self, effect: Effect, event: Failed, now_ns: int, *, is_left: bool) -> None:
-        if event.is_passing and self._passing_ns is None:
-            self._passing_ns = now_ns
-        if event.is_passing and now_ns - (self._passing_ns or 0) < CLOUD_PASSING_S * SECOND_NS:
+    def _handle_failure(
+        self, effect: Effect, event: Failed, now_ns: int, *, is_abandoned: bool
+    ) -> None:
+        if event.is_transient and self._transient_since_ns is None:
+            self._transient_since_ns = now_ns
+        if (
+            event.is_transient
+            and now_ns - (self._transient_since_ns or 0) < CLOUD_PASSING_S * SECOND_NS
+        ):
             self._retry_ns = now_ns + round(CLOUD_PASSING_AGAIN_S * SECOND_NS)
-        elif self._leads or not is_left:
-            self._fail(event.reason, now_ns)
-        # A move that goes on failing may lack the room that unfinished uploads take. Not one of which a part may
-        # be recorded: the rest of it, built again, would be in the bucket twice.
+        elif self._leads or not is_abandoned:
+            self._back_off(event.reason, now_ns)
+        # Interrupt a failing upload for cleanup, as unfinished uploads may be using up the space.
+        # Never interrupt a commit: rebuilding its remainder would duplicate data in the bucket.
         is_late = self._leads and now_ns >= self._uploads_ns and not isinstance(effect, Record)
-        if isinstance(effect, List | ListUploads | Delete) or is_late or event.is_void:
+        if isinstance(effect, List | ListUploads | Delete) or is_late or event.needs_rebuild:
             del self._steps[:]
         if isinstance(effect, List | Delete):
-            # What nobody names may be messages that are there twice: not only in an hour.
+            # Orphans can contain duplicate messages, so retry before the next hourly cleanup.
             soon_ns = now_ns + JANITOR_LATE_S * SECOND_NS
             self._janitor_ns = min(self._janitor_ns or soon_ns, soon_ns)
 
-    def _fail(self, reason: str, now_ns: int) -> None:
+    def _back_off(self, reason: str, now_ns: int) -> None:
         self._error = reason
         wait_s = min(CLOUD_RETRY_S_MIN << min(self._failures, 16), CLOUD_RETRY_S_MAX)
         self._failures += 1
         self._retry_ns = now_ns + wait_s * SECOND_NS
 
     def _advance(self, now_ns: int) -> None:
-        if self._under_way is not None or now_ns < self._retry_ns:
+        if self._in_progress is not None or now_ns < self._retry_ns:
             return
         if not self._steps:
             self._steps = self._next_steps(now_ns)
         if self._steps:
-            self._under_way = self._steps[0]
+            self._in_progress = self._steps[0]
 
     def _next_steps(self, now_ns: int) -> list[Effect]:
         if self._leads and self._janitor_ns is not None and now_ns >= self._uploads_ns:
-            # One request, and no move need wait for it: it comes first, however much there is to move.
+            # This is a single quick request, so it runs first regardless of the upload backlog.
             self._uploads_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
             return [ListUploads()]
         if (oldest := self.droppable) is not None:
             return [Drop(oldest)]
-        if not self._has_cleared:
+        if not self._has_cleaned_up:
             return [List()]
         if (waiting := self._waiting()) and self._is_due(waiting, now_ns):
             return [Build(waiting[0])]
         if not self._leads:
-            # What failed was moved by another node since.
-            self._error, self._passing_ns = None, None
+            # Another node has since uploaded the data that failed here.
+            self._error, self._transient_since_ns = None, None
         elif self._janitor_ns is not None and now_ns >= self._janitor_ns:
             self._janitor_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
             if self._late_ns > now_ns:
@@ -475,24 +484,24 @@ class Mover:
         return []
 
     def _waiting(self) -> list[LocalWindow]:
-        """The windows of which the cloud may lack something that this node is to move."""
+        """Return the windows that may still contain data for this node to upload."""
         if not (self._leads or self._is_assigned):
             return []
-        done_lsn = max(self._covered_lsn, self._moved_lsn)
+        done_lsn = max(self._covered_lsn, self._uploaded_lsn)
         return [window for window in self._windows if window.end_lsn > done_lsn]
 
     def _is_due(self, waiting: list[LocalWindow], now_ns: int) -> bool:
-        """Whether the first of them is."""
+        """Return whether the oldest waiting window is due by age, request or backlog size."""
         return (
             waiting[0].newest_ns + self._age_ns <= now_ns
-            or waiting[0].end_lsn <= self._asked_lsn
+            or waiting[0].end_lsn <= self._requested_lsn
             or sum(window.used_bytes for window in waiting) > self._local_bytes_max
         )
 
-    def _clearing(self, listed: Listed, now_ns: int) -> list[Effect]:
+    def _cleanup_steps(self, listed: Listed, now_ns: int) -> list[Effect]:
         oldest_ns = min((window.oldest_ns for window in self._windows), default=now_ns)
         if listed.is_final:
-            keys = tuple(info.key for _, info in _nameless(listed.objects, listed.named))
+            keys = tuple(info.key for _, info in _unreferenced(listed.objects, listed.named))
         else:
             keys = orphans(listed.objects, listed.named, oldest_ns=oldest_ns, now_ns=now_ns)
         return [Delete(keys, ())] if keys else []
@@ -505,10 +514,10 @@ def _after_build(window: LocalWindow, objects: tuple[BuiltObject, ...]) -> list[
     return [*steps, Record(window)]
 
 
-def _nameless(
+def _unreferenced(
     objects: Iterable[ObjectInfo], named: AbstractSet[str]
 ) -> Iterator[tuple[str, ObjectInfo]]:
-    """Objects that look like ours and have no name in the log, each with its day."""
+    """Yield (day, object) for each build object that the log does not reference."""
     for stored in objects:
         if (name := object_name(stored.key)) and name not in named:
             yield object_day(stored.key), stored
@@ -517,17 +526,16 @@ def _nameless(
 def orphans(
     objects: Iterable[ObjectInfo], named: AbstractSet[str], *, oldest_ns: int, now_ns: int
 ) -> tuple[str, ...]:
-    """Keys of segments and manifest copies that no manifest record names and none ever will.
+    """Return the keys of build objects that are unreferenced and can never be committed.
 
-    ``named`` are the names (``{cover}-{part}``, and each ``{cover}``) in the log; ``oldest_ns`` is the append time of the
-    oldest record that is still local and not covered. An object of that day or a later one may be
-    put again at any time, so a late delete could meet it: it stays. Keys of another form are not
-    ours and stay, too.
+    ``named`` has the segment and build names in the log. ``oldest_ns`` is the append time of the
+    oldest local record not yet uploaded. Objects of that day or later are kept, because a delayed
+    delete could race with a new upload of the same key. Foreign keys are kept too.
     """
     first_day = datetime.fromtimestamp(oldest_ns // SECOND_NS, UTC).date().isoformat()
     limit_ns = now_ns - JANITOR_OBJECT_AGE_S * SECOND_NS
     return tuple(
         stored.key
-        for day, stored in _nameless(objects, named)
+        for day, stored in _unreferenced(objects, named)
         if day < first_day and stored.modified_ns < limit_ns
     )

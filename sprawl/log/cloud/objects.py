@@ -1,12 +1,13 @@
-"""What the cloud tier asks of an object store, whoever implements it.
+"""The object store interface: the subset of S3 that all implementations support.
 
-In: keys, bytes, deadlines. Out: bytes and what is known of an object. Invariants: an object is
-whole or absent, never half; ``create_only`` makes a new one or none; a list may be stale and an
-answer may lie, so what is dropped elsewhere was read back before. The calls block: they belong on a
-pool's thread of the worker process. Errors: ObjectNotFound, ObjectExists, ObjectDamaged (what came
-is not what is there, retried until the deadline), StoreRefused (keys, rights, clock, name),
-StoreUnreachable (no sound answer before the deadline), TooLarge, StorageFull.
-Source: the S3 API as all its implementations have it; docs/design.md section 2.
+Puts are atomic. Listings may be stale and responses may be wrong, so read an object back before
+deleting its source. Calls block; a node makes them on threads of the worker process.
+
+Besides ObjectNotFound, ObjectExists, TooLarge and StorageFull, calls raise:
+
+- ObjectDamaged if a transfer was still corrupt after retrying until the deadline.
+- StoreRefused for invalid credentials, permissions or names, and for clock skew.
+- StoreUnreachable if no valid response arrived before the deadline.
 """
 
 import re
@@ -22,12 +23,12 @@ from sprawl.limits import OBJECT_BYTES_MAX, OBJECT_KEY_BYTES_MAX
 Bytes = bytes | bytearray | memoryview
 
 _PART_BYTES_MAX: Final = 255
-# No plus sign: servers differ in whether a list shows it as one.
+# No plus sign, because servers encode it inconsistently in listings.
 _PART: Final = re.compile(r"[A-Za-z0-9_=.@-]+", re.ASCII)
 
 
 class ObjectInfo(Struct, frozen=True):
-    """An object as its store knows it; ``etag`` is opaque and changes with the content."""
+    """Object metadata. ``etag`` is opaque and changes with the content."""
 
     key: str
     size_bytes: int
@@ -36,7 +37,7 @@ class ObjectInfo(Struct, frozen=True):
 
 
 class Upload(Struct, frozen=True):
-    """An upload in parts that was begun and not ended: it costs room until it is aborted."""
+    """An unfinished upload, which occupies space until it is aborted."""
 
     key: str
     upload_id: str
@@ -44,7 +45,7 @@ class Upload(Struct, frozen=True):
 
 
 class Deadline:
-    """A point of the monotonic clock at which a call gives up."""
+    """The monotonic time at which a call times out."""
 
     def __init__(self, clock: Clock, timeout_s: float) -> None:
         self._clock = clock
@@ -52,94 +53,94 @@ class Deadline:
 
     @property
     def left_s(self) -> float:
-        """Seconds until then, 0 when it has passed."""
+        """The remaining seconds, or 0 once the deadline has passed."""
         return max(0, self._end_ns - self._clock.monotonic_ns()) / SECOND_NS
 
     @property
     def has_passed(self) -> bool:
-        """Whether nothing is left."""
+        """Whether the deadline has passed."""
         return self.left_s == 0
 
 
 class ObjectStore(Protocol):
-    """Objects under keys, in one bucket."""
+    """Basic operations on the objects of one bucket."""
 
     def put(
         self, key: str, data: Bytes, deadline: Deadline, *, create_only: bool = False
     ) -> ObjectInfo:
-        """Stores the whole object, durably when it returns; the store has confirmed its content.
+        """Store an object durably and confirm its content, overwriting any previous one.
 
-        With ``create_only`` ObjectExists when there is one; else it takes the place of an older. Of
-        several that create at once one wins where the server has conditional puts, else the last:
-        names that follow from the content make that harmless.
+        With ``create_only``, raise ObjectExists instead of overwriting. On servers without
+        conditional puts, the last of several concurrent creators wins. That is harmless for keys
+        derived from the content.
         """
 
     def get(
         self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
     ) -> bytes:
-        """The bytes ``[start, start + length)``, or what of them there is; to the end without one.
+        """Read the bytes ``[start, start + length)``, or to the end if ``length`` is None.
 
-        Empty when ``start`` is not below the size. Never less than the store said there is.
+        The range is clipped to the object's size. A truncated response is never returned.
         """
 
     def head(self, key: str, deadline: Deadline) -> ObjectInfo:
-        """What is known of an object."""
+        """Return an object's metadata."""
 
     def page(
         self, prefix: str, deadline: Deadline, *, after: str = "", limit: int = 1_000
     ) -> Sequence[ObjectInfo]:
-        """Objects whose keys begin with ``prefix`` and are above ``after``, in the keys' order.
+        """List objects under ``prefix`` with keys after ``after``, in key order.
 
-        At most ``limit`` (1 to ``OBJECTS_PAGE_MAX``); fewer mean that there are no more.
+        ``limit`` is 1 to ``OBJECTS_PAGE_MAX``. A shorter page is the last one.
         """
 
     def delete(self, key: str, deadline: Deadline) -> None:
-        """Removes an object; nothing happens when there is none."""
+        """Delete an object if it exists."""
 
 
-class Leftovers(Protocol):
-    """What killed processes leave behind in a store."""
+class UnfinishedUploads(Protocol):
+    """Cleanup of the unfinished uploads that killed processes leave behind."""
 
     def uploads(self, prefix: str, deadline: Deadline) -> Sequence[Upload]:
-        """Unfinished uploads below ``prefix``, at most ``OBJECTS_PAGE_MAX`` of them."""
+        """List at most ``OBJECTS_PAGE_MAX`` unfinished uploads under ``prefix``."""
 
     def abort(self, upload: Upload, deadline: Deadline) -> None:
-        """Gives back the room of one; nothing happens when it is gone."""
+        """Abort an unfinished upload and free its space, if it still exists."""
 
 
-class Store(ObjectStore, Leftovers, Protocol):
-    """All that the cloud tier uses."""
+class Store(ObjectStore, UnfinishedUploads, Protocol):
+    """The complete store interface, including setup and shutdown."""
 
-    def prepare(self, deadline: Deadline, *, may_make: bool = True) -> None:
-        """Asks whether the bucket can be used at all; makes it when it is missing.
+    def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
+        """Check that the bucket is accessible, and create it if it is missing.
 
-        Without ``may_make`` nothing is made or written: ObjectNotFound for one that is missing.
+        Without ``may_create``, write nothing and raise ObjectNotFound for a missing bucket.
         """
 
-    def try_out(self, deadline: Deadline) -> None:
-        """Raises StoreRefused when the bucket is missing and cannot be made.
+    def check_creatable(self, deadline: Deadline) -> None:
+        """Raise StoreRefused if the bucket is missing and cannot be created.
 
-        A folder stays as it is. Another store does not say so before the bucket is made.
+        A directory store changes nothing. S3 can only find out by creating the bucket.
         """
 
     def close(self) -> None:
-        """Gives back connections; no call may be open."""
+        """Close all connections. No call may be in progress."""
 
 
 def require_key(key: str) -> None:
-    """Raises StoreRefused for a key that not every store could hold."""
+    """Raise StoreRefused unless the key is valid in every supported store."""
     if len(key) > OBJECT_KEY_BYTES_MAX:
         raise StoreRefused(
             f"object key of {len(key)} bytes exceeds object_key_bytes_max {OBJECT_KEY_BYTES_MAX}"
         )
     for part in key.split("/"):
-        is_sound = _PART.fullmatch(part) and len(part) <= _PART_BYTES_MAX
-        if not is_sound or part.startswith("."):
-            raise StoreRefused(f"object key {key!r}: {part!r} can be no part of a path")
+        is_valid = _PART.fullmatch(part) and len(part) <= _PART_BYTES_MAX
+        if not is_valid or part.startswith("."):
+            raise StoreRefused(f"object key {key!r} has an invalid path component {part!r}")
 
 
 def require_size(key: str, data: Bytes) -> None:
-    """Raises TooLarge for more than one request should carry."""
+    """Raise TooLarge if the object exceeds the limit for a single request."""
     if len(data) > OBJECT_BYTES_MAX:
         raise TooLarge(
             f"object {key} of {len(data)} bytes exceeds object_bytes_max {OBJECT_BYTES_MAX}"

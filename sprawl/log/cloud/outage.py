@@ -11,10 +11,10 @@ from typing import Final
 from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_ALONE_ASK_S, CLOUD_ALONE_S
-from sprawl.log.cloud.binding_plan import Sight
+from sprawl.log.cloud.binding_plan import BucketStatus
 from sprawl.log.cloud.health import Health
-from sprawl.log.cloud.interfaces import Disk, Others
-from sprawl.log.cloud.permits import Grants
+from sprawl.log.cloud.interfaces import Disk, Peers
+from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.session import BucketSession
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -42,18 +42,18 @@ class OutageMonitor:
         *,
         session: BucketSession,
         health: Health,
-        grants: Grants,
+        permits: Permits,
         disk: Disk,
         claim: Callable[[], str],
-        others: Callable[[], Others | None],
+        peers: Callable[[], Peers | None],
         now_ns: Callable[[], int],
     ) -> None:
         self._session: Final = session
         self._health: Final = health
-        self._grants: Final = grants
+        self._permits: Final = permits
         self._disk: Final = disk
         self._claim: Final = claim
-        self._others: Final = others
+        self._peers: Final = peers
         self._now_ns: Final = now_ns
         self._healthy: Final = HealthyPeers()
 
@@ -66,7 +66,7 @@ class OutageMonitor:
         """Poll every ``CLOUD_ALONE_ASK_S`` until cancelled."""
         while True:
             await asyncio.sleep(CLOUD_ALONE_ASK_S)
-            if self._disk.is_replica and (self._health.error or self._grants.is_busy):
+            if self._disk.is_replica and (self._health.error or self._permits.is_busy):
                 # Some steps, and commits for other nodes, fail without checking the connection.
                 await self._session.check_writable()
             before, healthy = self.preferred_leaders, []
@@ -87,12 +87,17 @@ class OutageMonitor:
         if (
             self._session.is_connected
             or not self._disk.is_replica
-            or (others := self._others()) is None
+            or (peers := self._peers()) is None
         ):
             return []
-        statuses = {node_id: Sight(*one) for node_id, one in (await others.sights("")).items()}
+        statuses = {
+            node_id: BucketStatus(*one)
+            for node_id, one in (await peers.bucket_statuses("")).items()
+        }
         connected = [name for name, status in statuses.items() if status.uses(self._claim())]
-        if not others.is_elsewhere(0):
+        if not peers.is_remote(0):
             return connected
         known = self._healthy.nodes
-        return [name for name in connected if name in known or not await others.hurry(name, {})]
+        return [
+            name for name in connected if name in known or not await peers.request_upload(name, {})
+        ]

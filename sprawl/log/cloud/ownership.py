@@ -102,7 +102,7 @@ class Ownership:
 
     @property
     def disposable(self) -> Mapping[str, int]:
-        """Names whose objects may be deleted unless the log or an open grant references them."""
+        """Names whose objects may be deleted unless the log or an open permit references them."""
         return {} if self._latest is None else self._latest.disposable
 
     async def learn(self, record: OwnerRecord) -> None:
@@ -205,7 +205,7 @@ class Ownership:
             raise Unavailable("the cloud tier is switching to a new prefix", retry_after_s=1)
         hints = [number for number, _ in self.record.accepted] or [0]
         latest = await generations.read_latest(self._prefix, hints)
-        # After the read: a generation of another history is then a predecessor's, not a successor's.
+        # After the read: a generation of another history is a predecessor's, not a successor's.
         await self._require_contact()
         is_unclaimed = latest is None or latest.history not in ("", self._history())
         if self.record.is_behind or not (is_unclaimed or self._recognizes(latest)):
@@ -220,7 +220,7 @@ class Ownership:
                 raise await self._fence(replace(self.record, is_behind=True), epoch)
         self._latest = latest
         if is_unclaimed:
-            # After a takeover, this log uploads again what it holds and its predecessor had uploaded.
+            # After a takeover, this log re-uploads local data that its predecessor had uploaded.
             inherited = dict.fromkeys(sorted(redundant) if latest else (), self._now_ns())
             await self._advance({**self.disposable, **inherited}, epoch, is_first=True)
             self.is_owner = True
@@ -264,7 +264,7 @@ class Ownership:
     ) -> None:
         latest, record = self._latest, self.record
         number = 0 if latest is None else latest.number + 1
-        # The first generation needs no record, so a new node's log stays empty and can join a cluster.
+        # The first generation needs no record, so a new log stays empty and can join a cluster.
         writer = "" if is_first and not record.accepted else self._writer
         if writer:
             # An earlier coordinator's attempt at this number may still reach the bucket.

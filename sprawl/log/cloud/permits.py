@@ -1,9 +1,9 @@
-"""Who may upload which slots: what the home keeps of the moves that are under way.
+"""The coordinator's table of upload permits. No I/O, no clock.
 
-In: what leaders ask for and say, and who leads which slots now. Out: grants, the builds that are to be recorded, the
-objects that never will be. Invariants: no slot is in two grants; a grant ends with the epoch of any of its slots, unless
-its build was verified by then: that one is recorded, whatever happens to its node; no two grants of any homes have one
-number. No I/O, no clock. Source: docs/design/cloud.md, Several nodes.
+- A slot belongs to at most one permit.
+- A permit is revoked when the epoch of one of its slots changes, unless its build is verified. A
+  verified build is committed even if its node fails.
+- Permit numbers are unique across coordinators.
 """
 
 from collections.abc import Callable, Mapping
@@ -15,20 +15,20 @@ from sprawl.errors import InvalidRequest
 from sprawl.log.cloud.layout import object_name
 
 Epochs = Mapping[int, int]
-"""Slots, each with its epoch."""
+"""Maps slots to epochs."""
 
 Sequences = Mapping[int, int]
-"""Slots, each with a slot sequence."""
+"""Maps slots to sequence numbers."""
 
-# A number is the leadership of the home, then a count.
+# A permit number has the coordinator epoch in its high bits and a counter in its low bits.
 _COUNT_BITS: Final = 32
 _NUMBERS: Final = 1 << 63
 
 
-class Grant(Struct):
-    """A node may build, put and have recorded what some slots hold up to ``lasts``.
+class Permit(Struct):
+    """Permission for one node to upload and commit slots up to the sequences in ``lasts``.
 
-    ``number`` goes into the names of its objects, ``keys`` are these.
+    ``number`` makes the object names unique. ``keys`` are the announced objects.
     """
 
     number: int
@@ -37,111 +37,116 @@ class Grant(Struct):
     lasts: Sequences
     keys: tuple[str, ...] = ()
     is_verified: bool = False
-    is_named: bool = False
-    """Whether the log may say that its build is being recorded."""
+    is_committing: bool = False
+    """Whether the log may already name this build as being committed."""
 
 
-class Grants:
-    """Those of one process; ``led`` tells which slots a node leads now."""
+class Permits:
+    """The active permits, at most one per node. ``led`` returns the slots that a node leads now."""
 
     def __init__(self, led: Callable[[str], Epochs]) -> None:
         self._led: Final = led
         self._count = 0
-        self._given: dict[str, Grant] = {}
-        # The last one of each node that ended unrecorded: the node may go on with it, and say so later.
-        self._revoked: dict[str, Grant] = {}
-        self.litter: Final[set[str]] = set()
-        """Keys of objects that may be there and are never recorded; who has removed them takes them out."""
+        self._active: dict[str, Permit] = {}
+        # Each node's last revoked permit. The node may keep uploading and try to commit it later.
+        self._revoked: dict[str, Permit] = {}
+        self.orphaned_keys: Final[set[str]] = set()
+        """Objects that may exist but will never be committed. The caller removes deleted keys."""
 
     @property
     def is_busy(self) -> bool:
-        """Whether objects may be in the bucket that are neither recorded nor removed."""
-        return bool(self.litter) or any(one.keys or one.is_verified for one in self._given.values())
+        """Whether the bucket may have objects that are neither committed nor removed."""
+        return bool(self.orphaned_keys) or any(
+            one.keys or one.is_verified for one in self._active.values()
+        )
 
     @property
-    def verified(self) -> list[Grant]:
-        """Those whose builds are to be recorded."""
-        return [grant for grant in self._given.values() if grant.is_verified]
+    def verified(self) -> list[Permit]:
+        """The permits whose builds are ready to commit."""
+        return [permit for permit in self._active.values() if permit.is_verified]
 
     @property
     def names(self) -> set[str]:
-        """What is or may be in the bucket, and may still be recorded."""
+        """The object names announced under active permits, which cleanup must keep."""
         return {
             name
-            for grant in self._given.values()
-            for key in grant.keys
+            for permit in self._active.values()
+            for key in permit.keys
             if (name := object_name(key))
         }
 
     def clear(self) -> None:
-        """The leadership has ended, or another begins: whoever leads next looks at the whole bucket."""
-        self._given.clear()
+        """Forget all permits on a coordinator change. The next coordinator scans the bucket."""
+        self._active.clear()
         self._revoked.clear()
-        self.litter.clear()
+        self.orphaned_keys.clear()
 
     def revoke_stale(self) -> None:
-        """Ends the grants of nodes that do not lead all of their slots any more."""
-        for grant in list(self._given.values()):
-            if not self._leads(grant.node_id, grant.epochs):
-                self.revoke(grant.node_id)
+        """Revoke the permits of nodes that no longer lead all of their slots in the same epoch."""
+        for permit in list(self._active.values()):
+            if not self._leads(permit.node_id, permit.epochs):
+                self.revoke(permit.node_id)
 
     def revoke(self, node_id: str) -> None:
-        """Ends the grant of a node, unless its build was verified."""
-        grant = self._given.get(node_id)
-        if grant is not None and not grant.is_verified:
-            self._revoked[node_id] = self._given.pop(node_id)
-            self.litter.update(grant.keys)
+        """Revoke a node's permit and mark its objects as orphaned, unless its build is verified."""
+        permit = self._active.get(node_id)
+        if permit is not None and not permit.is_verified:
+            self._revoked[node_id] = self._active.pop(node_id)
+            self.orphaned_keys.update(permit.keys)
 
-    def give(self, node_id: str, epochs: Epochs, lasts: Sequences, leadership: int) -> Grant | None:
-        """A new grant; None unless the node leads the slots, has no other one, and nothing waits to be recorded or removed."""
+    def issue(self, node_id: str, epochs: Epochs, lasts: Sequences, epoch: int) -> Permit | None:
+        """Issue a permit, or return None if that is not possible yet.
+
+        The node must lead the slots and hold no permit, and no commit or cleanup may be pending.
+        """
         self.revoke_stale()
-        if self.litter or self.verified or node_id in self._given:
+        if self.orphaned_keys or self.verified or node_id in self._active:
             return None
         if not self._leads(node_id, epochs):
             return None
         self._count += 1
-        number = ((leadership << _COUNT_BITS) + self._count) % _NUMBERS
-        grant = self._given[node_id] = Grant(number, node_id, epochs, lasts)
-        return grant
+        number = ((epoch << _COUNT_BITS) + self._count) % _NUMBERS
+        permit = self._active[node_id] = Permit(number, node_id, epochs, lasts)
+        return permit
 
     def announce(self, node_id: str, number: int, keys: tuple[str, ...]) -> bool:
-        """Notes which objects a node is about to put; False when its grant has ended.
+        """Record the objects that a node will upload. Return False if its permit is not active.
 
-        Raises InvalidRequest for a key that no build has.
+        Raises InvalidRequest for a key that does not have the form of a build object.
         """
         for key in keys:
             if not object_name(key):
-                raise InvalidRequest(f"{key[:128]!r} is no object of a build")
-        grant = self._holding(node_id, number)
-        if grant is not None and not grant.is_verified:
-            grant.keys = keys
-        return grant is not None
+                raise InvalidRequest(f"{key[:128]!r} is not the key of a build object")
+        permit = self._active_permit(node_id, number)
+        if permit is not None and not permit.is_verified:
+            permit.keys = keys
+        return permit is not None
 
     def verify(self, node_id: str, number: int) -> bool:
-        """A node has read all of its objects back; False when its grant has ended."""
-        if (grant := self._holding(node_id, number)) is not None:
-            grant.is_verified = True
+        """Mark a build as read back by its uploader. Return False if the permit is not active."""
+        if (permit := self._active_permit(node_id, number)) is not None:
+            permit.is_verified = True
             return True
         if (ended := self._revoked.get(node_id)) is not None and ended.number == number:
-            # Some of them were put after they had been removed.
-            self.litter.update(ended.keys)
+            # Some objects may have been uploaded after the first cleanup.
+            self.orphaned_keys.update(ended.keys)
         return False
 
-    def doubt(self, grant: Grant) -> None:
-        """Its objects are not what was read back: it ends, unless some of its slots may name them."""
-        if self._given.get(grant.node_id) is grant and not grant.is_named:
-            grant.is_verified = False
-            self.revoke(grant.node_id)
+    def invalidate(self, permit: Permit) -> None:
+        """Revoke a verified permit whose objects are corrupt, unless its commit has begun."""
+        if self._active.get(permit.node_id) is permit and not permit.is_committing:
+            permit.is_verified = False
+            self.revoke(permit.node_id)
 
-    def end(self, grant: Grant) -> None:
-        """Its build is recorded."""
-        if self._given.get(grant.node_id) is grant:
-            del self._given[grant.node_id]
+    def end(self, permit: Permit) -> None:
+        """Remove a permit whose build is committed."""
+        if self._active.get(permit.node_id) is permit:
+            del self._active[permit.node_id]
 
-    def _holding(self, node_id: str, number: int) -> Grant | None:
+    def _active_permit(self, node_id: str, number: int) -> Permit | None:
         self.revoke_stale()
-        grant = self._given.get(node_id)
-        return grant if grant is not None and grant.number == number else None
+        permit = self._active.get(node_id)
+        return permit if permit is not None and permit.number == number else None
 
     def _leads(self, node_id: str, epochs: Epochs) -> bool:
         return epochs.items() <= self._led(node_id).items()

@@ -1,8 +1,7 @@
-"""Where an object store is, as the settings say it.
+"""Parse and validate the object store's endpoint, bucket, region and credentials.
 
-In: endpoint, bucket, region, keys. Out: a ``StorePlace``, or SettingsError with one line (the
-process ends with 2). Invariants: nothing is contacted; the keys are shown nowhere, not even by
-``repr``. Source: docs/compat.md; the naming rules of S3 buckets.
+Invalid settings raise a one-line SettingsError. Nothing here uses the network, and credentials
+never appear in errors or in ``repr``.
 """
 
 import re
@@ -14,7 +13,7 @@ from sprawl.errors import SettingsError
 from sprawl.log.cloud.auth import AuthOptions, Role, resolve_keys, resolve_role
 
 _BUCKET: Final = re.compile(r"(?!\d+\.\d+\.\d+\.\d+$)[a-z0-9](?:[a-z0-9-]|\.(?!\.)){1,61}[a-z0-9]")
-# Names of 1 to 63 characters between dots: of others not even the address can be asked for.
+# DNS labels have 1 to 63 characters. The resolver rejects anything else.
 _NAME: Final = r"[A-Za-z0-9_-]{1,63}"
 _HOST: Final = re.compile(
     rf"(?:{_NAME}(?:\.{_NAME})*\.?|\[[0-9A-Fa-f:.]+\])(?::[0-9]{{1,5}})?", re.ASCII
@@ -32,7 +31,10 @@ _AWS_REGION: Final = re.compile(r"[.-]([a-z]{2}(?:-[a-z]+)+-\d+)(?=\.|$)")
 
 @dataclass(frozen=True, slots=True)
 class StorePlace:
-    """An S3 endpoint (``host``, ``is_secure``) or a directory (``folder``); ``shown`` names it."""
+    """The location of a bucket: an S3 endpoint (``host``) or a local directory (``folder``).
+
+    ``shown`` is the URL for logs and errors.
+    """
 
     shown: str
     bucket: str
@@ -61,10 +63,13 @@ def parse_place(
     endpoint. All but ``file://`` need credentials.
     """
     if not endpoint:
-        raise _refused("the cloud tier needs an endpoint: set MINIO_ENDPOINT", "MINIO_ENDPOINT")
+        raise _settings_error(
+            "the cloud tier needs an endpoint: set MINIO_ENDPOINT", "MINIO_ENDPOINT"
+        )
     if not _BUCKET.fullmatch(bucket):
-        raise _refused(
-            f"bucket {bucket!r}: 3 to 63 lowercase letters, digits, hyphens and single dots",
+        raise _settings_error(
+            f"invalid bucket {bucket!r}: use 3 to 63 lowercase letters, digits, hyphens "
+            "and single dots",
             "SPRAWL_S3_BUCKET",
         )
     scheme, _, rest = endpoint.rpartition("://")
@@ -72,7 +77,7 @@ def parse_place(
     if scheme == "file":
         return _folder(rest, bucket, region or _DEFAULT_REGION)
     if scheme not in ("", *_SCHEMES):
-        raise _unknown(scheme, "begins with none of http://, https://, file://")
+        raise _invalid_endpoint(scheme, "must start with http://, https:// or file://")
     host, auth = _parse_host(endpoint, rest), auth or AuthOptions()
     prefers_tls = host.endswith(":443")
     if (aws := _AWS_S3.fullmatch(host.lower())) and ".elb." not in aws["name"]:
@@ -81,7 +86,7 @@ def parse_place(
         prefers_tls = not host.endswith(":80")
     scheme = scheme or ("https" if prefers_tls else "http")
     if region and not _REGION.fullmatch(region):
-        raise _refused(
+        raise _settings_error(
             f"invalid region {region!r}: expected a name like eu-west-1", "SPRAWL_S3_REGION"
         )
     role = resolve_role(auth)
@@ -89,7 +94,7 @@ def parse_place(
         ("", "", "") if role else resolve_keys(access_key, secret_key, auth)
     )
     if not (role or (access_key and secret_key)):
-        raise _refused(
+        raise _settings_error(
             f"the cloud tier at {host} needs keys: set MINIO_ACCESS_KEY and MINIO_SECRET_KEY",
             "MINIO_ACCESS_KEY" if not access_key else "MINIO_SECRET_KEY",
         )
@@ -108,16 +113,20 @@ def parse_place(
 
 def _parse_host(endpoint: str, rest: str) -> str:
     if "@" in rest:
-        raise _unknown("", "must not hold keys; set MINIO_ACCESS_KEY and MINIO_SECRET_KEY")
+        raise _invalid_endpoint(
+            "", "must not contain keys; set MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
+        )
     host = rest.removesuffix("/")
     if not _HOST.fullmatch(host):
-        raise _unknown(endpoint, "is no http(s)://host:port and no host:port (a path is not taken)")
+        raise _invalid_endpoint(
+            endpoint, "must be http(s)://host:port or host:port, without a path"
+        )
     try:
         port = urlsplit(f"//{host}").netloc.rpartition("]")[2].rpartition(":")[2]
     except ValueError as error:
-        raise _unknown(endpoint, f"has no address: {error}") from error
+        raise _invalid_endpoint(endpoint, f"has an invalid address: {error}") from error
     if ":" in host.rpartition("]")[2] and not 0 < int(port) < 65_536:
-        raise _unknown(endpoint, f"has no port from 1 to 65535: {port}")
+        raise _invalid_endpoint(endpoint, f"has an invalid port {port}: expected 1 to 65535")
     return host
 
 
@@ -125,7 +134,7 @@ def _resolve_aws(host: re.Match[str], region: str, fallback: str) -> tuple[str, 
     """Return the host and region to use for an Amazon S3 endpoint."""
     name, port = host["name"], host["port"] or ""
     if host["before"] and ".vpce." not in name:
-        raise _unknown(name, "includes a bucket name: remove it and set SPRAWL_S3_BUCKET")
+        raise _invalid_endpoint(name, "includes a bucket name: remove it and set SPRAWL_S3_BUCKET")
     if (named := _AWS_REGION.search(host["middle"] or "")) is None:
         return name + port, region or fallback
     # minio sends requests to the configured region whatever the host says, and does not
@@ -138,13 +147,13 @@ def _resolve_aws(host: re.Match[str], region: str, fallback: str) -> tuple[str, 
 def _folder(rest: str, bucket: str, region: str) -> StorePlace:
     path = unquote(rest.removeprefix("localhost"))
     if not path.startswith("/") or "\0" in path:
-        raise _unknown(f"file://{rest}", "is no file:///absolute/path")
+        raise _invalid_endpoint(f"file://{rest}", "must be file:///absolute/path")
     return StorePlace(shown=f"file://{path}", bucket=bucket, region=region, folder=path)
 
 
-def _unknown(endpoint: str, why: str) -> SettingsError:
-    return _refused(f"endpoint {endpoint} {why}".replace("  ", " "), "MINIO_ENDPOINT")
+def _invalid_endpoint(endpoint: str, why: str) -> SettingsError:
+    return _settings_error(f"endpoint {endpoint} {why}".replace("  ", " "), "MINIO_ENDPOINT")
 
 
-def _refused(detail: str, where: str) -> SettingsError:
+def _settings_error(detail: str, where: str) -> SettingsError:
     return SettingsError(detail, location=where)

@@ -9,7 +9,7 @@ from sprawl.log.cloud.remote import RemoteStore
 
 
 class Prefix:
-    """A cluster's part of the bucket. ``path`` changes when the cluster binds to a bucket or forks."""
+    """A cluster's part of the bucket. ``path`` changes on bucket binding and on a fork."""
 
     def __init__(self, remote: RemoteStore, path: str) -> None:
         self.remote: Final = remote

@@ -1,9 +1,7 @@
-"""The cloud tier's reads in the worker process: fetches row groups and makes them envelopes again.
+"""Worker-process handlers that download Parquet row groups and decode them into log entries.
 
-In: requests ``segments.page`` and ``segments.ahead`` of ``cold.py``. Out: envelopes, as the log has
-them. Invariants: bytes that the manifest does not vouch for are never decoded; they are fetched once
-for all who want them at the same time; what is kept of them is bounded, and never crosses to the
-node's process. Source: docs/design/cloud.md.
+Bytes are verified against the manifest before decoding. Concurrent readers share one download. The
+cache is bounded and stays in the worker process.
 """
 
 import threading
@@ -18,33 +16,33 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.limits import COLD_CACHE_BYTES, COLD_FETCH_BYTES, SEGMENT_GROUP_ROWS_MAX
-from sprawl.log.cloud.cold_page import PageAsked, PageFound, Place
+from sprawl.log.cloud.cold_page import ByteRange, PageRequest, PageResponse
 from sprawl.log.cloud.work import ObjectWork, deadline_of
 from sprawl.worker.work import Answer, Call, Handler
 
 
 class SegmentReads:
-    """Pages of segments, and what is kept of the files they came from."""
+    """Handles page and read-ahead requests, using a cache of downloaded byte ranges."""
 
     def __init__(self, objects: ObjectWork) -> None:
         self._objects: Final = objects
         self._clock = SystemClock()
-        self._kept = Kept(COLD_CACHE_BYTES)
+        self._cache = RangeCache(COLD_CACHE_BYTES)
 
     def handlers(self) -> Mapping[str, Handler]:
-        """What each name does."""
+        """Return the handlers by request name."""
         return {"segments.page": self.page, "segments.ahead": self.ahead}
 
     def page(self, call: Call) -> Answer:
-        """``PageAsked``; the body: a manifest, or the piece of one that names the partition."""
-        asked = msgspec.convert(call.members, PageAsked)
+        """Handle a ``PageRequest``. The body is a manifest, or its fragment for the partition."""
+        request = msgspec.convert(call.members, PageRequest)
         manifest = SegmentManifest(memoryview(call.body).toreadonly())
-        key = asked.prefix + manifest.key
-        if asked.is_anew:
-            self._kept.forget(key)
-        at = self._locate(manifest, asked, asked.offset)
+        key = request.prefix + manifest.key
+        if request.bypass_cache:
+            self._cache.evict(key)
+        at = self._locate(manifest, request, request.offset)
         if at is None:
-            raise _missing(manifest, asked)
+            raise _missing(manifest, request)
         fetched: list[int] = []
         footer_at = manifest.footer_at
         footer = self._bytes((key, footer_at, manifest.size - footer_at), call, fetched)
@@ -53,43 +51,45 @@ class SegmentReads:
             footer,
             at[0],
             data,
-            asked.topic_id,
-            asked.partition,
-            asked.offset,
-            asked.since_ns,
-            asked.records_max,
-            asked.bytes_max,
+            request.topic_id,
+            request.partition,
+            request.offset,
+            request.since_ns,
+            request.records_max,
+            request.bytes_max,
         )
         if found is None:
-            raise _missing(manifest, asked)
+            raise _missing(manifest, request)
         envelopes, end, records = found
-        # Once the next offset lies behind what was fetched.
-        then = self._locate(manifest, asked, end)
+        # Suggest read-ahead once the next offset is beyond the downloaded range.
+        then = self._locate(manifest, request, end)
         is_next = then is not None and then[0] >= at[0] + at[1]
         ahead = (key, *then) if then is not None and is_next else None
-        members = PageFound(end, records, ahead, len(fetched), sum(fetched))
+        members = PageResponse(end, records, ahead, len(fetched), sum(fetched))
         return Answer(msgspec.to_builtins(members), envelopes)
 
     def ahead(self, call: Call) -> Answer:
-        """``place``: fetches it and keeps it; the answer has the members that count."""
+        """Prefetch the byte range ``place`` and respond with request and byte counts."""
         fetched: list[int] = []
-        self._bytes(msgspec.convert(call.members["place"], Place), call, fetched)
+        self._bytes(msgspec.convert(call.members["place"], ByteRange), call, fetched)
         return Answer({"requests": len(fetched), "fetched_bytes": sum(fetched)})
 
     @staticmethod
-    def _locate(manifest: SegmentManifest, asked: PageAsked, offset: int) -> tuple[int, int] | None:
-        since_ns = asked.since_ns if offset == asked.offset else 0
+    def _locate(
+        manifest: SegmentManifest, request: PageRequest, offset: int
+    ) -> tuple[int, int] | None:
+        since_ns = request.since_ns if offset == request.offset else 0
         return manifest.locate(
-            asked.topic_id,
-            asked.partition,
+            request.topic_id,
+            request.partition,
             offset,
             since_ns,
             SEGMENT_GROUP_ROWS_MAX,
             COLD_FETCH_BYTES,
         )
 
-    def _bytes(self, place: Place, call: Call, fetched: list[int]) -> bytes:
-        """What lies at a place; ``fetched`` gets the size of what had to be asked for."""
+    def _bytes(self, place: ByteRange, call: Call, fetched: list[int]) -> bytes:
+        """Read a byte range through the cache. On a miss, append its size to ``fetched``."""
         key, start, length = place
 
         def fetch() -> bytes:
@@ -97,57 +97,61 @@ class SegmentReads:
             data = self._objects.store.get(key, deadline, start=start, length=length)
             fetched.append(len(data))
             if len(data) != length:
-                raise LogDamaged(f"{key} gave {len(data)} of the {length} bytes from {start} on")
+                raise LogDamaged(
+                    f"short read of {key} at {start}: got {len(data)} of {length} bytes"
+                )
             return data
 
-        return self._kept.get(place, fetch)
+        return self._cache.get(place, fetch)
 
 
-class Kept:
-    """The newest of what was fetched, at most ``bytes_max`` and one more; on any thread."""
+class RangeCache:
+    """A thread-safe LRU cache of up to ``bytes_max`` bytes. The newest range is always kept."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._lock = threading.Lock()
-        self._places: OrderedDict[Place, Future[bytes]] = OrderedDict()
+        self._ranges: OrderedDict[ByteRange, Future[bytes]] = OrderedDict()
 
-    def get(self, place: Place, fetch: Callable[[], bytes]) -> bytes:
-        """What is kept or under way; else what ``fetch`` gives, or raises to all who wait for it."""
+    def get(self, place: ByteRange, fetch: Callable[[], bytes]) -> bytes:
+        """Return a cached range or call ``fetch``. Concurrent callers share its result or error."""
         with self._lock:
-            found = self._places.get(place)
+            found = self._ranges.get(place)
             if found is not None:
-                self._places.move_to_end(place)
+                self._ranges.move_to_end(place)
             else:
-                mine = self._places[place] = Future()
+                future = self._ranges[place] = Future()
         if found is not None:
             return found.result()
         try:
-            mine.set_result(fetch())
+            future.set_result(fetch())
         except BaseException as error:
-            self._drop(place, mine)
-            mine.set_exception(error)
+            self._drop(place, future)
+            future.set_exception(error)
             raise
         self._shrink()
-        return mine.result()
+        return future.result()
 
-    def forget(self, key: str) -> None:
-        """Keeps nothing of an object."""
+    def evict(self, key: str) -> None:
+        """Evict all cached ranges of an object."""
         with self._lock:
-            for place in [place for place in self._places if place[0] == key]:
-                del self._places[place]
+            for place in [place for place in self._ranges if place[0] == key]:
+                del self._ranges[place]
 
-    def _drop(self, place: Place, mine: "Future[bytes]") -> None:
+    def _drop(self, place: ByteRange, future: "Future[bytes]") -> None:
         with self._lock:
-            if self._places.get(place) is mine:
-                del self._places[place]
+            if self._ranges.get(place) is future:
+                del self._ranges[place]
 
     def _shrink(self) -> None:
         with self._lock:
-            size = sum(length for _, _, length in self._places)
-            while size > self._bytes_max and len(self._places) > 1:
-                (_, _, length), _ = self._places.popitem(last=False)
+            size = sum(length for _, _, length in self._ranges)
+            while size > self._bytes_max and len(self._ranges) > 1:
+                (_, _, length), _ = self._ranges.popitem(last=False)
                 size -= length
 
 
-def _missing(manifest: SegmentManifest, asked: PageAsked) -> LogDamaged:
-    return LogDamaged(f"segment {manifest.key} holds no offset {asked.offset} of its manifest")
+def _missing(manifest: SegmentManifest, request: PageRequest) -> LogDamaged:
+    return LogDamaged(
+        f"segment {manifest.key} lacks offset {request.offset} listed in its manifest"
+    )

@@ -1,9 +1,8 @@
-"""What the log is told of the bucket, and what is removed there: the work of the home, or of a node alone.
+"""Commit uploads to ``$sys.manifest`` and delete obsolete objects from the bucket.
 
-In: builds that were put and read back, by this node or under a grant. Out: records of ``$sys.manifest`` and their states,
-grants, lists of what has no name. Invariants: builds are recorded one after another, each for all of its slots; nothing counts as
-recorded before a majority has it; nothing is granted, recorded or removed by who is not the home any more, and nothing is
-removed that may still be recorded. Source: docs/design/cloud.md, Several nodes and Deletion.
+The coordinator or a standalone node does this work. Builds are committed one at a time, each for
+all of its slots, and count only once a majority has the records. A deposed coordinator grants,
+commits and deletes nothing. An object that may still be committed is never deleted.
 """
 
 import asyncio
@@ -37,9 +36,9 @@ from sprawl.log.catalogue import (
 from sprawl.log.checkpoint import load_subscriptions
 from sprawl.log.cloud import grace
 from sprawl.log.cloud import mover as plan
-from sprawl.log.cloud.bucket import build_of
+from sprawl.log.cloud.bucket import parse_manifest_key
 from sprawl.log.cloud.indexes import ALL_SLOTS, Indexes
-from sprawl.log.cloud.interfaces import Disk, Engine, Others, Records, Stands
+from sprawl.log.cloud.interfaces import Disk, Engine, Peers, Records, ReplicaPositions
 from sprawl.log.cloud.inventory import Inventory
 from sprawl.log.cloud.layout import (
     SUBSCRIPTIONS_KEY,
@@ -53,7 +52,7 @@ from sprawl.log.cloud.layout import (
 )
 from sprawl.log.cloud.objects import ObjectInfo, Upload
 from sprawl.log.cloud.ownership import Ownership
-from sprawl.log.cloud.permits import Epochs, Grant, Grants, Sequences
+from sprawl.log.cloud.permits import Epochs, Permit, Permits, Sequences
 from sprawl.log.cloud.prefix import Prefix
 from sprawl.log.cloud.remote import RemoteStore
 from sprawl.log.owner_record import OWNER_KEY
@@ -61,34 +60,35 @@ from sprawl.log.publisher_ids import expired_publisher_id_keys
 from sprawl.log.store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
-# Slots recorded in one turn of the loop.
+# Slots appended to before yielding to the event loop.
 _SLOTS_PER_TURN: Final = 32
-# Seconds between two looks whether other nodes have what was appended.
-_COMMITTED_S: Final = 0.01
-# Seconds that slots may be without a leader before a move counts as failed, and between two tries.
-_LED_AGAIN_S: Final = 5.0
-_LOOK_AGAIN_S: Final = 0.1
-# The slot whose manifest records name the build in recording.
+# Polling interval while waiting for records to commit.
+_COMMIT_POLL_S: Final = 0.01
+# How long a commit waits for leaderless slots, and its retry interval.
+_LEADER_WAIT_S: Final = 5.0
+_RETRY_INTERVAL_S: Final = 0.1
+# The slot whose manifest records name the build being committed.
 _BUILD_SLOT: Final = 0
 
 
-class _Dead(Struct, frozen=True):
-    """What of the cloud can go: segments with their states, and before them what is over.
+class _Expired(Struct, frozen=True):
+    """The expired ranges, and the segments without readable records with their state keys.
 
-    Of that the manifest, topic id and partition of each range: in spans it may be a hundred times as much.
+    Each range is (manifest, topic id, partition). Expanded into spans, it could be 100 times
+    larger.
     """
 
-    over: list[tuple[SegmentManifest, int, int]]
+    ranges: list[tuple[SegmentManifest, int, int]]
     segments: dict[str, list[bytes]]
     oldest_ns: int
-    """Nothing that stays was appended before."""
+    """A lower bound on the append time of the remaining data."""
 
 
 class Recorder:
-    """Of one node, whether it is the home or not: every leader appends what the home has it append.
+    """Commits builds on the coordinator, and appends their manifest records on every slot leader.
 
-    ``check_contact`` tells why the bucket cannot be reached, ``may_grant`` whether this node's own moves allow those of
-    others; ``tell`` takes what the mover has to know.
+    ``check_contact`` returns why the bucket is unreachable, or "". ``may_grant`` returns whether
+    this node is ready to grant permits. ``notify`` passes an event to the mover.
     """
 
     def __init__(
@@ -102,35 +102,35 @@ class Recorder:
         catalogue: Catalogue,
         indexes: Indexes,
         now_ns: Callable[[], int],
-        stands: Stands,
-        others: Callable[[], Others | None],
+        positions: ReplicaPositions,
+        peers: Callable[[], Peers | None],
         history: Callable[[], str],
         check_contact: Callable[[], Awaitable[str]],
         may_grant: Callable[[], bool],
-        tell: Callable[[plan.Event], None],
+        notify: Callable[[plan.Event], None],
     ) -> None:
         self._remote: Final = remote
         self.prefix: Final = Prefix(remote, prefix)
-        """Below which the objects lie; a replica that waits learns it later."""
+        """The cluster's prefix, shared with the tier's other components."""
         self._engine: Final = engine
         self._disk: Final = disk
         self._store: Final = store
         self._catalogue: Final = catalogue
         self._indexes: Final = indexes
         self._now_ns: Final = now_ns
-        self._stands: Final = stands
-        self._others: Final = others
+        self._positions: Final = positions
+        self._peers: Final = peers
         self._may_grant: Final = may_grant
-        self._tell: Final = tell
-        # Whether what the home before was recording is recorded.
-        self._has_finished = True
-        # The hash of the subscriptions that this leadership has put last.
-        self._subscriptions: bytes | None = None
+        self._notify: Final = notify
+        # Whether the previous coordinator's open commit has been completed.
+        self._is_caught_up = True
+        # Hash of the subscription state last uploaded in this epoch.
+        self._subscriptions_hash: bytes | None = None
         self.epoch: int | None = None if disk.is_replica else 0
-        """The leadership; 0: nobody led before, None: this node is not the home."""
-        self.grants: Final = Grants(self._uploads)
-        self.recording: Final = asyncio.Lock()
-        """Held while a move is recorded: it begins by whether others hold the log, and ends by that."""
+        """The coordinator epoch: 0 for the log's first leader, None if not the coordinator."""
+        self.permits: Final = Permits(self._uploads)
+        self.commit_lock: Final = asyncio.Lock()
+        """Held during a commit. The log must not become replicated while it is held."""
         self.ownership: Final = Ownership(
             prefix=self.prefix,
             coordinator=self,
@@ -146,54 +146,60 @@ class Recorder:
         self._unknown_count = 0
 
     def lead(self, epoch: int | None) -> None:
-        """This node is the home under an epoch above that of every leadership before; None: it is not."""
-        self.epoch, self._has_finished, self._subscriptions = epoch, False, None
-        self.grants.clear()
+        """Become the coordinator with an epoch above all previous ones, or step down with None."""
+        self.epoch, self._is_caught_up, self._subscriptions_hash = epoch, False, None
+        self.permits.clear()
         self._inventory.invalidate()
         self._is_reconciled = False
 
     def require_leading(self, epoch: int | None) -> None:
-        """Raises Unavailable unless this leadership goes on; nothing is appended between this and a wait."""
-        if epoch is None or epoch != self.epoch:
-            raise Unavailable("another node leads, or did meanwhile", retry_after_s=1)
+        """Raise Unavailable unless this node is still the coordinator of ``epoch``.
 
-    # --- Records. ---
+        The result is valid only until the next await.
+        """
+        if epoch is None or epoch != self.epoch:
+            raise Unavailable(
+                "this node is not the coordinator, or its epoch changed", retry_after_s=1
+            )
+
+    # --- Manifest records ---
 
     async def append(self, recorded: Sequence[tuple[int, Records]]) -> None:
-        """Appends records to slots that this node leads, whoever moves; a majority has them on return.
+        """Append manifest records to slots that this node leads, and wait until they commit.
 
-        Raises Unavailable (``no_leader``) where another node leads a slot; some may be there then.
+        Raises Unavailable (``no_leader``) if another node leads one of the slots. Some records may
+        have been appended by then.
         """
         slots, end_lsn = [slot for slot, _ in recorded], 0
-        epochs = {slot: epoch for slot, epoch, *_ in self._stands(slots)}
+        epochs = {slot: epoch for slot, epoch, *_ in self._positions(slots)}
         for number, (slot, records) in enumerate(recorded, 1):
             end_lsn = self._engine.record_manifests(slot, records, self._now_ns())
             if number % _SLOTS_PER_TURN == 0:
-                # Publishes go on between some of them.
+                # Let publishes run between groups of slots.
                 await asyncio.sleep(0)
-        ends = {slot: end for slot, _, _, end, _, _ in self._stands(slots)}
+        ends = {slot: end for slot, _, _, end, _, _ in self._positions(slots)}
         await self._disk.durable(end_lsn)
         while True:
-            found = self._stands(slots)
+            found = self._positions(slots)
             for slot, epoch, *_ in found:
                 if epoch != epochs.get(slot):
-                    # What another leader made void is settled, too.
+                    # Entries truncated by a new leader also count as settled, so check the epoch.
                     raise Unavailable(
                         f"another node leads slot {slot}", code="no_leader", retry_after_s=1
                     )
-            # The position alone does not tell: what waits for others may have been appended again behind it.
+            # The LSN is not enough: uncommitted entries may have been re-appended after it.
             is_settled = self._engine.settled_lsn() >= end_lsn
             if is_settled and all(committed >= ends[slot] for slot, *_, committed in found):
                 return
-            await asyncio.sleep(_COMMITTED_S)
+            await asyncio.sleep(_COMMIT_POLL_S)
 
     def ends(self) -> dict[int, int]:
-        """The sequence behind what a majority has, by slot; of those that this node leads it is sure."""
-        return {slot: committed for slot, *_, committed in self._stands()}
+        """Return each slot's committed end sequence. It is exact for slots that this node leads."""
+        return {slot: committed for slot, *_, committed in self._positions()}
 
     async def _append(self, recorded: Sequence[tuple[int, Records]], epoch: int | None) -> None:
-        """Has records appended by who leads their slots, while this node is the home; a majority has them on return."""
-        until_s = asyncio.get_running_loop().time() + _LED_AGAIN_S
+        """As the coordinator, commit records through their slots' leaders, retrying on failover."""
+        until_s = asyncio.get_running_loop().time() + _LEADER_WAIT_S
         while True:
             try:
                 await self._append_now(recorded, epoch)
@@ -201,28 +207,29 @@ class Recorder:
                 self.require_leading(epoch)
                 if error.code != "no_leader" or asyncio.get_running_loop().time() >= until_s:
                     raise
-                # A slot changes its leader. What was appended by now may be so again: twice is as once.
-                await asyncio.sleep(_LOOK_AGAIN_S)
+                # A leader change is in progress. Retrying may append some manifest records twice,
+                # which is safe because they are idempotent.
+                await asyncio.sleep(_RETRY_INTERVAL_S)
             else:
                 return
 
     async def _append_now(self, recorded: Sequence[tuple[int, Records]], epoch: int | None) -> None:
         self.require_leading(epoch)
-        others = self._others()
+        peers = self._peers()
         ours: list[tuple[int, Records]] = []
         theirs: list[tuple[int, Records]] = []
         for one in recorded:
-            is_elsewhere = others is not None and others.is_elsewhere(one[0])
-            (theirs if is_elsewhere else ours).append(one)
+            is_remote = peers is not None and peers.is_remote(one[0])
+            (theirs if is_remote else ours).append(one)
         if ours:
             await self.append(ours)
             self.require_leading(epoch)
-        if others is not None and theirs:
-            await others.record(theirs)
+        if peers is not None and theirs:
+            await peers.record(theirs)
             self.require_leading(epoch)
 
-    async def name_build(self, name: str, epoch: int | None) -> None:
-        """Has all nodes know which build is being recorded, or that none is."""
+    async def set_open_build(self, name: str, epoch: int | None) -> None:
+        """Replicate the name of the build being committed, or "" when there is none."""
         await self._append([(_BUILD_SLOT, [(BUILD_KEY, name.encode())])], epoch)
 
     async def commit_owner(self, value: bytes, epoch: int | None) -> None:
@@ -230,7 +237,7 @@ class Recorder:
         await self._append([(_BUILD_SLOT, [(OWNER_KEY, value)])], epoch)
 
     async def publish_commits(self) -> None:
-        """Update the generation and the inventory to match the log. The caller holds ``recording``."""
+        """Update the generation and inventory from the log. The caller holds ``commit_lock``."""
         self._is_reconciled = False
         keys = await asyncio.to_thread(self._catalogue.segment_keys)
         await self.ownership.acquire(unmark=await asyncio.to_thread(_names_of, keys))
@@ -241,16 +248,19 @@ class Recorder:
         """Publish commits that a crash, a failover or an earlier version left unpublished."""
         if not self._is_reconciled:
             await self.catch_up()
-            async with self.recording:
+            async with self.commit_lock:
                 await self.publish_commits()
 
-    async def record_slots(
+    async def commit_records(
         self,
         recorded: Sequence[tuple[int, list[Record]]],
         ends: Mapping[int, int],
         epoch: int | None,
     ) -> None:
-        """Has manifest records appended by slot; ``ends`` are those of the windows that they cover."""
+        """Commit manifest records in batches and apply them to the catalogue.
+
+        ``ends`` maps each slot to the end LSN of the window that its records describe.
+        """
         waiting: list[tuple[int, list[Record]]] = []
         size = 0
         for slot, records in recorded:
@@ -258,12 +268,12 @@ class Recorder:
                 waiting.append((slot, batch))
                 size += sum(len(key) + len(value) for key, value in batch)
                 if size >= MANIFEST_BATCH_BYTES:
-                    await self._settle(waiting, ends, epoch)
+                    await self._commit_batch(waiting, ends, epoch)
                     waiting, size = [], 0
         if waiting:
-            await self._settle(waiting, ends, epoch)
+            await self._commit_batch(waiting, ends, epoch)
 
-    async def _settle(
+    async def _commit_batch(
         self,
         recorded: list[tuple[int, list[Record]]],
         ends: Mapping[int, int],
@@ -276,23 +286,23 @@ class Recorder:
         names = list(states)
         for at in range(0, len(names), STATES_PUT_MAX):
             await self._disk.put_states({n: states[n] for n in names[at : at + STATES_PUT_MAX]})
-        await asyncio.to_thread(self._take_in, recorded)
+        await asyncio.to_thread(self._add_to_catalogue, recorded)
 
-    def _take_in(self, recorded: list[tuple[int, list[Record]]]) -> None:
+    def _add_to_catalogue(self, recorded: list[tuple[int, list[Record]]]) -> None:
         for slot, records in recorded:
             self._catalogue.add(slot, records)
 
-    # --- What an earlier home has left. ---
+    # --- Recovery after a coordinator change ---
 
     async def catch_up(self) -> None:
         """Learn what earlier coordinators committed, and finish a build that they left open."""
         async with self._catching_up:
             epoch = self.epoch
-            if not self._has_finished:
+            if not self._is_caught_up:
                 await self._await_committed(epoch)
                 await self._finish_build(epoch)
                 self.require_leading(epoch)
-                self._has_finished = True
+                self._is_caught_up = True
 
     async def unknown_builds(self) -> tuple[bool, set[str]]:
         """Inspect the complete builds in the bucket that the log has not recorded.
@@ -304,14 +314,14 @@ class Recorder:
         unknown = complete - await asyncio.to_thread(self.names)
         redundant: set[str] = set()
         for key in keys:
-            if (build := build_of(key)) is None or build[0] not in unknown:
+            if (build := parse_manifest_key(key)) is None or build[0] not in unknown:
                 continue
             try:
                 manifest = SegmentManifest(await self.prefix.get(key) or b"")
             except LogDamaged:
                 continue
             lasts = {slot: last for slot, _, _, last in manifest.covers}
-            end_lsn = await self._indexes.look(self._indexes.sealed_until, lasts)
+            end_lsn = await self._indexes.query(self._indexes.sealed_until, lasts)
             if end_lsn is None:
                 return True, set()
             if end_lsn:
@@ -319,47 +329,51 @@ class Recorder:
         return False, redundant
 
     async def _await_committed(self, epoch: int | None) -> None:
-        """Returns once this node knows all that was recorded before it became the home, also where others lead."""
-        others = self._others()
-        ends = await others.ends() if others is not None else {}
-        while any(committed < ends.get(slot, 0) for slot, *_, committed in self._stands()):
+        """Wait until this node has applied everything that earlier coordinators committed."""
+        peers = self._peers()
+        ends = await peers.ends() if peers is not None else {}
+        while any(committed < ends.get(slot, 0) for slot, *_, committed in self._positions()):
             self.require_leading(epoch)
-            await asyncio.sleep(_COMMITTED_S)
-        # What the log says of the cloud is learned from windows, also where nobody else leads.
+            await asyncio.sleep(_COMMIT_POLL_S)
+        # Manifest records are applied when a window is sealed, even if this node leads all slots.
         await self._disk.seal_until_now()
 
     async def _finish_build(self, epoch: int | None) -> None:
-        """Records the rest of a build of which the leader before recorded a part, perhaps.
+        """Finish committing a build that the previous coordinator left open.
 
-        Its objects are whole, and some slots may name them: were the others moved again, their messages
-        would be in the bucket twice.
+        Its objects are complete, and some slots may already reference them. Uploading the other
+        slots again would duplicate their messages in the bucket.
         """
         name = await asyncio.to_thread(self._catalogue.open_build)
         if not name:
             return
         objects = await self.prefix.objects()
-        keys = [info.key for info in objects if (build_of(info.key) or ("", 0))[0] == name]
+        keys = [
+            info.key for info in objects if (parse_manifest_key(info.key) or ("", 0))[0] == name
+        ]
         if not (manifests := await self._manifests(keys)):
-            raise LogDamaged(f"build {name} was being recorded, and its manifests are not there")
-        await self.record_slots(*await self._indexes.look(self._unrecorded, manifests), epoch)
-        await self.name_build("", epoch)
+            raise LogDamaged(f"cannot finish committing build {name}: its manifests are missing")
+        await self.commit_records(
+            *await self._indexes.query(self._uncommitted_records, manifests), epoch
+        )
+        await self.set_open_build("", epoch)
 
     async def _manifests(self, keys: Sequence[str]) -> list[SegmentManifest]:
-        """The copies of the manifests among the objects of a build, in order; raises LogDamaged unless they are all or none."""
+        """Download the manifests among ``keys``, in order. Raises LogDamaged if incomplete."""
         manifests = [
             SegmentManifest(bytes(await self._remote.get(self.prefix.path + key)))
             for key in keys
-            if build_of(key) is not None
+            if parse_manifest_key(key) is not None
         ]
         manifests.sort(key=lambda manifest: manifest.part)
         if manifests and len(manifests) != manifests[0].part[1]:
-            raise LogDamaged(f"the manifests of the build of {manifests[0].key} are not all there")
+            raise LogDamaged(f"some manifests are missing from the build of {manifests[0].key}")
         return manifests
 
-    def _unrecorded(
+    def _uncommitted_records(
         self, manifests: Sequence[SegmentManifest]
     ) -> tuple[list[tuple[int, list[Record]]], dict[int, int]]:
-        """Records of the slots that do not know a build yet, and where the local windows end that have it."""
+        """Return a build's uncommitted records by slot, and the end LSN of each slot's window."""
         covers = [one for one in manifests[0].covers if self._catalogue.cover(one[0]) < one[3]]
         known = {slot for slot, *_ in covers}
         records = slot_records(manifests[0].covers, manifests)
@@ -369,142 +383,150 @@ class Recorder:
             {slot: end_lsn for (slot, _), end_lsn in ends.items()},
         )
 
-    # --- The moves of all nodes. ---
+    # --- Upload permits ---
 
     async def grant(self, node_id: str, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """Lets a node move slots that it leads up to some sequences, in the place of what it was granted before.
+        """Permit a node to upload its slots up to ``lasts``, replacing its previous permit.
 
-        Gives the number for the names of its objects, and up to where the cloud has these slots. What others have put
-        of them for nothing is removed by then. Raises Unavailable unless this node is the home and knows all
-        that was recorded, and what the store raises.
+        Orphaned objects of revoked permits are removed first. Return the permit number, which goes
+        into the object names, and the slots' upload watermarks. Raises Unavailable unless this node
+        is the coordinator and has caught up. Store errors propagate.
         """
-        async with self.recording:
+        async with self.commit_lock:
             epoch = self.epoch
             if epoch is None or not self._may_grant():
-                raise Unavailable("no home is ready to record a move", retry_after_s=1)
-            self.grants.revoke(node_id)
-            await self._settle_grants(epoch)
+                raise Unavailable("no coordinator is ready to commit an upload", retry_after_s=1)
+            self.permits.revoke(node_id)
+            await self._resolve_permits_locked(epoch)
             covers = dict(await asyncio.to_thread(self._catalogue.covers))
             self.require_leading(epoch)
-            if (given := self.grants.give(node_id, epochs, lasts, epoch)) is None:
-                raise Unavailable("a slot changes its leader", code="no_leader", retry_after_s=1)
-        return given.number, {slot: covers[slot] for slot in epochs if slot in covers}
+            if (permit := self.permits.issue(node_id, epochs, lasts, epoch)) is None:
+                raise Unavailable(
+                    "a leader change is in progress", code="no_leader", retry_after_s=1
+                )
+        return permit.number, {slot: covers[slot] for slot in epochs if slot in covers}
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:
-        """Notes the objects that a node is about to put, so that they stay; False when its grant has ended."""
-        if not self.grants.announce(node_id, number, tuple(keys)):
+        """Protect a permit's objects from cleanup before upload. Return False if it was revoked."""
+        if not self.permits.announce(node_id, number, tuple(keys)):
             return False
         await self.begin_upload(keys)
-        # The grant may have ended while the bucket was being updated.
-        return self.grants.announce(node_id, number, tuple(keys))
+        # The permit may have been revoked while the bucket was being updated.
+        return self.permits.announce(node_id, number, tuple(keys))
 
     async def begin_upload(self, keys: Iterable[str]) -> None:
         """Confirm ownership and record the intent to upload, the evidence for a later cleanup."""
         await self.ownership.acquire(mark={name for key in keys if (name := object_name(key))})
 
     async def commit(self, node_id: str, number: int) -> bool:
-        """Records what a node has put and read back; False when its grant has ended, with records or without.
+        """Commit the objects that a node has uploaded and verified.
 
-        When this raises, the home goes on with it by itself.
+        Return False if the permit is no longer active, whether revoked or already committed. If
+        this raises, the coordinator retries the commit in the background.
         """
-        async with self.recording:
-            if self.epoch is None or not self.grants.verify(node_id, number):
+        async with self.commit_lock:
+            if self.epoch is None or not self.permits.verify(node_id, number):
                 return False
-            await self._settle_grants(self.epoch)
+            await self._resolve_permits_locked(self.epoch)
         return True
 
     def _uploads(self, node_id: str) -> Epochs:
-        others = self._others()
-        return ALL_SLOTS if others is None else others.uploads(node_id)
+        peers = self._peers()
+        return ALL_SLOTS if peers is None else peers.uploads(node_id)
 
-    async def settle_left(self) -> None:
-        """Ends the moves that nodes have left: records or removes what they put."""
-        async with self.recording:
-            await self._settle_grants(self.epoch)
+    async def resolve_permits(self) -> None:
+        """Commit verified builds and remove the objects of revoked permits."""
+        async with self.commit_lock:
+            await self._resolve_permits_locked(self.epoch)
 
-    async def _settle_grants(self, epoch: int | None) -> None:
-        """Records the builds that were verified, and removes those that never will be; under ``recording``."""
-        self.grants.revoke_stale()
-        for grant in self.grants.verified:
-            await self._record_granted(grant, epoch)
-            self.grants.end(grant)
-            self._tell(plan.Tick())
-        if litter := sorted(self.grants.litter):
-            self._tell(plan.Littered())
+    async def _resolve_permits_locked(self, epoch: int | None) -> None:
+        """Commit verified builds and trash orphaned objects. The caller holds ``commit_lock``."""
+        self.permits.revoke_stale()
+        for permit in self.permits.verified:
+            await self._commit_permit(permit, epoch)
+            self.permits.end(permit)
+            self._notify(plan.Tick())
+        if orphaned_keys := sorted(self.permits.orphaned_keys):
+            self._notify(plan.OrphansRemoved())
             await self.ownership.acquire()
             # A copy of this cluster can be given the same names; only recorded intents are ours.
             ours = self.ownership.disposable
-            await self.discard([key for key in litter if object_name(key) in ours], ())
-            self.grants.litter.difference_update(litter)
+            await self.discard([key for key in orphaned_keys if object_name(key) in ours], ())
+            self.permits.orphaned_keys.difference_update(orphaned_keys)
 
-    async def _record_granted(self, grant: Grant, epoch: int | None) -> None:
-        """Records a build by the copies of its manifests, or the rest of it."""
-        await self._have_sealed(grant.lasts, epoch)
+    async def _commit_permit(self, permit: Permit, epoch: int | None) -> None:
+        """Commit a permit's build, or its remaining slots, using the manifests in the bucket."""
+        await self._wait_until_sealed(permit.lasts, epoch)
         try:
-            manifests = await self._manifests(grant.keys)
+            manifests = await self._manifests(permit.keys)
         except (ObjectNotFound, LogDamaged):
-            # They were read back, and are not so any more: its node builds again.
-            self.grants.doubt(grant)
+            # The manifests changed after verification, so the uploader must rebuild.
+            self.permits.invalidate(permit)
             raise
         if manifests:
             await self.ownership.acquire()
             await self._put_subscriptions()
-            grant.is_named = True
-            await self.name_build(build_name(manifests[0].key), epoch)
-            await self.record_slots(*await self._indexes.look(self._unrecorded, manifests), epoch)
-            await self.name_build("", epoch)
-        # The last of a slot may be in no segment: of a topic that is gone, or what nobody can read.
+            permit.is_committing = True
+            await self.set_open_build(build_name(manifests[0].key), epoch)
+            await self.commit_records(
+                *await self._indexes.query(self._uncommitted_records, manifests), epoch
+            )
+            await self.set_open_build("", epoch)
+        # A slot's last entries may be in no segment, if their topic is deleted or they are corrupt.
         covers = dict(await asyncio.to_thread(self._catalogue.covers))
-        short = [(s, 0, 0, last) for s, last in grant.lasts.items() if covers.get(s, -1) < last]
-        await self.record_slots(slot_records(short, []), dict.fromkeys(grant.lasts, 0), epoch)
+        short = [(s, 0, 0, last) for s, last in permit.lasts.items() if covers.get(s, -1) < last]
+        await self.commit_records(slot_records(short, []), dict.fromkeys(permit.lasts, 0), epoch)
         if manifests:
             await self.publish_commits()
 
-    async def _have_sealed(self, lasts: Sequences, epoch: int | None) -> None:
-        """Returns once windows here have what another node has moved: a piece says which window it is of."""
-        if await self._indexes.look(self._indexes.sealed_until, lasts) is not None:
+    async def _wait_until_sealed(self, lasts: Sequences, epoch: int | None) -> None:
+        """Wait until local windows contain ``lasts``, because manifest state refers to a window."""
+        if await self._indexes.query(self._indexes.sealed_until, lasts) is not None:
             return
         until_s = asyncio.get_running_loop().time() + CLOUD_ASK_TIMEOUT_S
-        while any(committed <= lasts[slot] for slot, *_, committed in self._stands([*lasts])):
+        while any(committed <= lasts[slot] for slot, *_, committed in self._positions([*lasts])):
             self.require_leading(epoch)
             if asyncio.get_running_loop().time() >= until_s:
-                raise Unavailable("the home lacks what was moved", retry_after_s=1)
-            await asyncio.sleep(_COMMITTED_S)
+                raise Unavailable(
+                    "the coordinator has not replicated the uploaded entries yet", retry_after_s=1
+                )
+            await asyncio.sleep(_COMMIT_POLL_S)
         await self._disk.seal_until_now()
 
     async def _put_subscriptions(self) -> None:
-        """Puts what subscriptions have settled, unless it is there: it has one name, so one node writes it."""
+        """Upload subscription progress if it changed. Only the coordinator writes this object."""
         known = await asyncio.to_thread(load_subscriptions, self._store)
-        data = await asyncio.to_thread(packed_states, list(known.items()))
+        data = await asyncio.to_thread(pack_states, list(known.items()))
         digest, key = hashlib.sha256(data).digest(), self.prefix.path + SUBSCRIPTIONS_KEY
-        if digest == self._subscriptions:
+        if digest == self._subscriptions_hash:
             return
-        self._subscriptions = None
+        self._subscriptions_hash = None
         await self._remote.put(key, data)
         if await self._remote.get(key, is_urgent=False) != data:
-            raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} reads back different from what was put")
-        self._subscriptions = digest
+            raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} differs from what was uploaded")
+        self._subscriptions_hash = digest
 
-    # --- Clearing. ---
+    # --- Cleanup ---
 
-    async def cleared(self) -> plan.Listed:
-        """Removes what is over, and lists the bucket; first ends what an earlier leader began."""
+    async def clean_up(self) -> plan.Listed:
+        """Finish open commits, delete expired segments, and list the objects of aborted uploads."""
         epoch = self.epoch
         is_replica = self._disk.is_replica
         await self.catch_up()
         await self.ownership.check()
-        async with self.recording:
-            # A segment of which some slots are recorded would be judged by these.
-            await self._settle_grants(epoch)
-            await self._remove_dead(epoch)
+        async with self.commit_lock:
+            # Finish commits first, or a partly committed segment could appear fully expired.
+            await self._resolve_permits_locked(epoch)
+            await self._delete_expired(epoch)
         objects = await self.prefix.objects()
-        async with self.recording:
-            await self._settle_grants(epoch)
+        async with self.commit_lock:
+            await self._resolve_permits_locked(epoch)
             if is_replica:
-                # Nobody else led before the list was there: what has no name by now is of those before, or given up.
-                await self.name_build("", epoch)
-            # Whatever is listed was announced before.
-            named = self.grants.names | await asyncio.to_thread(self.names)
+                # This commit proves that no newer coordinator existed during the listing, so
+                # unreferenced objects come from earlier coordinators or abandoned uploads.
+                await self.set_open_build("", epoch)
+            # Uploads are announced first, so active permits name all of their listed objects.
+            named = self.permits.names | await asyncio.to_thread(self.names)
             self.require_leading(epoch)
             aborted = await self._sweep(objects, named)
         return plan.Listed(aborted, frozenset(named), is_final=is_replica)
@@ -512,7 +534,7 @@ class Recorder:
     async def _sweep(
         self, objects: Sequence[ObjectInfo], named: set[str]
     ) -> tuple[ObjectInfo, ...]:
-        """Empty expired trash, and return the unreferenced objects that are known to be disposable."""
+        """Empty expired trash, and return the unreferenced objects known to be disposable."""
         disposable, now_ns = self.ownership.disposable, self._now_ns()
         unreferenced = {object_name(info.key) for info in objects} - named - {""}
         unknown = unreferenced - disposable.keys()
@@ -535,15 +557,15 @@ class Recorder:
         aborted = unreferenced - unknown
         return tuple(info for info in objects if object_name(info.key) in aborted)
 
-    async def _remove_dead(self, epoch: int | None) -> None:
+    async def _delete_expired(self, epoch: int | None) -> None:
         """Delete the segments that have had no readable record for the whole grace period."""
-        found = await asyncio.to_thread(self._find_dead)
-        for manifest, topic_id, partition in found.over:
+        found = await asyncio.to_thread(self._find_expired)
+        for manifest, topic_id, partition in found.ranges:
             self._engine.pass_over_cold(manifest.spans(topic_id, partition))
-            # Publishes go on between two ranges.
+            # Let publishes run between ranges.
             await asyncio.sleep(0)
         if found.segments:
-            # Where a partition ends may be told by its low offset alone from here on.
+            # After the deletion, the log start offset may be the only record of a partition's end.
             await self._disk.write_lows()
         due = await grace.due_segments(self._store, self._disk, found.segments, self._now_ns())
         # A copy never takes the prefix over just to delete: the original may only be stopped.
@@ -562,8 +584,8 @@ class Recorder:
         await self.ownership.acquire(mark=_names_of(segments))
         self._is_reconciled = False
         for key, names in segments.items():
-            taken_back = [(slot, [(key, None) for key in keys]) for slot, keys in _by_slot(names)]
-            await self._append(taken_back, epoch)
+            tombstones = [(slot, [(key, None) for key in keys]) for slot, keys in _by_slot(names)]
+            await self._append(tombstones, epoch)
             await self._disk.put_states({}, names)
             await asyncio.to_thread(self._catalogue.remove, names, [key])
         await self.publish_commits()
@@ -578,14 +600,14 @@ class Recorder:
         await self.ownership.acquire(unmark=deleted)
         _log.info("deleted %d released segments after their grace period", len(segments))
 
-    def _find_dead(self) -> "_Dead":
-        """Looks at every range in the order of offsets; the first that lives keeps those after it."""
+    def _find_expired(self) -> "_Expired":
+        """Find expired ranges and segments. A live range retains later ones in its partition."""
         now_ns = self._now_ns()
         names: dict[str, list[bytes]] = {}
-        living: set[str] = set()
+        live: set[str] = set()
         oldest_ns = now_ns
         kept: set[tuple[int, int]] = set()
-        over = []
+        ranges = []
         for name, manifest in self._catalogue.pieces():
             names.setdefault(manifest.key, []).append(name)
             for found in manifest.partitions:
@@ -595,16 +617,16 @@ class Recorder:
                     continue
                 until_ns = self._engine.kept_until(since_ns, expiry_ns)
                 if place not in kept and 0 < until_ns < now_ns:
-                    over.append((manifest, topic_id, partition))
+                    ranges.append((manifest, topic_id, partition))
                     continue
                 kept.add(place)
-                living.add(manifest.key)
+                live.add(manifest.key)
                 oldest_ns = min(oldest_ns, manifest.oldest_ns)
-        dead = {key: of for key, of in names.items() if key not in living}
-        return _Dead(over, dead, oldest_ns)
+        dead = {key: of for key, of in names.items() if key not in live}
+        return _Expired(ranges, dead, oldest_ns)
 
     def names(self) -> frozenset[str]:
-        """The segments and builds that manifests name; blocks."""
+        """Return the segment and build names that the log references. Blocks."""
         return _names_of({manifest.key for _, manifest in self._catalogue.pieces()})
 
     async def discard(self, keys: Sequence[str], uploads: Sequence[Upload]) -> None:
@@ -622,7 +644,7 @@ def _names_of(segment_keys: Iterable[str]) -> frozenset[str]:
 
 
 def _batches(records: Sequence[Record]) -> list[list[Record]]:
-    """Records cut into batches; the last one of all, a slot's cover, ends the last."""
+    """Split a slot's records into bounded batches, in order, so its watermark commits last."""
     batches: list[list[Record]] = [[]]
     size = 0
     for record in records:
@@ -635,7 +657,7 @@ def _batches(records: Sequence[Record]) -> list[list[Record]]:
 
 
 def _by_slot(names: Sequence[bytes]) -> list[tuple[int, list[bytes]]]:
-    """Keys of records by the slot that they begin with; names are those of their states."""
+    """Convert state keys to manifest record keys, grouped by slot."""
     keys: dict[int, list[bytes]] = {}
     for name in names:
         key = name.removeprefix(COLD_STATE)
@@ -643,6 +665,6 @@ def _by_slot(names: Sequence[bytes]) -> list[tuple[int, list[bytes]]]:
     return list(keys.items())
 
 
-def packed_states(states: Sequence[tuple[bytes, bytes]]) -> bytes:
-    """Records of topics or subscriptions as an object has them."""
+def pack_states(states: Sequence[tuple[bytes, bytes]]) -> bytes:
+    """Encode topic or subscription records as the body of an object."""
     return pack_values(bytes(value) for value in snapshot_pack(states))

@@ -1,9 +1,8 @@
-"""The object store as the node's process sees it: every call is a request to the worker.
+"""The node's asynchronous client for the object store, which runs in the worker process.
 
-In and out: as ``objects.py``, but awaited. Invariants: minio is not imported here; a call that
-finds a worker started anew opens the store there, makes no bucket, and goes on; one whose worker
-ended is WorkerLost and not repeated here. The deadline of a call is kept in the worker; a little
-after it the caller is freed in any case.
+This module does not import minio. After a worker restart, the next call reopens the store without
+creating a bucket. A call interrupted by a worker exit raises WorkerLost and is not retried here.
+The worker enforces deadlines, and the caller times out shortly afterwards if it does not.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,11 +19,11 @@ from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Answer
 
 WORK_MODULE: Final = "sprawl.log.cloud.segment_work"
-"""What the worker imports for these calls."""
+"""The module from which the worker loads its handlers."""
 
 
 class RemoteStore:
-    """An object store through the worker. ``timeout_s`` is each call's unless it names another."""
+    """Forwards ``Store`` operations to the worker. ``timeout_s`` is the default per call."""
 
     def __init__(
         self,
@@ -40,15 +39,15 @@ class RemoteStore:
         self._upload_bytes_per_s = upload_bytes_per_s
 
     async def load(self) -> None:
-        """Starts the worker and opens the store there; nothing is contacted."""
+        """Start the worker and create its store client, without contacting the store."""
         await self._open("objects.load", {}, WORKER_START_TIMEOUT_S)
 
-    async def prepare(self, *, may_make: bool = True) -> None:
-        """Makes the bucket when it is missing and may be made; raises what ``objects.py`` names."""
-        await self._open("objects.open", {"may_make": may_make}, self._timeout_s)
+    async def prepare(self, *, may_create: bool = True) -> None:
+        """Check access to the bucket. With ``may_create``, create it if it is missing."""
+        await self._open("objects.open", {"may_create": may_create}, self._timeout_s)
 
-    async def try_out(self) -> None:
-        """Raises StoreRefused when the bucket is missing and cannot be made; see ``objects.py``."""
+    async def check_creatable(self) -> None:
+        """Raise StoreRefused if the bucket is missing and cannot be created."""
         await self._open("objects.try", {}, self._timeout_s)
 
     async def _open(self, name: str, more: Mapping[str, object], timeout_s: float) -> None:
@@ -60,17 +59,17 @@ class RemoteStore:
         await self._worker.call(name, members, timeout_s=timeout_s, urgency=URGENT)
 
     async def put(self, key: str, data: Body, *, create_only: bool = False) -> ObjectInfo:
-        """Stores the whole object, durably when it returns."""
-        answer = await self._call("put", {"key": key, "create_only": create_only}, data)
-        return msgspec.convert(answer.members, ObjectInfo)
+        """Store an object durably. With ``create_only``, raise ObjectExists if it exists."""
+        response = await self._call("put", {"key": key, "create_only": create_only}, data)
+        return msgspec.convert(response.members, ObjectInfo)
 
     async def get(
         self, key: str, *, start: int = 0, length: int | None = None, is_urgent: bool = True
     ) -> Body:
-        """The bytes ``[start, start + length)``, or what of them there is."""
+        """Read the bytes ``[start, start + length)``, clipped to the object's size."""
         members = {"key": key, "start": start, "length": length}
-        answer = await self._call("get", members, urgency=URGENT if is_urgent else BACKGROUND)
-        return answer.body
+        response = await self._call("get", members, urgency=URGENT if is_urgent else BACKGROUND)
+        return response.body
 
     async def copy(self, key: str, target: str) -> bool:
         """Copy an object and verify the copy. Return False if the source does not exist."""
@@ -84,28 +83,28 @@ class RemoteStore:
         return True
 
     async def head(self, key: str) -> ObjectInfo:
-        """What is known of an object."""
-        answer = await self._call("head", {"key": key})
-        return msgspec.convert(answer.members, ObjectInfo)
+        """Return an object's metadata."""
+        response = await self._call("head", {"key": key})
+        return msgspec.convert(response.members, ObjectInfo)
 
     async def page(
         self, prefix: str, *, after: str = "", limit: int = 1_000
     ) -> Sequence[ObjectInfo]:
-        """Objects below ``prefix`` and above ``after``, in the keys' order."""
-        answer = await self._call("page", {"prefix": prefix, "after": after, "limit": limit})
-        return msgspec.convert(answer.members["objects"], list[ObjectInfo])
+        """List up to ``limit`` objects under ``prefix`` with keys after ``after``, in key order."""
+        response = await self._call("page", {"prefix": prefix, "after": after, "limit": limit})
+        return msgspec.convert(response.members["objects"], list[ObjectInfo])
 
     async def delete(self, key: str) -> None:
-        """Removes an object; nothing happens when there is none."""
+        """Delete an object if it exists."""
         await self._call("delete", {"key": key})
 
     async def uploads(self, prefix: str) -> Sequence[Upload]:
-        """Unfinished uploads below ``prefix``."""
-        answer = await self._call("uploads", {"prefix": prefix})
-        return msgspec.convert(answer.members["uploads"], list[Upload])
+        """List the unfinished uploads under ``prefix``."""
+        response = await self._call("uploads", {"prefix": prefix})
+        return msgspec.convert(response.members["uploads"], list[Upload])
 
     async def abort(self, upload: Upload) -> None:
-        """Gives back the room of one."""
+        """Abort an unfinished upload and free its space."""
         await self._call("abort", {"upload": msgspec.to_builtins(upload)})
 
     async def _call(
@@ -125,7 +124,7 @@ class RemoteStore:
         timeout_s: float | None = None,
         urgency: int = BACKGROUND,
     ) -> Answer:
-        """A request that uses the store, by its whole name; ``Worker.call`` names what is raised."""
+        """Call the worker, opening the store if needed. Raises like ``Worker.call``."""
         wait_s = self._timeout_s if timeout_s is None else timeout_s
 
         async def call() -> Answer:
@@ -134,6 +133,6 @@ class RemoteStore:
         try:
             return await call()
         except Closed:
-            # A worker that was started anew, or the first call; a stopped one refuses this, too.
-            await self.prepare(may_make=False)
+            # This is the first call, or the worker restarted. A stopped worker rejects this too.
+            await self.prepare(may_create=False)
             return await call()

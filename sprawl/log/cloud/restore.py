@@ -1,11 +1,10 @@
-"""The states of a log whose messages all lie in a bucket: what a start needs to serve them from there.
+"""Rebuild a log's metadata from a bucket, so that a node can serve the messages stored there.
 
-In: a cluster's bucket, a new log. Out: states for topics, low offsets, covers and manifest pieces, as
-they were while the node lived. Invariants: no message is read; a build that was not put whole counts
-for nothing; every partition goes on well above its last restored offset and every slot well above its
-last covered sequence, because what was not uploaded is lost and its numbers may have been shown;
-nothing in the bucket changes: it becomes the restored log's when a node starts on that.
-Source: docs/design/cloud.md.
+The restore writes topics, log start offsets, upload watermarks and manifests. It reads no messages
+and ignores incomplete builds. Offsets and slot sequences resume well above the restored values,
+because consumers may have seen numbers that were never uploaded.
+
+The bucket is not modified. The restored log takes it over when a node starts.
 """
 
 import math
@@ -28,7 +27,7 @@ from sprawl.log.catalogue import (
     takeover_state,
 )
 from sprawl.log.checkpoint import low_states, sequence_states, subscription_states, topic_states
-from sprawl.log.cloud.bucket import Bucket, build_of
+from sprawl.log.cloud.bucket import Bucket, parse_manifest_key
 from sprawl.log.cloud.layout import (
     DATA_PREFIX,
     MANIFESTS_PREFIX,
@@ -46,24 +45,24 @@ from sprawl.log.times import time_state
 
 _SLOT: Final = struct.Struct(">H")
 _PUT_BYTES_MAX: Final = 8 * MIB
-# Behind every batch that is not there any more, and before the first that will be.
+# An LSN after every lost batch and before the first new one.
 _LOST_LSN: Final = 1
-# Each position marked as lost moves offsets ahead by this much (``LOST_TAIL_OFFSETS`` in the engine).
+# Each position marked as lost advances offsets by this much (``LOST_TAIL_OFFSETS`` in the engine).
 _JUMP_OFFSETS: Final = 1 << 24
 # The marked positions must lie within the header of the first entry that will be appended.
 _JUMPS_MAX: Final = 64
-# The end of the window that a segment was made of: below everything that is appended from now on.
+# The window end recorded for restored segments. It precedes all future appends.
 _GONE_LSN: Final = 0
 
 Fault = Callable[[str, str], None]
-"""Takes the key of an object and why it is left out; raises when nothing may be."""
+"""Called with an object's key and the reason to skip it. Raises to abort the restore."""
 
 
 @dataclass(slots=True)
 class Restored:
-    """What was found. ``newest_ns`` is the recovery point: the append time of the newest message.
+    """A restore summary. ``newest_ns``, the newest message's append time, is the recovery point.
 
-    ``unfinished_builds`` were being uploaded when their node ended; their messages are not counted.
+    ``unfinished_builds`` counts interrupted uploads, whose messages are not restored.
     """
 
     cluster_id: str
@@ -82,41 +81,41 @@ class Restored:
 
 
 def restore_states(bucket: Bucket, store: LogStore, start: int, fault: Fault) -> Restored:
-    """Fills a new log; ``start`` is the number of the start that is noted as ended in order.
+    """Populate a new log from a bucket, and record start number ``start`` as a clean shutdown.
 
-    Raises ObjectNotFound or ObjectDamaged when the bucket does not say whose it is.
+    Raises ObjectNotFound or ObjectDamaged if the history marker is missing or invalid.
     """
     history = bucket.history()
     found = Restored(bucket.cluster_id, history.history)
-    states, sums = _States(store), _Sums(_read_snapshot(bucket, fault))
+    states, totals = _StateWriter(store), _Totals(_read_snapshot(bucket, fault))
     topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
     unfinished: set[str] = set()
     for cover, manifest in _manifests(bucket, fault):
         if cover not in topics:
             unfinished.add(cover)
-        elif sums.add(cover, manifest):
+        elif totals.add(cover, manifest):
             _count(found, manifest)
             states.put(_pieces(manifest))
         else:
             fault(manifest.key, "the manifests of its build contradict each other")
-    found.unfinished_builds, found.partitions = len(unfinished), len(sums.lows)
-    _restore_metadata(bucket, states, sums, topics, found, fault)
-    states.put({COVER_STATE + _SLOT.pack(s): counter(last) for s, last in sums.covered.items()})
+    found.unfinished_builds, found.partitions = len(unfinished), len(totals.lows)
+    _restore_metadata(bucket, states, totals, topics, found, fault)
+    states.put({COVER_STATE + _SLOT.pack(s): counter(last) for s, last in totals.covered.items()})
     # The snapshot also knows the sequences of segments that have been removed since.
     lasts = [
-        max(sums.covered.get(slot, 0), sums.snapshot.covers.get(slot, 0))
+        max(totals.covered.get(slot, 0), totals.snapshot.covers.get(slot, 0))
         for slot in range(SLOTS_COUNT)
     ]
     states.put(sequence_states((slot, last + LOST_SEQUENCES, 0) for slot, last in enumerate(lasts)))
-    # Nodes that had the bucket before may come back, and would remove what they do not know.
+    # A new history id locks out former nodes, which would delete objects unknown to them.
     states.put({HISTORY_STATE: new_history(), **takeover_state(history.history, {})})
     states.put(start_state(start, 0))
     states.flush()
     return found
 
 
-class _States:
-    """Puts states in transactions of bounded size; of one name the last counts."""
+class _StateWriter:
+    """Writes state entries in transactions of bounded size. The last value for a key wins."""
 
     def __init__(self, store: LogStore) -> None:
         self._store = store
@@ -124,7 +123,7 @@ class _States:
         self._bytes = 0
 
     def put(self, states: Mapping[bytes, bytes]) -> None:
-        """Takes states in."""
+        """Buffer state entries, flushing when the buffer is full."""
         for name, value in states.items():
             self._waiting[name] = value
             self._bytes += len(value)
@@ -132,13 +131,13 @@ class _States:
                 self.flush()
 
     def flush(self) -> None:
-        """Puts what waits; synced on return."""
+        """Write and fsync the buffered entries."""
         self._store.state_put(self._waiting)
         self._waiting, self._bytes = {}, 0
 
 
-class _Sums:
-    """What is asked of all segments together."""
+class _Totals:
+    """Offset ranges, upload watermarks and builds, aggregated over all segments."""
 
     def __init__(self, snapshot: MetadataSnapshot) -> None:
         self.snapshot: Final = snapshot
@@ -151,12 +150,12 @@ class _Sums:
         self.covered: Final[dict[int, int]] = {}
         """Last covered sequence of each slot."""
         self._builds: dict[str, tuple[int, int]] = {}
-        """Segments of each build, and its newest append time."""
+        """The segment count and newest append time of each build."""
 
     def add(self, cover: str, manifest: SegmentManifest) -> bool:
-        """Takes a segment in; False when it contradicts another of its build."""
+        """Add a segment. Return False if its part count contradicts the rest of its build."""
         for slot, _, _, last in manifest.covers:
-            # Also of what is left out, which is known then.
+            # Include skipped segments, so that the takeover does not see them as unknown data.
             self.covered[slot] = max(self.covered.get(slot, 0), last)
             if last > self.snapshot.covers.get(slot, -1):
                 self.newer.add(cover)
@@ -172,7 +171,7 @@ class _Sums:
         return True
 
     def covers(self) -> list[str]:
-        """The builds in the order in which they were made."""
+        """Return the build names, oldest first."""
         return sorted(self._builds, key=lambda cover: self._builds[cover][1])
 
 
@@ -188,31 +187,31 @@ def _read_snapshot(bucket: Bucket, fault: Fault) -> MetadataSnapshot:
 
 def _restore_metadata(
     bucket: Bucket,
-    states: _States,
-    sums: _Sums,
+    states: _StateWriter,
+    totals: _Totals,
     topic_keys: Mapping[str, str],
     found: Restored,
     fault: Fault,
 ) -> None:
-    """Restore topics, subscriptions and offsets from the snapshot and the builds that followed it."""
-    snapshot = sums.snapshot
+    """Restore topics, subscriptions and offsets from the snapshot and any later builds."""
+    snapshot = totals.snapshot
     now_ns = found.newest_ns or snapshot.taken_ns
-    newer = (_records(bucket, [topic_keys[c]], fault) for c in sums.covers() if c in sums.newer)
+    newer = (_records(bucket, [topic_keys[c]], fault) for c in totals.covers() if c in totals.newer)
     topics = merge_topics(chain([snapshot.topics], newer), now_ns)
     states.put(topic_states({key: topic.record for key, topic in topics.items()}))
     found.deleted_topics = sum(topic.is_deleted for topic in topics.values())
     found.topics, found.metadata_ns = len(topics) - found.deleted_topics, snapshot.taken_ns
 
     subscriptions = snapshot.subscriptions
-    if (sums.newer or not snapshot.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
+    if (totals.newer or not snapshot.taken_ns) and bucket.has(SUBSCRIPTIONS_KEY):
         subscriptions = _records(bucket, [SUBSCRIPTIONS_KEY], fault)
     states.put(subscription_states(subscriptions))
 
-    lows, missing = dict(sums.lows), 0
+    lows, missing = dict(totals.lows), 0
     for topic_id, partition, low, end in snapshot.offsets:
         place = topic_id, partition
         lows[place] = max(low, lows.get(place, 0))
-        missing = max(missing, end - max(low, sums.ends.get(place, 0)))
+        missing = max(missing, end - max(low, totals.ends.get(place, 0)))
     states.put(low_states((*place, low) for place, low in lows.items()))
     # Jump past offsets that are known to have been assigned, for example after an earlier restore.
     jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
@@ -224,36 +223,36 @@ def _restore_metadata(
 
 
 def _manifests(bucket: Bucket, fault: Fault) -> Iterator[tuple[str, SegmentManifest]]:
-    """Cover and manifest of all that can be read and whose objects are there in their size."""
-    sizes = _Sizes(bucket)
+    """Yield (build name, manifest) for each valid manifest whose segment has the expected size."""
+    sizes = _SegmentSizes(bucket)
     for info in bucket.objects(MANIFESTS_PREFIX):
-        build = build_of(info.key)
+        build = parse_manifest_key(info.key)
         if build is None:
-            continue  # not ours
+            continue  # A foreign object.
         try:
             manifest = SegmentManifest(bucket.read(info.key))
-            is_its_own = manifest_key(manifest.key) == info.key
+            matches_key = manifest_key(manifest.key) == info.key
         except (LogDamaged, ObjectDamaged) as error:
             fault(info.key, error.detail)
             continue
-        if not is_its_own:
+        if not matches_key:
             fault(info.key, f"it describes {manifest.key}")
         elif (size := sizes.of(manifest.key)) != manifest.size:
-            has = "is not there" if size is None else f"has {size} bytes"
+            has = "is missing" if size is None else f"has {size} bytes"
             fault(manifest.key, f"it {has}, its manifest says {manifest.size}")
         else:
             yield build[0], manifest
 
 
-class _Sizes:
-    """The list of data objects, walked in step with that of manifests: both are in the same order."""
+class _SegmentSizes:
+    """Looks up segment sizes in one pass over their listing, which sorts like the manifests."""
 
     def __init__(self, bucket: Bucket) -> None:
         self._objects = bucket.objects(DATA_PREFIX)
         self._key, self._size = "", 0
 
     def of(self, key: str) -> int | None:
-        """Bytes of an object, None when there is none; keys ascend from call to call."""
+        """Return an object's size, or None if it is missing. Call with ascending keys."""
         while self._key < key:
             info = next(self._objects, None)
             if info is None:
@@ -271,7 +270,7 @@ def _count(found: Restored, manifest: SegmentManifest) -> None:
 
 
 def _pieces(manifest: SegmentManifest) -> dict[bytes, bytes]:
-    """The states of a segment; covers are put for all segments together."""
+    """Return the state entries for a segment's manifest, without the upload watermarks."""
     states: dict[bytes, bytes] = {}
     for _, records in slot_records(manifest.covers, [manifest]):
         pieces = [record for record in records if len(record[0]) == PIECE_KEY.size]
@@ -280,7 +279,7 @@ def _pieces(manifest: SegmentManifest) -> dict[bytes, bytes]:
 
 
 def _records(bucket: Bucket, keys: Iterable[str], fault: Fault) -> dict[bytes, bytes]:
-    """The newest record of each key in these objects, which are in the order in which they were made."""
+    """Merge state snapshot objects, given oldest first, into the latest record for each key."""
     newest: dict[bytes, bytes | None] = {}
     for key in keys:
         try:

@@ -1,15 +1,14 @@
-"""An object store behind the S3 API: imports minio, so it runs in the worker process only.
+"""The S3 object store. It imports minio, so a node loads it only in the worker process.
 
-In and out: as ``objects.py``. Invariants: one call is tried again, after a pause with jitter, until
-its deadline, and only for what may pass (connections, 429, 5xx, short bodies); every wait for the
-network is bounded by ``STORE_IDLE_TIMEOUT_S`` and by what is left; a put whose ETag is not the MD5
-of what was sent is read back before it is believed; each connection goes back to the pool; the keys
-of the account stand in no error and no log line.
+- Transient failures (connection errors, 429, 5xx, truncated bodies) are retried with jittered
+  backoff until the deadline.
+- Every network wait is bounded by ``STORE_IDLE_TIMEOUT_S`` and the deadline.
+- A put whose ETag is not the MD5 of its body is verified by reading it back.
+- Every connection returns to the pool, and credentials never appear in errors or logs.
 
-The client's own retries are off, because they know no deadline, and it writes and reads bodies
-whole. So it is given a pool of ours, which sends in pieces, counts them against the bandwidth, adds
-the header that its ``put_object`` cannot (``If-None-Match``; it may be unsigned) and reads answers
-in pieces. It never uploads in parts: one object is one request.
+minio's retries ignore deadlines, and it transfers bodies in one piece. A custom pool therefore
+disables those retries, streams bodies, limits upload bandwidth and adds ``If-None-Match``, which
+``put_object`` cannot send and which may be unsigned. Multipart uploads are never used.
 """
 
 import contextlib
@@ -69,9 +68,11 @@ from sprawl.log.cloud.s3_credentials import RoleProvider
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _T = TypeVar("_T")
-_SOUND: Final = frozenset({200, 204, 206})
-_PASSING: Final = frozenset({408, 429, 500, 502, 503, 504})
-_PASSING_CODES: Final = frozenset({"SlowDown", "InternalError", "RequestTimeout", "IncompleteBody"})
+_SUCCESS: Final = frozenset({200, 204, 206})
+_TRANSIENT: Final = frozenset({408, 429, 500, 502, 503, 504})
+_TRANSIENT_CODES: Final = frozenset(
+    {"SlowDown", "InternalError", "RequestTimeout", "IncompleteBody"}
+)
 _KEY_CODES: Final = frozenset(
     {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId"}
 )
@@ -82,14 +83,14 @@ _REGION_CODES: Final = frozenset(
 _ABSENT_CODES: Final = frozenset({"NoSuchKey", "NoSuchObject", "NotFound"})
 _EXISTS_CODES: Final = frozenset({"PreconditionFailed", "ConditionalRequestConflict"})
 _FULL_CODES: Final = frozenset({"XMinioStorageFull", "InsufficientStorage", "QuotaExceeded"})
-# What OpenSSL says of an answer that is not TLS, before 3.2 and since, and of a certificate that is refused.
+# OpenSSL's messages for a non-TLS response (before and since 3.2) and a rejected certificate.
 _NO_TLS: Final = ("wrong version number", "record layer failure", "certificate verify failed")
 _PART_BYTES: Final = max(OBJECT_BYTES_MAX, 5 * MIB)
 _MESSAGE_CHARS_MAX: Final = 200
 
 
 class Bandwidth:
-    """At most ``bytes_per_s`` through all threads together; 0 means no bound."""
+    """A rate limiter shared by all threads. A ``bytes_per_s`` of 0 means unlimited."""
 
     def __init__(self, bytes_per_s: int, clock: Clock, sleep: Callable[[float], None]) -> None:
         self._ns_per_byte = SECOND_NS / bytes_per_s if bytes_per_s else 0.0
@@ -99,7 +100,7 @@ class Bandwidth:
         self._free_at_ns = 0.0
 
     def take(self, byte_count: int) -> None:
-        """Waits until this many more may go."""
+        """Block until ``byte_count`` more bytes may be sent."""
         if not self._ns_per_byte:
             return
         with self._lock:
@@ -110,25 +111,25 @@ class Bandwidth:
             self._sleep((start_ns - now_ns) / SECOND_NS)
 
 
-class _OutOfTime(Exception):
+class _DeadlineExceeded(Exception):
     """The deadline passed in the middle of an attempt."""
 
 
-class _Short(Exception):
-    """An answer had fewer bytes than it announced, or another range than was asked for."""
+class _BadResponse(Exception):
+    """A response had the wrong length or the wrong byte range."""
 
 
 class _Attempt(threading.local):
-    """What the pool has to know of the call of its thread."""
+    """Per-thread request state shared between the store and its connection pool."""
 
     deadline: Deadline
-    is_new_only = False
+    create_only = False
     status = 0
     """HTTP status of the last response."""
 
 
 class _Pool(urllib3.PoolManager):
-    """The client's connections, with our bounds on each request."""
+    """A connection pool that enforces deadlines, bandwidth and response size limits."""
 
     def __init__(self, attempt: _Attempt, bandwidth: Bandwidth) -> None:
         super().__init__(
@@ -152,12 +153,12 @@ class _Pool(urllib3.PoolManager):
         preload_content: bool = True,
         **_: object,
     ) -> BaseHTTPResponse:
-        """Sends one request; its answer is read here unless it is an object's."""
+        """Send one request. Buffer the response body, unless it is a successful object download."""
         deadline = self._attempt.deadline
         wait_s = min(STORE_IDLE_TIMEOUT_S, deadline.left_s)
         if wait_s == 0:
-            raise _OutOfTime
-        if method == "PUT" and self._attempt.is_new_only:
+            raise _DeadlineExceeded
+        if method == "PUT" and self._attempt.create_only:
             headers["If-None-Match"] = "*"
         response = super().urlopen(
             method,
@@ -172,7 +173,7 @@ class _Pool(urllib3.PoolManager):
             pool_timeout=wait_s,
         )
         self._attempt.status = response.status
-        if response.status in _SOUND and not preload_content:
+        if response.status in _SUCCESS and not preload_content:
             return response
         with _released(response):
             data = b"" if method == "HEAD" else _read(response, deadline, STORE_ANSWER_BYTES_MAX)
@@ -189,19 +190,19 @@ class _Pool(urllib3.PoolManager):
     def _pieces(self, body: bytes, deadline: Deadline) -> Iterator[bytes]:
         for at in range(0, len(body), STORE_PIECE_BYTES):
             if deadline.has_passed:
-                raise _OutOfTime
+                raise _DeadlineExceeded
             piece = body[at : at + STORE_PIECE_BYTES]
             self._bandwidth.take(len(piece))
             yield piece
 
 
 class _Client(Minio):
-    """The client without the empty ``delimiter=`` of its lists: not every server takes it as none."""
+    """A minio client that omits the empty ``delimiter=`` parameter, which some servers misread."""
 
     def _url_open(  # type: ignore[override] # the client names all but two of them
         self, method: str, region: str, **parts: Any
     ) -> BaseHTTPResponse:
-        # minio has no public hook before signing. pyproject.toml caps its version for this override.
+        # minio has no public hook before signing. pyproject.toml caps its version for this.
         query = parts.get("query_params")
         if query and query.get("delimiter") == "":
             parts["query_params"] = {k: v for k, v in query.items() if k != "delimiter"}
@@ -209,7 +210,7 @@ class _Client(Minio):
 
 
 class S3Store:
-    """A bucket; thread-safe. ``upload_bytes_per_s`` bounds puts of all threads (0: no bound)."""
+    """Implements ``Store`` for S3. Thread-safe; all threads share ``upload_bytes_per_s``."""
 
     def __init__(
         self,
@@ -245,43 +246,44 @@ class S3Store:
         except ValueError as error:
             raise StoreRefused(f"unsupported S3 endpoint {place.shown}: {error}") from error
 
-    def prepare(self, deadline: Deadline, *, may_make: bool = True) -> None:
-        """Check access by listing our prefix, and create the bucket if it is missing.
+    def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
+        """Check access by listing Sprawl's prefix. With ``may_create``, create a missing bucket.
 
-        Where nobody listens it is not tried again here: a start waits for this, and may go on.
+        A refused connection is not retried, because startup waits for this call and can continue
+        without the store.
         """
 
-        def look() -> None:
+        def check_bucket() -> None:
             try:
                 next(self._client.list_objects(bucket_name=self._bucket, prefix=ROOT_PREFIX), None)
             except S3Error as error:
                 if error.code != "NoSuchBucket":
                     raise
-                if not may_make:
+                if not may_create:
                     detail = f"the object store {self._shown} has no bucket {self._bucket}"
                     raise ObjectNotFound(detail) from error
                 try:
                     self._client.make_bucket(bucket_name=self._bucket, location=self._place.region)
-                except S3Error as refusal:
-                    if refusal.code == "AccessDenied":
+                except S3Error as rejection:
+                    if rejection.code == "AccessDenied":
                         raise StoreRefused(
                             f"the object store {self._shown} does not allow these keys to create "
                             "the bucket, which does not exist: create it or check SPRAWL_S3_BUCKET"
-                        ) from refusal
-                    # Another node made it in between.
-                    if refusal.code != "BucketAlreadyOwnedByYou":
+                        ) from rejection
+                    # Another node may have created it concurrently.
+                    if rejection.code != "BucketAlreadyOwnedByYou":
                         raise
 
-        self._call("use the bucket", deadline, look, needs_listener=True)
+        self._call("use the bucket", deadline, check_bucket, needs_listener=True)
 
-    def try_out(self, deadline: Deadline) -> None:
-        """Makes the bucket when it is missing."""
+    def check_creatable(self, deadline: Deadline) -> None:
+        """Create the bucket if it is missing, which is the only way to test that permission."""
         self.prepare(deadline)
 
     def put(
         self, key: str, data: Bytes, deadline: Deadline, *, create_only: bool = False
     ) -> ObjectInfo:
-        """Puts with one request; reads back what another ETag than the MD5 was given for."""
+        """Upload an object in one request, and read it back if the ETag is not its MD5."""
         require_key(key)
         require_size(key, data)
         tries = 0
@@ -291,9 +293,9 @@ class S3Store:
             tries += 1
             if create_only:
                 self._require_absent(key)
-            self._attempt.is_new_only = create_only
+            self._attempt.create_only = create_only
             try:
-                answer = self._client.put_object(
+                response = self._client.put_object(
                     bucket_name=self._bucket,
                     object_name=key,
                     data=io.BytesIO(data),
@@ -301,28 +303,28 @@ class S3Store:
                     part_size=_PART_BYTES,
                 )
             finally:
-                self._attempt.is_new_only = False
-            return answer.etag or ""
+                self._attempt.create_only = False
+            return response.etag or ""
 
         own_etag = hashlib.md5(data, usedforsecurity=False).hexdigest()
         try:
             etag = self._call(f"put {key}", deadline, put)
         except ObjectExists:
-            # An attempt whose answer was lost may be what is there now.
+            # An earlier attempt may have succeeded and lost its response.
             if tries == 1 or self.get(key, deadline) != data:
                 raise
             return self.head(key, deadline)
         if etag != own_etag and self.get(key, deadline) != data:
             raise ObjectDamaged(
-                f"the object store {self._shown} answered the put of {key} with ETag {etag!r} "
-                f"and holds other bytes than were sent"
+                f"the object store {self._shown} acknowledged {key} with ETag {etag!r} "
+                "but stored different bytes"
             )
         return ObjectInfo(key, len(data), etag, self._clock.now_ns())
 
     def get(
         self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
     ) -> bytes:
-        """Asks for the range; takes no answer that says or holds another."""
+        """Read a byte range of an object, rejecting a response with the wrong range or length."""
         require_key(key)
         assert start >= 0
         if length == 0:
@@ -346,7 +348,7 @@ class S3Store:
         return self._call(f"get {key}", deadline, get)
 
     def head(self, key: str, deadline: Deadline) -> ObjectInfo:
-        """Asks for the object's head."""
+        """Return an object's metadata."""
         require_key(key)
 
         def head() -> ObjectInfo:
@@ -361,10 +363,10 @@ class S3Store:
     def page(
         self, prefix: str, deadline: Deadline, *, after: str = "", limit: int = OBJECTS_PAGE_MAX
     ) -> list[ObjectInfo]:
-        """Lists one page."""
+        """List up to ``limit`` objects under ``prefix`` with keys after ``after``, in key order."""
         assert 0 < limit <= OBJECTS_PAGE_MAX
 
-        def ask() -> list[ObjectInfo]:
+        def list_page() -> list[ObjectInfo]:
             found = self._client.list_objects(
                 bucket_name=self._bucket,
                 prefix=prefix or None,
@@ -381,10 +383,10 @@ class S3Store:
                 for entry in islice(found, limit)
             ]
 
-        return self._call(f"list {prefix}", deadline, ask)
+        return self._call(f"list {prefix}", deadline, list_page)
 
     def delete(self, key: str, deadline: Deadline) -> None:
-        """Deletes; S3 itself does not say whether there was one."""
+        """Delete an object if it exists."""
         require_key(key)
 
         def delete() -> None:
@@ -394,7 +396,7 @@ class S3Store:
             self._call(f"delete {key}", deadline, delete)
 
     def uploads(self, prefix: str, deadline: Deadline) -> list[Upload]:
-        """Return no uploads: each object is a single PUT, which leaves nothing behind if it fails."""
+        """Return no uploads: each object is a single PUT, which leaves nothing on failure."""
         del prefix, deadline
         return []
 
@@ -402,7 +404,7 @@ class S3Store:
         """Do nothing: a multipart upload in the bucket belongs to another program."""
 
     def close(self) -> None:
-        """Closes the connections."""
+        """Close all connections."""
         self._pool.clear()
 
     def _stat(self, key: str) -> Object:
@@ -424,7 +426,10 @@ class S3Store:
                 raise ObjectNotFound(f"object {key} does not exist at {self._shown}") from error
 
     def _require_absent(self, key: str) -> None:
-        """Asks before a body is sent: a server that refuses early resets its answer away."""
+        """Raise ObjectExists if the key exists, before the body is sent.
+
+        A server that rejects a put early may reset the connection, which loses its response.
+        """
         try:
             self._stat(key)
         except ObjectNotFound:
@@ -433,7 +438,7 @@ class S3Store:
             if error.code in _ABSENT_CODES:
                 return
             raise
-        raise ObjectExists(f"object {key} is at {self._shown} already")
+        raise ObjectExists(f"object {key} already exists at {self._shown}")
 
     def _call(
         self,
@@ -443,56 +448,58 @@ class S3Store:
         *,
         needs_listener: bool = False,
     ) -> _T:
-        """Tries until it worked, cannot work, or no time is left.
+        """Retry ``attempt`` until it succeeds, fails permanently or reaches the deadline.
 
-        With ``needs_listener`` a connection ends it as well that is refused, has no address, or finds
-        another protocol or a certificate that does not hold.
+        With ``needs_listener``, a refused connection, a DNS failure, a non-TLS response and an
+        invalid certificate also count as permanent.
         """
         pause_s = STORE_RETRY_S_MIN
         why: SprawlError | None = None
         while True:
             if deadline.has_passed:
                 raise why or StoreUnreachable(
-                    f"the object store {self._shown} was not asked to {what}: no time is left"
+                    f"the object store {self._shown} cannot {what}: deadline exceeded"
                 )
             self._attempt.deadline = deadline
             try:
                 return attempt()
             except (MinioException, HTTPError, http.client.HTTPException, OSError) as error:
-                why, may_pass = self._translated(what, error)
-                if not may_pass or (needs_listener and _has_no_listener(error)):
+                why, is_retryable = self._translate(what, error)
+                if not is_retryable or (needs_listener and _has_no_listener(error)):
                     raise why from error
                 why.__cause__ = error
             except StoreUnreachable as error:
                 why = error  # from the credentials endpoint
-            except _Short as error:
+            except _BadResponse as error:
                 why = ObjectDamaged(f"the object store {self._shown} cannot {what}: {error}")
-            except _OutOfTime:
+            except _DeadlineExceeded:
                 raise why or StoreUnreachable(
                     f"the object store {self._shown} took too long to {what}"
                 ) from None
-            _log.debug("tried again: %s", why.detail)
+            _log.debug("retrying: %s", why.detail)
             self._sleep(min(deadline.left_s, pause_s * self._rng.uniform(0.5, 1)))
             pause_s = min(2 * pause_s, STORE_RETRY_S_MAX)
 
-    def _translated(self, what: str, error: Exception) -> tuple[SprawlError, bool]:
-        """The error of ours, and whether trying again may help."""
+    def _translate(self, what: str, error: Exception) -> tuple[SprawlError, bool]:
+        """Translate a client exception into a SprawlError and whether it is retryable."""
         here = f"the object store {self._shown}"
         if isinstance(error, S3Error):
-            return self._signing_error(here, error) or self._refusal(what, here, error)
+            return self._signing_error(here, error) or self._translate_s3_error(what, here, error)
         if isinstance(error, InvalidResponseError | ServerError):
             status = self._attempt.status
         else:
-            how = " by https" if isinstance(error, SSLError) else ""
-            return StoreUnreachable(f"{here} cannot be reached{how}: {self._plain(error)}"), True
+            how = " over https" if isinstance(error, SSLError) else ""
+            return StoreUnreachable(
+                f"{here} cannot be reached{how}: {self._root_cause(error)}"
+            ), True
         if status == 412:
             return ObjectExists(f"{here} cannot {what}: it exists"), False
         if status == 404:
-            return ObjectNotFound(f"{here} cannot {what}: there is none"), False
+            return ObjectNotFound(f"{here} cannot {what}: not found"), False
         if status == 507:
             return StorageFull(f"{here} cannot {what}: it is full"), False
-        detail = f"{here} answered {status} without saying why: cannot {what}"
-        if status in _PASSING:
+        detail = f"{here} cannot {what}: HTTP {status} without an error code"
+        if status in _TRANSIENT:
             return StoreUnreachable(detail), True
         return StoreRefused(detail), False
 
@@ -512,16 +519,16 @@ class S3Store:
             detail = "rejected the expired session token: restart with a new one, or use a role"
         else:
             detail = (
-                f"does not accept the keys ({code}): look at MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
+                f"does not accept the keys ({code}): check MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
             )
             detail += ", and the session token" if self._place.session_token else ""
         return StoreRefused(f"{here} {detail}"), bool(self._role) and code in _EXPIRED_CODES
 
-    def _refusal(self, what: str, here: str, error: S3Error) -> tuple[SprawlError, bool]:
+    def _translate_s3_error(self, what: str, here: str, error: S3Error) -> tuple[SprawlError, bool]:
         code = error.code or ""
         status = error.response.status
         if code in _ABSENT_CODES:
-            return ObjectNotFound(f"{here} cannot {what}: there is none"), False
+            return ObjectNotFound(f"{here} cannot {what}: not found"), False
         if code in _EXISTS_CODES or status == 412:
             return ObjectExists(f"{here} cannot {what}: it exists"), False
         if code == "NoSuchBucket":
@@ -529,11 +536,11 @@ class S3Store:
         if code in ("AccessDenied", "AllAccessDisabled"):
             return StoreRefused(f"{here} does not allow these keys to {what}"), False
         if code == "RequestTimeTooSkewed":
-            return StoreRefused(f"{here} has another time: {self._skew(error)}"), False
+            return StoreRefused(f"{here} reports clock skew: {self._skew(error)}"), False
         detail = f"{here} cannot {what}: {code} {self._scrubbed(error.message or '')}".rstrip()
         if code in _FULL_CODES:
             return StorageFull(detail), False
-        if code in _PASSING_CODES or status in _PASSING:
+        if code in _TRANSIENT_CODES or status in _TRANSIENT:
             return StoreUnreachable(detail), True
         return StoreRefused(detail), False
 
@@ -542,19 +549,19 @@ class S3Store:
         try:
             there_s = email.utils.parsedate_to_datetime(date).timestamp()
         except ValueError:
-            return "set the clock of one of the two"
+            return "synchronize the clocks"
         behind_s = there_s - self._clock.now_ns() / SECOND_NS
         side = "behind" if behind_s > 0 else "ahead"
-        return f"the clock here is {abs(behind_s):.0f} s {side}; set the clock of one of the two"
+        return f"the local clock is {abs(behind_s):.0f} s {side}; synchronize the clocks"
 
-    def _plain(self, error: Exception) -> str:
-        """The last cause in one line: what a person can act on."""
+    def _root_cause(self, error: Exception) -> str:
+        """Return the root cause of an error as one line, with secrets removed."""
         reason: BaseException | None = error
         if isinstance(error, MaxRetryError) and error.reason:
             reason = error.reason
         text = str(reason).rpartition(": ")[2]
         if isinstance(reason, SSLError):
-            # Behind OpenSSL's code in brackets.
+            # Strip OpenSSL's bracketed error code.
             text = text.rpartition("] ")[2]
         return self._scrubbed(text or type(reason).__name__)
 
@@ -570,7 +577,7 @@ def _ca_file() -> str:
 
 
 def _has_no_listener(error: Exception) -> bool:
-    """Whether nobody is there who could be asked; a handshake that only broke off may do the next time."""
+    """Return whether the endpoint has no usable server. An interrupted handshake does not count."""
     if isinstance(error, SSLError):
         return any(text in str(error) for text in _NO_TLS)
     return isinstance(error, NewConnectionError)
@@ -578,7 +585,7 @@ def _has_no_listener(error: Exception) -> bool:
 
 @contextlib.contextmanager
 def _released(response: BaseHTTPResponse) -> Iterator[None]:
-    """Gives the connection back when the body was read to its end, else closes it."""
+    """Release the response's connection to the pool on exit, closing it first after an error."""
     try:
         yield
     except BaseException:
@@ -589,29 +596,31 @@ def _released(response: BaseHTTPResponse) -> Iterator[None]:
 
 
 def _read(response: BaseHTTPResponse, deadline: Deadline, bytes_max: int) -> bytes:
-    """The whole body, which must have the length that was announced."""
+    """Read a response body, enforcing the deadline, ``bytes_max`` and its Content-Length."""
     announced = response.headers.get("Content-Length", "")
     parts: list[bytes] = []
     count = 0
     while True:
         if deadline.has_passed:
-            raise _OutOfTime
+            raise _DeadlineExceeded
         piece = response.read1(STORE_PIECE_BYTES, decode_content=False)
         if not piece:
             break
         parts.append(piece)
         count += len(piece)
         if count > bytes_max:
-            raise _Short(f"the answer has more than {bytes_max} bytes")
+            raise _BadResponse(f"the response has more than {bytes_max} bytes")
     if announced.isdecimal() and int(announced) != count:
-        raise _Short(f"the answer ended after {count} of {announced} bytes")
+        raise _BadResponse(f"the response ended after {count} of {announced} bytes")
     return b"".join(parts)
 
 
 def _require_range(response: BaseHTTPResponse, start: int, length: int | None) -> None:
-    """Raises for an answer that begins elsewhere than asked."""
+    """Reject a response that does not begin at the requested offset."""
     if start == 0 and length is None:
         return
-    said = response.headers.get("Content-Range", "")
-    if response.status != 206 or not said.startswith(f"bytes {start}-"):
-        raise _Short(f"asked for bytes from {start}, got status {response.status} {said!r}")
+    content_range = response.headers.get("Content-Range", "")
+    if response.status != 206 or not content_range.startswith(f"bytes {start}-"):
+        raise _BadResponse(
+            f"requested bytes from {start}, got status {response.status} {content_range!r}"
+        )

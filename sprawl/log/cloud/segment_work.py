@@ -1,8 +1,7 @@
-"""The cloud tier's work in the worker process: builds the segments of a window, puts and checks them.
+"""Worker-process handlers that build, upload and verify the segments of a window.
 
-In: requests ``segments.*`` of ``host.py``, and ``objects.*`` for ``work.py``. Out: their answers. Invariants: the objects of the last
-build are kept here until the next one, so that their bytes cross to the node's process never; a
-request for an object that is not kept is ObjectNotFound, as after a new start of the worker.
+The objects of the latest build stay in the worker, so their bytes never enter the node process. A
+request for any other object, for example after a worker restart, raises ObjectNotFound.
 """
 
 import hashlib
@@ -21,11 +20,11 @@ from sprawl.log.cloud.work import ObjectWork, deadline_of
 from sprawl.worker.work import Answer, Call, Handler
 
 Topics = list[tuple[int, str | None, list[tuple[int, int]]]]
-"""Id, name (None: gone for good), lifetimes as (from which append time on in ns, seconds)."""
+"""Per topic: id, name (None if purged), and TTL history as (effective from in ns, seconds)."""
 
 
 def handlers() -> Mapping[str, Handler]:
-    """All that the worker does for the cloud tier."""
+    """Return all of the cloud tier's worker handlers, by request name."""
     objects = ObjectWork()
     return {
         **objects.handlers(),
@@ -35,16 +34,16 @@ def handlers() -> Mapping[str, Handler]:
 
 
 class SegmentWork:
-    """The last build."""
+    """Holds the latest build and handles the requests that use it."""
 
     def __init__(self, objects: ObjectWork) -> None:
         self._objects: Final = objects
         self._clock = SystemClock()
         self._lock = threading.Lock()
-        self._kept: Mapping[str, tuple[bytes, str]] = {}
+        self._built: Mapping[str, tuple[bytes, str]] = {}
 
     def handlers(self) -> Mapping[str, Handler]:
-        """What each name does."""
+        """Return the handlers by request name."""
         return {
             "segments.build": self.build,
             "segments.put": self.put,
@@ -52,13 +51,14 @@ class SegmentWork:
         }
 
     def build(self, call: Call) -> Answer:
-        """Builds what one window gives; ``topics_bytes``, ``states_bytes``, ``subscriptions_bytes``.
+        """Build the objects of one window, replacing the previous build.
 
-        ``covered`` and ``epoch`` as ``build_segments`` has them, if anything lies in the cloud or another led.
+        The request body is the topics as JSON, topic states, subscription states and the log
+        entries. ``topics_bytes``, ``states_bytes`` and ``subscriptions_bytes`` are the sizes of the
+        first three. The optional ``covered`` and ``epoch`` are passed to ``build_segments``.
 
-        The body: topics as JSON, their states, those of subscriptions, the window. The answer:
-        ``covers``, ``objects`` (key, bytes, SHA-256 in hex) in the order in which they are to be put,
-        ``manifests`` (bytes of each); the body: the manifests.
+        The response has ``covers``, ``objects`` (key, size and hex SHA-256, in upload order) and
+        ``manifests`` (their sizes). Its body is the concatenated manifests.
         """
         body = memoryview(call.body).toreadonly()
         topics_end = msgspec.convert(call.members["topics_bytes"], int)
@@ -68,35 +68,38 @@ class SegmentWork:
         covered = msgspec.convert(call.members.get("covered", []), list[tuple[int, int]])
         epoch = msgspec.convert(call.members.get("epoch", 0), int)
         covers, built = build_segments([body[window_at:]], topics, covered, epoch)
-        kept: dict[str, bytes] = {}
+        objects: dict[str, bytes] = {}
         manifests = [data for data, _ in built]
         for manifest, data in built:
             key = SegmentManifest(manifest).key
-            kept[key] = data
-            kept[manifest_key(key)] = manifest
-        if kept:
-            first = next(iter(kept))
-            kept[SUBSCRIPTIONS_KEY] = bytes(body[states_end:window_at])
-            # The last of all: whoever reads the bucket alone sees by it that the build is whole.
-            kept[topics_key(first)] = bytes(body[topics_end:states_end])
-        sums = {key: hashlib.sha256(data).hexdigest() for key, data in kept.items()}
+            objects[key] = data
+            objects[manifest_key(key)] = manifest
+        if objects:
+            first = next(iter(objects))
+            objects[SUBSCRIPTIONS_KEY] = bytes(body[states_end:window_at])
+            # Uploaded last: its presence tells offline readers that the build is complete.
+            objects[topics_key(first)] = bytes(body[topics_end:states_end])
+        sums = {key: hashlib.sha256(data).hexdigest() for key, data in objects.items()}
         with self._lock:
-            self._kept = {key: (data, sums[key]) for key, data in kept.items()}
+            self._built = {key: (data, sums[key]) for key, data in objects.items()}
         members = {
             "covers": covers,
-            "objects": [(key, len(data), sums[key]) for key, data in kept.items()],
+            "objects": [(key, len(data), sums[key]) for key, data in objects.items()],
             "manifests": [len(data) for data in manifests],
         }
         return Answer(members, b"".join(manifests))
 
     def put(self, call: Call) -> Answer:
-        """``prefix``, ``key``, ``sha256``: stores an object of the build; ObjectNotFound where it is another one there."""
+        """Upload the build's object ``key`` under ``prefix``.
+
+        Raises ObjectNotFound if the build has no such object or its hash differs from ``sha256``.
+        """
         prefix, key, data, _ = self._object(call)
         self._objects.store.put(prefix + key, data, deadline_of(call, self._clock))
         return Answer()
 
     def check(self, call: Call) -> Answer:
-        """As ``put``; the answer says whether what is there ``is_equal``."""
+        """Download an object uploaded by ``put``, and report in ``is_equal`` whether it matches."""
         prefix, key, data, sha256 = self._object(call)
         try:
             stored = self._objects.store.get(prefix + key, deadline_of(call, self._clock))
@@ -109,8 +112,8 @@ class SegmentWork:
         key = msgspec.convert(call.members["key"], str)
         wanted = msgspec.convert(call.members.get("sha256", ""), str)
         with self._lock:
-            data, sha256 = self._kept.get(key, (None, ""))
-        # A window that is built again may leave out what is over by then, under the same name.
+            data, sha256 = self._built.get(key, (None, ""))
+        # A rebuild keeps the object's name but may omit records that have expired since.
         if data is None or wanted not in ("", sha256):
-            raise ObjectNotFound(f"{key} is of no build that the worker has")
+            raise ObjectNotFound(f"{key} is not part of the worker's current build")
         return msgspec.convert(call.members["prefix"], str), key, data, sha256

@@ -30,11 +30,17 @@ from sprawl.log.catalogue import (
     new_history,
     takeover_state,
 )
-from sprawl.log.cloud.binding import Pledge
-from sprawl.log.cloud.bucket import build_of
+from sprawl.log.cloud.binding import BucketBinding
+from sprawl.log.cloud.bucket import parse_manifest_key
 from sprawl.log.cloud.health import Health
-from sprawl.log.cloud.history import claim_parts, history_of, lost, put_history, require_history
-from sprawl.log.cloud.interfaces import Disk, Others, Stands
+from sprawl.log.cloud.history import (
+    missing_history_error,
+    put_history,
+    read_history,
+    require_history,
+    split_claim,
+)
+from sprawl.log.cloud.interfaces import Disk, Peers, ReplicaPositions
 from sprawl.log.cloud.layout import TOPICS_PREFIX, cluster_prefix
 from sprawl.log.cloud.mover import Mover
 from sprawl.log.cloud.recorder import Recorder
@@ -58,12 +64,12 @@ class BucketSession:
         cluster_id: str,
         catalogue: Catalogue,
         disk: Disk,
-        binding: Pledge,
+        binding: BucketBinding,
         recorder: Recorder,
         mover: Mover,
         health: Health,
-        stands: Stands,
-        others: Callable[[], Others | None],
+        positions: ReplicaPositions,
+        peers: Callable[[], Peers | None],
         may_claim: Callable[[], bool],
     ) -> None:
         self._remote: Final = remote
@@ -75,8 +81,8 @@ class BucketSession:
         self._prefix: Final = recorder.prefix
         self._mover: Final = mover
         self._health: Final = health
-        self._stands: Final = stands
-        self._others: Final = others
+        self._positions: Final = positions
+        self._peers: Final = peers
         self._may_claim: Final = may_claim
         self.cluster_id = cluster_id
         self.history = catalogue.history()
@@ -153,7 +159,7 @@ class BucketSession:
         """Wait for ``open``, then return the history id under a cluster's prefix, or ""."""
         await self._first_attempt_done.wait()
         try:
-            return await history_of(self._remote, cluster_prefix(cluster_id))
+            return await read_history(self._remote, cluster_prefix(cluster_id))
         except ObjectNotFound:
             return ""
 
@@ -181,7 +187,7 @@ class BucketSession:
         """Wait until all replicas are bound to one bucket. The tier is degraded until then."""
         while self._binding.is_waiting:
             try:
-                await self._binding.require_agreed()
+                await self._binding.require_agreement()
                 await self._activate_binding()
             except SprawlError as error:
                 self._health.fail(error.detail)
@@ -204,7 +210,7 @@ class BucketSession:
             await self.reconnect()
         if self._predecessor:
             return
-        ends = {slot: (last, end - 1) for slot, _, last, end, *_ in self._stands() if end > 0}
+        ends = {slot: (last, end - 1) for slot, _, last, end, *_ in self._positions() if end > 0}
         if not await self.check_writable():
             try:
                 await self._require_bucket_not_ahead(ends)
@@ -219,10 +225,10 @@ class BucketSession:
     async def _activate_binding(self) -> None:
         """Adopt the cluster id and history id that the log is bound to."""
         # ``begin_takeover`` may run concurrently, and its new history id must not be overwritten.
-        async with self._recorder.recording:
+        async with self._recorder.commit_lock:
             if self._binding.is_waiting:
-                await self._binding.begin()
-                cluster_id, self.history = claim_parts(self._binding.claim)
+                await self._binding.activate()
+                cluster_id, self.history = split_claim(self._binding.claim)
                 self.set_cluster_id(cluster_id)
                 self._predecessor, self._inherited_ends = "", {}
                 _log.info(
@@ -244,7 +250,7 @@ class BucketSession:
         expects_marker = is_used or (self._disk.is_replica and not predecessor)
         claims = is_used or self._disk.is_replica or self._must_claim or self._may_claim()
         try:
-            await self._remote.prepare(may_make=not expects_marker)
+            await self._remote.prepare(may_create=not expects_marker)
             if claims and (
                 expects_marker
                 or not await put_history(self._remote, self.cluster_id, history)
@@ -252,7 +258,7 @@ class BucketSession:
             ):
                 await self._verify_history(history, predecessor)
         except ObjectNotFound:
-            error = lost(self._remote.place, self._prefix.path)
+            error = missing_history_error(self._remote.place, self._prefix.path)
             if is_used:
                 raise error from None
             if expects_marker:
@@ -268,7 +274,7 @@ class BucketSession:
         The takeover waits until the node has a cluster. A node that discovers the original cluster
         still running exits without having changed the bucket.
         """
-        if predecessor and await history_of(self._remote, self._prefix.path) == predecessor:
+        if predecessor and await read_history(self._remote, self._prefix.path) == predecessor:
             if self._ownership.fence_reason:
                 return
             try:
@@ -279,7 +285,7 @@ class BucketSession:
                 # The store was unreachable at bootstrap, and the cluster has accepted writes since.
                 raise Unavailable(error.detail, retry_after_s=1) from error
             try:
-                self._others()
+                self._peers()
             except Unavailable:
                 return
             if not await self._ownership.is_vacant():
@@ -300,7 +306,9 @@ class BucketSession:
         if not ends:
             self._checked_builds |= await asyncio.to_thread(self._recorder.names)
         sizes = {info.key: info.size_bytes for info in objects}
-        manifests = {build[0]: key for key in sizes if (build := build_of(key)) is not None}
+        manifests = {
+            build[0]: key for key in sizes if (build := parse_manifest_key(key)) is not None
+        }
         complete = {key.rpartition("/")[2] for key in sizes if key.startswith(TOPICS_PREFIX)}
         for name in sorted((complete & manifests.keys()) - self._checked_builds):
             data = bytes(await self._remote.get(self._prefix.path + manifests[name]))

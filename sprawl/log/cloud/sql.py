@@ -1,9 +1,8 @@
-"""SQL over a bucket with no node: DuckDB reads the segments through our own object store.
+"""Run a SQL query over a bucket's segments with DuckDB, without a node.
 
-In: an open store, a cluster's id, one query. Out: names of columns and rows. Invariants: one SELECT is
-run and nothing else; nothing is downloaded but the parts of the files that the query needs: DuckDB's
-own S3 reader is an extension that it fetches from its makers at run time, so it gets a file system of
-ours. The packages (extra ``sql``) are imported when a query is run. Source: docs/scale-out.md.
+Only a single SELECT is accepted, and only the byte ranges it needs are downloaded. DuckDB reads
+through Sprawl's object store, because its own S3 reader is an extension that it downloads at run
+time. The packages of the ``sql`` extra are imported on first use.
 """
 
 import contextlib
@@ -20,28 +19,28 @@ from sprawl.log.cloud.layout import DATA_PREFIX, cluster_prefix
 from sprawl.log.cloud.objects import Deadline, ObjectInfo, ObjectStore
 
 _SCHEME: Final = "sprawl"
-_MISSING: Final = "tier query needs more packages: pip install 'sprawl-node[sql]'"
+_MISSING: Final = "tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout"
 
 
 class Result:
-    """What a query gave: names of its columns, then rows, a bounded number at a time."""
+    """The column names and rows of a query result."""
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
         self.columns: Final = [column[0] for column in cursor.description]
 
     def rows(self) -> Iterator[Sequence[object]]:
-        """The rows in order."""
+        """Yield the rows in order, fetching a bounded number at a time."""
         while found := self._cursor.fetchmany(QUERY_ROWS_COUNT):
             yield from found
 
 
 @contextlib.contextmanager
 def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterator[Result]:
-    """Runs one SELECT over the view ``messages``: the columns of docs/design/cloud.md and ``day``.
+    """Run one SELECT over the ``messages`` view, which has the segment columns and ``day``.
 
-    Raises NotAvailable without the packages, InvalidRequest for what is no single SELECT or is wrong in
-    itself, and what the store raises.
+    Raises NotAvailable if the ``sql`` extra is not installed, and InvalidRequest unless ``sql`` is
+    a single valid SELECT. Store errors propagate.
     """
     try:
         import duckdb
@@ -49,7 +48,7 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
         import pytz
     except ImportError as error:
         raise NotAvailable(_MISSING, code="not_available") from error
-    del fsspec, pytz  # DuckDB imports them itself, and says less when they are missing
+    del fsspec, pytz  # Imported only to give a clearer error than DuckDB does.
     files = _Files(store, clock)
     data = cluster_prefix(cluster_id) + DATA_PREFIX
     if not files.list(data, limit=1):
@@ -77,12 +76,12 @@ def _prepare(connection: Any, folder: str, files: "_Files", data: str) -> None:
 def _only_select(duckdb: Any, sql: str) -> Any:
     statements = duckdb.extract_statements(sql)
     if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
-        raise InvalidRequest("one SELECT is run and nothing else")
+        raise InvalidRequest("the query must be exactly one SELECT statement")
     return statements[0]
 
 
 class _Files:
-    """The objects of a store as DuckDB asks for them; what a list told is not asked for again."""
+    """Object access for DuckDB. Caches listed metadata and remembers the last store error."""
 
     def __init__(self, store: ObjectStore, clock: Clock) -> None:
         self.failure: SprawlError | None = None
@@ -91,7 +90,7 @@ class _Files:
         self._known: dict[str, ObjectInfo] = {}
 
     def list(self, prefix: str, limit: int = 0) -> list[str]:
-        """Keys below a prefix, at most ``limit`` of them if given."""
+        """List the keys under a prefix. A ``limit`` of 0 lists all of them."""
         keys: list[str] = []
         while True:
             page = self._call(
@@ -106,13 +105,13 @@ class _Files:
                 return keys
 
     def info(self, key: str) -> ObjectInfo:
-        """What is known of an object."""
+        """Return an object's metadata."""
         if key not in self._known:
             self._known[key] = self._call(self._store.head, key)
         return self._known[key]
 
     def read(self, key: str, start: int, end: int) -> bytes:
-        """The bytes ``[start, end)``."""
+        """Read the bytes ``[start, end)`` of an object."""
         found: bytes = self._call(self._store.get, key, start=start, length=end - start)
         return found
 
@@ -125,7 +124,7 @@ class _Files:
 
 
 def _file_system(files: _Files) -> object:
-    """The objects as fsspec has files: what DuckDB takes."""
+    """Wrap the objects in an fsspec file system that DuckDB can register."""
     from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
     class File(AbstractBufferedFile):

@@ -21,15 +21,15 @@ from sprawl.clock import SECOND_NS
 from sprawl.log.catalogue import Catalogue
 from sprawl.log.cloud import mover as plan
 from sprawl.log.cloud.admission import ReplicaAdmission
-from sprawl.log.cloud.binding import Pledge
+from sprawl.log.cloud.binding import BucketBinding
 from sprawl.log.cloud.builder import SegmentBuilder
-from sprawl.log.cloud.cold import ColdReads, Run
+from sprawl.log.cloud.cold import ColdReads
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.expediter import Expediter
 from sprawl.log.cloud.fencing import Fencing
 from sprawl.log.cloud.health import Health
 from sprawl.log.cloud.indexes import Indexes
-from sprawl.log.cloud.interfaces import Disk, Engine, Others, Stands
+from sprawl.log.cloud.interfaces import Disk, Engine, Peers, ReplicaPositions
 from sprawl.log.cloud.layout import cluster_prefix
 from sprawl.log.cloud.metadata import METADATA_KEY
 from sprawl.log.cloud.metadata_writer import MetadataWriter
@@ -42,6 +42,7 @@ from sprawl.log.cloud.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.log.cloud.session import BucketSession
 from sprawl.log.cloud.uploader import Uploader
 from sprawl.log.cloud.window_tracker import WindowTracker
+from sprawl.log.pool import Run
 from sprawl.log.reads import ColdWant, Parts, Want
 from sprawl.log.stats import CloudStats
 from sprawl.log.store import LogStore
@@ -57,7 +58,7 @@ class CloudTier:
     Create it on the event loop after the disk tier, call ``open`` once, then start ``run`` as a
     task. Reads work immediately, because everything read from the bucket is verified.
 
-    ``others`` returns None on a standalone node and raises Unavailable while membership is unknown.
+    ``peers`` returns None on a standalone node and raises Unavailable while membership is unknown.
     """
 
     def __init__(
@@ -75,9 +76,9 @@ class CloudTier:
         local_bytes_max: int,
         now_ns: Callable[[], int],
         run: Run,
-        look: Callable[[Want, int], ColdWant | Parts],
-        stands: Stands,
-        others: Callable[[], Others | None] = lambda: None,
+        locate: Callable[[Want, int], ColdWant | Parts],
+        positions: ReplicaPositions,
+        peers: Callable[[], Peers | None] = lambda: None,
         may_claim: Callable[[], bool] = lambda: True,
     ) -> None:
         self.place: Final[StorePlace] = remote.place
@@ -93,7 +94,7 @@ class CloudTier:
             age_s=int(age_s), local_bytes_max=local_bytes_max, leads=not disk.is_replica
         )
         self._scheduler: Final = Scheduler(self._mover, now_ns)
-        self.binding: Final = Pledge(remote, catalogue, disk, others)
+        self.binding: Final = BucketBinding(remote, catalogue, disk, peers)
         self.recorder: Final[Recorder] = Recorder(
             remote=remote,
             prefix=cluster_prefix(cluster_id),
@@ -103,13 +104,15 @@ class CloudTier:
             catalogue=catalogue,
             indexes=indexes,
             now_ns=now_ns,
-            stands=stands,
-            others=others,
+            positions=positions,
+            peers=peers,
             history=lambda: self.session.history,
             # The session depends on the recorder, so it is looked up late.
             check_contact=lambda: self.session.check_connection(),  # noqa: PLW0108
-            may_grant=lambda: self._coordinator.assignment is not None and self._mover.has_cleared,
-            tell=self._scheduler.notify,
+            may_grant=lambda: (
+                self._coordinator.assignment is not None and self._mover.has_cleaned_up
+            ),
+            notify=self._scheduler.notify,
         )
         self._ownership: Final = self.recorder.ownership
         self._prefix: Final = self.recorder.prefix
@@ -125,26 +128,26 @@ class CloudTier:
             recorder=self.recorder,
             mover=self._mover,
             health=self._health,
-            stands=stands,
-            others=others,
+            positions=positions,
+            peers=peers,
             may_claim=may_claim,
         )
         self.reads: Final = ColdReads(
             remote,
             self._prefix,
             run=run,
-            look=look,
+            locate=locate,
             check_store=self.session.check_connection,
-            pass_over=self._skip_expired,
+            skip_expired=self._skip_expired,
         )
         self.fencing: Final = Fencing(
             self.recorder,
-            others=others,
+            peers=peers,
             is_bound=self.session.is_bound,
             switch_prefix=self._switch_prefix,
         )
         self._coordinator: Final[CoordinatorClient] = CoordinatorClient(
-            self.recorder, self.fencing, others
+            self.recorder, self.fencing, peers
         )
         self._tracker: Final = WindowTracker(
             mover=self._mover,
@@ -168,7 +171,7 @@ class CloudTier:
             windows=windows,
             indexes=indexes,
             now_ns=now_ns,
-            others=others,
+            peers=peers,
             is_coordinator=self._is_coordinator,
         )
         self._builder: Final = SegmentBuilder(
@@ -180,7 +183,7 @@ class CloudTier:
             windows=windows,
             catalogue=catalogue,
             indexes=indexes,
-            others=others,
+            peers=peers,
         )
         self._uploader: Final = Uploader(
             scheduler=self._scheduler,
@@ -207,10 +210,10 @@ class CloudTier:
         self.outage: Final = OutageMonitor(
             session=self.session,
             health=self._health,
-            grants=self.recorder.grants,
+            permits=self.recorder.permits,
             disk=disk,
             claim=lambda: self.admission.claim,
-            others=others,
+            peers=peers,
             now_ns=now_ns,
         )
         self._metadata: Final = MetadataWriter(
@@ -242,12 +245,12 @@ class CloudTier:
         The local log does not have to be committed or sealed yet.
         """
         self.recorder.lead(epoch)
-        self._scheduler.notify(plan.Leads())
+        self._scheduler.notify(plan.Elected())
 
     def follow(self) -> None:
         """Step down as the coordinator."""
         self.recorder.lead(None)
-        self._scheduler.notify(plan.Follows())
+        self._scheduler.notify(plan.Deposed())
 
     async def check_store(self) -> str:
         """Return why the bucket cannot be written to now, or "" if it can."""
@@ -331,8 +334,8 @@ class CloudTier:
         """On the coordinator, commit or clean up abandoned uploads every second."""
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            if self.recorder.grants.is_busy and not self._ownership.fence_reason:
-                await self._health.attempt(self.recorder.settle_left())
+            if self.recorder.permits.is_busy and not self._ownership.fence_reason:
+                await self._health.attempt(self.recorder.resolve_permits())
 
     async def _switch_prefix(self, fork_id: str) -> None:
         """Continue under the prefix of a committed fork."""
@@ -348,7 +351,7 @@ class CloudTier:
     def _metadata_epoch(self) -> int | None:
         """Return the coordinator epoch if this node has caught up and owns the bucket."""
         owns_bucket = self.session.is_bound() and self._ownership.is_owner
-        return self.recorder.epoch if owns_bucket and self._mover.has_cleared else None
+        return self.recorder.epoch if owns_bucket and self._mover.has_cleaned_up else None
 
     async def _upload_metadata(self, data: bytes, epoch: int) -> None:
         await self._ownership.acquire()

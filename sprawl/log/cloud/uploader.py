@@ -8,7 +8,7 @@ from typing import Final
 
 from sprawl.errors import SprawlError
 from sprawl.log.cloud import mover as plan
-from sprawl.log.cloud.binding import Pledge
+from sprawl.log.cloud.binding import BucketBinding
 from sprawl.log.cloud.builder import BuildMismatch, SegmentBuilder, WindowBuild
 from sprawl.log.cloud.coordinator_client import (
     Assignment,
@@ -50,7 +50,7 @@ class Uploader:
         *,
         scheduler: Scheduler,
         session: BucketSession,
-        binding: Pledge,
+        binding: BucketBinding,
         tracker: WindowTracker,
         builder: SegmentBuilder,
         coordinator: CoordinatorClient,
@@ -107,8 +107,8 @@ class Uploader:
             except SprawlError as error:
                 event = plan.Failed(
                     f"{_STEP_NAMES[type(effect)]}: {error.detail}",
-                    is_void=isinstance(error, BuildMismatch | PermitRevoked),
-                    is_passing=isinstance(error, CoordinatorUnavailable),
+                    needs_rebuild=isinstance(error, BuildMismatch | PermitRevoked),
+                    is_transient=isinstance(error, CoordinatorUnavailable),
                 )
             self._scheduler.report(event)
             session.refresh_health()
@@ -122,7 +122,7 @@ class Uploader:
         has_changed = self._coordinator.refresh_assignment()
         if was_standalone and self._recorder.epoch == 0:
             # Force a cleanup: retries now use new names and no longer overwrite crash leftovers.
-            self._scheduler.report(plan.Leads())
+            self._scheduler.report(plan.Elected())
         if has_changed:
             self._scheduler.report(plan.Assigned())
 
@@ -162,7 +162,7 @@ class Uploader:
                 self.uploaded_bytes += built.size_bytes
             case plan.Check(window, built):
                 if not await self._builder.verify(built):
-                    return plan.Differs()
+                    return plan.Mismatch()
             case plan.Record(window):
                 build = self._current_build()
                 assert build.window == window, "only the latest build can be committed"
@@ -176,7 +176,7 @@ class Uploader:
                 if not self._session.has_claimed:
                     # An empty log that may still join a cluster has not claimed a prefix.
                     return plan.Listed((), frozenset())
-                return await self._recorder.cleared()
+                return await self._recorder.clean_up()
             case plan.ListUploads():
                 prefix = self._recorder.prefix
                 return plan.UploadsListed(tuple(await prefix.remote.uploads(prefix.path)))
@@ -237,14 +237,14 @@ class Uploader:
         """Append a build's manifest records, and apply them once they are durable."""
         self._uncommitted_keys.clear()
         ends = {slot: build.window.end_lsn for slot, _ in build.records}
-        async with self._recorder.recording:
+        async with self._recorder.commit_lock:
             # If this node fails mid-commit, the next coordinator needs the name to finish it.
             name = build.name if self._disk.is_replica else ""
             if name:
-                await self._recorder.name_build(name, build.epoch)
-            await self._recorder.record_slots(build.records, ends, build.epoch)
+                await self._recorder.set_open_build(name, build.epoch)
+            await self._recorder.commit_records(build.records, ends, build.epoch)
             if name:
-                await self._recorder.name_build("", build.epoch)
+                await self._recorder.set_open_build("", build.epoch)
             if build.objects:
                 await self._recorder.publish_commits()
 

@@ -1,10 +1,8 @@
-"""Whether a bucket holds what its manifests say, without a node.
+"""Verify a bucket's objects against their manifests, without a node.
 
-In: a cluster's bucket. Out: counts, and each fault as it is found. Invariants: every object that a
-manifest names is read whole; of many things (partitions, builds) nothing is held in memory, a
-temporary database on disk has them; a fault ends nothing, only a store that does not answer does; a
-node may move and remove segments meanwhile, so what two lists differ in is looked at again.
-Source: docs/design/cloud.md.
+Every segment is read in full. Per-partition and per-build data goes to a temporary database, which
+bounds memory use. Faults are reported as they are found; only a store failure aborts the run. A
+node may upload or delete concurrently, so differences between listings are rechecked.
 """
 
 import hashlib
@@ -22,7 +20,7 @@ from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.limits import MANIFEST_BYTES_MAX
 from sprawl.log.cloud.bucket import (
     Bucket,
-    build_of,
+    parse_manifest_key,
 )
 from sprawl.log.cloud.inventory import decode_inventory
 from sprawl.log.cloud.layout import (
@@ -50,15 +48,15 @@ _TABLES: Final = """
 """
 
 Fault = Callable[[str, str], None]
-"""Takes the key of an object and what is wrong with it."""
+"""Called with an object's key and a description of its fault."""
 
 
 @dataclass(slots=True)
 class Verified:
-    """What was looked at.
+    """A verification summary.
 
-    ``unfinished_builds`` and ``unnamed_objects`` (without a manifest) are of moves that go on or did
-    not end; ``removed_segments`` held nothing that could be read any more.
+    ``unfinished_builds`` and ``unnamed_objects`` (segments without a manifest) come from running or
+    aborted uploads. ``removed_segments`` were deleted because they had no readable records left.
     ``missing_segments`` are in the inventory, but gone together with their manifests.
     """
 
@@ -80,58 +78,58 @@ class Verified:
 
 
 def verify(bucket: Bucket, fault: Fault) -> Verified:
-    """Reads everything below the cluster's prefix; ``fault`` is told of each thing that does not hold."""
+    """Verify everything under the cluster's prefix, calling ``fault`` for each problem."""
     found = Verified(bucket.cluster_id)
 
-    def tell(key: str, why: str) -> None:
+    def report(key: str, why: str) -> None:
         found.faults += 1
         fault(key, why)
 
     with closing(_Ledger()) as ledger:
-        found.history = _history(bucket, tell)
-        for key, manifest in _manifests(bucket, ledger, tell):
+        found.history = _history(bucket, report)
+        for key, manifest in _manifests(bucket, ledger, report):
             ledger.add(key, manifest)
             _count(found, manifest)
             for why in _object_faults(bucket, manifest):
-                tell(manifest.key, why)
-        _topics(bucket, ledger, tell)
+                report(manifest.key, why)
+        _topics(bucket, ledger, report)
         for key, why in ledger.faults():
-            tell(key, why)
-        found.unnamed_objects = _unnamed(bucket, ledger, tell)
-        found.missing_segments = _check_inventory(bucket, ledger, tell)
+            report(key, why)
+        found.unnamed_objects = _unnamed(bucket, ledger, report)
+        found.missing_segments = _check_inventory(bucket, ledger, report)
         found.builds, found.partitions, found.topics = ledger.counts()
         found.unfinished_builds, found.removed_segments = ledger.missing()
     return found
 
 
-def _history(bucket: Bucket, tell: Fault) -> str:
+def _history(bucket: Bucket, report: Fault) -> str:
     try:
         return bucket.history().history
     except (ObjectNotFound, ObjectDamaged) as error:
-        tell(HISTORY_KEY, error.detail)
+        report(HISTORY_KEY, error.detail)
         return ""
 
 
 def _manifests(
-    bucket: Bucket, ledger: "_Ledger", tell: Fault
+    bucket: Bucket, ledger: "_Ledger", report: Fault
 ) -> Iterator[tuple[str, SegmentManifest]]:
     for info in bucket.objects(MANIFESTS_PREFIX):
-        if build_of(info.key) is None:
-            continue  # not ours
+        if parse_manifest_key(info.key) is None:
+            continue  # A foreign object.
         ledger.note(info.key)
         if info.size_bytes > MANIFEST_BYTES_MAX:
-            tell(info.key, f"{info.size_bytes} bytes exceed {MANIFEST_BYTES_MAX}")
+            report(info.key, f"{info.size_bytes} bytes exceed {MANIFEST_BYTES_MAX}")
             continue
         try:
             manifest = SegmentManifest(bucket.read(info.key))
-            is_its_own = manifest_key(manifest.key) == info.key
+            matches_key = manifest_key(manifest.key) == info.key
         except ObjectNotFound:
-            continue  # removed since it was listed
+            continue  # Deleted since the listing.
         except (LogDamaged, ObjectDamaged) as error:
-            tell(info.key, error.detail)
+            report(info.key, error.detail)
             continue
-        if not is_its_own:
-            tell(info.key, f"it describes {manifest.key}")
+        if not matches_key:
+            report(info.key, f"it describes {manifest.key}")
             continue
         yield info.key, manifest
 
@@ -145,16 +143,16 @@ def _count(found: Verified, manifest: SegmentManifest) -> None:
 
 
 def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
-    sha256, size, sums = hashlib.sha256(), 0, _Sums(manifest.checksums)
+    sha256, size, sums = hashlib.sha256(), 0, _Checksums(manifest.checksums)
     try:
         for piece in bucket.pieces(manifest.key):
             sha256.update(piece)
             size += len(piece)
             yield from sums.feed(piece)
     except ObjectNotFound:
-        # A segment is removed with its manifest.
+        # If the manifest is gone too, the segment was deleted concurrently.
         if bucket.has(manifest_key(manifest.key)):
-            yield "it is named by a manifest and not there"
+            yield "it has a manifest but is missing"
         return
     except ObjectDamaged as error:
         yield error.detail
@@ -162,11 +160,11 @@ def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
     if size != manifest.size:
         yield f"it has {size} bytes, its manifest says {manifest.size}"
     elif sha256.digest() != manifest.sha256:
-        yield "its SHA-256 is not the one in its manifest"
+        yield "its SHA-256 does not match its manifest"
 
 
-class _Sums:
-    """Checks ranges of a stream, which ascend, against their checksums."""
+class _Checksums:
+    """Verifies a stream against ascending (start, length, checksum) ranges."""
 
     def __init__(self, ranges: Sequence[tuple[int, int, int]]) -> None:
         self._ranges = ranges
@@ -175,7 +173,7 @@ class _Sums:
         self._hash = xxhash.xxh3_64()
 
     def feed(self, piece: bytes) -> Iterator[str]:
-        """The next bytes; yields what is wrong with ranges that end in them."""
+        """Consume the next chunk, and yield an error for each corrupt range that ends in it."""
         view, end = memoryview(piece), self._at + len(piece)
         while self._number < len(self._ranges):
             start, length, expected = self._ranges[self._number]
@@ -184,24 +182,24 @@ class _Sums:
             if stop > end:
                 break
             if self._hash.intdigest() != expected:
-                yield f"bytes {start} to {stop} do not hold their checksum"
+                yield f"checksum mismatch in bytes {start} to {stop}"
             self._number += 1
             self._hash.reset()
         self._at = end
 
 
-def _topics(bucket: Bucket, ledger: "_Ledger", tell: Fault) -> None:
+def _topics(bucket: Bucket, ledger: "_Ledger", report: Fault) -> None:
     for info in bucket.objects(TOPICS_PREFIX):
         ledger.finish(info.key.rpartition("/")[2])
         try:
             for value in unpack_values(bucket.read(info.key)):
                 ledger.add_topics(key for key, _ in snapshot_entries(value))
         except (LogDamaged, ObjectDamaged, ObjectNotFound) as error:
-            tell(info.key, error.detail)
+            report(info.key, error.detail)
 
 
-def _check_inventory(bucket: Bucket, ledger: "_Ledger", tell: Fault) -> int:
-    """Report committed segments that a restore would not find; return how many are gone entirely."""
+def _check_inventory(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
+    """Report committed segments that a restore would miss. Return how many are gone entirely."""
     count = 0
     for info in bucket.objects(INVENTORY_PREFIX):
         try:
@@ -213,12 +211,12 @@ def _check_inventory(bucket: Bucket, ledger: "_Ledger", tell: Fault) -> int:
         except ObjectNotFound:
             continue
         except ObjectDamaged as error:
-            tell(info.key, error.detail)
+            report(info.key, error.detail)
             continue
         for key in listed:
             if why := losses.get(key):
                 count += why == _MISSING
-                tell(key, why)
+                report(key, why)
     return count
 
 
@@ -236,40 +234,40 @@ def _loss(bucket: Bucket, ledger: "_Ledger", key: str) -> str:
     return ""
 
 
-def _unnamed(bucket: Bucket, ledger: "_Ledger", tell: Fault) -> int:
-    """Tells of the segments of whole builds that have no manifest; how many others have none."""
+def _unnamed(bucket: Bucket, ledger: "_Ledger", report: Fault) -> int:
+    """Report segments of complete builds that lack a manifest. Count all other such objects."""
     count = 0
     for info in bucket.objects(DATA_PREFIX):
         try:
             key = manifest_key(info.key)
         except ObjectDamaged:
-            count += 1  # not ours
+            count += 1  # A foreign object.
             continue
         if ledger.has(key):
             continue
-        cover, _ = build_of(key) or ("", 0)
-        # The manifest may have been put, or the segment removed, since manifests were listed.
+        cover, _ = parse_manifest_key(key) or ("", 0)
+        # The manifest may have been uploaded, or the segment deleted, since the listing.
         if ledger.is_finished(cover) and not bucket.has(key) and bucket.has(info.key):
-            tell(info.key, "its build is whole, and it has no manifest")
+            report(info.key, "its build is complete, but it has no manifest")
         else:
             count += 1
     return count
 
 
 class _Ledger:
-    """What manifests and topic configurations say, in a database that goes with the connection."""
+    """A temporary SQLite database for cross-checking manifests and topic configurations."""
 
     def __init__(self) -> None:
         self._database = sqlite3.connect("")
         self._database.executescript(_TABLES)
 
     def close(self) -> None:
-        """Removes it."""
+        """Close and delete the database."""
         self._database.close()
 
     def add(self, key: str, manifest: SegmentManifest) -> None:
-        """Takes a manifest in."""
-        cover, part = build_of(key) or ("", 0)
+        """Record a manifest's build and offset ranges."""
+        cover, part = parse_manifest_key(key) or ("", 0)
         covers = hashlib.sha256(repr(manifest.covers).encode()).digest()
         self._database.execute(
             "insert into parts values (?, ?, ?, ?, ?)",
@@ -284,31 +282,31 @@ class _Ledger:
         )
 
     def add_topics(self, keys: Iterator[bytes]) -> None:
-        """Notes that the configurations of these topics are there."""
+        """Record that these topic ids have a configuration in the bucket."""
         self._database.executemany(
             "insert or ignore into topics values (?)", ((key,) for key in keys)
         )
 
     def finish(self, cover: str) -> None:
-        """Notes that a build was put whole."""
+        """Record that a build was uploaded completely."""
         self._database.execute("insert or ignore into finished values (?)", (cover,))
 
     def is_finished(self, cover: str) -> bool:
-        """Whether a build was put whole."""
+        """Return whether a build was uploaded completely."""
         found = self._database.execute("select 1 from finished where cover = ?", (cover,))
         return found.fetchone() is not None
 
     def note(self, key: str) -> None:
-        """Notes that there is a copy of a manifest."""
+        """Record that a manifest key was listed."""
         self._database.execute("insert or ignore into copies values (?)", (key,))
 
     def has(self, key: str) -> bool:
-        """Whether there is a copy of a manifest under this key, sound or not."""
+        """Return whether a manifest key was listed, valid or not."""
         found = self._database.execute("select 1 from copies where key = ?", (key,))
         return found.fetchone() is not None
 
     def counts(self) -> tuple[int, int, int]:
-        """Builds, partitions, topics with a configuration."""
+        """Count the builds, the partitions and the topics with a configuration."""
         builds, partitions, topics = self._database.execute(
             "select (select count(distinct cover) from parts),"
             " (select count(distinct place) from ranges), (select count(*) from topics)"
@@ -316,7 +314,7 @@ class _Ledger:
         return builds, partitions, topics
 
     def missing(self) -> tuple[int, int]:
-        """Builds that were not put whole, and segments that others have no more."""
+        """Count the incomplete builds, and the segments deleted from complete builds."""
         unfinished, removed = self._database.execute(
             "select count(*) filter (where not is_whole),"
             " coalesce(sum(parts - count) filter (where is_whole), 0) from"
@@ -326,10 +324,10 @@ class _Ledger:
         return unfinished, removed
 
     def faults(self) -> Iterator[tuple[str, str]]:
-        """What does not fit together."""
+        """Yield (key, reason) for inconsistent builds, overlapping offsets and unknown topics."""
         yield from self._builds()
         yield from self._overlaps()
-        yield from self._nameless()
+        yield from self._unknown_topics()
 
     def _builds(self) -> Iterator[tuple[str, str]]:
         for (key,) in self._database.execute(
@@ -349,15 +347,15 @@ class _Ledger:
                 topic_id, partition = _PLACE.unpack(here)
                 name = f"{topic_id_text(topic_id)}-{partition}"
                 offset = _OFFSET.unpack(first)[0]
-                yield key, f"offset {offset} of partition {name} is in {before}, too"
+                yield key, f"offset {offset} of partition {name} is also in {before}"
             if last > end:
                 end, before = last, key
 
-    def _nameless(self) -> Iterator[tuple[str, str]]:
+    def _unknown_topics(self) -> Iterator[tuple[str, str]]:
         for topic, key in self._database.execute(
             "select substr(place, 1, 8) as topic, min(key) from ranges"
             " where topic not in (select id from topics)"
             " and substr(key, -37, 32) in (select cover from finished) group by topic"
         ):
             name = topic_id_text(int.from_bytes(topic, "big"))
-            yield key, f"no copy of topic configurations has topic id {name}"
+            yield key, f"the bucket has no configuration for topic id {name}"

@@ -57,7 +57,7 @@ class WindowTracker:
         """Report windows that were evicted from memory, and windows that were deleted."""
         windows, tail_lsn, now_ns = self._windows.all, self._engine.tail_lsn(), self._now_ns()
         self._mover.receive(
-            plan.Gone(windows[0].first_lsn if windows else self._reported_lsn), now_ns
+            plan.WindowsDeleted(windows[0].first_lsn if windows else self._reported_lsn), now_ns
         )
         for window in windows:
             if window.first_lsn < self._reported_lsn:
@@ -65,7 +65,7 @@ class WindowTracker:
             if window.end_lsn > tail_lsn:
                 return
             is_verified = window.end_lsn <= self._verified_lsn
-            if not (is_verified or await self._disk.has_whole_index(window)):
+            if not (is_verified or await self._disk.verify_index(window)):
                 return  # The next call reports it, with its index rebuilt.
             # Window boundaries differ between replicas, so replicas rely on ``report_covered``.
             is_covered = not self._disk.is_replica and await asyncio.to_thread(

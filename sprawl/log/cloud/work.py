@@ -1,8 +1,7 @@
-"""The cloud tier's part of the worker process: object calls, on its threads.
+"""Worker-process handlers for the ``objects.*`` requests of ``remote.py``.
 
-In: requests ``objects.*`` of ``remote.py``. Out: their answers. Invariants: one store is open at a
-time; before ``objects.open``, and so after a new start, the others are refused as Closed; the keys of the account come with it
-over the socket, so they are on no command line and in no file.
+One store is open at a time. Until it is opened, including after a restart, requests raise Closed.
+Credentials arrive over the socket, so they appear in no command line or file.
 """
 
 import random
@@ -20,12 +19,12 @@ from sprawl.log.cloud.objects import Deadline, ObjectInfo, Store, Upload
 from sprawl.log.cloud.place import StorePlace
 from sprawl.worker.work import Answer, Call, Handler
 
-# Of the time that a caller waits.
+# The fraction of the caller's timeout that the store may use.
 _STORE_SHARE: Final = 0.9
 
 
 def open_store(place: StorePlace, upload_bytes_per_s: int = 0) -> Store:
-    """The store at a place; nothing is contacted. minio is imported for S3 alone."""
+    """Create a store client without contacting the store. Imports minio only for S3."""
     if place.folder:
         return FolderStore(place)
     from sprawl.log.cloud.s3 import S3Store
@@ -35,7 +34,7 @@ def open_store(place: StorePlace, upload_bytes_per_s: int = 0) -> Store:
 
 
 class ObjectWork:
-    """The store that was opened last, and calls to it."""
+    """Handles object requests against the most recently opened store."""
 
     def __init__(self) -> None:
         self._clock = SystemClock()
@@ -44,11 +43,11 @@ class ObjectWork:
         self._store: Store | None = None
 
     def handlers(self) -> Mapping[str, Handler]:
-        """What each name does."""
+        """Return the handlers by request name."""
         return {
             "objects.load": self.load,
             "objects.open": self.open,
-            "objects.try": self.try_out,
+            "objects.try": self.check_creatable,
             "objects.put": self.put,
             "objects.get": self.get,
             "objects.copy": self.copy,
@@ -60,44 +59,45 @@ class ObjectWork:
         }
 
     def load(self, call: Call) -> Answer:
-        """Opens a store, once for the same place; nothing is contacted."""
+        """Create the store client, unless its settings are unchanged. Sends no request."""
         place = msgspec.convert(call.members["place"], StorePlace)
         upload_bytes_per_s = msgspec.convert(call.members["upload_bytes_per_s"], int)
         with self._lock:
             if self._opened != (place, upload_bytes_per_s):
-                # One that is left may still be in use by another thread: it closes with its last.
+                # Another thread may still use the previous store. It closes with its last
+                # reference.
                 self._store = open_store(place, upload_bytes_per_s)
                 self._opened = (place, upload_bytes_per_s)
         return Answer()
 
     def open(self, call: Call) -> Answer:
-        """The same, and prepares its bucket, ``may_make`` or not."""
+        """Create the store client and check the bucket, creating it if ``may_create`` is set."""
         self.load(call)
-        self.store.prepare(self._deadline(call), may_make=call.members["may_make"] is True)
+        self.store.prepare(self._deadline(call), may_create=call.members["may_create"] is True)
         return Answer()
 
-    def try_out(self, call: Call) -> Answer:
-        """Opens a store, and tells whether its bucket is there or can be made."""
+    def check_creatable(self, call: Call) -> Answer:
+        """Create the store client and check that the bucket exists or can be created."""
         self.load(call)
-        self.store.try_out(self._deadline(call))
+        self.store.check_creatable(self._deadline(call))
         return Answer()
 
     @property
     def store(self) -> Store:
-        """The open store; Closed before there is one, as after a new start."""
+        """The open store. Raises Closed if there is none, for example after a restart."""
         store = self._store
         if store is None:
             raise Closed("no object store is open in the worker")
         return store
 
     def put(self, call: Call) -> Answer:
-        """``key``, ``create_only`` and the body."""
+        """Store the request body under ``key``, honouring ``create_only``."""
         create_only = call.members["create_only"] is True
         deadline = self._deadline(call)
         return _info(self.store.put(_key(call), call.body, deadline, create_only=create_only))
 
     def get(self, call: Call) -> Answer:
-        """``key``, ``start``, ``length``; the bytes are the body."""
+        """Respond with ``length`` bytes of ``key``, beginning at ``start``."""
         start = msgspec.convert(call.members["start"], int)
         length = msgspec.convert(call.members["length"], int | None)
         data = self.store.get(_key(call), self._deadline(call), start=start, length=length)
@@ -113,11 +113,11 @@ class ObjectWork:
         return Answer()
 
     def head(self, call: Call) -> Answer:
-        """``key``."""
+        """Respond with the metadata of ``key``."""
         return _info(self.store.head(_key(call), self._deadline(call)))
 
     def page(self, call: Call) -> Answer:
-        """``prefix``, ``after``, ``limit``."""
+        """List up to ``limit`` objects under ``prefix`` with keys after ``after``."""
         found = self.store.page(
             msgspec.convert(call.members["prefix"], str),
             self._deadline(call),
@@ -127,18 +127,18 @@ class ObjectWork:
         return Answer({"objects": [msgspec.to_builtins(info) for info in found]})
 
     def delete(self, call: Call) -> Answer:
-        """``key``."""
+        """Delete the object ``key``."""
         self.store.delete(_key(call), self._deadline(call))
         return Answer()
 
     def uploads(self, call: Call) -> Answer:
-        """``prefix``."""
+        """List the unfinished uploads under ``prefix``."""
         prefix = msgspec.convert(call.members["prefix"], str)
         found = self.store.uploads(prefix, self._deadline(call))
         return Answer({"uploads": [msgspec.to_builtins(upload) for upload in found]})
 
     def abort(self, call: Call) -> Answer:
-        """An upload."""
+        """Abort the unfinished ``upload``."""
         upload = msgspec.convert(call.members["upload"], Upload)
         self.store.abort(upload, self._deadline(call))
         return Answer()
@@ -148,7 +148,7 @@ class ObjectWork:
 
 
 def deadline_of(call: Call, clock: Clock) -> Deadline:
-    """When the store's part of a request ends: the rest is for the answer, which says what is wrong."""
+    """Return the store's deadline for a request, leaving time to send back a specific error."""
     return Deadline(clock, _STORE_SHARE * call.left_s)
 
 

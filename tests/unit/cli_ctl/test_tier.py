@@ -63,7 +63,7 @@ def test_verify_names_each_fault_and_ends_with_1(tmp_path: Path) -> None:
     found = json.loads(done.stdout)
     assert found["faults"] == 2
     assert sorted(fault["key"] for fault in found["first_faults"]) == keys
-    said = "it is named by a manifest and not there"
+    said = "it has a manifest but is missing"
     assert sorted(done.stderr.splitlines()) == [f"{key}: {said}" for key in keys]
 
 
@@ -73,9 +73,9 @@ def test_verify_names_each_fault_and_ends_with_1(tmp_path: Path) -> None:
         (["--from", "nowhere"], 2, '"nowhere" is no place, it takes s3://BUCKET[/CLUSTER_ID]'),
         (["--from", "s3://x"], 2, "needs an endpoint: set MINIO_ENDPOINT"),
         (["--from", "s3://messages", "--s3-endpoint", "http://127.0.0.1:1"], 2, "needs keys: set "),
-        (["--from", "file:///x/A"], 2, "bucket 'A': 3 to 63 lowercase letters"),
+        (["--from", "file:///x/A"], 2, "bucket 'A': use 3 to 63 lowercase letters"),
         (["--from", "{url}", "--cluster", "nobody"], 1, "has no cluster nobody; it has 7c0ffee0"),
-        (["--from", "{url}-2"], 1, "has no cluster: nothing lies below sprawl/"),
+        (["--from", "{url}-2"], 1, "has no cluster: no objects found under sprawl/"),
     ],
 )
 def test_a_place_that_is_none_is_one_line(
@@ -161,5 +161,5 @@ def test_without_duckdb_query_says_how_to_get_it(tmp_path: Path) -> None:
     done = tier("query", "select 1", "--from", made.url, PYTHONPATH=path)
     assert done.returncode == 1
     assert done.stderr == (
-        "sprawlctl: tier query needs more packages: pip install 'sprawl-node[sql]'\n"
+        "sprawlctl: tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout\n"
     )

@@ -354,10 +354,10 @@ async def test_slots_are_backfilled_for_an_upload_and_pruned_again(
     first_lsn, slots = a.tier.windows.all[0].first_lsn, [slot_of(SHED[0], 0)]
     holders.silent = set(NAMES)
     with pytest.raises(Unavailable, match="may have it"):
-        async with a.tiering.whole(first_lsn, slots):
+        async with a.tiering.unpruned(first_lsn, slots):
             pass
     holders.silent = set()
-    async with a.tiering.whole(first_lsn, slots):
+    async with a.tiering.unpruned(first_lsn, slots):
         assert len(a.stored()) == COUNT * len(KEPT) + COUNT // 3
     await a.round()
     assert len(a.stored()) == COUNT * len(KEPT)

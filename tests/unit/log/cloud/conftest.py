@@ -1,4 +1,4 @@
-"""One store per kind and test, each in a bucket of its own; servers live as long as the run."""
+"""Store fixtures. Each test gets its own bucket; servers last for the whole run."""
 
 import asyncio
 import random
@@ -43,7 +43,7 @@ def moto_place() -> Iterator[StorePlace]:
 
 
 def new_store(place: StorePlace) -> Store:
-    """A store at a place, with the real clock."""
+    """Create a store client that uses the system clock."""
     if place.folder:
         return FolderStore(place)
     from sprawl.log.cloud.s3 import S3Store
@@ -81,5 +81,5 @@ async def worker() -> AsyncIterator[Worker]:
 
 
 def soon(timeout_s: float = 20) -> Deadline:
-    """A deadline for a call."""
+    """Return a deadline for one call."""
     return Deadline(SystemClock(), timeout_s)

@@ -1,4 +1,4 @@
-"""Servers that speak S3, each a process or thread of the tests."""
+"""S3-compatible servers that tests run as a process or a thread."""
 
 import contextlib
 import os
@@ -21,12 +21,12 @@ READY_S = 60
 
 
 def new_bucket() -> str:
-    """A name that no other test has."""
+    """Return a unique bucket name."""
     return f"sprawl-{secrets.token_hex(6)}"
 
 
 def place_at(endpoint: str, access_key: str, secret_key: str) -> StorePlace:
-    """A bucket of its own there."""
+    """Return the location of a new bucket at an endpoint."""
     return parse_place(
         endpoint,
         bucket=new_bucket(),
@@ -37,7 +37,7 @@ def place_at(endpoint: str, access_key: str, secret_key: str) -> StorePlace:
 
 
 def through(place: StorePlace, endpoint: str) -> StorePlace:
-    """The same bucket by another way."""
+    """Return the same bucket behind another endpoint, such as a proxy."""
     host = endpoint.removeprefix("http://")
     return replace(place, shown=endpoint, host=host)
 
@@ -59,7 +59,7 @@ def minio(folder: Path) -> Iterator[StorePlace]:
 
 @contextlib.contextmanager
 def s3s(folder: Path) -> Iterator[StorePlace]:
-    """s3s-fs: another server in another language, over a directory."""
+    """Run s3s-fs, an independent S3 implementation backed by a directory."""
     program = s3s_fs()
     assert program
     port = free_port()
@@ -88,7 +88,7 @@ def s3s(folder: Path) -> Iterator[StorePlace]:
 
 @contextlib.contextmanager
 def moto() -> Iterator[StorePlace]:
-    """moto on a thread: it keeps nothing and checks no key, so it shows semantics alone."""
+    """Run moto on a thread. It has no persistence and does not check credentials."""
     from moto.server import ThreadedMotoServer
 
     server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)

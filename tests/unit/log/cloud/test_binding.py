@@ -1,4 +1,4 @@
-"""A replica that began without a cloud tier and has one now, among members that say what a test has them say."""
+"""Enabling the cloud tier on an existing replica, with scripted peers."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.catalogue import CLUSTER_STATE, HISTORY_STATE
 from sprawl.log.checkpoint import slot_states
-from sprawl.log.cloud.binding_plan import Sight
+from sprawl.log.cloud.binding_plan import BucketStatus
 from sprawl.log.cloud.coordinator_client import Assignment
 from sprawl.log.cloud.history import put_history
 from sprawl.log.cloud.layout import HISTORY_KEY, cluster_prefix
@@ -33,21 +33,21 @@ CLAIM = CLUSTER + HISTORY
 
 @dataclass
 class Members:
-    """One other node; this one is the home."""
+    """A cluster view with one peer. The node under test is the coordinator."""
 
     cluster_id: str = CLUSTER
-    other: Sight = field(default_factory=lambda: Sight(found=CLAIM))
+    other: BucketStatus = field(default_factory=lambda: BucketStatus(found=CLAIM))
 
-    def is_elsewhere(self, slot: int) -> bool:
+    def is_remote(self, slot: int) -> bool:
         return False
 
-    async def sights(self, claim: str) -> dict[str, Sight]:
+    async def bucket_statuses(self, claim: str) -> dict[str, BucketStatus]:
         return {"b": self.other}
 
 
 @dataclass
 class Replica:
-    """A node over its starts."""
+    """A replica that can be restarted."""
 
     house: House
     worker: Worker
@@ -59,13 +59,13 @@ class Replica:
         await self.house.tier.stop()
         self.house.number += 1
         self.house.open()
-        self.cloud = _cloud_tier(self.house, self.worker, self.place, others=lambda: self.members)
+        self.cloud = _cloud_tier(self.house, self.worker, self.place, peers=lambda: self.members)
         await self.cloud.open()
 
 
 @pytest.fixture
 async def remote(worker: Worker, place: StorePlace) -> RemoteStore:
-    """A bucket that the replica has marked."""
+    """A bucket with the replica's history marker."""
     found = RemoteStore(worker, place, timeout_s=30)
     await found.prepare()
     await put_history(found, CLUSTER, HISTORY)
@@ -86,39 +86,39 @@ async def replica(remote: RemoteStore, worker: Worker, tmp_path: Path) -> AsyncI
     await house.tier.stop()
 
 
-async def test_a_pledge_outlives_a_start_and_is_not_yet_a_beginning(replica: Replica) -> None:
-    with pytest.raises(Unavailable, match="waits"):
-        await replica.cloud.binding.require_agreed()
+async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -> None:
+    with pytest.raises(Unavailable, match="waiting for"):
+        await replica.cloud.binding.require_agreement()
     await replica.start()
     assert (replica.cloud.admission.claim, replica.cloud.binding.is_waiting) == (CLAIM, True)
     assert await replica.cloud.check_store()
     assert await replica.cloud.admission.prepare_source()
-    replica.members.other = Sight(found=CLAIM, pledged=CLAIM)
+    replica.members.other = BucketStatus(found=CLAIM, bound=CLAIM)
     await replica.cloud.session.wait_for_binding()
     assert replica.cloud.figures().prefix == cluster_prefix(CLUSTER)
     assert replica.cloud.catalogue.cluster_id() + replica.cloud.catalogue.history() == CLAIM
 
 
 async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> None:
-    """It has begun with one, and has moved nothing there."""
+    """Restart a replica that has activated a bucket and uploaded nothing, without its marker."""
     states = {CLUSTER_STATE: bytes.fromhex(CLUSTER), HISTORY_STATE: bytes.fromhex(HISTORY)}
     await replica.house.tier.maintenance.put_states(states)
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
 
 
-async def test_a_replica_without_segments_puts_its_history_into_no_other_bucket(
+async def test_replica_without_segments_does_not_claim_another_bucket(
     replica: Replica, remote: RemoteStore
 ) -> None:
     await _start_without_its_bucket(replica, remote)
-    assert "name the right one" in await replica.cloud.check_store()
+    assert "does not belong to this log" in await replica.cloud.check_store()
     assert not await remote.page("", limit=1)
     await put_history(remote, CLUSTER, HISTORY)
     await replica.start()
     assert await replica.cloud.check_store() == ""
 
 
-async def test_who_founds_a_cluster_of_a_log_without_segments_takes_a_new_bucket_once(
+async def test_rebootstrapped_log_without_segments_claims_a_new_bucket_once(
     replica: Replica, remote: RemoteStore
 ) -> None:
     await _start_without_its_bucket(replica, remote)
@@ -127,32 +127,32 @@ async def test_who_founds_a_cluster_of_a_log_without_segments_takes_a_new_bucket
     assert replica.cloud.admission.claim != CLAIM
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
-    assert "name the right one" in await replica.cloud.check_store()
+    assert "does not belong to this log" in await replica.cloud.check_store()
 
 
-async def test_nobody_is_pledged_to_the_objects_of_another_log(
+async def test_binding_rejects_a_prefix_with_foreign_objects(
     replica: Replica, remote: RemoteStore
 ) -> None:
     await remote.put(cluster_prefix(CLUSTER) + "data/theirs", b"")
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
-    replica.members.other = Sight()
+    replica.members.other = BucketStatus()
     with pytest.raises(Unavailable, match="objects of another log"):
-        await replica.cloud.binding.require_agreed()
+        await replica.cloud.binding.require_agreement()
     assert len(await remote.page("", limit=2)) == 1
 
 
 @pytest.mark.parametrize("has_cloud", [True, False])
-async def test_who_founds_a_cluster_without_a_pledge_leaves_the_history_to_the_others(
+async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
     replica: Replica, has_cloud: bool
 ) -> None:
     await _held(replica.house, replica.cloud if has_cloud else None).inherit()
     await replica.start()
-    with pytest.raises(Unavailable, match="none of this cluster"):
-        await replica.cloud.binding.require_agreed()
+    with pytest.raises(Unavailable, match="not in this cluster"):
+        await replica.cloud.binding.require_agreement()
     assert replica.cloud.admission.claim == ""
 
 
-async def test_who_waits_holds_for_any_home_whose_bucket_it_sees(replica: Replica) -> None:
+async def test_waiting_replica_binds_to_a_claim_that_matches_its_bucket(replica: Replica) -> None:
     held = _held(replica.house, replica.cloud)
     assert await held.objection(b"") == ""
     assert "is not the cluster's bucket" in await held.objection((CLUSTER + "e" * 32).encode())
@@ -161,14 +161,14 @@ async def test_who_waits_holds_for_any_home_whose_bucket_it_sees(replica: Replic
     assert held.claim == CLAIM.encode()
 
 
-async def test_who_founds_a_cluster_takes_the_bucket_of_its_pledge_over(replica: Replica) -> None:
-    await replica.cloud.binding.give(CLAIM)
+async def test_rebootstrapped_node_takes_over_its_bound_bucket(replica: Replica) -> None:
+    await replica.cloud.binding.bind(CLAIM)
     await replica.cloud.session.begin_takeover()
     assert replica.cloud.catalogue.heir()[0] == HISTORY
     assert replica.cloud.catalogue.cluster_id() == CLUSTER
 
 
-async def test_what_cleaning_names_is_gone_only_where_no_window_has_messages(
+async def test_cleaned_sequences_count_as_deleted_only_without_remaining_messages(
     replica: Replica,
 ) -> None:
     house, indexes = replica.house, replica.cloud._builder._indexes
@@ -180,22 +180,22 @@ async def test_what_cleaning_names_is_gone_only_where_no_window_has_messages(
         await house.tier.let_go()
     first, second, third = house.tier.windows.all
     lasts = [newest_sequences(house.tier.store, one)[slot] for one in (first, second, third)]
-    assert indexes.gone({slot: lasts[0]}) == ({}, 0)
-    # As a cleaning of the second one does.
+    assert indexes.fully_deleted({slot: lasts[0]}) == ({}, 0)
+    # Simulate cleaning the second window.
     await house.tier.maintenance.put_states(slot_states(house.tier.store, second))
-    assert indexes.gone({slot: lasts[1]}) == ({}, first.end_lsn)
+    assert indexes.fully_deleted({slot: lasts[1]}) == ({}, first.end_lsn)
     house.tier.windows.drop_oldest()
-    assert indexes.gone({slot: lasts[1]}) == ({}, second.end_lsn)
+    assert indexes.fully_deleted({slot: lasts[1]}) == ({}, second.end_lsn)
     house.tier.windows.drop_oldest()
-    assert indexes.gone({slot: lasts[1]}) == ({slot: lasts[1]}, 0)
-    assert indexes.gone({slot: lasts[1] + 1}) == ({}, third.end_lsn)
+    assert indexes.fully_deleted({slot: lasts[1]}) == ({slot: lasts[1]}, 0)
+    assert indexes.fully_deleted({slot: lasts[1] + 1}) == ({}, third.end_lsn)
     house.tier.windows.drop_oldest()
-    # It is in no window yet.
-    assert indexes.gone({slot: lasts[2]}) == ({}, 0)
+    # The sequence now looks like one that is not sealed yet.
+    assert indexes.fully_deleted({slot: lasts[2]}) == ({}, 0)
 
 
 @pytest.mark.parametrize("state", [b"", DAMAGED_STATE, FLAWED_STATE])
-async def test_a_leader_that_knows_of_damage_has_no_cover_pass_what_it_lacks(
+async def test_leader_with_corruption_does_not_skip_missing_data(
     replica: Replica, state: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cloud, call = replica.cloud, AsyncMock(return_value=(1, {}))

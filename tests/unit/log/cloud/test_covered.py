@@ -1,4 +1,4 @@
-"""What a node knows of the cloud while windows that hold the same are still on its disk, or were until now."""
+"""Deciding when a local window is fully uploaded, and the effects of dropping it."""
 
 import asyncio
 import shutil
@@ -28,10 +28,10 @@ from sprawl.worker.host import Worker
 from tests.unit.log.cloud.test_replicas import (
     EACH,
     TOPICS,
+    cancel_tasks,
     damage,
-    ended,
     in_bucket,
-    is_moved,
+    is_uploaded,
     lead,
     until,
     write,
@@ -45,14 +45,14 @@ on_a_folder = pytest.mark.parametrize("kind", ["folder"])
 
 @asynccontextmanager
 async def running(house: House, worker: Worker, place: StorePlace) -> AsyncIterator[CloudTier]:
-    """A node's cloud tier, which moves what it is asked for, while the log is written."""
+    """Run a node's cloud tier and its disk writer."""
     cloud = _cloud_tier(house, worker, place)
     await cloud.open()
     tasks = [asyncio.ensure_future(work) for work in (write(house), cloud.run())]
     try:
         yield cloud
     finally:
-        await ended(*tasks)
+        await cancel_tasks(*tasks)
         await cloud.stop()
 
 
@@ -60,7 +60,7 @@ def segments(place: StorePlace) -> list[Path]:
     return list(Path(place.folder).rglob("*.parquet"))
 
 
-async def moved(house: House, cloud: CloudTier, is_reached: Callable[[], bool]) -> None:
+async def upload_until(house: House, cloud: CloudTier, is_reached: Callable[[], bool]) -> None:
     await house.tier.let_go()
     cloud.ask()
     await until(is_reached)
@@ -78,7 +78,7 @@ def covered_windows(house: House) -> CoveredWindows:
 
 
 async def drop_covered(house: House) -> None:
-    """Lets go of what the cloud has, as a node does that does not lead."""
+    """Drop the covered windows, as a follower does."""
     covered = covered_windows(house)
     end_lsn = covered.end(house.engine.tail_lsn())
     for window in house.tier.windows.all:
@@ -94,7 +94,7 @@ def house(tmp_path: Path) -> House:
 
 
 @on_a_folder
-async def test_a_copy_has_the_pieces_of_every_cover(
+async def test_snapshot_includes_manifests_committed_during_the_transfer(
     worker: Worker,
     place: StorePlace,
     tmp_path: Path,
@@ -104,14 +104,14 @@ async def test_a_copy_has_the_pieces_of_every_cover(
     directory = tmp_path / "copy"
     directory.mkdir()
     house.open()
-    # The copy has passed all others once it is at the pieces of this slot.
+    # When the transfer reaches this slot's manifests, it has passed all other slots.
     *others, last = sorted(TOPICS, key=lambda topic: slot_of(topic, 0))
     monkeypatch.setattr(lending_module, "COPY_PAGE_BYTES", 1)
     entries = SnapshotSender.entries
     async with running(house, worker, place) as cloud:
         assert await cloud.admission.prepare_source() == ""
         await house.publish(last, EACH)
-        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
         for topic in others:
             await house.publish(topic, EACH)
 
@@ -119,7 +119,9 @@ async def test_a_copy_has_the_pieces_of_every_cover(
             lending: SnapshotSender, who: str, database: Database, after: bytes
         ) -> list[Entry]:
             if after.startswith(b"cold:"):
-                await moved(house, cloud, lambda: all(is_moved(house, topic) for topic in others))
+                await upload_until(
+                    house, cloud, lambda: all(is_uploaded(house, topic) for topic in others)
+                )
             return list(await entries(lending, who, database, after))
 
         monkeypatch.setattr(SnapshotSender, "entries", watched)
@@ -128,19 +130,19 @@ async def test_a_copy_has_the_pieces_of_every_cover(
     install_copy(directory)
     twin = House(directory, 2, house.now_ns, cloud_age_s=3_600)
     twin.open()
-    assert [topic for topic in TOPICS if not is_moved(twin, topic)] == []
+    assert [topic for topic in TOPICS if not is_uploaded(twin, topic)] == []
     await twin.tier.stop()
 
 
 @on_a_folder
-async def test_a_window_that_stays_for_others_is_looked_over_once(
+async def test_retained_window_is_checked_only_once(
     worker: Worker, place: StorePlace, house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.open()
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
         house.tier.maintenance._is_pinned = lambda: True
-        await moved(house, cloud, lambda: is_moved(house, "a"))
+        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
     looked: list[Window] = []
     monkeypatch.setattr(house.tier.windows, "verify_window_index", looked.append)
     covered = covered_windows(house)
@@ -151,15 +153,15 @@ async def test_a_window_that_stays_for_others_is_looked_over_once(
 
 
 @on_a_folder
-async def test_what_is_over_takes_nothing_with_it_that_the_cloud_has_and_that_lives(
+async def test_dropping_expired_data_keeps_older_live_data_in_the_bucket(
     worker: Worker, place: StorePlace, house: House
 ) -> None:
     house.open()
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        # The window with them is still here, as while others may need it.
+        # Keep the window on disk, as if a replica still needed it.
         house.tier.maintenance._is_pinned = lambda: True
-        await moved(house, cloud, lambda: is_moved(house, "a"))
+        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
         await until(lambda: cloud.figures().waiting_windows == 0)
         assert len(house.tier.windows.all) == 1
     house.tier.maintenance._is_pinned = lambda: False
@@ -175,7 +177,7 @@ async def test_what_is_over_takes_nothing_with_it_that_the_cloud_has_and_that_li
 
 
 @on_a_folder
-async def test_what_is_over_goes_though_older_ones_lie_in_the_cloud_that_are_over_too(
+async def test_expired_window_is_dropped_when_older_uploads_have_expired_too(
     worker: Worker, place: StorePlace, house: House
 ) -> None:
     house.open()
@@ -183,7 +185,7 @@ async def test_what_is_over_goes_though_older_ones_lie_in_the_cloud_that_are_ove
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
         await house.publish("b", EACH)
-        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
     await house.publish("a", 3)
     await house.tier.let_go()
     house.now_ns += 3_600 * SECOND
@@ -195,26 +197,26 @@ async def test_what_is_over_goes_though_older_ones_lie_in_the_cloud_that_are_ove
 
 
 @on_a_folder
-async def test_retention_passes_what_left_the_cloud_before_the_disk(
+async def test_retention_skips_data_deleted_from_the_bucket_before_the_disk(
     worker: Worker, place: StorePlace, house: House
 ) -> None:
     house.open()
     house.engine.topic_put("a", {"retention": {"age_s": 600}})
     async with running(house, worker, place) as cloud:
         await house.publish("a", 2)
-        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
         older = dict(cloud.catalogue.pieces())
         house.tier.maintenance._is_pinned = lambda: True
         await house.publish("a", EACH - 2)
-        await moved(house, cloud, lambda: is_moved(house, "a"))
-    # As when another node leads, and has removed it.
+        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
+    # Simulate another coordinator deleting the segment.
     pieces = {name: one for name, one in cloud.catalogue.pieces() if name not in older}
     await house.tier.maintenance.put_states({}, list(pieces))
     cloud.catalogue.remove(pieces, [manifest.key for manifest in pieces.values()])
     house.tier.maintenance._is_pinned = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
-    # What is older lives.
+    # The older messages are still live.
     assert house.held("a")["low_offset"] == 0
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
@@ -224,18 +226,18 @@ async def test_retention_passes_what_left_the_cloud_before_the_disk(
 
 
 @on_a_folder
-async def test_readers_miss_nothing_that_left_the_cloud_before_the_rest_of_its_partition(
+async def test_log_start_offset_skips_a_deleted_first_segment(
     worker: Worker, place: StorePlace, house: House
 ) -> None:
     house.open()
     async with running(house, worker, place) as cloud:
         house.tier.maintenance._is_pinned = lambda: True
         await house.publish("a", 2)
-        # Each day has a segment of its own.
+        # Each day gets its own segment.
         house.now_ns += 86_400 * SECOND
         await house.publish("a", EACH - 2)
-        await moved(house, cloud, lambda: is_moved(house, "a"))
-    # As when another node leads, and has removed the first of them.
+        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
+    # Simulate another coordinator deleting the first segment.
     (name, manifest), _ = cloud.catalogue.pieces()
     await house.tier.maintenance.put_states({}, [name])
     cloud.catalogue.remove([name], [manifest.key])
@@ -247,7 +249,7 @@ async def test_readers_miss_nothing_that_left_the_cloud_before_the_rest_of_its_p
 
 
 @on_a_folder
-async def test_what_nobody_could_read_stays_damage_though_the_rest_of_its_partition_was_moved(
+async def test_log_start_offset_does_not_skip_corrupt_records(
     worker: Worker, place: StorePlace, house: House
 ) -> None:
     house.open()
@@ -256,7 +258,7 @@ async def test_what_nobody_could_read_stays_damage_though_the_rest_of_its_partit
     await damage(house, b"1....")
     house.tier.maintenance._is_pinned = lambda: True
     async with running(house, worker, place) as cloud:
-        await moved(house, cloud, lambda: is_moved(house, "a"))
+        await upload_until(house, cloud, lambda: is_uploaded(house, "a"))
     house.tier.maintenance._is_pinned = lambda: False
     await drop_covered(house)
     assert house.tier.windows.all == ()
@@ -265,16 +267,16 @@ async def test_what_nobody_could_read_stays_damage_though_the_rest_of_its_partit
 
 
 @on_a_folder
-async def test_a_start_skips_no_offsets_for_damage_from_before_the_oldest_window(
+async def test_restart_skips_no_offsets_for_corruption_before_the_oldest_window(
     worker: Worker, place: StorePlace, house: House
 ) -> None:
     house.open()
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
     await house.publish("b", 1)
     await house.tier.let_go()
-    # The leader moved both at once, so the piece ends with the window that is left here.
+    # Simulate the leader uploading both at once: the manifest ends at the remaining window.
     (window,) = house.tier.windows.all
     pieces = {
         name: struct.pack("<Q", window.end_lsn) + value[8:]
@@ -291,7 +293,7 @@ async def test_a_start_skips_no_offsets_for_damage_from_before_the_oldest_window
 
 
 @pytest.mark.parametrize("is_covered", [False, True])
-async def test_a_partition_ends_where_it_did_though_no_tier_has_any_of_it(
+async def test_partition_keeps_its_end_offset_after_all_data_is_deleted(
     tmp_path: Path, house: House, *, is_covered: bool
 ) -> None:
     house.open()
@@ -301,12 +303,12 @@ async def test_a_partition_ends_where_it_did_though_no_tier_has_any_of_it(
     house.now_ns += 3_600 * SECOND
     house.engine.sweep(house.now_ns)
     if is_covered:
-        # By what came later in its slot: the leader had dropped these without a move, or has removed them since.
+        # Later entries advanced the watermark. The leader never uploaded these, or deleted them.
         slot = slot_of("a", 0).to_bytes(2, "big")
         await house.tier.maintenance.put_states({COVER_STATE + slot: counter(1_000)})
     await drop_covered(house)
     assert house.tier.windows.all == ()
-    # What a crash leaves at once.
+    # Simulate an immediate crash.
     shutil.copytree(house.directory, tmp_path / "crashed")
     await house.tier.stop()
     again = House(tmp_path / "crashed", 2, house.now_ns, cloud_age_s=3_600)
@@ -315,13 +317,13 @@ async def test_a_partition_ends_where_it_did_though_no_tier_has_any_of_it(
     await again.tier.stop()
 
 
-async def test_what_never_ends_is_found_before_all_that_is_over_is_read(
+async def test_live_data_is_found_without_reading_all_expired_batches(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.open()
     for topic in ("a", "b"):
         house.engine.topic_put(topic, {})
-    # The index has the busy one first.
+    # Put the busy topic first in the index.
     busy, quiet = sorted("ab", key=lambda topic: topic_id_parse(house.held(topic)["id"]) or 0)
     house.engine.topic_put(busy, {"ttl_s": 60})
     await house.publish(busy, 100)
@@ -331,13 +333,13 @@ async def test_what_never_ends_is_found_before_all_that_is_over_is_read(
     house.engine.sweep(house.now_ns)
     reads = watched_reads(house, monkeypatch, 100 * SECOND)
     covered = covered_windows(house)
-    # A look that takes long does not begin again at once.
+    # A slow check must not be repeated immediately.
     assert [covered.end(house.engine.tail_lsn()) for _ in range(3)] == [0] * 3
     assert 0 < len(reads) <= 2
     await house.tier.stop()
 
 
-async def test_what_is_over_is_read_once_however_many_index_values_name_it(
+async def test_expired_batches_spanning_index_values_are_read_once(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.open()
@@ -352,13 +354,13 @@ async def test_what_is_over_is_read_once_however_many_index_values_name_it(
     reads = watched_reads(house, monkeypatch, 0)
     covered = covered_windows(house)
     assert covered.end(house.engine.tail_lsn()) == windows[-1].end_lsn
-    # The newest of a window is read before the others.
+    # Each window's newest batch is read once more, ahead of the others.
     assert len(reads) == count + len(windows)
     await house.tier.stop()
 
 
 def watched_reads(house: House, monkeypatch: pytest.MonkeyPatch, each_ns: int) -> list[int]:
-    """Where batches are read from now on; each read takes some time."""
+    """Record the LSNs of batch reads, advancing the clock by ``each_ns`` per call."""
     reads: list[int] = []
     read_ranges = house.tier.store.read_ranges
 
@@ -372,7 +374,7 @@ def watched_reads(house: House, monkeypatch: pytest.MonkeyPatch, each_ns: int) -
 
 
 @on_a_folder
-async def test_others_wait_for_the_rest_of_a_move_that_was_cut_off(
+async def test_replication_waits_for_an_interrupted_commit(
     worker: Worker, place: StorePlace, house: House
 ) -> None:
     house.open()
@@ -385,20 +387,20 @@ async def test_others_wait_for_the_rest_of_a_move_that_was_cut_off(
     (window,) = house.tier.windows.all
     built = await cloud._builder.build(local_window(window))
     some = built.records[:2]
-    await cloud.recorder.record_slots(some, {slot: window.end_lsn for slot, _ in some}, 0)
+    await cloud.recorder.commit_records(some, {slot: window.end_lsn for slot, _ in some}, 0)
     assert await cloud.admission.prepare_source() == "a cloud upload has not finished"
     moving = asyncio.ensure_future(cloud.run())
     await until(lambda: cloud.figures().moved_windows > 0)
     assert await cloud.admission.prepare_source() == ""
-    assert all(is_moved(house, topic) for topic in TOPICS)
+    assert all(is_uploaded(house, topic) for topic in TOPICS)
     assert set(in_bucket(place).values()) == {1}
-    await ended(moving, writing)
+    await cancel_tasks(moving, writing)
     await cloud.stop()
     await house.tier.stop()
 
 
 @on_a_folder
-async def test_who_is_deposed_removes_what_it_was_putting(
+async def test_deposed_coordinator_removes_its_uncommitted_objects(
     worker: Worker, place: StorePlace, house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.open()
@@ -418,25 +420,25 @@ async def test_who_is_deposed_removes_what_it_was_putting(
     async with running(house, worker, place) as cloud:
         cloud.lead(1)
         await house.publish("a", EACH)
-        await moved(house, cloud, lambda: bool(there))
+        await upload_until(house, cloud, lambda: bool(there))
         assert there[0] != []
         await until(lambda: not segments(place))
-        # The one that says whose the bucket is stays.
+        # The history marker remains.
         assert await cloud.check_store() == ""
     await house.tier.stop()
 
 
 @on_a_folder
-@pytest.mark.parametrize("is_over", [False, True])
-async def test_what_was_over_and_left_the_bucket_is_no_damage_to_who_has_not_heard_of_it(
-    worker: Worker, place: StorePlace, house: House, *, is_over: bool
+@pytest.mark.parametrize("is_expired", [False, True])
+async def test_missing_segment_is_corruption_only_if_it_has_not_expired(
+    worker: Worker, place: StorePlace, house: House, *, is_expired: bool
 ) -> None:
     house.open()
     house.engine.topic_put("a", {"ttl_s": 60})
     async with running(house, worker, place) as cloud:
         await house.publish("a", EACH)
-        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
-        house.now_ns += 3_600 * SECOND if is_over else 0
+        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        house.now_ns += 3_600 * SECOND if is_expired else 0
         house.engine.sweep(house.now_ns)
         for path in segments(place):
             path.unlink()
@@ -446,6 +448,6 @@ async def test_what_was_over_and_left_the_bucket_is_no_damage_to_who_has_not_hea
         assert isinstance(want, ColdWant)
         page = await cloud.reads.page(want)
         assert page.end == EACH
-        assert cloud.reads.damaged_count == (0 if is_over else 1)
-        assert house.held("a")["low_offset"] == (EACH if is_over else 0)
+        assert cloud.reads.damaged_count == (0 if is_expired else 1)
+        assert house.held("a")["low_offset"] == (EACH if is_expired else 0)
     await house.tier.stop()

@@ -11,7 +11,7 @@ from sprawl.log.cloud import grace
 from sprawl.log.cloud.bucket import Bucket
 from sprawl.log.cloud.verify import verify
 from tests.unit.log.cloud.conftest import new_store
-from tests.unit.log.cloud.test_covered import moved, running, segments
+from tests.unit.log.cloud.test_covered import running, segments, upload_until
 from tests.unit.log.test_cleaning import SECOND, House
 
 pytestmark = pytest.mark.parametrize("kind", ["folder"])
@@ -32,7 +32,7 @@ async def cloud(house, worker, place):
     async with running(house, worker, place) as cloud:
         house.engine.topic_put("a", {"ttl_s": 60})
         await house.publish("a", 3)
-        await moved(house, cloud, lambda: cloud.figures().moved_windows > 0)
+        await upload_until(house, cloud, lambda: cloud.figures().moved_windows > 0)
         yield cloud
 
 
@@ -52,7 +52,7 @@ async def test_released_segment_stays_for_the_grace_period(house, cloud, place, 
     house.engine.sweep(house.now_ns)
     for elapsed_s, count in ((0, 1), (grace.RELEASED_GRACE_S - 1, 1), (1, 0)):
         house.now_ns += elapsed_s * SECOND
-        await cloud.recorder.cleared()
+        await cloud.recorder.clean_up()
         assert len(segments(place)) == count
         assert verified(place)[1] == []
     assert list(top.glob("_sprawl/topics/*/*")) == []
@@ -64,14 +64,14 @@ async def test_only_announced_uploads_are_discarded(house, cloud, top):
     aborted, foreign = (f"data/day=2020-01-01/{c * 32}-0000.parquet" for c in "ab")
     await recorder.begin_upload([aborted])
     await asyncio.gather(*(recorder.prefix.put(key, b"rows") for key in (aborted, foreign)))
-    assert [info.key for info in (await recorder.cleared()).objects] == [aborted]
+    assert [info.key for info in (await recorder.clean_up()).objects] == [aborted]
 
     await recorder.discard([aborted], ())
     (trashed,) = top.glob("_sprawl/trash/data/*/*")
     assert (trashed.read_bytes(), (top / aborted).exists()) == (b"rows", False)
     for age_s, exists in ((grace.ABORTED_GRACE_S - 1, True), (grace.ABORTED_GRACE_S + 1, False)):
         os.utime(trashed, ns=(0, house.now_ns - age_s * SECOND))
-        await recorder.cleared()
+        await recorder.clean_up()
         assert trashed.exists() == exists
     assert (top / foreign).exists()
 
@@ -95,5 +95,5 @@ async def test_verify_reports_lost_objects(place, top, folders, message, missing
 async def test_corrupt_generation_does_not_fence_its_writer(house, cloud, top):
     max(top.glob("_sprawl/owner/0*")).write_bytes(b"corrupt")
     await house.publish("a", 1)
-    await moved(house, cloud, lambda: cloud.catalogue.segments_count == 2)
+    await upload_until(house, cloud, lambda: cloud.catalogue.segments_count == 2)
     assert cloud.figures().state == "ok"

@@ -1,4 +1,4 @@
-"""What a directory as object store does beside the contract: crashes, rights, no room."""
+"""Directory store behaviour on crashes, missing permissions and a full disk."""
 
 import errno
 import os
@@ -26,20 +26,22 @@ def test_the_layout_is_bucket_and_key(store: FolderStore, tmp_path: Path) -> Non
     assert (tmp_path / "cold/bucket/a/b/c").read_bytes() == b"data"
 
 
-def test_a_folder_that_is_tried_out_stays_as_it_is(tmp_path: Path) -> None:
+def test_check_creatable_changes_nothing(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
 
-    def try_out(folder: str) -> None:
+    def check_creatable(folder: str) -> None:
         endpoint = f"file://{tmp_path}/{folder}"
-        FolderStore(parse_place(endpoint, bucket="bucket", region="us-east-1")).try_out(soon())
+        FolderStore(parse_place(endpoint, bucket="bucket", region="us-east-1")).check_creatable(
+            soon()
+        )
 
-    try_out("cold")
-    with pytest.raises(StoreRefused, match="cannot make its directory: Not a directory"):
-        try_out("file/cold")
+    check_creatable("cold")
+    with pytest.raises(StoreRefused, match="cannot create its directory: Not a directory"):
+        check_creatable("file/cold")
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 
-def test_everything_is_synced_before_it_has_its_name(
+def test_object_is_fsynced_before_it_is_renamed(
     store: FolderStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls: list[str] = []
@@ -95,7 +97,7 @@ def test_only_an_upload_can_be_aborted(store: FolderStore, upload_id: str) -> No
 @pytest.mark.parametrize(
     ("number", "kind"), [(errno.ENOSPC, StorageFull), (errno.EROFS, StoreRefused)]
 )
-def test_a_failing_disk_is_told_and_leaves_no_object(
+def test_disk_error_is_reported_and_leaves_no_object(
     store: FolderStore, monkeypatch: pytest.MonkeyPatch, number: int, kind: type[Exception]
 ) -> None:
     def fail(handle: int) -> None:
@@ -109,14 +111,14 @@ def test_a_failing_disk_is_told_and_leaves_no_object(
     assert store.uploads("", soon()) == []
 
 
-def test_a_file_where_the_directory_should_be_is_refused(tmp_path: Path) -> None:
+def test_file_in_place_of_the_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "cold").write_text("")
     place = parse_place(f"file://{tmp_path}/cold", bucket="bucket", region="us-east-1")
-    with pytest.raises(StoreRefused, match="cannot make its directory"):
+    with pytest.raises(StoreRefused, match="cannot create its directory"):
         FolderStore(place).prepare(soon())
 
 
-def test_a_directory_that_vanished_is_not_made_anew_by_a_put(
+def test_put_does_not_recreate_a_missing_bucket_directory(
     store: FolderStore, tmp_path: Path
 ) -> None:
     (tmp_path / "cold").rename(tmp_path / "elsewhere")
@@ -125,6 +127,6 @@ def test_a_directory_that_vanished_is_not_made_anew_by_a_put(
     assert not (tmp_path / "cold").exists()
 
 
-def test_a_prefix_cannot_lead_out_of_the_bucket(store: FolderStore) -> None:
+def test_prefix_cannot_escape_the_bucket(store: FolderStore) -> None:
     with pytest.raises(StoreRefused):
         store.page("../", soon())

@@ -1,4 +1,4 @@
-"""Movers of nodes that hold the same log, while they take turns at leading and die at any step."""
+"""The movers of several replicas under leader changes and crashes at any step."""
 
 import hashlib
 from collections import Counter
@@ -11,7 +11,6 @@ import pytest
 from sprawl.clock import SECOND_NS as SECOND
 from sprawl.limits import CLOUD_PASSING_S, JANITOR_LATE_S, UPLOADS_INTERVAL_S
 from sprawl.log.cloud.mover import (
-    Asked,
     Assigned,
     Build,
     Built,
@@ -19,23 +18,24 @@ from sprawl.log.cloud.mover import (
     Check,
     Covered,
     Delete,
-    Differs,
+    Deposed,
     Done,
     Drop,
     Effect,
+    Elected,
     Event,
     Failed,
-    Follows,
-    Leads,
     List,
     Listed,
-    Littered,
     LocalWindow,
+    Mismatch,
     Mover,
+    OrphansRemoved,
     PartDone,
     Put,
     Record,
     Released,
+    Requested,
     Sealed,
     Tick,
 )
@@ -51,18 +51,18 @@ Envelope = tuple[int, int]
 
 @dataclass
 class World:
-    """What outlives every process: the bucket, and what a majority has of the manifest records."""
+    """The state that survives crashes: the bucket and the committed manifest records."""
 
     leader: int = 0
     epoch: int = 1
     bucket: dict[str, frozenset[Envelope]] = field(default_factory=dict)
     covers: Counter[int] = field(default_factory=Counter)
-    """Sequences from 0 up to here lie in the cloud."""
+    """Per slot, the sequences below this value are uploaded."""
     named: set[str] = field(default_factory=set)
     open_build: str = ""
 
     def record(self, name: str, slots: int) -> None:
-        """A majority gets the records of so many slots of a build, perhaps not of all."""
+        """Commit a build's records for its first ``slots`` slots."""
         self.open_build = name
         held = sorted(self.bucket[f"data/day=2024-10-04/{name}-0000.parquet"])
         for slot in sorted({slot for slot, _ in held})[:slots]:
@@ -70,14 +70,14 @@ class World:
             self.named.add(name)
 
     def finish(self) -> None:
-        """All slots get them."""
+        """Commit the remaining slots of the open build."""
         if self.open_build:
             self.record(self.open_build, SLOTS)
             self.open_build = ""
 
 
 class Node:
-    """A process that holds the log, in the order and the windows in which it came here."""
+    """A replica with its own entry order and window boundaries."""
 
     def __init__(self, world: World, number: int, draw: Random) -> None:
         self.world, self.number = world, number
@@ -104,19 +104,19 @@ class Node:
 
     def lead(self, now_ns: int) -> None:
         self.epoch = self.world.epoch
-        self.mover.receive(Leads(), now_ns)
+        self.mover.receive(Elected(), now_ns)
         self.mover.receive(
-            Asked(len(self.windows) and max(w.end_lsn for w in self.windows)), now_ns
+            Requested(len(self.windows) and max(w.end_lsn for w in self.windows)), now_ns
         )
 
     def step(self, now_ns: int, dies: Random | None) -> bool:
-        """Performs what is due; False when it died."""
+        """Perform the next effect. Return False if the node crashed."""
         end_lsn = 0
         for window, held in self.windows.items():
             if any(at >= self.world.covers[slot] for slot, at in held):
                 break
             end_lsn = window.end_lsn
-        # Some may have to stay for a node that is away.
+        # Some windows may be retained for an offline replica.
         self.mover.receive(Released(dies.randrange(SLOTS * SEQUENCES) if dies else 1 << 40), now_ns)
         self.mover.receive(Covered(end_lsn), now_ns)
         self.mover.receive(Tick(), now_ns)
@@ -128,7 +128,7 @@ class Node:
             return False
         is_valid = isinstance(effect, Record) and self.epoch == self.world.epoch
         if is_valid and self.rest and fate < 0.5:
-            # Some slots have the records.
+            # Crash in the middle of the commit.
             self.world.record(_name(self.built), int(fate * 10))
             return False
         event = self.perform(effect)
@@ -152,8 +152,8 @@ class Node:
                 world.bucket[effect.built.key] = self.rest
             case Check():
                 if world.bucket.get(effect.built.key) != self.rest:
-                    assert is_fenced, "who leads finds what it put"
-                    return Differs()
+                    assert is_fenced, "the current leader's objects must not be removed"
+                    return Mismatch()
             case Record():
                 if is_fenced:
                     return Failed("another node leads")
@@ -180,13 +180,13 @@ def _name(built: BuiltObject) -> str:
 
 
 def rounds(draw: Random) -> Iterator[int]:
-    """Steps of each leadership."""
+    """Yield the number of steps in each leadership term."""
     for _ in range(12):
         yield draw.randrange(1, 60)
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_every_message_is_in_one_segment_whoever_moved_it(seed: int) -> None:
+def test_every_message_ends_in_exactly_one_segment(seed: int) -> None:
     draw = Random(seed)
     world, now_ns = World(), START
     nodes = [Node(world, number, draw) for number in range(3)]
@@ -198,10 +198,10 @@ def test_every_message_is_in_one_segment_whoever_moved_it(seed: int) -> None:
         for step in range(steps):
             now_ns += SECOND
             if step == heard:
-                # Until then those before go on: what they put is nobody's, what they record has no effect.
+                # Until now, stale leaders kept uploading orphans and failing to commit.
                 for node in nodes:
                     if node.number != world.leader:
-                        node.mover.receive(Follows(), now_ns)
+                        node.mover.receive(Deposed(), now_ns)
             node = draw.choice(nodes)
             if not node.step(now_ns, draw):
                 node.start(now_ns)
@@ -210,7 +210,7 @@ def test_every_message_is_in_one_segment_whoever_moved_it(seed: int) -> None:
     world.epoch += 1
     last = nodes[0]
     for node in nodes[1:]:
-        node.mover.receive(Follows(), now_ns)
+        node.mover.receive(Deposed(), now_ns)
     last.lead(now_ns)
     until_ns = now_ns + 2 * JANITOR_LATE_S * SECOND
     while now_ns < until_ns:
@@ -222,7 +222,7 @@ def test_every_message_is_in_one_segment_whoever_moved_it(seed: int) -> None:
     assert found == {(slot, at): 1 for slot in range(SLOTS) for at in range(SEQUENCES)}
 
 
-def test_who_does_not_lead_drops_what_is_covered_and_does_nothing_else() -> None:
+def test_follower_only_drops_covered_windows() -> None:
     mover = Mover(age_s=0, local_bytes_max=0, leads=False)
     windows = [LocalWindow(at, at + 10, START, START) for at in (0, 10)]
     for window in windows:
@@ -237,7 +237,7 @@ def test_who_does_not_lead_drops_what_is_covered_and_does_nothing_else() -> None
     assert mover.take() is None
 
 
-def test_what_is_partly_recorded_is_never_built_again() -> None:
+def test_partly_committed_window_is_never_rebuilt() -> None:
     mover, window = Mover(age_s=0, local_bytes_max=0), LocalWindow(0, 10, START, START)
     mover.receive(Sealed(window), START)
     assert mover.take() == Build(window)
@@ -250,17 +250,17 @@ def test_what_is_partly_recorded_is_never_built_again() -> None:
         mover.receive(Tick(), late_ns)
 
 
-def test_a_step_that_nobody_took_is_not_taken_once_another_node_leads() -> None:
+def test_deposed_mover_abandons_its_pending_effect() -> None:
     mover = Mover(age_s=0, local_bytes_max=0)
     mover.receive(Sealed(LocalWindow(0, 10, START, START)), START)
-    mover.receive(Follows(), START)
+    mover.receive(Deposed(), START)
     assert mover.take() is None
-    mover.receive(Leads(), START)
+    mover.receive(Elected(), START)
     assert mover.take() == List()
 
 
 def assigned() -> tuple[Mover, list[LocalWindow]]:
-    """Of a node that leads slots and is not the home; two windows are due, and its part of the first has moved."""
+    """Return a slot leader's mover that has uploaded its part of the first of two windows."""
     mover = Mover(age_s=0, local_bytes_max=0, leads=False)
     windows = [LocalWindow(at, at + 10, START, START) for at in (0, 10)]
     for event in (*map(Sealed, windows), Assigned()):
@@ -271,7 +271,7 @@ def assigned() -> tuple[Mover, list[LocalWindow]]:
     return mover, windows
 
 
-def test_a_window_stays_until_the_other_leaders_have_moved_their_parts() -> None:
+def test_window_stays_until_all_leaders_have_uploaded() -> None:
     mover, windows = assigned()
     assert mover.take() == Build(windows[1])
     assert mover.droppable is None
@@ -280,7 +280,7 @@ def test_a_window_stays_until_the_other_leaders_have_moved_their_parts() -> None
 
 
 @pytest.mark.parametrize("is_built", [False, True])
-def test_who_gets_more_slots_begins_with_its_oldest_window_again(*, is_built: bool) -> None:
+def test_new_assignment_restarts_from_the_oldest_window(*, is_built: bool) -> None:
     mover, windows = assigned()
     if is_built:
         assert mover.take() == Build(windows[1])
@@ -292,20 +292,20 @@ def test_who_gets_more_slots_begins_with_its_oldest_window_again(*, is_built: bo
     assert mover.take() == Build(windows[0])
 
 
-def test_a_home_that_does_not_answer_is_an_error_only_when_it_stays_so() -> None:
+def test_transient_failure_becomes_an_error_only_if_it_persists() -> None:
     mover, windows = assigned()
     now_ns = START
     while mover.error is None:
         assert mover.take() == Build(windows[1])
-        mover.receive(Failed("no home", is_passing=True), now_ns)
+        mover.receive(Failed("no coordinator", is_transient=True), now_ns)
         last_ns, now_ns = now_ns, mover.wakes_ns(now_ns)
         mover.receive(Tick(), now_ns)
     assert last_ns - START == CLOUD_PASSING_S * SECOND
 
 
-def test_the_home_looks_again_for_what_a_deposed_leader_may_still_put() -> None:
+def test_coordinator_lists_again_for_late_uploads() -> None:
     mover = Mover(age_s=0, local_bytes_max=0)
-    mover.receive(Littered(), START)
+    mover.receive(OrphansRemoved(), START)
     assert mover.take() is None
     assert mover.wakes_ns(START) == START + JANITOR_LATE_S * SECOND
     mover.receive(Tick(), mover.wakes_ns(START))

@@ -1,4 +1,4 @@
-"""The mover's plan against a bucket and a log in which every step may fail and the node may die."""
+"""The mover against a model bucket and log, with failures and crashes at every step."""
 
 import hashlib
 import random
@@ -19,29 +19,29 @@ from sprawl.limits import (
     UPLOADS_INTERVAL_S,
 )
 from sprawl.log.cloud.mover import (
-    Asked,
     Build,
     Built,
     BuiltObject,
     Check,
     Delete,
-    Differs,
     Done,
     Drop,
     Effect,
     Event,
     Failed,
-    Gone,
     List,
     Listed,
     ListUploads,
     LocalWindow,
+    Mismatch,
     Mover,
     Put,
     Record,
+    Requested,
     Sealed,
     Tick,
     UploadsListed,
+    WindowsDeleted,
     orphans,
 )
 from sprawl.log.cloud.objects import ObjectInfo, Upload
@@ -60,7 +60,7 @@ def window(number: int) -> LocalWindow:
 
 
 def built(of: LocalWindow) -> dict[str, bytes]:
-    """What a window's build is: two segments with their manifests, by key."""
+    """Return a window's objects by key: two segments and their manifests."""
     stem = hashlib.sha256(str(of.first_lsn).encode()).hexdigest()[:32]
     objects = {}
     for part in range(2):
@@ -80,7 +80,7 @@ def name_of(key: str) -> str:
 
 @dataclass
 class World:
-    """What outlives the process: the bucket, the log's manifest records, the local windows."""
+    """The state that survives a crash: the bucket, manifest records and local windows."""
 
     bucket: dict[str, bytes] = field(default_factory=dict)
     modified: dict[str, int] = field(default_factory=dict)
@@ -90,7 +90,7 @@ class World:
     dropped: list[LocalWindow] = field(default_factory=list)
 
     def assert_safe(self) -> None:
-        """Each record is local, or in the bucket whole with its manifest in the log."""
+        """Assert that every dropped window is committed and intact in the bucket."""
         for gone in self.dropped:
             assert gone in self.recorded, gone
             for key, data in built(gone).items():
@@ -100,12 +100,12 @@ class World:
 FAULTS = ("none", "before", "after", "differs", "dies before", "dies after")
 
 
-class Died(Exception):
-    """The process is gone; the world is what it was."""
+class Crashed(Exception):
+    """A simulated crash, which leaves the ``World`` intact."""
 
 
 class Node:
-    """A process: a mover with the host that performs its effects."""
+    """A mover and a driver that performs its effects."""
 
     def __init__(self, world: World, faults: Iterator[str], now_ns: int) -> None:
         self.world, self.faults, self.now_ns = world, faults, now_ns
@@ -114,7 +114,7 @@ class Node:
             self.mover.receive(Sealed(known, known in world.recorded), now_ns)
 
     def step(self) -> bool:
-        """Performs one effect, or lets time pass until one is due; False: nothing will be."""
+        """Perform one effect or advance to the next deadline. Return False when finished."""
         effect = self.mover.take()
         if effect is None:
             if not self.world.local:
@@ -124,14 +124,14 @@ class Node:
             return True
         fault = next(self.faults, "none")
         if fault == "dies before":
-            raise Died
+            raise Crashed
         if fault == "before":
             self.mover.receive(Failed("no connection"), self.now_ns)
             return True
         event = self.perform(effect, is_damaged=fault == "differs")
         self.world.assert_safe()
         if fault == "dies after":
-            raise Died
+            raise Crashed
         self.mover.receive(Failed("timed out") if fault == "after" else event, self.now_ns)
         return True
 
@@ -153,7 +153,7 @@ class Node:
             case Check():
                 data = world.bucket.get(effect.built.key, b"")
                 if is_damaged or hashlib.sha256(data).digest() != effect.built.sha256:
-                    return Differs()
+                    return Mismatch()
             case Record():
                 world.recorded.add(effect.window)
             case Drop():
@@ -175,7 +175,7 @@ class Node:
 
 
 def run(world: World, faults: Iterator[str], steps_max: int = 5_000) -> int:
-    """Lives of nodes one after another until all windows are moved; the count of lives."""
+    """Restart the node until all windows are uploaded. Return the number of starts."""
     now_ns, lives = START, 0
     while True:
         lives += 1
@@ -185,7 +185,7 @@ def run(world: World, faults: Iterator[str], steps_max: int = 5_000) -> int:
                 if not node.step():
                     return lives
             pytest.fail(f"not moved after {steps_max} steps: {node.mover.error}")
-        except Died:
+        except Crashed:
             now_ns = node.now_ns
 
 
@@ -195,7 +195,7 @@ def assert_all_moved(world: World, count: int) -> None:
     world.assert_safe()
 
 
-def test_a_window_is_moved_in_the_documented_order() -> None:
+def test_upload_steps_run_in_the_documented_order() -> None:
     mover, seen = Mover(age_s=AGE_S, local_bytes_max=10_000), list[Effect]()
     mover.receive(Sealed(window(0)), START)
     assert mover.take() is None
@@ -242,7 +242,7 @@ def test_a_covered_window_is_dropped_and_never_built_again() -> None:
     assert mover.take() == Drop(window(0))
 
 
-def test_a_full_disk_or_a_request_moves_ahead_of_age() -> None:
+def test_full_disk_or_request_triggers_an_early_upload() -> None:
     mover = Mover(age_s=10**6, local_bytes_max=250)
     mover.receive(Sealed(window(0)), START)
     mover.receive(Sealed(window(1)), START)
@@ -251,11 +251,11 @@ def test_a_full_disk_or_a_request_moves_ahead_of_age() -> None:
     assert mover.take() == Build(window(0))
     asked = Mover(age_s=10**6, local_bytes_max=10_000)
     asked.receive(Sealed(window(0)), START)
-    asked.receive(Asked(100), START)
+    asked.receive(Requested(100), START)
     assert asked.take() == Build(window(0))
 
 
-def test_what_was_cleaned_fills_no_disk() -> None:
+def test_cleaned_bytes_do_not_count_towards_the_backlog() -> None:
     mover = Mover(age_s=10**6, local_bytes_max=250)
     for number in range(10):
         found = window(number)
@@ -266,7 +266,7 @@ def test_what_was_cleaned_fills_no_disk() -> None:
     assert isinstance(mover.take(), Build)
 
 
-def test_a_step_that_fails_is_tried_again_later_and_later() -> None:
+def test_failed_step_is_retried_with_exponential_backoff() -> None:
     mover, now_ns, waits = Mover(age_s=0, local_bytes_max=0), START + 10 * SECOND, list[int]()
     mover.receive(Sealed(window(0)), now_ns)
     for _ in range(9):
@@ -282,7 +282,7 @@ def test_a_step_that_fails_is_tried_again_later_and_later() -> None:
     assert mover.error is None
 
 
-def test_an_object_that_reads_back_different_is_put_again_and_then_reported() -> None:
+def test_mismatched_object_is_uploaded_again_and_then_reported() -> None:
     mover, now_ns = Mover(age_s=0, local_bytes_max=0), START
     mover.receive(Sealed(window(0)), now_ns)
     upload = BuiltObject("data/x", 1, b"")
@@ -293,23 +293,23 @@ def test_an_object_that_reads_back_different_is_put_again_and_then_reported() ->
         assert mover.take() == Put(window(0), upload)
         mover.receive(Done(), now_ns)
         assert mover.take() == Check(window(0), upload)
-        mover.receive(Differs(), now_ns)
+        mover.receive(Mismatch(), now_ns)
     assert mover.error is not None and "data/x" in mover.error
     assert mover.take() is None
 
 
-def test_a_window_that_retention_took_is_not_moved_on() -> None:
+def test_upload_of_a_deleted_window_is_abandoned() -> None:
     mover = Mover(age_s=0, local_bytes_max=0)
     mover.receive(Sealed(window(0)), START)
     mover.receive(Sealed(window(1)), START)
     assert mover.take() == Build(window(0))
-    mover.receive(Gone(100), START)
+    mover.receive(WindowsDeleted(100), START)
     mover.receive(Failed("the window is gone"), START)
     mover.receive(Tick(), mover.wakes_ns(START))
     assert mover.take() == Build(window(1))
 
 
-def test_the_janitor_removes_only_what_nothing_names_or_can_name() -> None:
+def test_janitor_removes_only_objects_that_can_never_be_committed() -> None:
     now_ns = START + 10 * DAY
     old_ns = now_ns - (JANITOR_OBJECT_AGE_S + 1) * SECOND
 
@@ -331,7 +331,7 @@ def test_the_janitor_removes_only_what_nothing_names_or_can_name() -> None:
 
 
 def janitor_due() -> tuple[World, Node]:
-    """A node whose janitor runs next, and its bucket with an object that nobody names."""
+    """Return a bucket with one orphaned object and a node whose janitor is due."""
     key = f"data/day=2024-10-01/{'f' * 32}-0000.parquet"
     world = World(bucket={key: b"left over"}, modified={key: START - 2 * DAY})
     node = Node(world, iter(()), START)
@@ -341,7 +341,7 @@ def janitor_due() -> tuple[World, Node]:
     return world, node
 
 
-def test_the_janitor_runs_between_moves() -> None:
+def test_janitor_runs_between_uploads() -> None:
     world, node = janitor_due()
     for expected in (ListUploads, List, Delete):
         effect = node.mover.take()
@@ -351,14 +351,14 @@ def test_the_janitor_runs_between_moves() -> None:
     assert node.mover.take() is None
 
 
-def test_a_removal_that_fails_is_tried_again_in_minutes() -> None:
+def test_failed_cleanup_is_retried_within_minutes() -> None:
     world, node = janitor_due()
     for expected in (ListUploads, List):
         effect = node.mover.take()
         assert isinstance(effect, expected)
         node.mover.receive(node.perform(effect, is_damaged=False), node.now_ns)
     assert isinstance(node.mover.take(), Delete)
-    node.mover.receive(Failed("no answer"), node.now_ns)
+    node.mover.receive(Failed("no response"), node.now_ns)
     again_ns = node.now_ns + JANITOR_LATE_S * SECOND
     node.mover.receive(Tick(), again_ns - 1)
     assert node.mover.take() is None
@@ -370,7 +370,7 @@ def test_a_removal_that_fails_is_tried_again_in_minutes() -> None:
     assert world.bucket == {}
 
 
-def test_uploads_that_never_end_are_aborted_however_much_there_is_to_move() -> None:
+def test_stale_uploads_are_aborted_despite_a_backlog() -> None:
     world = World(local=[window(number) for number in range(3)])
     node = Node(world, iter(()), START + DAY)
     due_ns = node.now_ns + UPLOADS_INTERVAL_S * SECOND

@@ -1,4 +1,4 @@
-"""What each object store does alike: MinIO, another server, moto, and a directory."""
+"""The object store contract, tested against MinIO, s3s-fs, moto and a directory."""
 
 import threading
 from dataclasses import replace
@@ -15,38 +15,36 @@ pytestmark = pytest.mark.parametrize("kind", KINDS)
 KEY = "cluster/data/day=2026-01-02/part-0000.parquet"
 
 
-def test_what_was_put_is_got(store: Store) -> None:
+def test_put_and_get_round_trip(store: Store) -> None:
     data = bytes(range(256)) * 1000
     info = store.put(KEY, memoryview(data), soon())
     assert (info.key, info.size_bytes) == (KEY, len(data))
     assert store.get(KEY, soon()) == data
 
 
-def test_an_empty_object_is_one(store: Store) -> None:
+def test_empty_object_round_trip(store: Store) -> None:
     store.put(KEY, b"", soon())
     assert store.get(KEY, soon()) == b""
     assert store.head(KEY, soon()).size_bytes == 0
 
 
-def test_a_later_put_takes_the_place_of_an_older(store: Store) -> None:
+def test_put_overwrites(store: Store) -> None:
     first = store.put(KEY, b"one", soon())
     second = store.put(KEY, b"other", soon())
     assert store.get(KEY, soon()) == b"other"
     assert store.head(KEY, soon()).etag == second.etag != first.etag
 
 
-def test_create_only_makes_a_new_one_and_leaves_an_old_one(store: Store) -> None:
+def test_create_only_does_not_overwrite(store: Store) -> None:
     store.put(KEY, b"one", soon(), create_only=True)
     with pytest.raises(ObjectExists):
         store.put(KEY, b"other", soon(), create_only=True)
     assert store.get(KEY, soon()) == b"one"
 
 
-def test_of_many_that_create_one_wins(store: Store, kind: str) -> None:
+def test_exactly_one_concurrent_create_succeeds(store: Store, kind: str) -> None:
     if kind in {"s3s", "moto"}:
-        pytest.skip(
-            "s3s-fs and moto look and put in two steps, so two that come at once may both win there"
-        )
+        pytest.skip("conditional puts are not atomic in s3s-fs and moto")
     won: list[bytes] = []
     start = threading.Barrier(6)
 
@@ -80,28 +78,28 @@ def test_of_many_that_create_one_wins(store: Store, kind: str) -> None:
         (0, None, b"0123456789"),
     ],
 )
-def test_a_range_is_half_open_and_cut_at_the_end(
+def test_range_is_half_open_and_clipped_to_the_object(
     store: Store, start: int, length: int | None, expected: bytes
 ) -> None:
     store.put(KEY, b"0123456789", soon())
     assert store.get(KEY, soon(), start=start, length=length) == expected
 
 
-def test_head_says_what_put_said(store: Store) -> None:
+def test_head_matches_the_put_result(store: Store) -> None:
     info = store.put(KEY, b"0123456789", soon())
     found = store.head(KEY, soon())
     assert (found.key, found.size_bytes, found.etag) == (KEY, 10, info.etag)
     assert found.modified_ns > 0
 
 
-def test_what_is_absent_is_not_found(store: Store) -> None:
+def test_missing_object_raises_not_found(store: Store) -> None:
     with pytest.raises(ObjectNotFound, match=KEY):
         store.get(KEY, soon())
     with pytest.raises(ObjectNotFound, match=KEY):
         store.head(KEY, soon())
 
 
-def test_deleting_twice_is_deleting_once(store: Store) -> None:
+def test_delete_is_idempotent(store: Store) -> None:
     store.put(KEY, b"x", soon())
     store.delete(KEY, soon())
     store.delete(KEY, soon())
@@ -110,7 +108,7 @@ def test_deleting_twice_is_deleting_once(store: Store) -> None:
     assert not store.page("", soon())
 
 
-def test_pages_are_in_the_keys_order_below_a_prefix(store: Store) -> None:
+def test_listing_is_sorted_and_filtered_by_prefix(store: Store) -> None:
     keys = ["a/1", "a/10", "a/2", "a-b/1", "b/1", "a/2/x=1-2@3"]
     keys.remove("a/2")
     for key in keys:
@@ -123,7 +121,7 @@ def test_pages_are_in_the_keys_order_below_a_prefix(store: Store) -> None:
     assert store.page("none/", soon()) == []
 
 
-def test_a_page_ends_at_its_limit_and_the_next_goes_on_after_it(store: Store) -> None:
+def test_listing_paginates(store: Store) -> None:
     keys = [f"p/{number:02}" for number in range(7)]
     for key in keys:
         store.put(key, b"x", soon())
@@ -134,7 +132,7 @@ def test_a_page_ends_at_its_limit_and_the_next_goes_on_after_it(store: Store) ->
     assert seen == keys
 
 
-def test_preparing_twice_keeps_what_is_there(store: Store, place: StorePlace) -> None:
+def test_prepare_keeps_existing_objects(store: Store, place: StorePlace) -> None:
     store.put(KEY, b"x", soon())
     again = new_store(place)
     again.prepare(soon())
@@ -142,12 +140,12 @@ def test_preparing_twice_keeps_what_is_there(store: Store, place: StorePlace) ->
     again.close()
 
 
-def test_a_bucket_that_may_not_be_made_is_only_looked_for(store: Store, place: StorePlace) -> None:
-    store.prepare(soon(), may_make=False)
+def test_prepare_without_may_create_creates_no_bucket(store: Store, place: StorePlace) -> None:
+    store.prepare(soon(), may_create=False)
     missing = new_store(replace(place, bucket=servers.new_bucket()))
     for _ in range(2):
         with pytest.raises(ObjectNotFound):
-            missing.prepare(soon(), may_make=False)
+            missing.prepare(soon(), may_create=False)
     missing.close()
 
 
@@ -155,15 +153,15 @@ def test_a_fresh_bucket_has_no_unfinished_uploads(store: Store) -> None:
     assert store.uploads("", soon()) == []
 
 
-def test_a_call_without_time_is_not_made(store: Store) -> None:
-    with pytest.raises(StoreUnreachable, match="no time is left"):
+def test_expired_deadline_sends_no_request(store: Store) -> None:
+    with pytest.raises(StoreUnreachable, match="deadline exceeded"):
         store.put(KEY, b"x", soon(0))
     with pytest.raises(ObjectNotFound):
         store.head(KEY, soon())
 
 
 @pytest.mark.parametrize("key", ["", "/a", "a//b", "../a", "a/..", ".uploads/x", "a b", "a+b", "é"])
-def test_a_key_that_is_no_path_is_refused(store: Store, key: str) -> None:
+def test_invalid_key_is_rejected(store: Store, key: str) -> None:
     with pytest.raises(StoreRefused):
         require_key(key)
     with pytest.raises(StoreRefused):

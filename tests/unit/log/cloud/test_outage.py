@@ -1,4 +1,4 @@
-"""When a node without contact has others lead."""
+"""Which peers a node prefers as leaders while it cannot reach the bucket."""
 
 from sprawl.clock import SECOND_NS
 from sprawl.limits import CLOUD_ALONE_S
@@ -7,7 +7,7 @@ from sprawl.log.cloud.outage import HealthyPeers
 LONG_NS = CLOUD_ALONE_S * SECOND_NS
 
 
-def test_who_has_used_the_bucket_for_long_enough_relieves() -> None:
+def test_peer_qualifies_after_staying_healthy_long_enough() -> None:
     peers = HealthyPeers()
     peers.update("b", 0)
     peers.update("bc", LONG_NS - 1)
@@ -16,7 +16,7 @@ def test_who_has_used_the_bucket_for_long_enough_relieves() -> None:
     assert peers.nodes == {"b"}
 
 
-def test_a_store_that_was_away_for_all_is_no_reason_when_it_is_back_for_one() -> None:
+def test_cluster_wide_outage_resets_the_timer() -> None:
     peers = HealthyPeers()
     peers.update("b", 0)
     peers.update("", LONG_NS)

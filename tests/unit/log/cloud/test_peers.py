@@ -1,4 +1,4 @@
-"""The cloud tier of a home among nodes that lead slots, too, over real links between two real logs."""
+"""The coordinator's cloud tier alongside another slot leader, with real logs and connections."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -27,11 +27,11 @@ from tests.unit.cluster.links.nodes import Node
 from tests.unit.log.cloud.test_replicas import (
     EACH,
     TOPICS,
+    cancel_tasks,
     damage,
-    ended,
     in_bucket,
-    is_moved,
-    tell,
+    is_uploaded,
+    replicate,
     until,
     write,
 )
@@ -41,7 +41,7 @@ from tests.unit.log.test_copies import copied, nothing
 
 pytestmark = [pytest.mark.parametrize("kind", ["folder"]), pytest.mark.timeout(120)]
 ONE, TWO = "one", "two"
-# Of these the second node leads the slots.
+# The second node leads the slots of these topics.
 THEIRS = TOPICS[:2]
 
 
@@ -55,10 +55,10 @@ class Side:
     state: ClusterState = field(init=False)
 
 
-def agreed(home: str, epoch: int = 1) -> SlotTable:
-    """``home`` leads slot 0, the second node the slots of some topics, the first one all others."""
+def slot_table(coordinator: str, epoch: int = 1) -> SlotTable:
+    """Build a slot table: ``coordinator`` leads slot 0, TWO leads ``THEIRS``, ONE the rest."""
     theirs = {slot_of(topic, 0) for topic in THEIRS}
-    leaders = {0: home} | dict.fromkeys(theirs, TWO)
+    leaders = {0: coordinator} | dict.fromkeys(theirs, TWO)
     names = [ONE, TWO]
     entries = [
         (names.index(leaders.get(slot, ONE)), epoch, [0, 1], 3) for slot in range(SLOTS_COUNT)
@@ -66,8 +66,8 @@ def agreed(home: str, epoch: int = 1) -> SlotTable:
     return SlotTable(names, entries, epoch)
 
 
-def take_duties(side: Side, table: SlotTable, *, is_counted: bool = True) -> None:
-    """Leads and follows by a table; where nobody else is counted, what this node has is committed."""
+def apply_table(side: Side, table: SlotTable, *, is_counted: bool = True) -> None:
+    """Apply a slot table. Without ``is_counted``, entries commit without the follower."""
     side.house.engine.set_slots(table)
     slots = [(slot, table.epoch(slot)) for slot in range(SLOTS_COUNT)]
     leads = [one for one in slots if table.leader_id(one[0]) == side.node.node_id]
@@ -78,15 +78,19 @@ def take_duties(side: Side, table: SlotTable, *, is_counted: bool = True) -> Non
 
 @asynccontextmanager
 async def two(
-    worker: Worker, place: StorePlace, tmp_path: Path, home: str = ONE, level: int = FEATURE_PAIRS
+    worker: Worker,
+    place: StorePlace,
+    tmp_path: Path,
+    coordinator: str = ONE,
+    level: int = FEATURE_PAIRS,
 ) -> AsyncIterator[tuple[Side, Side]]:
-    """Two nodes that hold the same log, and ask each other by the same table.
+    """Start two connected replicas of one log that share a slot table.
 
-    Below ``FEATURE_UPLOADS`` as their ``level`` the home moves all slots.
+    With a ``level`` below ``FEATURE_UPLOADS``, the coordinator uploads all slots.
     """
     sides: list[Side] = []
     known: dict[str, TieringRpc] = {}
-    table = agreed(home)
+    table = slot_table(coordinator)
     for name in (ONE, TWO):
         directory = tmp_path / name
         directory.mkdir()
@@ -99,12 +103,12 @@ async def two(
             writing = asyncio.ensure_future(write(first.house))
             assert await first.cloud.admission.prepare_source() == ""
             await copied(first.house, directory, nothing)
-            await ended(writing)
+            await cancel_tasks(writing)
             install_copy(directory)
             house = House(directory, 2, first.house.now_ns, cloud_age_s=3_600, node_id=name)
             house.open()
             await first.house.tier.replica.become_replica()
-        cloud = _cloud_tier(house, worker, place, others=partial(known.get, name))
+        cloud = _cloud_tier(house, worker, place, peers=partial(known.get, name))
         sides.append(Side(house, cloud, await Node(name).start()))
     one, other = sides
     await other.cloud.open()
@@ -116,7 +120,7 @@ async def two(
         side.state = ClusterState(name, members=members, table=table)
         known[name] = TieringRpc(name, side.node.links, partial(getattr, side, "state"), side.cloud)
         side.house.tier.maintenance._is_pinned = lambda: False
-        take_duties(side, table)
+        apply_table(side, table)
     try:
         yield one, other
     finally:
@@ -128,13 +132,13 @@ async def two(
 
 
 async def publish_all(one: Side, other: Side) -> None:
-    """Messages of each topic, to who leads its slot."""
+    """Publish to each topic on the leader of its slot."""
     for topic in TOPICS:
         await (other if topic in THEIRS else one).house.publish(topic, EACH)
 
 
 def is_equal(one: Side, other: Side) -> bool:
-    """Whether both have all that the other has, committed."""
+    """Return whether both replicas have the same entries, all committed."""
     ends = [
         {slot: (end, committed) for slot, _, _, end, _, committed in stands}
         for stands in (Replicas(side.house.engine).stands() for side in (one, other))
@@ -143,61 +147,61 @@ def is_equal(one: Side, other: Side) -> bool:
 
 
 @asynccontextmanager
-async def telling(one: Side, other: Side) -> AsyncIterator[None]:
-    """Both say what the other one has to know."""
+async def replicating(one: Side, other: Side) -> AsyncIterator[None]:
+    """Replicate in both directions while the context is open."""
     pairs = (one.house, other.house), (other.house, one.house)
-    tasks = [asyncio.ensure_future(tell(*pair)) for pair in pairs]
+    tasks = [asyncio.ensure_future(replicate(*pair)) for pair in pairs]
     try:
         yield
     finally:
-        await ended(*tasks)
+        await cancel_tasks(*tasks)
 
 
 def records(built: Any) -> int:
-    """How many messages a build has."""
+    """Count the messages in a build."""
     pieces = (piece for _, of_slot in built.records for _, piece in of_slot[:-1])
     return sum(SegmentManifest(piece).records for piece in pieces)
 
 
-async def test_the_home_moves_what_older_versions_lead_and_they_record_it(
+async def test_coordinator_uploads_for_leaders_of_older_versions(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     async with two(worker, place, tmp_path) as (one, other):
-        async with telling(one, other):
+        async with replicating(one, other):
             await publish_all(one, other)
             await until(lambda: is_equal(one, other))
             await one.house.tier.let_go()
             one.cloud.lead(1)
             one.cloud.ask()
             moving = asyncio.ensure_future(one.cloud.run())
-            await until(lambda: all(is_moved(one.house, topic) for topic in TOPICS))
+            await until(lambda: all(is_uploaded(one.house, topic) for topic in TOPICS))
             await until(lambda: is_equal(one, other))
-            # What the home recorded elsewhere is in the log of both.
+            # Records appended through another leader reach both logs.
             await other.house.tier.let_go()
-            await until(lambda: all(is_moved(other.house, topic) for topic in TOPICS))
-            await ended(moving)
+            await until(lambda: all(is_uploaded(other.house, topic) for topic in TOPICS))
+            await cancel_tasks(moving)
         found = in_bucket(place)
         assert len(found) == len(TOPICS) * EACH
         assert set(found.values()) == {1}
 
 
-async def test_who_is_not_the_home_has_nothing_recorded(
+async def test_records_from_a_non_coordinator_are_rejected(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     async with two(worker, place, tmp_path) as (one, other):
-        others = other.cloud._coordinator._others()
-        assert others is not None
+        peers = other.cloud._coordinator._peers()
+        assert peers is not None
         head_lsn = one.house.engine.head_lsn()
         with pytest.raises(Unavailable, match="is no longer the coordinator"):
-            await others.record([(slot_of(TOPICS[-1], 0), [(b"k", b"v")])])
+            await peers.record([(slot_of(TOPICS[-1], 0), [(b"k", b"v")])])
         assert one.house.engine.head_lsn() == head_lsn
 
 
-async def test_records_wait_for_a_slot_that_changes_its_leader(
+async def test_append_retries_during_a_leader_change(
     worker: Worker, place: StorePlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recorder, "_LED_AGAIN_S", 60)
-    async with two(worker, place, tmp_path) as (one, other), telling(one, other):
+    monkeypatch.setattr(recorder, "_LEADER_WAIT_S", 60)
+    async with two(worker, place, tmp_path) as (one, other), replicating(one, other):
         slot = slot_of(THEIRS[0], 0)
         replicas = Replicas(other.house.engine)
         replicas.rest([(slot, 1)], other.house.now_ns)
@@ -211,36 +215,36 @@ async def test_records_wait_for_a_slot_that_changes_its_leader(
         await until(lambda: one.cloud.recorder.ends()[slot] > end)
 
 
-async def test_a_new_home_removes_nothing_before_it_knows_what_others_have_recorded(
+async def test_new_coordinator_catches_up_before_cleanup(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
-    async with two(worker, place, tmp_path, home=TWO) as (one, other):
-        async with telling(one, other):
+    async with two(worker, place, tmp_path, coordinator=TWO) as (one, other):
+        async with replicating(one, other):
             await one.house.publish(TOPICS[-1], EACH)
             await until(lambda: is_equal(one, other))
             await one.house.tier.let_go()
-        # As the home before had it, in a slot that the first node leads; a third one has it, too.
+        # Simulate an earlier coordinator's commit that reached the first node and a third replica.
         one.cloud.lead(1)
         built = await one.cloud._builder.build(local_window(one.house.tier.windows.all[-1]))
-        take_duties(one, agreed(TWO), is_counted=False)
+        apply_table(one, slot_table(TWO), is_counted=False)
         writing = asyncio.ensure_future(write(one.house))
         await one.cloud.recorder.append([one for one in built.records if one[0]])
-        await ended(writing)
+        await cancel_tasks(writing)
         other.cloud.lead(2)
         listing = asyncio.ensure_future(other.cloud._uploader._perform(List()))
         await asyncio.wait({listing}, timeout=0.1)
         assert not listing.done()
-        async with telling(one, other):
+        async with replicating(one, other):
             listed = await listing
         assert isinstance(listed, Listed)
         assert built.name in listed.named
 
 
-async def test_what_is_damaged_at_the_home_is_moved_as_others_have_it(
+async def test_build_fetches_corrupt_batches_from_peers(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     topic = TOPICS[-1]
-    async with two(worker, place, tmp_path) as (one, other), telling(one, other):
+    async with two(worker, place, tmp_path) as (one, other), replicating(one, other):
         await one.house.publish(topic, 3)
         await until(lambda: is_equal(one, other))
         await one.house.tier.let_go()
@@ -249,10 +253,10 @@ async def test_what_is_damaged_at_the_home_is_moved_as_others_have_it(
         await damage(one.house, b"2....")
         built = await one.cloud._builder.build(local_window(window))
         assert records(built) == 3
-        # Nobody has it.
+        # No replica has an intact copy.
         await damage(other.house, b"2....")
         assert records(await one.cloud._builder.build(local_window(window))) == 2
-        # Nobody knows whether the other one has.
+        # It is unknown whether the peer has an intact copy.
         await other.node.links.stop()
         with pytest.raises(Unavailable, match="did not return it"):
             await one.cloud._builder.build(local_window(window))

@@ -1,9 +1,9 @@
-"""What the home keeps of the moves of other nodes."""
+"""The coordinator's table of upload permits."""
 
 import pytest
 
 from sprawl.errors import InvalidRequest
-from sprawl.log.cloud.permits import Epochs, Grant, Grants
+from sprawl.log.cloud.permits import Epochs, Permit, Permits
 
 NAME = "a" * 32 + "-0000"
 KEYS = (f"data/day=2026-01-01/{NAME}.parquet", f"_sprawl/manifest/day=2026-01-01/{NAME}")
@@ -15,89 +15,93 @@ def led() -> dict[str, Epochs]:
 
 
 @pytest.fixture
-def grants(led: dict[str, Epochs]) -> Grants:
-    return Grants(led.__getitem__)
+def permits(led: dict[str, Epochs]) -> Permits:
+    return Permits(led.__getitem__)
 
 
-def announced(grants: Grants) -> Grant:
-    """The first node is about to put what slot 1 has."""
-    grant = grants.give("a", {1: 1}, {1: 9}, 1)
-    assert grant is not None
-    assert grants.announce("a", grant.number, KEYS)
-    return grant
+def announced(permits: Permits) -> Permit:
+    """Issue a permit for slot 1 to the first node and announce its objects."""
+    permit = permits.issue("a", {1: 1}, {1: 9}, 1)
+    assert permit is not None
+    assert permits.announce("a", permit.number, KEYS)
+    return permit
 
 
 @pytest.mark.parametrize("epochs", [{3: 1}, {1: 0}, {1: 2}, {1: 1, 3: 1}])
-def test_nobody_is_granted_what_it_does_not_lead(grants: Grants, epochs: Epochs) -> None:
-    assert grants.give("a", epochs, {}, 1) is None
+def test_permit_requires_leadership_in_the_current_epoch(permits: Permits, epochs: Epochs) -> None:
+    assert permits.issue("a", epochs, {}, 1) is None
 
 
-def test_nodes_upload_at_the_same_time_and_what_they_announced_stays(grants: Grants) -> None:
-    first = announced(grants)
-    second = grants.give("b", {3: 1}, {3: 9}, 1)
+def test_nodes_hold_concurrent_permits_that_protect_their_objects(permits: Permits) -> None:
+    first = announced(permits)
+    second = permits.issue("b", {3: 1}, {3: 9}, 1)
     assert second is not None
     assert first.number != second.number
-    assert grants.names == {NAME}
-    assert not grants.verify("b", first.number)
+    assert permits.names == {NAME}
+    assert not permits.verify("b", first.number)
 
 
-def test_no_number_comes_again(grants: Grants, led: dict[str, Epochs]) -> None:
-    numbers = {announced(grants).number}
-    grants.clear()
-    numbers.add(announced(grants).number)
-    other = Grants(led.__getitem__).give("a", {1: 1}, {}, 2)
+def test_permit_numbers_are_unique(permits: Permits, led: dict[str, Epochs]) -> None:
+    numbers = {announced(permits).number}
+    permits.clear()
+    numbers.add(announced(permits).number)
+    other = Permits(led.__getitem__).issue("a", {1: 1}, {}, 2)
     assert other is not None
     assert len(numbers | {other.number}) == 3
 
 
-def test_the_next_leader_waits_until_what_the_last_one_put_is_removed(
-    grants: Grants, led: dict[str, Epochs]
+def test_new_leader_waits_until_orphans_are_removed(
+    permits: Permits, led: dict[str, Epochs]
 ) -> None:
-    deposed = announced(grants)
+    deposed = announced(permits)
     led.update(a={2: 1}, b={1: 2, 3: 1})
-    assert grants.give("b", {1: 2}, {1: 9}, 1) is None
-    assert (grants.litter, grants.names) == (set(KEYS), set())
-    grants.litter.clear()
-    assert grants.give("b", {1: 2}, {1: 9}, 1) is not None
-    # It has put them since.
-    assert not grants.verify("a", deposed.number)
-    assert (grants.litter, grants.verified) == (set(KEYS), [])
+    assert permits.issue("b", {1: 2}, {1: 9}, 1) is None
+    assert (permits.orphaned_keys, permits.names) == (set(KEYS), set())
+    permits.orphaned_keys.clear()
+    assert permits.issue("b", {1: 2}, {1: 9}, 1) is not None
+    # The deposed leader has uploaded its objects in the meantime.
+    assert not permits.verify("a", deposed.number)
+    assert (permits.orphaned_keys, permits.verified) == (set(KEYS), [])
 
 
-def test_a_grant_outlasts_a_change_of_other_slots(grants: Grants, led: dict[str, Epochs]) -> None:
-    grant = announced(grants)
+def test_permit_survives_a_leader_change_in_other_slots(
+    permits: Permits, led: dict[str, Epochs]
+) -> None:
+    permit = announced(permits)
     led.update(a={1: 1}, b={2: 2, 3: 1})
-    assert grants.verify("a", grant.number)
+    assert permits.verify("a", permit.number)
 
 
-def test_what_was_verified_is_recorded_before_anything_else_is_granted(
-    grants: Grants, led: dict[str, Epochs]
+def test_verified_build_commits_before_the_next_permit(
+    permits: Permits, led: dict[str, Epochs]
 ) -> None:
-    grant = announced(grants)
-    assert grants.verify("a", grant.number)
+    permit = announced(permits)
+    assert permits.verify("a", permit.number)
     led.update(a={}, b={1: 2})
-    grants.revoke("a")
-    assert grants.give("b", {1: 2}, {1: 9}, 1) is None
-    assert (grants.verified, grants.litter) == ([grant], set())
-    grants.end(grant)
-    # Who asks again, since no answer came, has nothing removed.
-    assert not grants.verify("a", grant.number)
-    assert not grants.is_busy
-    assert grants.give("b", {1: 2}, {1: 9}, 1) is not None
+    permits.revoke("a")
+    assert permits.issue("b", {1: 2}, {1: 9}, 1) is None
+    assert (permits.verified, permits.orphaned_keys) == ([permit], set())
+    permits.end(permit)
+    # A retried commit must not orphan the committed objects.
+    assert not permits.verify("a", permit.number)
+    assert not permits.is_busy
+    assert permits.issue("b", {1: 2}, {1: 9}, 1) is not None
 
 
-@pytest.mark.parametrize("is_named", [False, True])
-def test_a_build_that_cannot_be_read_is_given_up_unless_slots_may_name_it(
-    grants: Grants, *, is_named: bool
+@pytest.mark.parametrize("is_committing", [False, True])
+def test_corrupt_build_is_revoked_unless_its_commit_has_begun(
+    permits: Permits, *, is_committing: bool
 ) -> None:
-    grant = announced(grants)
-    assert grants.verify("a", grant.number)
-    grant.is_named = is_named
-    grants.doubt(grant)
-    assert (grants.verified, grants.litter) == (([grant], set()) if is_named else ([], set(KEYS)))
+    permit = announced(permits)
+    assert permits.verify("a", permit.number)
+    permit.is_committing = is_committing
+    permits.invalidate(permit)
+    assert (permits.verified, permits.orphaned_keys) == (
+        ([permit], set()) if is_committing else ([], set(KEYS))
+    )
 
 
 @pytest.mark.parametrize("key", ["_sprawl/history", "_sprawl/subscriptions", "../x", ""])
-def test_no_node_has_the_home_remove_what_is_of_no_build(grants: Grants, key: str) -> None:
-    with pytest.raises(InvalidRequest, match="is no object of a build"):
-        grants.announce("a", announced(grants).number, (key,))
+def test_announce_rejects_keys_outside_builds(permits: Permits, key: str) -> None:
+    with pytest.raises(InvalidRequest, match="is not the key of a build object"):
+        permits.announce("a", announced(permits).number, (key,))

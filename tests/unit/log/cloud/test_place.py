@@ -1,4 +1,4 @@
-"""Endpoints as people write them."""
+"""Parsing of object store endpoints and bucket names."""
 
 import pytest
 
@@ -44,22 +44,22 @@ def test_a_directory_needs_no_keys(endpoint: str, folder: str) -> None:
     ("endpoint", "says"),
     [
         ("", "set MINIO_ENDPOINT"),
-        ("ftp://host", "begins with none of"),
-        ("http://", "is no http"),
-        ("http://host/path", "a path is not taken"),
-        ("http://host:0", "no port from 1 to 65535"),
-        ("http://host:99999", "no port"),
-        ("http://host:9000?x=1", "is no http"),
-        ("host name:9000", "is no http"),
-        ("http://minio..local:9000", "is no http"),
-        (f"http://{'a' * 64}:9000", "is no http"),
-        ("http://[::::]:9000", "has no address"),
-        ("file://relative/path", "is no file:///"),
-        ("file://", "is no file:///"),
-        ("http://user:s3cr3t@host:9000", "must not hold keys"),
+        ("ftp://host", "must start with"),
+        ("http://", "must be http"),
+        ("http://host/path", "without a path"),
+        ("http://host:0", "invalid port 0: expected 1 to 65535"),
+        ("http://host:99999", "invalid port"),
+        ("http://host:9000?x=1", "must be http"),
+        ("host name:9000", "must be http"),
+        ("http://minio..local:9000", "must be http"),
+        (f"http://{'a' * 64}:9000", "must be http"),
+        ("http://[::::]:9000", "invalid address"),
+        ("file://relative/path", "must be file:///"),
+        ("file://", "must be file:///"),
+        ("http://user:s3cr3t@host:9000", "must not contain keys"),
     ],
 )
-def test_what_is_no_endpoint_is_one_line(endpoint: str, says: str) -> None:
+def test_invalid_endpoint_gives_a_one_line_error(endpoint: str, says: str) -> None:
     with pytest.raises(SettingsError, match=says) as caught:
         _parse(endpoint)
     assert "\n" not in caught.value.detail
@@ -70,18 +70,18 @@ def test_what_is_no_endpoint_is_one_line(endpoint: str, says: str) -> None:
 @pytest.mark.parametrize(
     "bucket", ["", "ab", "Upper", "a_b", "-ab", "ab-", "a..b", "192.168.0.1", "a" * 64, "a/b"]
 )
-def test_a_bucket_that_s3_would_refuse(bucket: str) -> None:
+def test_invalid_bucket_name_is_rejected(bucket: str) -> None:
     with pytest.raises(SettingsError, match="bucket"):
         _parse("minio:9000", bucket)
 
 
-def test_without_keys_there_is_no_s3() -> None:
+def test_s3_requires_credentials() -> None:
     with pytest.raises(SettingsError, match="needs keys") as caught:
         _parse("minio:9000", secret="")
     assert caught.value.location == "MINIO_SECRET_KEY"
 
 
-def test_keys_are_not_shown() -> None:
+def test_repr_hides_credentials() -> None:
     shown = repr(_parse("minio:9000"))
     assert "s3cr3t" not in shown
     assert "k3y" not in shown

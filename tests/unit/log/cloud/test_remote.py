@@ -1,4 +1,4 @@
-"""The store through the worker process: the same answers, the same errors, over its ends."""
+"""Store calls through the worker process: results, errors and worker restarts."""
 
 import asyncio
 import os
@@ -39,12 +39,10 @@ async def test_every_call_reaches_the_store(worker: Worker, place: StorePlace) -
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_worker_started_anew_opens_the_store_again(
-    worker: Worker, place: StorePlace
-) -> None:
+async def test_store_is_reopened_after_a_worker_restart(worker: Worker, place: StorePlace) -> None:
     store = RemoteStore(worker, place, timeout_s=30)
     with pytest.raises(ObjectNotFound):
-        # Only who asks for it makes a bucket.
+        # Only an explicit ``prepare`` creates the bucket.
         await store.put("a", b"x")
     await store.prepare()
     await store.put("a", b"x")
@@ -57,17 +55,17 @@ async def test_a_worker_started_anew_opens_the_store_again(
 
 
 @pytest.mark.needs("minio")
-async def test_wrong_keys_are_told_and_in_no_line_of_the_worker(
+async def test_wrong_credentials_are_reported_without_leaking_them(
     worker: Worker, minio_place: StorePlace, caplog: pytest.LogCaptureFixture
 ) -> None:
     wrong = parse_place(
         minio_place.shown,
         bucket=servers.new_bucket(),
         region="us-east-1",
-        access_key="nobody-knows",
+        access_key="unknown-key",
         secret_key="not-the-secret",
     )
     with pytest.raises(StoreRefused, match="does not accept the keys") as caught:
         await RemoteStore(worker, wrong, timeout_s=30).prepare()
     shown = [caplog.text, repr(caught.value), *psutil.Process(worker.pid).cmdline()]
-    assert not any("not-the-secret" in text or "nobody-knows" in text for text in shown)
+    assert not any("not-the-secret" in text or "unknown-key" in text for text in shown)

@@ -1,4 +1,4 @@
-"""The cloud tiers of two nodes that hold one log, without the nodes: the first dies in the middle of a move."""
+"""The cloud tiers of two replicas: admission, commits, and failover during an upload."""
 
 import asyncio
 import re
@@ -36,14 +36,14 @@ EACH = 5
 
 
 def lead(house: House, epoch: int, followers: list[tuple[int, bool]]) -> None:
-    """The node leads all slots from now on."""
+    """Make the node the leader of all slots."""
     house.engine.set_slots(SlotTable(["n"], [(0, epoch, [0], 1)] * SLOTS_COUNT, epoch))
     slots = [(slot, epoch) for slot in range(SLOTS_COUNT)]
     Replicas(house.engine).lead(slots, followers, house.now_ns)
 
 
-async def tell(leader: House, follower: House) -> None:
-    """What two nodes say to each other, until it is cancelled."""
+async def replicate(leader: House, follower: House) -> None:
+    """Exchange replication messages between a leader and a follower until cancelled."""
     first, second = Replicas(leader.engine), Replicas(follower.engine)
     while True:
         for house in (leader, follower):
@@ -61,7 +61,7 @@ async def tell(leader: House, follower: House) -> None:
 
 
 async def write(house: House) -> None:
-    """Ends a tick again and again, as a node does."""
+    """End ticks and wake the committer until cancelled, as a node does."""
     while True:
         house.engine.end_tick(house.now_ns)
         house.tier.committer.wake()
@@ -74,15 +74,15 @@ async def until(is_reached: Callable[[], bool]) -> None:
             await asyncio.sleep(0.005)
 
 
-def is_moved(house: House, topic: str) -> bool:
-    """Whether the manifests that a node knows name all messages of a topic."""
+def is_uploaded(house: House, topic: str) -> bool:
+    """Return whether a node's catalogue lists all messages of a topic."""
     topic_id = topic_id_parse(house.held(topic)["id"])
     assert topic_id is not None and house.tier.catalogue is not None
     return house.tier.catalogue.last(slot_of(topic, 0), topic_id, 0) == EACH - 1
 
 
 async def damage(house: House, payload: bytes) -> None:
-    """A message on disk becomes another one, under the node's hands."""
+    """Corrupt a message on disk while the log is open."""
     path, done = house.directory / "log/data.mdb", asyncio.Event()
 
     def act() -> None:
@@ -94,12 +94,12 @@ async def damage(house: House, payload: bytes) -> None:
                 file.seek(place)
                 file.write(b"x")
 
-    # Between two commits: a page may become another one with each.
+    # Run between commits, because each commit can relocate the page.
     house.tier.committer.do(act, done.set)
     await done.wait()
 
 
-async def ended(*tasks: "asyncio.Task[Any]") -> None:
+async def cancel_tasks(*tasks: "asyncio.Task[Any]") -> None:
     for task in tasks:
         task.cancel()
         with suppress(asyncio.CancelledError):
@@ -107,7 +107,7 @@ async def ended(*tasks: "asyncio.Task[Any]") -> None:
 
 
 def in_bucket(place: StorePlace) -> Counter[tuple[int, int]]:
-    """How often each offset of each topic id lies there."""
+    """Count the copies of each (topic id, offset) in the bucket."""
     store, clock = new_store(place), SystemClock()
     top = cluster_prefix("0" * 32)
     listed = [info.key for info in store.page(top, Deadline(clock, 30))]
@@ -125,7 +125,7 @@ def in_bucket(place: StorePlace) -> Counter[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_who_sees_another_bucket_cannot_hold_the_log(
+async def test_node_with_a_different_bucket_cannot_become_a_replica(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     (tmp_path / "data").mkdir()
@@ -151,12 +151,12 @@ async def test_who_sees_another_bucket_cannot_hold_the_log(
 
 
 def _held(house: House, cloud: CloudTier | None) -> HeldLog:
-    nobody = Mock()
-    return HeldLog(house.engine, house.tier, nobody, cloud=cloud, start_again=lambda _: None)
+    unused = Mock()
+    return HeldLog(house.engine, house.tier, unused, cloud=cloud, start_again=lambda _: None)
 
 
 @pytest.mark.parametrize("state", [{}, {BINDING_STATE: bytes(32)}, {CLUSTER_STATE: bytes(16)}])
-async def test_a_replica_turns_its_cloud_tier_off_until_others_may_have_moved(
+async def test_replica_can_disable_the_cloud_tier_only_before_binding(
     tmp_path: Path, state: dict[bytes, bytes]
 ) -> None:
     house = House(tmp_path, 1)
@@ -177,7 +177,7 @@ async def test_a_replica_turns_its_cloud_tier_off_until_others_may_have_moved(
 
 
 @pytest.mark.parametrize("cloud_age_s", [None, 3_600])
-async def test_what_was_offered_and_not_taken_up_is_offered_anew(
+async def test_restart_clears_the_cluster_id_of_an_unreplicated_log(
     tmp_path: Path, cloud_age_s: float | None
 ) -> None:
     house = House(tmp_path, 1, cloud_age_s=3_600)
@@ -190,26 +190,26 @@ async def test_what_was_offered_and_not_taken_up_is_offered_anew(
     await house.tier.stop()
 
 
-async def test_a_start_knows_that_a_damaged_batch_was_cut_away(tmp_path: Path) -> None:
+async def test_deleted_corrupt_batch_is_remembered_after_a_restart(tmp_path: Path) -> None:
     house = House(tmp_path, 1)
     house.open()
     line = b'{"payload": "the only one"}'
     house.engine.publish_json("t", line, house.now_ns)
     writing = asyncio.ensure_future(write(house))
     await house.tier.let_go()
-    await ended(writing)
+    await cancel_tasks(writing)
     await damage(house, b"the only one")
-    assert not await house.tiering.knows_damage()
+    assert not await house.tiering.has_corruption()
     assert await house.tier.maintenance.step()
     await house.tier.stop()
     house.number = 2
     house.open()
-    assert await house.tiering.knows_damage()
+    assert await house.tiering.has_corruption()
     await house.tier.stop()
 
 
-def take(house: House, *late: int) -> None:
-    """A follower says that it has all of the slots but of the late ones."""
+def acknowledge(house: House, *late: int) -> None:
+    """Deliver a follower's acknowledgement for all slots except ``late``."""
     said = b"".join(
         struct.pack("<HHIQQ", slot, 0, epoch, end, end)
         for slot, epoch, _, end, *_ in Replicas(house.engine).stands()
@@ -219,7 +219,7 @@ def take(house: House, *late: int) -> None:
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_what_is_open_is_not_recorded_yet_though_it_was_appended_again(
+async def test_reappended_record_still_waits_for_its_commit(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     (tmp_path / "data").mkdir()
@@ -229,18 +229,18 @@ async def test_what_is_open_is_not_recorded_yet_though_it_was_appended_again(
     lead(house, 1, [(0, True)])
     cloud = _cloud_tier(house, worker, place)
     cloud.lead(1)
-    naming = asyncio.ensure_future(cloud.recorder.name_build("a", 1))
+    naming = asyncio.ensure_future(cloud.recorder.set_open_build("a", 1))
     await asyncio.sleep(0)
     named_lsn = house.engine.head_lsn()
     assert named_lsn > 0
-    # The others flow until they hold so much memory that what is open goes behind them.
+    # Publish to other slots until memory pressure re-appends the uncommitted record.
     async with asyncio.timeout(60):
         while house.engine.settled_lsn() < named_lsn:
             await house.publish("t", 1, 20_000)
-            take(house, 0)
+            acknowledge(house, 0)
     await asyncio.wait({naming}, timeout=0.1)
     assert not naming.done()
-    take(house)
+    acknowledge(house)
     async with asyncio.timeout(60):
         await naming
     await cloud.stop()
@@ -248,10 +248,10 @@ async def test_what_is_open_is_not_recorded_yet_though_it_was_appended_again(
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_others_hold_the_log_only_once_a_move_without_a_name_is_recorded(
+async def test_log_becomes_replicated_only_after_a_standalone_commit_ends(
     worker: Worker, place: StorePlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else a start that finds a part of its records would build the rest under another name."""
+    """Otherwise a restart after a partial commit would upload the rest under another name."""
     (tmp_path / "data").mkdir()
     house = House(tmp_path / "data", 1, cloud_age_s=3_600)
     house.open()
@@ -260,16 +260,16 @@ async def test_others_hold_the_log_only_once_a_move_without_a_name_is_recorded(
     for topic in TOPICS:
         await house.publish(topic, EACH)
     await house.tier.let_go()
-    is_halfway, goes_on = asyncio.Event(), asyncio.Event()
-    record = Recorder.record_slots
+    is_halfway, resume = asyncio.Event(), asyncio.Event()
+    record = Recorder.commit_records
 
     async def halt(self: Recorder, recorded: Any, *rest: Any) -> None:
         await record(self, recorded[:2], *rest)
         is_halfway.set()
-        await goes_on.wait()
+        await resume.wait()
         await record(self, recorded[2:], *rest)
 
-    monkeypatch.setattr(Recorder, "record_slots", halt)
+    monkeypatch.setattr(Recorder, "commit_records", halt)
     writing = asyncio.ensure_future(write(house))
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
@@ -277,22 +277,22 @@ async def test_others_hold_the_log_only_once_a_move_without_a_name_is_recorded(
         await is_halfway.wait()
         held = _held(house, cloud)
         noting = asyncio.ensure_future(held.become_replica(lambda: None))
-        # Time enough to note it.
+        # Give the state change time to complete.
         await house.tier.maintenance.put_states({})
         await house.tier.maintenance.put_states({})
         assert not held.is_replica
-        goes_on.set()
+        resume.set()
         await noting
     assert held.is_replica
-    assert all(is_moved(house, topic) for topic in TOPICS)
-    await ended(moving, writing)
+    assert all(is_uploaded(house, topic) for topic in TOPICS)
+    await cancel_tasks(moving, writing)
     await cloud.stop()
     await house.tier.stop()
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-@pytest.mark.parametrize("dies", ["name_build", "record_slots", "half", "_drop"])
-async def test_the_next_leader_ends_what_the_first_one_began(
+@pytest.mark.parametrize("dies", ["set_open_build", "commit_records", "half", "_drop"])
+async def test_next_leader_finishes_an_interrupted_upload(
     worker: Worker,
     place: StorePlace,
     tmp_path: Path,
@@ -309,7 +309,7 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     await cloud.open()
     assert await cloud.admission.prepare_source() == ""
     await copied(first, directories[1], nothing)
-    await ended(writing)
+    await cancel_tasks(writing)
     install_copy(directories[1])
     second = House(directories[1], 2, first.now_ns, cloud_age_s=3_600)
     second.open()
@@ -320,24 +320,24 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     lead(first, 1, [(0, True)])
     slots = [(slot, 1) for slot in range(SLOTS_COUNT)]
     Replicas(second.engine).follow(slots, 0, second.now_ns)
-    telling = asyncio.ensure_future(tell(first, second))
+    replicating = asyncio.ensure_future(replicate(first, second))
     for topic in TOPICS:
         await first.publish(topic, EACH)
     await until(lambda: Replicas(first.engine).awaited_bytes == 0)
     first.tier.maintenance._is_pinned = lambda: False
     await first.tier.let_go()
     is_dead = asyncio.Event()
-    name = "record_slots" if dies == "half" else dies
+    name = "commit_records" if dies == "half" else dies
     owner = Uploader if dies == "_drop" else Recorder
     act = getattr(owner, name)
 
     async def die(self: object, first: Any, *rest: Any) -> None:
         if not cloud.figures().uploaded_bytes:
-            # A window of the log's own records.
+            # This window has only internal records.
             await act(self, first, *rest)
             return
         if dies == "half":
-            # The others know of some slots.
+            # Only some slots are committed.
             await act(self, first[:2], *rest)
         is_dead.set()
         await asyncio.Event().wait()
@@ -348,20 +348,20 @@ async def test_the_next_leader_ends_what_the_first_one_began(
     async with asyncio.timeout(30):
         await is_dead.wait()
     await until(lambda: Replicas(first.engine).behind(0) == 0)
-    await ended(moving, telling)
+    await cancel_tasks(moving, replicating)
     monkeypatch.undo()
 
     lead(second, 2, [])
     writing = asyncio.ensure_future(write(second))
     second.tier.maintenance._is_pinned = lambda: False
-    # What was recorded is in no window here yet, and nobody else leads who could say so.
+    # The records are not sealed on this node yet, and no other leader can report them.
     other.lead(2 * SLOTS_COUNT)
     moving = asyncio.ensure_future(other.run())
-    await until(lambda: other._mover._has_cleared)
+    await until(lambda: other._mover._has_cleaned_up)
     await second.tier.let_go()
     other.ask()
-    await until(lambda: all(is_moved(second, topic) for topic in TOPICS))
-    await ended(moving, writing)
+    await until(lambda: all(is_uploaded(second, topic) for topic in TOPICS))
+    await cancel_tasks(moving, writing)
     found = in_bucket(place)
     assert len(found) == len(TOPICS) * EACH
     assert set(found.values()) == {1}

@@ -1,4 +1,4 @@
-"""A directory made out of a bucket: every state of its log, and what is refused."""
+"""Restoring a data directory from a bucket: the resulting state and the rejected inputs."""
 
 import json
 import os
@@ -31,10 +31,10 @@ ORDERS, SIZES = 0x0123456789ABCDEF, 7
 
 
 def restored(made: FolderBucket, path: Path, *, skips: bool = False) -> tuple[Restored, list[str]]:
-    left_out: list[str] = []
+    skipped: list[str] = []
 
     def fault(key: str, why: str) -> None:
-        left_out.append(key)
+        skipped.append(key)
         if not skips:
             raise ObjectDamaged(f"{key}: {why}")
 
@@ -43,7 +43,7 @@ def restored(made: FolderBucket, path: Path, *, skips: bool = False) -> tuple[Re
     found = restore_directory(
         bucket, str(path), bind_port=7946, node_id="", version="1", clock=SystemClock(), fault=fault
     )
-    return found, left_out
+    return found, skipped
 
 
 def states(path: Path) -> dict[bytes, bytes]:
@@ -62,7 +62,7 @@ def number(name: bytes, value: bytes) -> int:
     return counter_of(name, value)
 
 
-def test_the_directory_is_one_that_a_node_starts_on(tmp_path: Path) -> None:
+def test_restored_directory_can_be_opened(tmp_path: Path) -> None:
     found, _ = restored(filled(tmp_path), tmp_path / "data")
     assert (found.segments, found.records, found.partitions, found.topics) == (3, 36, 2, 2)
     assert found.newest_ns == segment.APPEND_NS + 11 * (86_400_000_000_000 // 5)
@@ -74,7 +74,7 @@ def test_the_directory_is_one_that_a_node_starts_on(tmp_path: Path) -> None:
         assert identity.node_id != "other" and directory.warnings == ()
 
 
-def test_all_states_are_those_of_the_bucket(tmp_path: Path) -> None:
+def test_restored_state_matches_the_bucket(tmp_path: Path) -> None:
     restored(filled(tmp_path), tmp_path / "data")
     found = states(tmp_path / "data")
     slots = {topic_id: ids.slot_of(name, 3) for topic_id, name in segment.TOPICS.items()}
@@ -94,7 +94,7 @@ def test_all_states_are_those_of_the_bucket(tmp_path: Path) -> None:
     assert found[b"damaged"] == struct.pack("<QQ", 1, 1)
 
 
-def test_the_pieces_are_those_of_the_manifests(tmp_path: Path) -> None:
+def test_restored_fragments_match_the_manifests(tmp_path: Path) -> None:
     made = filled(tmp_path)
     restored(made, tmp_path / "data")
     pieces = named(states(tmp_path / "data"), b"cold:")
@@ -117,7 +117,7 @@ def test_the_pieces_are_those_of_the_manifests(tmp_path: Path) -> None:
     assert offsets == sorted(offsets)
 
 
-def test_the_newest_configuration_counts(tmp_path: Path) -> None:
+def test_newest_topic_configuration_wins(tmp_path: Path) -> None:
     made = FolderBucket(tmp_path)
     late, early = segment.window(start=6, step_ns=1_000_000_000), segment.window()
     made.move(late, {SIZES: topic_record("größe", ttl_s=60)})
@@ -128,7 +128,7 @@ def test_the_newest_configuration_counts(tmp_path: Path) -> None:
     assert set(topics) == {SIZES.to_bytes(8, "big"), ORDERS.to_bytes(8, "big")}
 
 
-def test_a_build_that_was_not_put_whole_counts_for_nothing(tmp_path: Path) -> None:
+def test_incomplete_build_is_ignored(tmp_path: Path) -> None:
     made = filled(tmp_path)
     (part,) = made.top.glob("_sprawl/manifest/*/*-0001")
     cover = part.name.partition("-")[0]
@@ -139,7 +139,7 @@ def test_a_build_that_was_not_put_whole_counts_for_nothing(tmp_path: Path) -> No
     assert covers_of(states(tmp_path / "data")) == {4, 5}
 
 
-def test_a_segment_of_a_whole_build_may_be_gone(tmp_path: Path) -> None:
+def test_deleted_segment_of_a_complete_build_is_tolerated(tmp_path: Path) -> None:
     made = filled(tmp_path)
     (part,) = made.top.glob("_sprawl/manifest/*/*-0001")
     gone = SegmentManifest(part.read_bytes())
@@ -155,18 +155,20 @@ def covers_of(found: dict[bytes, bytes]) -> set[int]:
     return {number(b"cover:", cover) for cover in named(found, b"cover:").values()}
 
 
-def test_many_states_are_put_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_size_does_not_change_the_restored_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     made = filled(tmp_path)
     restored(made, tmp_path / "whole")
     monkeypatch.setattr(module, "STATES_PUT_MAX", 2)
     restored(made, tmp_path / "parts")
     whole, parts = states(tmp_path / "whole"), states(tmp_path / "parts")
     assert whole.keys() == parts.keys()
-    # Each directory numbers its starts anew, and is a log of its own.
+    # Each restore gets its own start number and history id.
     assert {key for key in whole if whole[key] != parts[key]} == {START_STATE, HISTORY_STATE}
 
 
-def spoil_manifest(made: FolderBucket, manifest: SegmentManifest) -> str:
+def corrupt_manifest(made: FolderBucket, manifest: SegmentManifest) -> str:
     made.put(copy_of(manifest), b"nothing")
     return copy_of(manifest)
 
@@ -181,13 +183,13 @@ def shorten_data(made: FolderBucket, manifest: SegmentManifest) -> str:
     return manifest.key
 
 
-@pytest.mark.parametrize("spoil", [spoil_manifest, drop_data, shorten_data])
-def test_damage_is_refused_and_leaves_nothing_or_is_left_out(
-    tmp_path: Path, spoil: Callable[[FolderBucket, SegmentManifest], str]
+@pytest.mark.parametrize("corrupt", [corrupt_manifest, drop_data, shorten_data])
+def test_corruption_aborts_cleanly_unless_skipped(
+    tmp_path: Path, corrupt: Callable[[FolderBucket, SegmentManifest], str]
 ) -> None:
     made = filled(tmp_path)
     manifests = sorted(made.top.glob("_sprawl/manifest/*/*-0000"))
-    key = spoil(made, SegmentManifest(manifests[0].read_bytes()))
+    key = corrupt(made, SegmentManifest(manifests[0].read_bytes()))
     with pytest.raises(ObjectDamaged, match=key):
         restored(made, tmp_path / "data")
     assert not (tmp_path / "data").exists()
@@ -195,11 +197,11 @@ def test_damage_is_refused_and_leaves_nothing_or_is_left_out(
     with pytest.raises(ObjectDamaged, match=key):
         restored(made, tmp_path / "data")
     assert list((tmp_path / "data").iterdir()) == []
-    found, left_out = restored(made, tmp_path / "data", skips=True)
-    assert left_out == [key] and found.segments + found.unfinished_builds == 2
+    found, skipped = restored(made, tmp_path / "data", skips=True)
+    assert skipped == [key] and found.segments + found.unfinished_builds == 2
 
 
-def test_a_directory_that_is_not_empty_is_left_as_it_is(tmp_path: Path) -> None:
+def test_non_empty_directory_is_rejected_and_untouched(tmp_path: Path) -> None:
     made, path = filled(tmp_path), tmp_path / "data"
     path.mkdir()
     (path / "mine").write_text("x")
@@ -208,7 +210,7 @@ def test_a_directory_that_is_not_empty_is_left_as_it_is(tmp_path: Path) -> None:
     assert [entry.name for entry in path.iterdir()] == ["mine"]
 
 
-def test_no_node_starts_on_a_restore_that_goes_on_or_was_killed(
+def test_node_rejects_a_running_or_interrupted_restore(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made, path, copy = filled(tmp_path), tmp_path / "data", tmp_path / "copy"
@@ -217,7 +219,7 @@ def test_no_node_starts_on_a_restore_that_goes_on_or_was_killed(
     def and_a_node_starts(*arguments: object) -> object:
         with pytest.raises(StartError, match=f"is in use by process {os.getpid()}"):
             open_directory(str(path), 7946, "", "1", lambda: "n")
-        shutil.copytree(path, copy)  # what a kill would leave here
+        shutil.copytree(path, copy)  # Simulate a kill at this point.
         return merge(*arguments)  # type: ignore[arg-type]
 
     monkeypatch.setattr(module, "merge_topics", and_a_node_starts)
@@ -229,11 +231,11 @@ def test_no_node_starts_on_a_restore_that_goes_on_or_was_killed(
             LogStore(directory.path, disk_bytes_max=0, is_new=is_new, clock=SystemClock())
 
 
-def test_a_bucket_that_does_not_say_whose_it_is_is_refused(tmp_path: Path) -> None:
+def test_missing_or_foreign_history_marker_is_rejected(tmp_path: Path) -> None:
     made = filled(tmp_path)
     history = json.loads(made.read("_sprawl/history"))
     made.put("_sprawl/history", json.dumps(history | {"cluster_id": "another"}).encode())
-    with pytest.raises(ObjectDamaged, match="is of cluster another"):
+    with pytest.raises(ObjectDamaged, match="names cluster another"):
         restored(made, tmp_path / "data")
     (made.top / "_sprawl/history").unlink()
     with pytest.raises(ObjectNotFound):

@@ -1,4 +1,4 @@
-"""Faults on the way to a real S3 server: what the store makes of them (M1, M2, M4)."""
+"""The S3 store against MinIO, with faults injected by a proxy."""
 
 import logging
 import random
@@ -61,7 +61,7 @@ def _store(place: StorePlace, **options: object) -> S3Store:
 def store(
     minio_place: StorePlace, proxy: S3Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[S3Store]:
-    """A store behind the proxy, with a bucket and one object, that waits briefly for bytes."""
+    """A store behind the proxy, with one object and a short idle timeout."""
     monkeypatch.setattr(s3, "STORE_IDLE_TIMEOUT_S", IDLE_S)
     place = replace(through(minio_place, proxy.endpoint), bucket=new_bucket())
     found = _store(place)
@@ -71,7 +71,7 @@ def store(
     found.close()
 
 
-PASSING = [
+TRANSIENT = [
     pytest.param(status(500, "InternalError"), id="500"),
     pytest.param(status(503, "SlowDown"), id="503"),
     pytest.param(status(503), id="503 without a document"),
@@ -85,35 +85,31 @@ PASSING = [
 ]
 
 
-@pytest.mark.parametrize("fault", PASSING)
-def test_a_get_is_tried_again_until_it_is_whole(
-    store: S3Store, proxy: S3Proxy, fault: Fault
-) -> None:
+@pytest.mark.parametrize("fault", TRANSIENT)
+def test_get_retries_transient_faults(store: S3Store, proxy: S3Proxy, fault: Fault) -> None:
     rule = proxy.add(Rule(fault, method="GET", count=2))
     assert store.get(KEY, soon()) == DATA
     assert rule.hits == 2
 
 
-@pytest.mark.parametrize("fault", [*PASSING[:5], pytest.param(answer_lost(), id="answer lost")])
-def test_a_put_is_tried_again_until_it_is_answered(
-    store: S3Store, proxy: S3Proxy, fault: Fault
-) -> None:
+@pytest.mark.parametrize("fault", [*TRANSIENT[:5], pytest.param(answer_lost(), id="response lost")])
+def test_put_retries_transient_faults(store: S3Store, proxy: S3Proxy, fault: Fault) -> None:
     rule = proxy.add(Rule(fault, method="PUT", count=2))
     store.put(KEY, b"new", soon())
     assert rule.hits == 2
     assert store.get(KEY, soon()) == b"new"
 
 
-@pytest.mark.parametrize("fault", PASSING)
+@pytest.mark.parametrize("fault", TRANSIENT)
 @pytest.mark.parametrize("verb", ["get", "put", "head", "page"])
-def test_a_fault_that_stays_ends_at_the_deadline(
+def test_persistent_fault_fails_at_the_deadline(
     store: S3Store, proxy: S3Proxy, fault: Fault, verb: str, request: pytest.FixtureRequest
 ) -> None:
     has_body = verb in ("get", "page")
     if not has_body and any(w in request.node.name for w in ("hang", "half", "within")):
-        pytest.skip("its answer has no body that could be cut")
+        pytest.skip("the response has no body to truncate")
     if verb == "page" and "within the body" in request.node.name:
-        pytest.skip("its answer is shorter")
+        pytest.skip("the response ends before the reset")
     proxy.add(Rule(fault, count=None))
     clock = SystemClock()
     began_ns = clock.monotonic_ns()
@@ -130,7 +126,7 @@ def test_a_fault_that_stays_ends_at_the_deadline(
     assert 0.9 < took_s < 1 + IDLE_S + 2
 
 
-def test_a_body_that_trickles_ends_at_the_deadline(store: S3Store, proxy: S3Proxy) -> None:
+def test_slow_body_fails_at_the_deadline(store: S3Store, proxy: S3Proxy) -> None:
     import asyncio
 
     from tests.faults.s3_proxy import Exchange
@@ -151,36 +147,34 @@ def test_a_body_that_trickles_ends_at_the_deadline(store: S3Store, proxy: S3Prox
     assert clock.monotonic_ns() - began_ns < 3_000_000_000
 
 
-def test_a_wrong_etag_is_looked_into_and_believed_when_the_bytes_are_right(
-    store: S3Store, proxy: S3Proxy
-) -> None:
+def test_wrong_etag_is_accepted_after_a_matching_read_back(store: S3Store, proxy: S3Proxy) -> None:
     rule = proxy.add(Rule(wrong_etag, method="PUT"))
     store.put("b", DATA, soon())
     assert rule.hits == 1
     assert ("GET", proxy.requests[-1][1]) == proxy.requests[-1]
 
 
-def test_a_wrong_etag_with_wrong_bytes_is_no_success(store: S3Store, proxy: S3Proxy) -> None:
+def test_wrong_etag_with_wrong_bytes_fails(store: S3Store, proxy: S3Proxy) -> None:
     proxy.add(Rule(wrong_etag, method="PUT"))
     proxy.add(Rule(flipped_byte, method="GET"))
-    with pytest.raises(ObjectDamaged, match="holds other bytes"):
+    with pytest.raises(ObjectDamaged, match="stored different bytes"):
         store.put("b", DATA, soon())
 
 
-def test_a_put_that_was_answered_and_not_done_is_no_success(store: S3Store, proxy: S3Proxy) -> None:
+def test_acknowledged_but_unstored_put_fails(store: S3Store, proxy: S3Proxy) -> None:
     proxy.add(Rule(swallowed, method="PUT"))
     with pytest.raises(ObjectNotFound):
         store.put("b", DATA, soon())
 
 
-def test_404_after_200_is_not_found_at_once(store: S3Store, proxy: S3Proxy) -> None:
+def test_404_is_not_retried(store: S3Store, proxy: S3Proxy) -> None:
     rule = proxy.add(Rule(status(404, "NoSuchKey"), method="GET", count=None))
     with pytest.raises(ObjectNotFound):
         store.get(KEY, soon())
     assert rule.hits == 1
 
 
-def test_a_create_whose_answer_was_lost_is_a_success(store: S3Store, proxy: S3Proxy) -> None:
+def test_create_with_a_lost_response_succeeds(store: S3Store, proxy: S3Proxy) -> None:
     proxy.add(Rule(answer_lost(), method="PUT"))
     assert store.put("new", DATA, soon(), create_only=True).size_bytes == len(DATA)
     proxy.add(Rule(status(500, "InternalError"), method="PUT"))
@@ -188,7 +182,7 @@ def test_a_create_whose_answer_was_lost_is_a_success(store: S3Store, proxy: S3Pr
         store.put("new", b"other", soon(), create_only=True)
 
 
-def test_a_stale_page_says_nothing_of_what_is_there(store: S3Store, proxy: S3Proxy) -> None:
+def test_stale_listing_does_not_affect_reads(store: S3Store, proxy: S3Proxy) -> None:
     proxy.add(Rule(StaleAnswers(), method="GET", path=r".*list-type=2.*", count=None))
     before = store.page("", soon())
     store.put("later", b"x", soon())
@@ -196,9 +190,7 @@ def test_a_stale_page_says_nothing_of_what_is_there(store: S3Store, proxy: S3Pro
     assert store.get("later", soon()) == b"x"
 
 
-def test_an_answer_from_elsewhere_in_the_object_is_not_taken(
-    store: S3Store, proxy: S3Proxy
-) -> None:
+def test_response_with_the_wrong_range_is_retried(store: S3Store, proxy: S3Proxy) -> None:
     from tests.faults.s3_proxy import Exchange
 
     async def another_range(exchange: Exchange) -> None:
@@ -210,10 +202,10 @@ def test_an_answer_from_elsewhere_in_the_object_is_not_taken(
     assert [m for m, _ in proxy.requests].count("GET") == 3  # bucket, wrong, right
 
 
-def test_wrong_keys_are_one_line_without_them(minio_place: StorePlace) -> None:
+def test_wrong_credentials_give_a_one_line_error_without_secrets(minio_place: StorePlace) -> None:
     for place in (
         replace(minio_place, secret_key="not-the-secret"),
-        replace(minio_place, access_key="nobody-knows", secret_key="not-the-secret"),
+        replace(minio_place, access_key="unknown-key", secret_key="not-the-secret"),
     ):
         store = _store(place)
         with pytest.raises(StoreRefused, match="MINIO_ACCESS_KEY") as caught:
@@ -225,30 +217,30 @@ def test_wrong_keys_are_one_line_without_them(minio_place: StorePlace) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fault", "kind", "says"),
+    ("fault", "kind", "message"),
     [
         (status(403, "AccessDenied"), StoreRefused, "does not allow these keys to put b"),
         (status(403), StoreRefused, "403"),
         (
             status(403, "RequestTimeTooSkewed", "Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n"),
             StoreRefused,
-            r"the clock here is \d+ s behind",
+            r"the local clock is \d+ s behind",
         ),
         (status(404, "NoSuchBucket"), StoreRefused, "it has no bucket"),
         (status(507, "XMinioStorageFull"), StorageFull, "XMinioStorageFull"),
         (status(400, "EntityTooLarge"), StoreRefused, "EntityTooLarge"),
     ],
 )
-def test_a_refusal_is_not_tried_again_and_says_what_to_do(
-    store: S3Store, proxy: S3Proxy, fault: Fault, kind: type[SprawlError], says: str
+def test_permanent_error_is_explained_and_not_retried(
+    store: S3Store, proxy: S3Proxy, fault: Fault, kind: type[SprawlError], message: str
 ) -> None:
     rule = proxy.add(Rule(fault, method="PUT", count=None))
-    with pytest.raises(kind, match=says):
+    with pytest.raises(kind, match=message):
         store.put("b", b"x", soon())
     assert rule.hits == 1
 
 
-def test_a_server_that_is_not_there_is_unreachable_after_the_deadline() -> None:
+def test_offline_server_raises_unreachable() -> None:
     place = StorePlace("http://127.0.0.1:1", "bucket", host="127.0.0.1:1", secret_key="s3cr3t")
     store = _store(replace(place, access_key="k3y"))
     with pytest.raises(StoreUnreachable, match="refused") as caught:
@@ -258,7 +250,7 @@ def test_a_server_that_is_not_there_is_unreachable_after_the_deadline() -> None:
     store.close()
 
 
-def test_the_first_contact_does_not_wait_for_a_server_that_is_not_there() -> None:
+def test_prepare_does_not_retry_a_refused_connection() -> None:
     pauses: list[float] = []
     place = StorePlace("http://127.0.0.1:1", "bucket", host="127.0.0.1:1", secret_key="s3cr3t")
     store = _store(replace(place, access_key="k3y"), sleep=pauses.append)
@@ -269,17 +261,17 @@ def test_the_first_contact_does_not_wait_for_a_server_that_is_not_there() -> Non
     store.close()
 
 
-def test_the_first_contact_does_not_wait_where_encryption_fails(minio_place: StorePlace) -> None:
+def test_prepare_does_not_retry_a_non_tls_server(minio_place: StorePlace) -> None:
     pauses: list[float] = []
     secure = replace(minio_place, shown=f"https://{minio_place.host}", is_secure=True)
     store = _store(secure, sleep=pauses.append)
-    with pytest.raises(StoreUnreachable, match=r"by https: (wrong version|record layer failure)"):
+    with pytest.raises(StoreUnreachable, match=r"over https: (wrong version|record layer failure)"):
         store.prepare(soon())
     assert pauses == []
     store.close()
 
 
-def test_a_handshake_that_breaks_off_is_tried_again(minio_place: StorePlace) -> None:
+def test_interrupted_tls_handshake_is_retried(minio_place: StorePlace) -> None:
     pauses: list[float] = []
     listener = socket.create_server(("127.0.0.1", 0))
     host = f"127.0.0.1:{listener.getsockname()[1]}"
@@ -298,7 +290,7 @@ def test_a_handshake_that_breaks_off_is_tried_again(minio_place: StorePlace) -> 
     )
     with ThreadPoolExecutor(1) as pool:
         broken = pool.submit(break_off_twice)
-        # By then nobody listens there.
+        # The listener is closed by the third attempt.
         with pytest.raises(StoreUnreachable, match="refused"):
             store.prepare(soon())
         broken.result()
@@ -306,7 +298,7 @@ def test_a_handshake_that_breaks_off_is_tried_again(minio_place: StorePlace) -> 
     store.close()
 
 
-def test_no_key_is_in_a_log_line(
+def test_credentials_are_never_logged(
     store: S3Store, proxy: S3Proxy, minio_place: StorePlace, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -315,14 +307,14 @@ def test_no_key_is_in_a_log_line(
     proxy.add(Rule(status(403, "AccessDenied"), method="GET", count=1))
     with pytest.raises(StoreRefused):
         store.get("b", soon())
-    assert "tried again" in caplog.text
+    assert "retrying: " in caplog.text
     assert minio_place.secret_key not in caplog.text
     assert minio_place.access_key not in caplog.text
 
 
-def test_connections_go_back_after_faults(store: S3Store, proxy: S3Proxy) -> None:
+def test_connections_return_to_the_pool_after_faults(store: S3Store, proxy: S3Proxy) -> None:
     for fault in (half_body, status(500, "InternalError"), status(403, "AccessDenied")):
-        for _ in range(6):  # more than there are connections, all faults together
+        for _ in range(6):  # In total, more faults than the pool has connections.
             proxy.add(Rule(fault, method="GET"))
             try:
                 assert store.get(KEY, soon()) == DATA

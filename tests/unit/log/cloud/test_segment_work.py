@@ -1,4 +1,4 @@
-"""The worker's part of a move: what is built, in which order it is put, and what is compared."""
+"""The worker handlers that build, upload and verify segments."""
 
 import hashlib
 from pathlib import Path
@@ -20,14 +20,14 @@ SETTLED = b"what subscriptions have settled"
 
 
 class Work:
-    """The handlers over a folder."""
+    """The worker handlers, using a directory store."""
 
     def __init__(self, folder: Path) -> None:
         place = parse_place(f"file://{folder}", bucket="messages", region="")
         self.top = folder / "messages" / PREFIX
         self._handlers: dict[str, Handler] = dict(handlers())
         members = {"place": {name: getattr(place, name) for name in StorePlace.__slots__}}
-        self.call("objects.open", members | {"upload_bytes_per_s": 0, "may_make": True})
+        self.call("objects.open", members | {"upload_bytes_per_s": 0, "may_create": True})
 
     def call(self, name: str, members: dict[str, object], body: bytes = b"") -> Answer:
         return self._handlers[name](Call(members, body, lambda: 20.0))
@@ -41,14 +41,14 @@ class Work:
         return self.call("segments.build", members, topics + states + SETTLED + window)
 
 
-def test_the_topics_of_a_build_are_put_last(tmp_path: Path) -> None:
+def test_topic_configurations_are_uploaded_last(tmp_path: Path) -> None:
     work = Work(tmp_path)
-    answer = work.build(segment.window(step_ns=DAY_NS // 5))
-    lengths = answer.members["manifests"]
+    response = work.build(segment.window(step_ns=DAY_NS // 5))
+    lengths = response.members["manifests"]
     assert isinstance(lengths, list) and len(lengths) == 2
-    body = bytes(answer.body)
+    body = bytes(response.body)
     keys = [SegmentManifest(body[: lengths[0]]).key, SegmentManifest(body[lengths[0] :]).key]
-    objects = answer.members["objects"]
+    objects = response.members["objects"]
     assert isinstance(objects, list)
     put = [k for key in keys for k in (key, manifest_key(key))]
     assert [key for key, _, _ in objects] == [*put, SUBSCRIPTIONS_KEY, topics_key(keys[0])]
@@ -59,10 +59,10 @@ def test_the_topics_of_a_build_are_put_last(tmp_path: Path) -> None:
     assert (work.top / SUBSCRIPTIONS_KEY).read_bytes() == SETTLED
 
 
-def test_what_is_there_is_compared(tmp_path: Path) -> None:
+def test_check_detects_missing_and_modified_objects(tmp_path: Path) -> None:
     work = Work(tmp_path)
-    answer = work.build(segment.window())
-    objects = answer.members["objects"]
+    response = work.build(segment.window())
+    objects = response.members["objects"]
     assert isinstance(objects, list)
     key = objects[0][0]
     asked: dict[str, object] = {"prefix": PREFIX, "key": key}
@@ -75,11 +75,11 @@ def test_what_is_there_is_compared(tmp_path: Path) -> None:
 
 
 def test_a_window_without_records_has_no_objects(tmp_path: Path) -> None:
-    answer = Work(tmp_path).build(b"")
-    assert answer.members == {"covers": [], "objects": [], "manifests": []}
+    response = Work(tmp_path).build(b"")
+    assert response.members == {"covers": [], "objects": [], "manifests": []}
 
 
-def test_what_no_build_has_is_not_found(tmp_path: Path) -> None:
+def test_put_of_an_unknown_object_raises_not_found(tmp_path: Path) -> None:
     work = Work(tmp_path)
-    with pytest.raises(ObjectNotFound, match="is of no build that the worker has"):
+    with pytest.raises(ObjectNotFound, match="is not part of the worker's current build"):
         work.call("segments.put", {"prefix": PREFIX, "key": "data/x"})

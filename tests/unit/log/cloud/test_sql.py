@@ -1,4 +1,4 @@
-"""One SELECT over a bucket through our own object store."""
+"""SQL queries over a bucket."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,7 +20,7 @@ needs_duckdb = pytest.mark.needs("duckdb")
 
 
 class CountingStore(FolderStore):
-    """Notes what is read, and fails when it is told to."""
+    """A store that records its reads and fails them while ``fails`` is set."""
 
     def __init__(self, made: FolderBucket) -> None:
         super().__init__(parse_place(made.endpoint, bucket=made.name, region=""))
@@ -38,7 +38,7 @@ class CountingStore(FolderStore):
 
 
 @contextmanager
-def asked(store: FolderStore, query: str) -> Iterator[list[tuple[object, ...]]]:
+def run_query(store: FolderStore, query: str) -> Iterator[list[tuple[object, ...]]]:
     with sql.query(store, CLUSTER, query, SystemClock()) as found:
         yield [tuple(row) for row in found.rows()]
 
@@ -49,7 +49,7 @@ def test_a_query_sees_every_message_once(tmp_path: Path) -> None:
     query = (
         'select topic, count(*), count(distinct "offset"), min(append_time), max(day) from messages'
     )
-    with asked(store, f"{query} group by topic order by topic") as rows:
+    with run_query(store, f"{query} group by topic order by topic") as rows:
         first = datetime.fromtimestamp(segment.APPEND_NS // 1_000_000_000, UTC)
         assert [row[:3] for row in rows] == [("größe", 18, 18), ("orders.eu", 18, 18)]
         assert rows[1][3] == first.replace(microsecond=123_456)
@@ -57,26 +57,28 @@ def test_a_query_sees_every_message_once(tmp_path: Path) -> None:
 
 
 @needs_duckdb
-def test_a_query_reads_what_it_needs_of_a_file(tmp_path: Path) -> None:
+def test_query_downloads_only_the_needed_ranges(tmp_path: Path) -> None:
     made = FolderBucket(tmp_path)
     (manifest,) = made.move(segment.large_window(200))
     store = CountingStore(made)
-    with asked(store, 'select topic, max("offset") from messages group by 1 order by 1') as rows:
+    with run_query(
+        store, 'select topic, max("offset") from messages group by 1 order by 1'
+    ) as rows:
         assert rows == [("größe", 6399), ("orders.eu", 6399)]
     assert manifest.size > 12_000_000
     assert sum(count for *_, count in store.ranges) < manifest.size / 20
     store.ranges.clear()
     one = "select octet_length(value) from messages where topic = 'orders.eu' and \"offset\" = 3000"
-    with asked(store, one) as rows:
+    with run_query(store, one) as rows:
         assert rows == [(1024,)]
     # One row group of four.
     assert sum(count for *_, count in store.ranges) < manifest.size / 2
 
 
 @needs_duckdb
-def test_results_come_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_are_fetched_in_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sql, "QUERY_ROWS_COUNT", 7)
-    with asked(CountingStore(filled(tmp_path)), "select * from messages") as rows:
+    with run_query(CountingStore(filled(tmp_path)), "select * from messages") as rows:
         assert len(rows) == 36
 
 
@@ -96,56 +98,56 @@ def test_results_come_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         "",
     ],
 )
-def test_nothing_but_one_select_is_run(
+def test_only_a_single_select_is_accepted(
     tmp_path: Path, query: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = CountingStore(filled(tmp_path))
     monkeypatch.chdir(tmp_path)
     with (
-        pytest.raises(InvalidRequest, match="one SELECT is run and nothing else"),
-        asked(store, query),
+        pytest.raises(InvalidRequest, match="must be exactly one SELECT statement"),
+        run_query(store, query),
     ):
         pass
     assert [entry.name for entry in tmp_path.iterdir()] == ["messages"]
 
 
 @needs_duckdb
-def test_a_wrong_query_is_said_in_one_line(tmp_path: Path) -> None:
+def test_invalid_query_gives_a_one_line_error(tmp_path: Path) -> None:
     store = CountingStore(filled(tmp_path))
     with (
-        pytest.raises(InvalidRequest, match='"nope" not found') as refused,
-        asked(store, "select nope from messages"),
+        pytest.raises(InvalidRequest, match='"nope" not found') as caught,
+        run_query(store, "select nope from messages"),
     ):
         pass
-    assert "\n" not in refused.value.detail
+    assert "\n" not in caught.value.detail
 
 
 @needs_duckdb
-def test_a_store_that_fails_is_named_instead_of_the_query(tmp_path: Path) -> None:
+def test_store_error_is_raised_instead_of_a_query_error(tmp_path: Path) -> None:
     store = CountingStore(filled(tmp_path))
     store.fails = True
     with (
         pytest.raises(StoreUnreachable, match="it is gone"),
-        asked(store, "select * from messages"),
+        run_query(store, "select * from messages"),
     ):
         pass
 
 
 @needs_duckdb
-def test_a_cluster_without_segments_is_named(tmp_path: Path) -> None:
+def test_cluster_without_segments_is_reported(tmp_path: Path) -> None:
     with (
         pytest.raises(ObjectNotFound, match="has no segment yet"),
-        asked(CountingStore(FolderBucket(tmp_path)), "select 1"),
+        run_query(CountingStore(FolderBucket(tmp_path)), "select 1"),
     ):
         pass
 
 
-def test_without_the_packages_one_line_says_how_to_get_them(
+def test_missing_packages_give_an_install_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "duckdb", None)
     with (
-        pytest.raises(NotAvailable, match=r"pip install 'sprawl-node\[sql\]'"),
-        asked(CountingStore(filled(tmp_path)), "select 1"),
+        pytest.raises(NotAvailable, match=r"pip install '\.\[sql\]' in a Sprawl checkout"),
+        run_query(CountingStore(filled(tmp_path)), "select 1"),
     ):
         pass

@@ -25,7 +25,7 @@ def _cloud_tier(
     worker: Worker,
     place: StorePlace,
     engine: Any = None,
-    others: Callable[[], Any] = lambda: None,
+    peers: Callable[[], Any] = lambda: None,
 ) -> CloudTier:
     tier = house.tier
     assert tier.catalogue is not None
@@ -42,14 +42,14 @@ def _cloud_tier(
         local_bytes_max=1 << 30,
         now_ns=lambda: house.now_ns,
         run=tier.pool.run,
-        look=tier.reader.read_unverified,
-        stands=Replicas(house.engine).stands,
-        others=others,
+        locate=tier.reader.read_unverified,
+        positions=Replicas(house.engine).stands,
+        peers=peers,
     )
 
 
 async def _until(house: House, is_reached: Callable[[], bool]) -> None:
-    """Writes what the log is given meanwhile, as the node's listener does."""
+    """Drive the disk writer, as the node's listener does, until the condition holds."""
     while not is_reached():
         house.engine.end_tick(house.now_ns)
         house.tier.committer.wake()
@@ -57,17 +57,17 @@ async def _until(house: House, is_reached: Callable[[], bool]) -> None:
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_an_index_that_the_start_looked_over_is_looked_at_again_before_the_move_alone(
+async def test_index_verified_at_startup_is_rechecked_only_for_the_build(
     worker: Worker, place: StorePlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looked_at: list[Window] = []
-    has_whole_index = TieringSource.has_whole_index
+    verify_index = TieringSource.verify_index
 
     async def watched(tier: TieringSource, window: Window) -> bool:
         looked_at.append(window)
-        return await has_whole_index(tier, window)
+        return await verify_index(tier, window)
 
-    monkeypatch.setattr(TieringSource, "has_whole_index", watched)
+    monkeypatch.setattr(TieringSource, "verify_index", watched)
     directory = tmp_path / "data"
     directory.mkdir()
     house = House(directory, 1, cloud_age_s=3_600)
@@ -89,8 +89,8 @@ async def test_an_index_that_the_start_looked_over_is_looked_at_again_before_the
     await house.tier.stop()
 
 
-class Watched:
-    """An engine; notes in which turn of the loop it passes over what in the cloud is over."""
+class RecordingEngine:
+    """An engine wrapper that records the event loop turn of each ``pass_over_cold`` call."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -110,7 +110,7 @@ class Watched:
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_publishes_go_on_while_what_is_over_leaves_the_cloud(
+async def test_expiry_yields_to_the_event_loop_between_ranges(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     directory = tmp_path / "data"
@@ -122,14 +122,14 @@ async def test_publishes_go_on_while_what_is_over_leaves_the_cloud(
         house.engine.topic_put(topic, {"ttl_s": 60})
         await house.publish(topic, 10)
     await house.tier.let_go()
-    engine = Watched(house.engine)
+    engine = RecordingEngine(house.engine)
     cloud = _cloud_tier(house, worker, place, engine)
     await cloud.open()
     cloud.ask()
     moving = asyncio.ensure_future(cloud.run())
     await _until(house, lambda: cloud.figures().moved_windows > 0)
     assert cloud.catalogue.segments_count == 1
-    # Cleared is once an hour.
+    # Cleanup runs once an hour.
     house.now_ns += 7_200 * SECOND
     house.engine.sweep(house.now_ns)
     await _until(house, lambda: any(house.tier.store.state_iter(b"released:")))
@@ -145,7 +145,7 @@ async def test_publishes_go_on_while_what_is_over_leaves_the_cloud(
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_a_window_of_the_logs_own_records_moves_without_leaving_new_ones(
+async def test_window_of_internal_records_is_dropped_without_new_records(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     directory = tmp_path / "data"
@@ -170,7 +170,7 @@ async def test_a_window_of_the_logs_own_records_moves_without_leaving_new_ones(
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_room_ahead_of_the_time_is_made_by_as_many_windows_as_it_takes(
+async def test_ahead_bytes_uploads_as_many_windows_as_needed(
     worker: Worker, place: StorePlace, tmp_path: Path
 ) -> None:
     directory = tmp_path / "data"
@@ -183,7 +183,7 @@ async def test_room_ahead_of_the_time_is_made_by_as_many_windows_as_it_takes(
     first, _, *rest = house.tier.windows.all
     cloud = _cloud_tier(house, worker, place)
     await cloud.open()
-    # One byte more than the first window has; asked once, as if the first one had to stay for others.
+    # A single request for one byte more than the first window must upload two.
     cloud.make_room(ahead_bytes=first.end_lsn - first.first_lsn + 1)
     moving = asyncio.ensure_future(cloud.run())
     await _until(house, lambda: cloud.figures().moved_windows == 2)
@@ -195,7 +195,7 @@ async def test_room_ahead_of_the_time_is_made_by_as_many_windows_as_it_takes(
 
 
 @pytest.mark.parametrize("kind", ["folder"])
-async def test_what_fails_since_the_node_stops_is_not_told_of(
+async def test_failures_during_shutdown_are_not_logged(
     worker: Worker, place: StorePlace, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     directory = tmp_path / "data"
@@ -215,7 +215,7 @@ async def test_what_fails_since_the_node_stops_is_not_told_of(
     assert topic_id is not None
     cold = house.tier.reader.read_unverified((topic_id, 0, 0, 0, 10, 0), 1 << 20)
     assert isinstance(cold, ColdWant)
-    # The node ends its tasks after this: moves and reads go on for a moment.
+    # The node cancels its tasks after this call, so uploads and reads continue briefly.
     await cloud.stop()
     page = asyncio.get_running_loop().create_future()
     cloud.reads.read(cold, page.set_result)

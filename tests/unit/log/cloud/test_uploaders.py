@@ -1,4 +1,4 @@
-"""Two nodes that upload the slots that they lead, over real links between two real logs."""
+"""Two nodes with real logs and peer connections, each uploading the slots it leads."""
 
 import asyncio
 import dataclasses
@@ -26,13 +26,20 @@ from tests.unit.log.cloud.test_peers import (
     THEIRS,
     TWO,
     Side,
+    apply_table,
     is_equal,
     publish_all,
-    take_duties,
-    telling,
+    replicating,
     two,
 )
-from tests.unit.log.cloud.test_replicas import EACH, TOPICS, ended, in_bucket, is_moved, until
+from tests.unit.log.cloud.test_replicas import (
+    EACH,
+    TOPICS,
+    cancel_tasks,
+    in_bucket,
+    is_uploaded,
+    until,
+)
 
 pytestmark = [pytest.mark.parametrize("kind", ["folder"]), pytest.mark.timeout(120)]
 OURS = TOPICS[len(THEIRS) :]
@@ -41,14 +48,14 @@ Pair = tuple[Side, Side]
 
 @pytest.fixture
 async def pair(worker: Worker, place: StorePlace, tmp_path: Path) -> AsyncIterator[Pair]:
-    """The home and another node, each with a worker of its own; both have messages of all topics, and move when asked."""
+    """The coordinator and a peer, each with its own worker and a replica of all topics."""
     own = Worker(
         [WORK_MODULE],
         spawn=lambda name, work: asyncio.get_running_loop().create_task(work, name=name),
         clock=SystemClock(),
         rng=random.Random(8),
     )
-    async with two(worker, place, tmp_path, level=FEATURE_UPLOADS) as sides, telling(*sides):
+    async with two(worker, place, tmp_path, level=FEATURE_UPLOADS) as sides, replicating(*sides):
         one, other = sides
         other.cloud._builder._remote = RemoteStore(own, place, timeout_s=30)
         await publish_all(one, other)
@@ -60,12 +67,12 @@ async def pair(worker: Worker, place: StorePlace, tmp_path: Path) -> AsyncIterat
         try:
             yield sides
         finally:
-            await ended(*moving, clock)
+            await cancel_tasks(*moving, clock)
             await own.stop()
 
 
 async def _keep_time(sides: Pair) -> None:
-    """What failed is tried again."""
+    """Advance the clocks so that failed steps are retried."""
     while True:
         await asyncio.sleep(0.01)
         for side in sides:
@@ -73,16 +80,16 @@ async def _keep_time(sides: Pair) -> None:
 
 
 def halt_after_puts(side: Side) -> tuple[asyncio.Event, asyncio.Event]:
-    """A node stands still once it has put a segment; what tells of that, and what has it go on."""
-    has_put, goes_on = asyncio.Event(), asyncio.Event()
+    """Pause a node after each put. Return the events that signal the pause and resume it."""
+    has_put, resume = asyncio.Event(), asyncio.Event()
 
     async def put(window: LocalWindow, built: BuiltObject) -> None:
         await Uploader._put(side.cloud._uploader, window, built)
         has_put.set()
-        await goes_on.wait()
+        await resume.wait()
 
     side.cloud._uploader._put = put  # type: ignore[method-assign]
-    return has_put, goes_on
+    return has_put, resume
 
 
 def objects(place: StorePlace, pattern: str) -> set[Path]:
@@ -93,18 +100,18 @@ def segments(place: StorePlace) -> set[Path]:
     return objects(place, "*.parquet")
 
 
-def have_moved(side: Side, topics: tuple[str, ...] = TOPICS) -> Callable[[], bool]:
-    return lambda: all(is_moved(side.house, topic) for topic in topics)
+def has_uploaded(side: Side, topics: tuple[str, ...] = TOPICS) -> Callable[[], bool]:
+    return lambda: all(is_uploaded(side.house, topic) for topic in topics)
 
 
 def is_there_once(place: StorePlace) -> bool:
     return sorted(in_bucket(place).values()) == [1] * len(TOPICS) * EACH
 
 
-async def test_each_uploads_what_it_leads_when_one_is_asked(pair: Pair, place: StorePlace) -> None:
+async def test_request_on_one_node_makes_every_leader_upload(pair: Pair, place: StorePlace) -> None:
     one, other = pair
     one.cloud.ask()
-    await until(have_moved(one))
+    await until(has_uploaded(one))
     assert is_there_once(place)
     pieces = [manifest for _, manifest in one.cloud.catalogue.pieces()]
     slots = {
@@ -118,7 +125,7 @@ async def test_each_uploads_what_it_leads_when_one_is_asked(pair: Pair, place: S
     assert not one.cloud.figures().is_degraded and not other.cloud.figures().is_degraded
 
 
-async def test_a_disk_that_needs_room_gets_it_though_its_node_is_not_the_home(pair: Pair) -> None:
+async def test_non_coordinator_frees_disk_space(pair: Pair) -> None:
     _, other = pair
     await other.house.tier.let_go()
     end_lsn = other.house.tier.windows.all[-1].end_lsn
@@ -130,40 +137,38 @@ async def test_a_disk_that_needs_room_gets_it_though_its_node_is_not_the_home(pa
         return not left
 
     await until(has_room)
-    assert have_moved(other)()
+    assert has_uploaded(other)()
 
 
-async def test_the_home_leaves_alone_what_another_node_is_putting(
+async def test_cleanup_keeps_objects_that_a_peer_is_uploading(
     pair: Pair, place: StorePlace
 ) -> None:
     one, other = pair
-    has_put, goes_on = halt_after_puts(other)
+    has_put, resume = halt_after_puts(other)
     one.cloud.ask()
     await has_put.wait()
-    await until(have_moved(one, OURS))
+    await until(has_uploaded(one, OURS))
     listed = await one.cloud._uploader._perform(List())
     assert isinstance(listed, Listed)
     assert len(segments(place)) == 2
     assert {path.stem for path in segments(place)} <= listed.named
-    goes_on.set()
-    await until(have_moved(one))
+    resume.set()
+    await until(has_uploaded(one))
     assert is_there_once(place)
 
 
-async def test_a_deposed_leader_that_does_not_know_it_has_nothing_recorded(
-    pair: Pair, place: StorePlace
-) -> None:
+async def test_stale_leader_cannot_commit(pair: Pair, place: StorePlace) -> None:
     one, other = pair
-    has_put, goes_on = halt_after_puts(other)
+    has_put, resume = halt_after_puts(other)
     one.cloud.ask()
     await has_put.wait()
-    await until(have_moved(one, OURS))
+    await until(has_uploaded(one, OURS))
     before = segments(place)
     table = SlotTable([ONE, TWO], [(0, 2, [0, 1], 3)] * SLOTS_COUNT, 2)
     for side in pair:
-        take_duties(side, table)
+        apply_table(side, table)
     one.state = dataclasses.replace(one.state, table=table)
-    await until(have_moved(one))
+    await until(has_uploaded(one))
     assert len(before - segments(place)) == 1
     assert is_there_once(place)
     answers: list[bool] = []
@@ -173,13 +178,13 @@ async def test_a_deposed_leader_that_does_not_know_it_has_nothing_recorded(
         return answers[-1]
 
     one.cloud.recorder.commit = commit  # type: ignore[method-assign]
-    goes_on.set()
-    await until(lambda: bool(answers) and not one.cloud.recorder.grants.is_busy)
+    resume.set()
+    await until(lambda: bool(answers) and not one.cloud.recorder.permits.is_busy)
     assert answers == [False]
     assert is_there_once(place)
 
 
-async def test_a_commit_without_an_answer_ends_when_an_older_version_is_the_home(
+async def test_timed_out_commit_recovers_under_an_older_coordinator(
     pair: Pair, place: StorePlace
 ) -> None:
     one, other = pair
@@ -189,7 +194,7 @@ async def test_a_commit_without_an_answer_ends_when_an_older_version_is_the_home
         if node_id == ONE:
             return await Recorder.commit(one.cloud.recorder, node_id, number)
         was_asked.set()
-        raise Timeout("no answer in time")
+        raise Timeout("request timed out")
 
     one.cloud.recorder.commit = commit  # type: ignore[method-assign]
     one.cloud.ask()
@@ -197,30 +202,30 @@ async def test_a_commit_without_an_answer_ends_when_an_older_version_is_the_home
     members = {**one.state.members, ONE: Member(ONE, "127.0.0.1", 1, 1, 2, FEATURE_PAIRS)}
     for side in pair:
         side.state = dataclasses.replace(side.state, members=members)
-    await until(lambda: have_moved(one)() and not other.cloud._mover.is_uploading)
+    await until(lambda: has_uploaded(one)() and not other.cloud._mover.is_uploading)
     assert is_there_once(place)
 
 
-async def test_who_waits_for_a_leader_without_a_store_names_it(
+async def test_warning_names_the_leader_that_cannot_upload(
     pair: Pair, place: StorePlace, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, other = pair
 
     async def put(window: LocalWindow, built: BuiltObject) -> None:
-        raise StoreUnreachable("nobody listens")
+        raise StoreUnreachable("connection refused")
 
     other.cloud._uploader._put = put  # type: ignore[method-assign]
     one.cloud.ask()
-    told = "because node two cannot upload the slots it leads: uploading: nobody listens"
-    await until(lambda: told in caplog.text)
-    await until(have_moved(one, OURS))
+    warning = "because node two cannot upload the slots it leads: uploading: connection refused"
+    await until(lambda: warning in caplog.text)
+    await until(has_uploaded(one, OURS))
     assert one.cloud.figures().waiting_windows > 0
     del other.cloud._uploader._put
-    await until(have_moved(one))
+    await until(has_uploaded(one))
     assert is_there_once(place)
 
 
-async def test_only_who_uses_the_bucket_is_able_and_only_for_who_does_not(
+async def test_only_a_disconnected_node_prefers_connected_peers(
     pair: Pair, place: StorePlace
 ) -> None:
     one, other = pair
@@ -234,42 +239,42 @@ async def test_only_who_uses_the_bucket_is_able_and_only_for_who_does_not(
     assert await other.cloud.outage._poll_peers() == [ONE]
     (history,) = objects(place, "history")
     history.unlink()
-    # It has not met that yet.
+    # The peer has not noticed the missing marker yet.
     assert not one.cloud.figures().is_degraded
     assert await other.cloud.outage._poll_peers() == []
 
 
-@pytest.mark.parametrize("is_home", [True, False])
-async def test_moves_that_fail_count_against_nobody_where_the_home_has_no_contact(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch, is_home: bool
+@pytest.mark.parametrize("is_coordinator", [True, False])
+async def test_disconnected_coordinator_ignores_upload_errors_of_peers(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, is_coordinator: bool
 ) -> None:
-    asks, asked = pair if is_home else pair[::-1]
+    requester, peer = pair if is_coordinator else pair[::-1]
     monkeypatch.setattr(
-        asks.cloud.session, "_connect", AsyncMock(side_effect=StoreUnreachable("away"))
+        requester.cloud.session, "_connect", AsyncMock(side_effect=StoreUnreachable("away"))
     )
     monkeypatch.setattr(
-        asked.cloud.expediter, "handle_request", AsyncMock(return_value="recording manifests: away")
+        peer.cloud.expediter, "handle_request", AsyncMock(return_value="recording manifests: away")
     )
-    assert await asks.cloud.check_store()
-    assert await asks.cloud.outage._poll_peers() == ([TWO] if is_home else [])
-    asks.cloud.outage._healthy.nodes = frozenset({asked.node.node_id})
-    assert await asks.cloud.outage._poll_peers() == [asked.node.node_id]
+    assert await requester.cloud.check_store()
+    assert await requester.cloud.outage._poll_peers() == ([TWO] if is_coordinator else [])
+    requester.cloud.outage._healthy.nodes = frozenset({peer.node.node_id})
+    assert await requester.cloud.outage._poll_peers() == [peer.node.node_id]
 
 
-async def test_a_home_that_cannot_record_what_others_put_finds_that_it_has_no_contact(
+async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = pair
-    has_put, goes_on = halt_after_puts(other)
+    has_put, resume = halt_after_puts(other)
     one.cloud.ask()
     await has_put.wait()
-    await until(lambda: have_moved(one, OURS)() and not one.cloud._mover.is_uploading)
+    await until(lambda: has_uploaded(one, OURS)() and not one.cloud._mover.is_uploading)
     monkeypatch.setattr(
         one.cloud.session._remote, "get", AsyncMock(side_effect=StoreUnreachable("away"))
     )
     monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_ALONE_ASK_S", 0.05)
     monkeypatch.setattr("sprawl.log.cloud.outage.CLOUD_ALONE_S", 0)
     seeking = asyncio.ensure_future(one.cloud.outage.run())
-    goes_on.set()
+    resume.set()
     await until(lambda: one.cloud.outage.preferred_leaders == {TWO})
-    await ended(seeking)
+    await cancel_tasks(seeking)

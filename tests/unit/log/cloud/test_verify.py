@@ -1,4 +1,4 @@
-"""A bucket with one thing wrong at a time, and what is said of it."""
+"""Bucket verification, with one injected fault at a time."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -42,7 +42,7 @@ def verified(
     return found, faults
 
 
-def test_a_sound_bucket_has_no_faults_and_true_counts(tmp_path: Path) -> None:
+def test_intact_bucket_has_no_faults_and_correct_counts(tmp_path: Path) -> None:
     made = filled(tmp_path)
     found, faults = verified(made)
     assert faults == []
@@ -66,12 +66,12 @@ Damage = Callable[[FolderBucket, Path, Path], None]
 
 
 @pytest.mark.parametrize(
-    ("damage", "said"),
+    ("damage", "message"),
     [
-        (lambda _, data, __: data.unlink(), "named by a manifest and not there"),
+        (lambda _, data, __: data.unlink(), "has a manifest but is missing"),
         (lambda _, data, __: flip(data, 100), "bytes 4 to "),
-        (lambda _, data, __: flip(data, -20), "do not hold their checksum"),
-        (lambda _, data, __: flip(data, 0), "its SHA-256 is not the one"),
+        (lambda _, data, __: flip(data, -20), "checksum mismatch in bytes"),
+        (lambda _, data, __: flip(data, 0), "its SHA-256 does not match"),
         (
             lambda _, data, __: data.write_bytes(data.read_bytes()[:-1]),
             " bytes, its manifest says ",
@@ -87,12 +87,12 @@ Damage = Callable[[FolderBucket, Path, Path], None]
         (lambda made, *_: made.put("_sprawl/history", b"{}"), "cannot be read"),
     ],
 )
-def test_damage_is_named(tmp_path: Path, damage: Damage, said: str) -> None:
+def test_corruption_is_reported(tmp_path: Path, damage: Damage, message: str) -> None:
     made = FolderBucket(tmp_path)
     (manifest,) = made.move(segment.window(copies=300))
     damage(made, made.top / manifest.key, made.top / copy_of(manifest))
     _, faults = verified(made)
-    assert any(said in why for _, why in faults), faults
+    assert any(message in why for _, why in faults), faults
     assert {key for key, _ in faults} <= {
         manifest.key,
         copy_of(manifest),
@@ -101,7 +101,9 @@ def test_damage_is_named(tmp_path: Path, damage: Damage, said: str) -> None:
     }
 
 
-def test_pieces_of_any_size_give_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunk_size_does_not_change_the_result(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     made = FolderBucket(tmp_path)
     (manifest,) = made.move(segment.window(copies=300))
     flip(made.top / manifest.key, 100)
@@ -111,7 +113,7 @@ def test_pieces_of_any_size_give_the_same(tmp_path: Path, monkeypatch: pytest.Mo
         assert verified(made)[1] == whole
 
 
-def test_a_build_that_was_not_put_whole_is_counted(tmp_path: Path) -> None:
+def test_incomplete_build_is_counted(tmp_path: Path) -> None:
     made = filled(tmp_path)
     for path in (*made.top.glob("_sprawl/*/*/*"), *made.top.glob("data/*/*")):
         if path.parent.parent.name == "topics" or "-0001" in path.name:
@@ -121,21 +123,21 @@ def test_a_build_that_was_not_put_whole_is_counted(tmp_path: Path) -> None:
     assert (found.unfinished_builds, found.unnamed_objects, found.removed_segments) == (2, 0, 0)
 
 
-def test_a_segment_of_a_whole_build_may_be_gone_with_its_manifest(tmp_path: Path) -> None:
+def test_segment_may_be_deleted_only_together_with_its_manifest(tmp_path: Path) -> None:
     made = filled(tmp_path)
     (part,) = made.top.glob("_sprawl/manifest/*/*-0001")
     (data,) = made.top.glob("data/*/*-0001.parquet")
     part.unlink()
     _, faults = verified(made)
     key = data.relative_to(made.top).as_posix()
-    assert faults == [(key, "its build is whole, and it has no manifest")]
+    assert faults == [(key, "its build is complete, but it has no manifest")]
     data.unlink()
     found, faults = verified(made)
     assert faults == []
     assert (found.removed_segments, found.unfinished_builds) == (1, 0)
 
 
-def test_objects_of_a_move_that_goes_on_are_counted(tmp_path: Path) -> None:
+def test_objects_of_a_running_upload_are_counted(tmp_path: Path) -> None:
     made = filled(tmp_path)
     made.put(f"data/day=2026-01-01/{'a' * 32}-0000.parquet", b"half")
     made.put("data/readme.txt", b"not ours")
@@ -143,8 +145,8 @@ def test_objects_of_a_move_that_goes_on_are_counted(tmp_path: Path) -> None:
     assert (found.unnamed_objects, faults) == (2, [])
 
 
-class Meanwhile(FolderStore):
-    """A store of which the node does something once ``place`` was listed or read."""
+class RacingStore(FolderStore):
+    """A store that calls ``act`` once, after the key or prefix ``place`` is read or listed."""
 
     def __init__(self, made: FolderBucket, place: str, act: Callable[[], object]) -> None:
         super().__init__(parse_place(made.endpoint, bucket=made.name, region=""))
@@ -155,17 +157,17 @@ class Meanwhile(FolderStore):
         self, prefix: str, deadline: Deadline, *, after: str = "", limit: int = 1_000
     ) -> Sequence[ObjectInfo]:
         found = super().page(prefix, deadline, after=after, limit=limit)
-        self._answered(prefix)
+        self._after_response(prefix)
         return found
 
     def get(
         self, key: str, deadline: Deadline, *, start: int = 0, length: int | None = None
     ) -> bytes:
         found = super().get(key, deadline, start=start, length=length)
-        self._answered(key)
+        self._after_response(key)
         return found
 
-    def _answered(self, place: str) -> None:
+    def _after_response(self, place: str) -> None:
         if self._act and place.endswith(self._place):
             self._act()
             self._act = None
@@ -175,18 +177,18 @@ LISTS = ["_sprawl/manifest/", "_sprawl/topics/", "data/"]
 
 
 @pytest.mark.parametrize("listed", LISTS)
-def test_a_move_that_ends_meanwhile_is_no_fault(tmp_path: Path, listed: str) -> None:
+def test_concurrent_upload_is_not_a_fault(tmp_path: Path, listed: str) -> None:
     made = FolderBucket(tmp_path)
     made.move(segment.window())
     later = segment.window(start=6, step_ns=DAY_NS // 5)
-    found, faults = verified(made, Meanwhile(made, listed, lambda: made.move(later)))
+    found, faults = verified(made, RacingStore(made, listed, lambda: made.move(later)))
     assert faults == []
     assert (found.manifests, found.builds) == (1, 1)
     assert verified(made)[0].manifests == 3
 
 
 @pytest.mark.parametrize("seen", [*LISTS, "-0001"])
-def test_a_segment_that_the_node_removes_meanwhile_is_no_fault(tmp_path: Path, seen: str) -> None:
+def test_concurrent_deletion_is_not_a_fault(tmp_path: Path, seen: str) -> None:
     made = filled(tmp_path)
     (data,) = made.top.glob("data/*/*-0001.parquet")
     (copy,) = made.top.glob("_sprawl/manifest/*/*-0001")
@@ -195,52 +197,50 @@ def test_a_segment_that_the_node_removes_meanwhile_is_no_fault(tmp_path: Path, s
         data.unlink()
         copy.unlink()
 
-    assert verified(made, Meanwhile(made, seen, remove))[1] == []
+    assert verified(made, RacingStore(made, seen, remove))[1] == []
 
 
-def test_offsets_that_are_there_twice_are_named(tmp_path: Path) -> None:
+def test_duplicate_offsets_are_reported(tmp_path: Path) -> None:
     made = filled(tmp_path)
-    # The same offsets in another build: its slots went on, its partitions did not.
+    # Another build with different slot sequences repeats the same offsets.
     made.move(segment.window(count=8))
     _, faults = verified(made)
     assert {why.split(" of partition ")[0] for _, why in faults} == {"offset 10", "offset 19"}
-    assert all(" is in _sprawl/manifest/" in why for _, why in faults)
+    assert all(" is also in _sprawl/manifest/" in why for _, why in faults)
 
 
-def test_a_topic_without_a_configuration_is_named(tmp_path: Path) -> None:
+def test_topic_without_a_configuration_is_reported(tmp_path: Path) -> None:
     made = FolderBucket(tmp_path)
     made.move(segment.window(), {7: topic_record("größe")})
     _, faults = verified(made)
-    said = "no copy of topic configurations has topic id "
-    assert [why for _, why in faults] == [said + ids.topic_id_text(0x0123456789ABCDEF)]
+    message = "the bucket has no configuration for topic id "
+    assert [why for _, why in faults] == [message + ids.topic_id_text(0x0123456789ABCDEF)]
 
 
 @pytest.mark.parametrize("cut", [1, 3, -1])
-def test_a_copy_of_configurations_that_is_cut_short_is_named(tmp_path: Path, cut: int) -> None:
+def test_truncated_topic_configurations_are_reported(tmp_path: Path, cut: int) -> None:
     made = FolderBucket(tmp_path)
     made.put(
         "_sprawl/topics/day=2026-01-01/" + "a" * 32, topics_copy({7: topic_record("größe")})[:cut]
     )
     _, faults = verified(made)
-    assert [" end inside of one at byte 0" in why for _, why in faults] == [True]
+    assert ["truncated value at byte 0 " in why for _, why in faults] == [True]
 
 
-def test_what_is_not_ours_is_left_alone(tmp_path: Path) -> None:
+def test_foreign_objects_are_ignored(tmp_path: Path) -> None:
     made = filled(tmp_path)
     made.put("_sprawl/manifest/readme.txt", b"not ours")
     assert verified(made)[1] == []
 
 
-def test_a_manifest_too_large_to_be_one_is_not_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_oversized_manifest_is_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made = filled(tmp_path)
     monkeypatch.setattr(module, "MANIFEST_BYTES_MAX", 100)
     _, faults = verified(made)
     assert {why.partition(" bytes ")[2] for _, why in faults} >= {"exceed 100"}
 
 
-def test_clusters_of_a_bucket_are_told_apart(tmp_path: Path) -> None:
+def test_cluster_selection_in_a_shared_bucket(tmp_path: Path) -> None:
     made, clock = filled(tmp_path), SystemClock()
     store = store_of(made)
     assert list(clusters(store, clock)) == [CLUSTER]
@@ -250,11 +250,11 @@ def test_clusters_of_a_bucket_are_told_apart(tmp_path: Path) -> None:
     FolderBucket(tmp_path, cluster_id=FIRST)
     assert list(clusters(store, clock)) == [FIRST, CLUSTER, OTHER]
     assert choose_cluster(store, clock, CLUSTER, "s3://x") == CLUSTER
-    with pytest.raises(StoreRefused, match=r"has 3 clusters, name one of them: 0+, 7c0ffee0+, f+$"):
+    with pytest.raises(StoreRefused, match=r"has 3 clusters; specify one of: 0+, 7c0ffee0+, f+$"):
         choose_cluster(store, clock, "", "s3://x")
-    with pytest.raises(StoreRefused, match=r"s3://x has no cluster nobody; it has 0+, 7c0ffee"):
-        choose_cluster(store, clock, "nobody", "s3://x")
+    with pytest.raises(StoreRefused, match=r"s3://x has no cluster unknown; it has 0+, 7c0ffee"):
+        choose_cluster(store, clock, "unknown", "s3://x")
     empty = FolderStore(parse_place(made.endpoint, bucket="empty", region=""))
-    with pytest.raises(StoreRefused, match="nothing lies below sprawl/"):
+    with pytest.raises(StoreRefused, match="no objects found under sprawl/"):
         choose_cluster(empty, clock, "", "s3://x")
     assert not (tmp_path / "empty").exists()
