@@ -224,7 +224,7 @@ def test_a_bad_setting_is_one_line_and_the_usage_with_2(
         (
             ["-s3Bucket=No"],
             {"SPRAWL_STORAGE_CLOUD_ENABLED": "true", "MINIO_ENDPOINT": "file:///nowhere"},
-            "bucket 'No': 3 to 63 lowercase letters",
+            "invalid bucket 'No': use 3 to 63 lowercase letters",
         ),
     ],
 )
