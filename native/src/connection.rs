@@ -51,10 +51,10 @@ impl Connection {
         let mut out = std::mem::take(&mut inner.out);
         let mut connection = self.lock();
         let step = work(&mut inner.edge, &mut connection, &mut out);
-        let has_begun = connection.inside() != edge::Inside::Nothing;
+        let has_begun = connection.inside() != edge::RequestPhase::Nothing;
         let holds = connection.holds();
         let awaits_leader = connection.awaits_leader();
-        let away = connection.take_away();
+        let away = connection.take_forwarded();
         drop(connection);
         inner.out = out;
         let bytes = inner.take_out(py);
@@ -123,7 +123,7 @@ impl Connection {
     }
 
     fn answered<'py>(&self, py: Python<'py>, data: &[u8], now_ns: i64) -> PyResult<Bound<'py, PyAny>> {
-        self.run(py, |edge, connection, out| edge.answered(connection, data, now_ns, out))
+        self.run(py, |edge, connection, out| edge.receive_upstream(connection, data, now_ns, out))
     }
 
     fn lost<'py>(&self, py: Python<'py>, unseen: u64, now_ns: i64) -> PyResult<Bound<'py, PyAny>> {
@@ -149,7 +149,7 @@ impl Connection {
     fn part<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
-        inner.edge.part(&mut self.lock(), &mut out);
+        inner.edge.end_for_shutdown(&mut self.lock(), &mut out);
         inner.out = out;
         inner.take_out(py)
     }
@@ -165,7 +165,7 @@ impl Connection {
 
     #[getter]
     fn is_away(&self) -> bool {
-        self.lock().is_away()
+        self.lock().is_forwarding()
     }
 
     #[getter]
@@ -263,14 +263,14 @@ impl Split {
 impl Split {
     fn take_requests<'py>(&self, py: Python<'py>) -> Vec<(&str, Bound<'py, PyBytes>)> {
         let mut inner = self.lock();
-        let shares = inner.shares.iter_mut();
-        shares
+        let sub_requests = inner.sub_requests.iter_mut();
+        sub_requests
             .map(|share| (&*self.members[usize::from(share.member)], PyBytes::new(py, &share.take_request())))
             .collect()
     }
 
     fn answered(&self, share: usize, data: &[u8]) -> bool {
-        self.lock().answered(share, data)
+        self.lock().receive_upstream(share, data)
     }
 
     fn lost(&self, share: usize, unseen: usize) {
@@ -288,6 +288,6 @@ impl Split {
     }
 
     fn answer<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        PyBytes::new(py, &self.lock().answer())
+        PyBytes::new(py, &self.lock().response())
     }
 }

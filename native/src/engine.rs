@@ -17,7 +17,7 @@ use sprawl_core::edge::admission::{Address, Admission};
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::fetch::Fetch;
 use sprawl_core::edge::lookup::Lookup;
-use sprawl_core::edge::{Asked, Edge, Waiting};
+use sprawl_core::edge::{Edge, PendingRead, PublishOptions};
 use sprawl_core::http::response;
 use sprawl_core::ids;
 use sprawl_core::log::durable::{Level, Room};
@@ -163,7 +163,7 @@ impl Engine {
 
     fn expect_answers(&self, nodes: Vec<(String, u64)>) {
         let nodes = nodes.into_iter().map(|(id, answer_ns)| (id.into_boxed_str(), answer_ns)).collect();
-        self.lock().edge.expect_answers(nodes);
+        self.lock().edge.set_peer_latencies(nodes);
     }
 
     #[getter]
@@ -198,7 +198,7 @@ impl Engine {
             let reader = fetch.reader(&mut self.lock().edge.log, topic, form)?;
             let connection = response::Connection::Implied;
             let wait_until_ns = now_ns;
-            Ok(Waiting {
+            Ok(PendingRead {
                 reader,
                 streams: true,
                 is_chunked: false,
@@ -753,7 +753,7 @@ impl Engine {
         let mut inner = self.lock();
         let mut out = std::mem::take(&mut inner.out);
         let from = address.map(Address::parse);
-        inner.edge.publish_line(topic, line, &Asked::default(), from, now_ns, &mut out);
+        inner.edge.publish_line(topic, line, &PublishOptions::default(), from, now_ns, &mut out);
         inner.out = out;
         let mark = inner.edge.take_hold();
         (inner.take_out(py).expect("a line has a result"), mark)
@@ -1007,7 +1007,7 @@ impl Engine {
             ("publish_requests", stats.publish_requests),
             ("fetch_requests", stats.fetch_requests),
             ("cold_requests", stats.cold_requests),
-            ("refused_requests", stats.refused_requests),
+            ("refused_requests", stats.rejected_requests),
             ("malformed_requests", stats.malformed_requests),
             ("limited_publishes", stats.limited_publishes),
             ("forwarded_requests", stats.forwarded_requests),
@@ -1033,7 +1033,7 @@ impl Engine {
             ("dedup_keys", log.keys().len() as u64),
             ("buffered_bytes", inner.edge.buffered() as u64),
             ("unsent_bytes", inner.edge.unsent.used()),
-            ("held_answers_bytes", inner.edge.held_answers() as u64),
+            ("held_answers_bytes", inner.edge.held_response_bytes() as u64),
             ("moved_messages", log.moved_records()),
             ("cold_messages", log.cold_records()),
             ("unsynced_messages", log.unsynced_records()),

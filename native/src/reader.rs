@@ -7,7 +7,7 @@ use pyo3::types::PyBytes;
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::page::{self, Want};
 use sprawl_core::edge::reader::Pulled;
-use sprawl_core::edge::{Edge, Progress, Waiting};
+use sprawl_core::edge::{Edge, PendingRead, Progress};
 use sprawl_core::http::response;
 use sprawl_core::problem::{Code, Problem};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ pub fn want_tuple(want: &Want) -> WantTuple {
 }
 
 struct State {
-    waiting: Waiting,
+    waiting: PendingRead,
     pulled: Pulled,
 }
 
@@ -36,7 +36,7 @@ pub struct Reader {
 
 fn pull_into(
     edge: &mut Edge,
-    waiting: &mut Waiting,
+    waiting: &mut PendingRead,
     bytes_max: usize,
     messages_max: u64,
     now_ns: i64,
@@ -70,7 +70,7 @@ fn pull_into(
 }
 
 impl Reader {
-    pub fn new(engine: Arc<EngineState>, waiting: Waiting) -> Self {
+    pub fn new(engine: Arc<EngineState>, waiting: PendingRead) -> Self {
         Self { engine, inner: Mutex::new(State { waiting, pulled: Pulled::default() }) }
     }
 
@@ -152,8 +152,8 @@ impl Reader {
         let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         let State { waiting, pulled } = &mut *self.lock();
-        let progress = inner.edge.answer_fetch(waiting, now_ns, is_due, &mut out);
-        pulled.more = progress == Progress::Looks;
+        let progress = inner.edge.poll_read(waiting, now_ns, is_due, &mut out);
+        pulled.more = progress == Progress::Scanning;
         inner.edge.stats.bytes_out += out.len() as u64;
         inner.out = out;
         inner.take_out(py)
@@ -163,7 +163,7 @@ impl Reader {
         let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);
         let problem = Problem::new(Code::Busy, "the disk or cloud tier is temporarily unreadable");
-        inner.edge.refuse_fetch(&self.lock().waiting, &problem, now_ns, &mut out);
+        inner.edge.fail_read(&self.lock().waiting, &problem, now_ns, &mut out);
         inner.edge.stats.bytes_out += out.len() as u64;
         inner.out = out;
         inner.take_out(py)

@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::ops::ControlFlow;
 
 use criterion::{criterion_group, criterion_main, Criterion, Throughput};
-use sprawl_core::http::response::{self, Connection, Refusal};
+use sprawl_core::http::response::{self, Connection, ErrorContext};
 use sprawl_core::http::{chunked, head, query};
 use sprawl_core::json::{publish, write_string};
 use sprawl_core::problem::{Code, Problem};
@@ -47,7 +47,7 @@ fn bodies(criterion: &mut Criterion) {
     let alias = format!("{{\"topic\":\"bench\",\"payload\":\"{payload}\"}}");
     let chunks = format!("1000\r\n{}\r\n", "x".repeat(0x1000)).repeat(16) + "0\r\n\r\n";
     group.bench_function("alias", |bencher| {
-        bencher.iter(|| publish::parse_alias(black_box(alias.as_bytes())));
+        bencher.iter(|| publish::parse_legacy(black_box(alias.as_bytes())));
     });
     group.bench_function("ndjson_line", |bencher| {
         bencher.iter(|| publish::parse_item(black_box(message.as_bytes()), true));
@@ -88,7 +88,7 @@ fn answers(criterion: &mut Criterion) {
     group.bench_function("problem", |bencher| {
         bencher.iter(|| {
             out.clear();
-            response::problem(&mut out, black_box(&problem), &Refusal::closing(DATE));
+            response::problem(&mut out, black_box(&problem), &ErrorContext::closing(DATE));
         });
     });
     group.finish();

@@ -123,14 +123,14 @@ fn held_responses_use_bounded_memory() {
     let topic = "t".repeat(249); // each receipt names it
     let (mut request, mut out) = (raw(&topic), Vec::new());
     let mut waiting = Vec::new();
-    while edge.held_answers() < HELD_ANSWERS_BYTES_MAX {
+    while edge.held_response_bytes() < HELD_ANSWERS_BYTES_MAX {
         let mut connection = Connection::new(waiting.len() as u64, true);
         assert!(matches!(edge.receive(&mut connection, &request, NOW, &mut out), Step::More));
         request = batch(&topic, 10_000);
         assert!(out.is_empty() && connection.holds());
         waiting.push(connection);
     }
-    let (stored, held) = (edge.log.counters().records, edge.held_answers());
+    let (stored, held) = (edge.log.counters().records, edge.held_response_bytes());
     // A new connection is rejected. One with held responses is paused.
     let mut newest = Connection::new(1_000, true);
     let (status, head, _) = call(&mut edge, &mut newest, &raw(&topic), NOW);
@@ -138,7 +138,7 @@ fn held_responses_use_bounded_memory() {
     assert!(head.contains("RateLimit-Policy: \"answers\";q=67108864;qu=\"content-bytes\"\r\n"), "{head}");
     edge.receive(&mut waiting[0], &raw(&topic), NOW, &mut out);
     assert!(out.is_empty());
-    assert_eq!((edge.log.counters().records, edge.held_answers()), (stored, held));
+    assert_eq!((edge.log.counters().records, edge.held_response_bytes()), (stored, held));
     // The sync releases the held responses, and then the paused request is served.
     sync(&mut edge);
     for connection in waiting.iter_mut().rev() {
@@ -150,7 +150,7 @@ fn held_responses_use_bounded_memory() {
     assert!(waiting[0].holds());
     // Closing a connection returns its budget.
     edge.forget(&mut waiting[0]);
-    assert_eq!(edge.held_answers(), 0);
+    assert_eq!(edge.held_response_bytes(), 0);
     edge.receive(&mut newest, &raw(&topic), NOW, &mut out);
     assert!(newest.holds());
 }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use serde_json::Value;
 use sprawl_core::batch::{self, Builder, Codec, Record};
-use sprawl_core::edge::{Connection, Edge, Inside, Progress, Step, Waiting};
+use sprawl_core::edge::{Connection, Edge, PendingRead, Progress, RequestPhase, Step};
 use sprawl_core::http::chunked::Decoder;
 use sprawl_core::limits::{READ_LOOK_BYTES_MAX, READ_TOPICS_MAX, UNSENT_BYTES_MAX};
 use sprawl_core::log::topics::Config;
@@ -121,7 +121,7 @@ impl Client {
         response
     }
 
-    fn stream(&mut self, target: &str, accept: &str) -> (Vec<u8>, Box<Waiting>) {
+    fn stream(&mut self, target: &str, accept: &str) -> (Vec<u8>, Box<PendingRead>) {
         let request = format!("GET /v1/topics/{target} HTTP/1.1\r\nHost: h\r\nAccept: {accept}\r\n\r\n");
         match self.send(request.as_bytes()) {
             (head, Step::Stream(waiting)) => (head, waiting),
@@ -129,7 +129,7 @@ impl Client {
         }
     }
 
-    fn pull(&mut self, waiting: &mut Waiting, bytes_max: usize) -> (String, bool, bool) {
+    fn pull(&mut self, waiting: &mut PendingRead, bytes_max: usize) -> (String, bool, bool) {
         let mut out = Vec::new();
         let pulled = self.edge.pull(&mut waiting.reader, bytes_max, u64::MAX, self.now_ns, &mut out);
         (String::from_utf8(out).unwrap(), pulled.more, pulled.ended)
@@ -215,8 +215,8 @@ fn transcript<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                     all.extend(body);
                 }
                 Step::Wait(mut waiting, until_ns) => {
-                    let done = client.edge.answer_fetch(&mut waiting, until_ns, true, &mut all);
-                    assert_eq!(done, Progress::Answered);
+                    let done = client.edge.poll_read(&mut waiting, until_ns, true, &mut all);
+                    assert_eq!(done, Progress::Complete);
                 }
                 Step::Stream(_) | Step::Split(_) => panic!("unexpected stream or split"),
             }
@@ -387,7 +387,7 @@ fn continue_is_sent_once_and_only_when_the_body_is_missing() {
     assert!(out.is_empty());
     let (out, _) = client.send(&head[head.len() - 2..]);
     assert_eq!(out, b"HTTP/1.1 100 Continue\r\n\r\n");
-    assert_eq!(client.connection.inside(), Inside::Body);
+    assert_eq!(client.connection.inside(), RequestPhase::Body);
     assert!(client.send(b"bo").0.is_empty());
     assert_eq!(client.call(b"dy").status, 201);
     // If the body never arrives, the timeout closes the connection and frees its buffer.
@@ -398,7 +398,7 @@ fn continue_is_sent_once_and_only_when_the_body_is_missing() {
     let response = &responses(&out)[0];
     assert_eq!((response.status, response.code().as_str()), (408, "request_timeout"));
     assert!(response.head.contains("Connection: close"));
-    assert_eq!((client.edge.buffered(), client.connection.inside()), (0, Inside::Nothing));
+    assert_eq!((client.edge.buffered(), client.connection.inside()), (0, RequestPhase::Nothing));
 }
 
 #[test]
@@ -608,13 +608,13 @@ fn a_long_poll_completes_when_a_message_arrives() {
     let (out, step) = client.send(b"GET /v1/topics/t/messages?from=latest HTTP/1.1\r\nHost: h\r\n\r\n");
     let Step::Wait(mut waiting, until_ns) = step else { panic!("expected a long poll") };
     assert_eq!((out.len(), until_ns), (0, NOW + 30 * SECOND));
-    let progress = client.edge.answer_fetch(&mut waiting, NOW, false, &mut Vec::new());
-    assert_eq!(progress, Progress::Waits);
+    let progress = client.edge.poll_read(&mut waiting, NOW, false, &mut Vec::new());
+    assert_eq!(progress, Progress::Waiting);
     let mut other = Connection::new(2, true);
     let mut out = Vec::new();
     client.edge.receive(&mut other, &post("t", "", b"1"), NOW, &mut out);
     let mut out = Vec::new();
-    client.edge.answer_fetch(&mut waiting, NOW, false, &mut out);
+    client.edge.poll_read(&mut waiting, NOW, false, &mut out);
     assert_eq!(responses(&out)[0].offsets(), [1]);
 }
 
@@ -633,11 +633,11 @@ fn a_filtered_long_poll_scans_each_message_once() {
     };
     publish(&mut client, "other");
     let mut out = Vec::new();
-    let progress = client.edge.answer_fetch(&mut waiting, NOW + SECOND, false, &mut out);
-    assert_eq!((progress, out.len(), waiting.reader.places()[0].next), (Progress::Waits, 0, 2));
+    let progress = client.edge.poll_read(&mut waiting, NOW + SECOND, false, &mut out);
+    assert_eq!((progress, out.len(), waiting.reader.places()[0].next), (Progress::Waiting, 0, 2));
     publish(&mut client, "k");
-    let progress = client.edge.answer_fetch(&mut waiting, NOW + SECOND, false, &mut out);
-    assert_eq!((progress, responses(&out)[0].offsets()), (Progress::Answered, vec![2]));
+    let progress = client.edge.poll_read(&mut waiting, NOW + SECOND, false, &mut out);
+    assert_eq!((progress, responses(&out)[0].offsets()), (Progress::Complete, vec![2]));
 }
 
 #[test]
@@ -647,7 +647,7 @@ fn an_expired_filtered_long_poll_returns_an_advanced_cursor() {
     let request = b"GET /v1/topics/t/messages?key=k&wait=5 HTTP/1.1\r\nHost: h\r\n\r\n";
     let Step::Wait(mut waiting, until_ns) = client.send(request).1 else { panic!("expected a long poll") };
     let mut out = Vec::new();
-    assert_eq!(client.edge.answer_fetch(&mut waiting, until_ns, true, &mut out), Progress::Answered);
+    assert_eq!(client.edge.poll_read(&mut waiting, until_ns, true, &mut out), Progress::Complete);
     let response = responses(&out).remove(0).json();
     assert_eq!(
         (response["messages"].as_array().unwrap().len(), &response["up_to_date"]),
@@ -698,7 +698,7 @@ fn a_page_read_scans_in_steps_until_it_matches() {
     let Step::Wait(mut waiting, until_ns) = step else { panic!("expected a continued scan") };
     assert_eq!((out.len(), until_ns), (0, NOW + SECOND));
     let mut turns = 0;
-    while client.edge.answer_fetch(&mut waiting, NOW, false, &mut out) == Progress::Looks {
+    while client.edge.poll_read(&mut waiting, NOW, false, &mut out) == Progress::Scanning {
         assert_eq!(out.len(), 0);
         turns += 1;
     }
@@ -711,7 +711,7 @@ fn a_page_read_scans_in_steps_until_it_matches() {
         panic!("expected a continued scan")
     };
     out.clear();
-    while client.edge.answer_fetch(&mut waiting, NOW, false, &mut out) == Progress::Looks {}
+    while client.edge.poll_read(&mut waiting, NOW, false, &mut out) == Progress::Scanning {}
     let response = responses(&out).remove(0);
     assert_eq!((response.offsets().len(), &response.json()["up_to_date"]), (0, &Value::from(true)));
 }
@@ -863,7 +863,7 @@ fn eviction_is_never_silent() {
         text.contains("event: gap\ndata: {\"partition\":0,\"from\":1,\"to\":2,\"reason\":\"retention\"}\n\n")
     );
     let mut out = Vec::new();
-    client.edge.answer_fetch(&mut waiting, NOW, false, &mut out);
+    client.edge.poll_read(&mut waiting, NOW, false, &mut out);
     assert_eq!(responses(&out)[0].status, 410);
 }
 
@@ -889,7 +889,7 @@ fn a_read_without_an_offset_skips_evicted_messages() {
             overrun(&mut client);
             client.post("t", "Sprawl-Key: k\r\n", b"2");
             let mut out = Vec::new();
-            client.edge.answer_fetch(&mut waiting, client.now_ns, false, &mut out);
+            client.edge.poll_read(&mut waiting, client.now_ns, false, &mut out);
             let response = &responses(&out)[0];
             assert_eq!(response.status, status, "{query}");
             if (status, accept) == (200, "application/json") {

@@ -85,7 +85,7 @@ impl Pair {
 
     fn forwarded(&mut self) -> String {
         self.client
-            .take_away()
+            .take_forwarded()
             .map(|(member, bytes)| (assert_eq!(member, 1), text(bytes)).1)
             .unwrap_or_default()
     }
@@ -97,9 +97,9 @@ impl Pair {
         out
     }
 
-    fn answered(&mut self, data: &[u8]) -> String {
+    fn receive_upstream(&mut self, data: &[u8]) -> String {
         let mut out = Vec::new();
-        let step = self.a.answered(&mut self.client, data, NOW, &mut out);
+        let step = self.a.receive_upstream(&mut self.client, data, NOW, &mut out);
         assert!(matches!(step, Step::More), "{step:?}");
         text(out)
     }
@@ -113,7 +113,7 @@ impl Pair {
     /// Delivers `response`, then fails the upstream. Returns the client's bytes and the resume
     /// request.
     fn fail_over(&mut self, response: &str) -> (String, String) {
-        let seen = self.answered(response.as_bytes());
+        let seen = self.receive_upstream(response.as_bytes());
         let (step, more) = self.lost(0);
         assert!(matches!(step, Step::More) && more.is_empty() && self.client.awaits_leader());
         (seen, self.resume_request())
@@ -186,7 +186,10 @@ fn only_remote_requests_are_forwarded_and_they_are_unchanged() {
         format!("PUT /v1/topics/{other} HTTP/1.1\r\nHost: n\r\nContent-Length: 2\r\n\r\n{{}}"),
     ] {
         assert_eq!(pair.send(&request), (String::new(), request.clone()));
-        assert_eq!(pair.answered(b"HTTP/1.1 204 No Content\r\n\r\n"), "HTTP/1.1 204 No Content\r\n\r\n");
+        assert_eq!(
+            pair.receive_upstream(b"HTTP/1.1 204 No Content\r\n\r\n"),
+            "HTTP/1.1 204 No Content\r\n\r\n"
+        );
     }
     assert_eq!(pair.a.log.topics().live(), 1);
     assert_eq!((pair.a.stats.forwarded_requests, pair.a.stats.forwarded_publishes), (7, 2));
@@ -195,7 +198,7 @@ fn only_remote_requests_are_forwarded_and_they_are_unchanged() {
 #[test]
 fn cluster_wide_requests_go_to_the_coordinator() {
     let mut edge = edge("b", 2, &table(None));
-    for (method, path, is_away) in [
+    for (method, path, is_forwarded) in [
         ("GET", "/v1/topics", true),
         ("GET", "/topics/", true),
         ("GET", "/v1/topics/orders.*/messages?wait=1", true),
@@ -215,8 +218,8 @@ fn cluster_wide_requests_go_to_the_coordinator() {
         let mut client = Connection::new(1, true);
         let request = format!("{method} {path} HTTP/1.1\r\nHost: n\r\n\r\n");
         edge.receive(&mut client, request.as_bytes(), NOW, &mut Vec::new());
-        let expected = is_away.then_some((0, request));
-        let forwarded = client.take_away().map(|(member, bytes)| (member, text(bytes)));
+        let expected = is_forwarded.then_some((0, request));
+        let forwarded = client.take_forwarded().map(|(member, bytes)| (member, text(bytes)));
         assert_eq!(forwarded, expected, "{method} {path}");
     }
 }
@@ -235,7 +238,7 @@ fn routing_of(edge: &mut Edge, line: &str, body: &str) -> Routing {
     let step = edge.receive(&mut client, request.as_bytes(), NOW, &mut Vec::new());
     match step {
         Step::Cold(_) => Routing::Served,
-        _ => client.take_away().map_or(Routing::Waits, |(member, _)| Routing::To(member)),
+        _ => client.take_forwarded().map_or(Routing::Waits, |(member, _)| Routing::To(member)),
     }
 }
 
@@ -301,7 +304,7 @@ fn legacy_topic_details_are_routed_to_the_coordinator() {
     let call = |edge: &mut Edge, path: &str, hops: u8| {
         let mut client = Connection::new(1, true).forwarded(hops);
         edge.receive(&mut client, get(path).as_bytes(), NOW, &mut Vec::new());
-        client.take_away().map(|(member, _)| member)
+        client.take_forwarded().map(|(member, _)| member)
     };
     let (mut coordinator, mut other) = (edge("a", 1, &table(None)), edge("b", 2, &table(None)));
     for topic in [&first, &second] {
@@ -375,10 +378,10 @@ fn responses_are_in_request_order() {
     assert_eq!((response.as_str(), forwarded.as_str()), ("", requests[..2].concat().as_str()));
     let responses = pair.at_b(&forwarded);
     let (head, tail) = responses.split_at(responses.len() - 3);
-    let seen = pair.answered(head);
+    let seen = pair.receive_upstream(head);
     assert_eq!(seen.matches("HTTP/1.1 201").count(), 2);
     assert_eq!((pair.a.log.topics().live(), pair.forwarded().as_str()), (0, ""));
-    let seen = seen + &pair.answered(tail);
+    let seen = seen + &pair.receive_upstream(tail);
     let order: Vec<_> = seen.match_indices("\"topic\":\"").map(|(at, m)| &seen[at + m.len()..]).collect();
     assert!(order[0].starts_with(&first) && order[1].starts_with(&second) && order[2].starts_with(&own));
     assert_eq!(pair.forwarded(), requests[3]);
@@ -398,7 +401,7 @@ fn a_chunked_body_is_forwarded_whole_and_interim_responses_are_dropped() {
     let mut response = pair.at_b(&head);
     response.extend(pair.at_b(&forwarded[head.len()..]));
     assert!(response.starts_with(b"HTTP/1.1 100"));
-    assert_eq!(status(&pair.answered(&response)), "201");
+    assert_eq!(status(&pair.receive_upstream(&response)), "201");
 }
 
 #[test]
@@ -414,10 +417,10 @@ fn an_ndjson_stream_is_relayed() {
         let (_, forwarded) = pair.send(&piece);
         assert_eq!(forwarded, piece);
         let response = pair.at_b(&forwarded);
-        seen += &pair.answered(&response);
+        seen += &pair.receive_upstream(&response);
     }
     assert!(seen.contains("\"offset\":0") && seen.ends_with("0\r\n\r\n"), "{seen}");
-    assert!(!pair.client.is_away());
+    assert!(!pair.client.is_forwarding());
 }
 
 #[test]
@@ -431,7 +434,7 @@ fn a_publish_is_rejected_at_the_hop_limit() {
         let mut connection = Connection::new(1, true).forwarded(hops);
         let mut out = Vec::new();
         edge.receive(&mut connection, publish(&topic, "x").as_bytes(), NOW, &mut out);
-        assert_eq!(connection.take_away().is_some(), passes);
+        assert_eq!(connection.take_forwarded().is_some(), passes);
         assert_eq!(edge.stats.misrouted_requests, u64::from(!passes));
         assert_eq!(connection.awaits_leader(), !passes);
         edge.release(&mut connection, NOW + LEADER_WAIT_NS, &mut out);
@@ -464,7 +467,7 @@ fn a_rejected_websocket_handshake_closes_the_connection() {
     let rejection = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
     let mut out = Vec::new();
     // Otherwise the next request would be tunnelled as frames and its response dropped.
-    let step = pair.a.answered(&mut pair.client, rejection, NOW, &mut out);
+    let step = pair.a.receive_upstream(&mut pair.client, rejection, NOW, &mut out);
     assert!(matches!(step, Step::Close) && out == rejection, "{step:?}");
 }
 
@@ -568,7 +571,7 @@ fn a_forwarded_publish_waits_for_topic_metadata() {
         // If no metadata arrives, the request was misrouted and goes to the leader of partition 0.
         edge.release(&mut connection, NOW + LEADER_WAIT_NS, &mut out);
         assert_eq!(
-            (status(&text(out)), connection.take_away().is_some()),
+            (status(&text(out)), connection.take_forwarded().is_some()),
             (if comes { "201" } else { "" }, !comes)
         );
     }
@@ -621,7 +624,7 @@ fn upstream_loss_reports_whether_a_publish_may_be_stored() {
     // The response had begun, so no error can be sent.
     let mut pair = Pair::new();
     pair.send(&first);
-    pair.answered(b"HTTP/1.1 201 Created\r\nContent-Length: 9\r\n\r\nx");
+    pair.receive_upstream(b"HTTP/1.1 201 Created\r\nContent-Length: 9\r\n\r\nx");
     let (step, seen) = pair.lost(0);
     assert!(matches!(step, Step::Close) && seen.is_empty());
 }
@@ -668,7 +671,7 @@ fn malformed_input_is_rejected_after_earlier_responses() {
     assert_eq!((seen.as_str(), &forwarded), ("", &request));
     let response = pair.at_b(&forwarded);
     let mut out = Vec::new();
-    let step = pair.a.answered(&mut pair.client, &response, NOW, &mut out);
+    let step = pair.a.receive_upstream(&mut pair.client, &response, NOW, &mut out);
     let seen = text(out);
     assert!(matches!(step, Step::Close));
     assert!(seen.starts_with("HTTP/1.1 201") && seen.contains("HTTP/1.1 400"), "{seen}");
@@ -692,14 +695,14 @@ fn a_forwarded_pull_has_no_write_timeout() {
     let pull =
         "POST /v1/subscriptions/jobs:pull HTTP/1.1\r\nHost: n\r\nContent-Length: 14\r\n\r\n{\"wait_s\": 30}";
     edge.receive(&mut client, pull.as_bytes(), NOW, &mut Vec::new());
-    assert!(client.is_away() && !client.awaits_receipt());
+    assert!(client.is_forwarding() && !client.awaits_receipt());
 }
 
 #[test]
 fn a_forwarded_publish_times_out_with_an_unknown_outcome() {
     let mut pair = Pair::new();
     pair.send(&get(&format!("/v1/topics/{}/messages", topic(1, 0))));
-    assert!(pair.client.is_away() && !pair.client.awaits_receipt());
+    assert!(pair.client.is_forwarding() && !pair.client.awaits_receipt());
     let mut pair = Pair::new();
     pair.send(&publish(&topic(1, 0), "x"));
     assert!(pair.client.awaits_receipt());
@@ -707,7 +710,7 @@ fn a_forwarded_publish_times_out_with_an_unknown_outcome() {
     pair.a.give_up(&mut pair.client, NOW, &mut out);
     let seen = text(out);
     assert!(seen.starts_with("HTTP/1.1 504 ") && seen.contains("\"code\":\"publish_timeout\""), "{seen}");
-    assert!(seen.contains("\"outcome\":\"unknown\"") && !pair.client.is_away(), "{seen}");
+    assert!(seen.contains("\"outcome\":\"unknown\"") && !pair.client.is_forwarding(), "{seen}");
 }
 
 #[test]
@@ -725,12 +728,12 @@ fn sse_resumes_after_the_last_complete_event() {
     );
     assert!(resumed.contains(&format!("Last-Event-ID: {}\r\n", cursor(6))), "{resumed}");
     // The second response head is hidden from the client, and that upstream can also fail midway.
-    assert_eq!(pair.answered(&begin(sse, 6).as_bytes()[..60]), "");
+    assert_eq!(pair.receive_upstream(&begin(sse, 6).as_bytes()[..60]), "");
     let (_, resumed) = pair.fail_over("");
     assert!(resumed.contains(&cursor(6)), "{resumed}");
     let rest = chunk(&(begun.to_owned() + missing));
-    assert_eq!(pair.answered((begin(sse, 6) + &rest + "0\r\n\r\n").as_bytes()), rest + "0\r\n\r\n");
-    assert!(!pair.client.is_away());
+    assert_eq!(pair.receive_upstream((begin(sse, 6) + &rest + "0\r\n\r\n").as_bytes()), rest + "0\r\n\r\n");
+    assert!(!pair.client.is_forwarding());
 }
 
 #[test]
@@ -755,12 +758,12 @@ fn a_subscription_stream_resumes_with_the_same_request() {
     );
     let mut out = Vec::new();
     pair.a.receive(&mut pair.client, request.as_bytes(), NOW, &mut out);
-    assert_eq!(pair.client.take_away(), Some((0, request.clone().into_bytes())));
+    assert_eq!(pair.client.take_forwarded(), Some((0, request.clone().into_bytes())));
     let head = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n";
-    pair.answered(head.as_bytes());
+    pair.receive_upstream(head.as_bytes());
     pair.lost(0);
     pair.a.release(&mut pair.client, NOW, &mut out);
-    assert_eq!(pair.client.take_away(), Some((0, request.into_bytes())));
+    assert_eq!(pair.client.take_forwarded(), Some((0, request.into_bytes())));
 }
 
 #[test]
@@ -770,10 +773,10 @@ fn resuming_retries_a_503_and_ends_on_a_404() {
     pair.send(&stream("", sse));
     let (_, resumed) = pair.fail_over(&begin(sse, 0));
     let rejected = |status: &str| format!("HTTP/1.1 {status}\r\nContent-Length: 2\r\n\r\n{{}}");
-    assert_eq!(pair.answered(rejected("503 Service Unavailable").as_bytes()), "");
+    assert_eq!(pair.receive_upstream(rejected("503 Service Unavailable").as_bytes()), "");
     assert!(pair.client.awaits_leader());
     assert_eq!(pair.resume_request(), resumed);
-    assert_eq!(pair.answered(rejected("404 Not Found").as_bytes()), "0\r\n\r\n");
+    assert_eq!(pair.receive_upstream(rejected("404 Not Found").as_bytes()), "0\r\n\r\n");
     // The connection stays open.
     assert_eq!(pair.send(&resumed), (String::new(), resumed));
 }
@@ -784,14 +787,14 @@ fn a_stream_resumes_locally_or_times_out_without_a_leader() {
     for leader in ["a", "c"] {
         let mut pair = Pair::new();
         pair.send(&stream("", lines));
-        pair.answered(begin(lines, 0).as_bytes());
+        pair.receive_upstream(begin(lines, 0).as_bytes());
         pair.lost(0);
         let table = SlotTable::single(leader, 3).unwrap();
         let table = if leader == "a" { table } else { table.without_leaders(0..4096) };
         pair.a.log.set_slots(Arc::new(table), "a");
         let mut out = Vec::new();
         pair.a.release(&mut pair.client, NOW + LEADER_PAUSE_NS - 1, &mut out);
-        let resumed = pair.client.take_away();
+        let resumed = pair.client.take_forwarded();
         assert_eq!(resumed.map(|(member, _)| member), (leader == "a").then_some(0));
         assert_eq!(pair.client.awaits_leader(), leader == "c");
         let step = pair.a.release(&mut pair.client, NOW + LEADER_PAUSE_NS, &mut out);
@@ -804,13 +807,13 @@ fn a_truncated_large_event_is_requested_again() {
     let sse = "text/event-stream";
     let mut pair = Pair::new();
     pair.send(&stream("", sse));
-    pair.answered(begin(sse, 0).as_bytes());
+    pair.receive_upstream(begin(sse, 0).as_bytes());
     let large = event(0).replace("data: 0", &format!("data: {}", "x".repeat(2 * WRITE_BUFFER_BYTES_MAX)));
     let whole = chunk(&large);
     let (part, rest) = whole.split_at(WRITE_BUFFER_BYTES_MAX + 1_000);
     let (seen, resumed) = pair.fail_over(part);
     assert!(seen.is_empty() && resumed.contains(&cursor(0)), "{resumed}");
-    assert_eq!(pair.answered((begin(sse, 0) + part).as_bytes()), "");
+    assert_eq!(pair.receive_upstream((begin(sse, 0) + part).as_bytes()), "");
     let (seen, resumed) = pair.fail_over(&(rest.to_owned() + &chunk("id: ")));
     assert!(seen == whole && resumed.contains(&cursor(1)), "{resumed}");
 }
@@ -834,7 +837,7 @@ fn switched_with(mut pair: Pair, query: &str, cursor: &str) -> Pair {
                    Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
     pair.send(&stream(query, "*/*").replace("\r\n\r\n", &format!("\r\n{upgrade}\r\n")));
     let head = format!("{SWITCHED}{cursor}\r\n\r\n");
-    assert_eq!(pair.answered(head.as_bytes()), head);
+    assert_eq!(pair.receive_upstream(head.as_bytes()), head);
     pair
 }
 
@@ -864,7 +867,7 @@ fn batch_frame(offset: u64) -> Vec<u8> {
 
 fn raw(pair: &mut Pair, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    pair.a.answered(&mut pair.client, data, NOW, &mut out);
+    pair.a.receive_upstream(&mut pair.client, data, NOW, &mut out);
     out
 }
 
@@ -872,7 +875,7 @@ fn client_sends(pair: &mut Pair, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     pair.a.receive(&mut pair.client, data, NOW, &mut out);
     assert!(out.is_empty());
-    pair.client.take_away().map(|(_, bytes)| bytes).unwrap_or_default()
+    pair.client.take_forwarded().map(|(_, bytes)| bytes).unwrap_or_default()
 }
 
 fn frame(opcode: u8, payload: &[u8]) -> Vec<u8> {
@@ -919,7 +922,7 @@ fn a_resumed_websocket_keeps_its_credit_and_fails_pending_commands() {
     );
     let head = format!("{SWITCHED}{}\r\n\r\n", cursor(8));
     assert_eq!(raw(&mut pair, &[head.as_bytes(), &message].concat()), message);
-    let (_, forwarded) = pair.client.take_away().unwrap();
+    let (_, forwarded) = pair.client.take_forwarded().unwrap();
     let credit = b"{\"credit\":{\"messages\":7}}";
     assert_eq!(
         (&forwarded[6..6 + credit.len()], &forwarded[6 + credit.len()..]),
@@ -939,7 +942,7 @@ fn an_ack_with_an_unknown_outcome_advises_a_retry() {
         let (mut edge, mut client) = (edge("b", 2, &table(None)), Connection::new(1, true));
         let mut out = Vec::new();
         edge.receive(&mut client, ack.as_bytes(), NOW, &mut out);
-        assert!(client.is_away() && out.is_empty());
+        assert!(client.is_forwarding() && out.is_empty());
         if is_silent {
             edge.give_up(&mut client, NOW, &mut out);
         } else {
@@ -954,7 +957,7 @@ fn an_ack_with_an_unknown_outcome_advises_a_retry() {
                    Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
     edge.receive(&mut client, upgrade.as_bytes(), NOW, &mut Vec::new());
     let switched = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n";
-    edge.answered(&mut client, switched, NOW, &mut Vec::new());
+    edge.receive_upstream(&mut client, switched, NOW, &mut Vec::new());
     edge.receive(&mut client, &masked(0x81, b"{\"ack\":{\"ack_ids\":[\"x\"]}}"), NOW, &mut Vec::new());
     let mut out = Vec::new();
     edge.lost(&mut client, 0, NOW, &mut out);
@@ -974,7 +977,7 @@ fn compressed_credit_is_tracked() {
     assert!(matches!(step, Step::More) && seen.is_empty());
     pair.resume_request();
     raw(&mut pair, format!("{SWITCHED}{}\r\n\r\n", cursor(5)).as_bytes());
-    assert!(pair.client.take_away().unwrap().1.ends_with(b"{\"credit\":{\"bytes\":50}}"));
+    assert!(pair.client.take_forwarded().unwrap().1.ends_with(b"{\"credit\":{\"bytes\":50}}"));
 }
 
 #[test]
@@ -1048,7 +1051,7 @@ fn a_stream_at_its_limit_ends_instead_of_resuming() {
     assert_eq!(out, frame(8, &[&1000u16.to_be_bytes()[..], b"nothing will follow"].concat()));
     let (mut pair, sse) = (Pair::new(), "text/event-stream");
     pair.send(&stream("?limit=1", sse));
-    pair.answered((begin(sse, 0) + &chunk(&event(0))).as_bytes());
+    pair.receive_upstream((begin(sse, 0) + &chunk(&event(0))).as_bytes());
     assert!(matches!(pair.lost(0), (Step::Close, end) if end == "0\r\n\r\n"));
 }
 
@@ -1114,11 +1117,11 @@ fn a_pull_is_retried_with_its_remaining_wait() {
         body.len()
     );
     edge.receive(&mut client, pull.as_bytes(), NOW, &mut Vec::new());
-    client.take_away();
+    client.take_forwarded();
     edge.log.set_slots(table(Some("orphan")), "b");
     let mut out = Vec::new();
     edge.lost(&mut client, 0, NOW + 10_000_000_000, &mut out);
-    let resumed = text(client.take_away().unwrap().1);
+    let resumed = text(client.take_forwarded().unwrap().1);
     assert!(out.is_empty() && resumed.ends_with("{\"max\":5,\"wait_s\":20.0}"), "{resumed}");
 }
 
@@ -1145,10 +1148,10 @@ fn a_retried_read_from_latest_misses_no_message() {
     let request = get(&format!("/v1/topics/{}/messages?from=latest&wait=5", topic(1, 0)));
     let (_, forwarded) = pair.send(&publish(&topic(1, 0), "x"));
     let response = pair.at_b(&forwarded);
-    pair.answered(&response);
+    pair.receive_upstream(&response);
     let (_, forwarded) = pair.send(&request);
     let began = pair.at_b(&forwarded);
-    assert_eq!(pair.answered(&began), "");
+    assert_eq!(pair.receive_upstream(&began), "");
     pair.lost(0);
     let resumed = pair.forwarded();
     assert!(resumed.contains("&wait=5.000 ") && resumed.contains("\r\nLast-Event-ID: "), "{resumed}");
@@ -1272,7 +1275,7 @@ fn bytes_forwarded_to_a_stalled_leader_are_limited() {
     let send = |a: &mut Edge, client: &mut Connection| {
         let mut out = Vec::new();
         a.receive(client, request.as_bytes(), NOW, &mut out);
-        (text(out), client.take_away().is_some())
+        (text(out), client.take_forwarded().is_some())
     };
     for client in &mut clients[..count] {
         assert_eq!(send(&mut pair.a, client), (String::new(), true));
@@ -1283,7 +1286,7 @@ fn bytes_forwarded_to_a_stalled_leader_are_limited() {
     // Both a response and a disconnect return budget.
     let mut out = Vec::new();
     let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
-    pair.a.answered(&mut clients[0], response, NOW, &mut out);
+    pair.a.receive_upstream(&mut clients[0], response, NOW, &mut out);
     assert_eq!(send(&mut pair.a, &mut clients[count]), (String::new(), true));
     assert!(!send(&mut pair.a, &mut clients[0]).1);
     for client in &mut clients[1..] {

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use serde_json::{json, Value};
-use sprawl_core::http::response::{self, Connection, Refusal};
+use sprawl_core::http::response::{self, Connection, ErrorContext};
 use sprawl_core::problem::{Code, Outcome, Problem};
 
 const DATE: &[u8; 29] = b"Sun, 06 Nov 1994 08:49:37 GMT";
@@ -109,11 +109,11 @@ fn chunks_are_framed_in_hexadecimal() {
 fn a_problem_has_all_standard_and_extension_fields() {
     let mut out = Vec::new();
     let problem = Problem::new(Code::InvalidMember, "ttl_s \"x\"").at("/messages/3/ttl_s");
-    let rejection = Refusal {
+    let rejection = ErrorContext {
         connection: Connection::Implied,
         instance: "/v1/topics/t/messages",
         request_id: "r1",
-        ..Refusal::closing(DATE)
+        ..ErrorContext::closing(DATE)
     };
     response::problem(&mut out, &problem, &rejection);
     let (status, headers, body) = read(&out);
@@ -130,7 +130,7 @@ fn a_problem_has_all_standard_and_extension_fields() {
 #[test]
 fn empty_problem_fields_are_omitted() {
     let mut out = Vec::new();
-    response::write_problem(&mut out, &Problem::new(Code::Busy, "d"), &Refusal::closing(DATE));
+    response::write_problem(&mut out, &Problem::new(Code::Busy, "d"), &ErrorContext::closing(DATE));
     let expected = r#"{"type":"urn:sprawl:problem:busy","title":"Server is too busy","status":503,"detail":"d","code":"busy","retryable":true,"outcome":"none"}"#;
     assert_eq!(String::from_utf8(out).unwrap(), expected);
 }
@@ -139,7 +139,7 @@ fn empty_problem_fields_are_omitted() {
 fn a_legacy_error_is_serialized_exactly() {
     let mut out = Vec::new();
     let problem = Problem::new(Code::MissingField, "Missing required field: topic").at("/topic");
-    response::alias_error(&mut out, &problem, &Refusal::closing(DATE));
+    response::legacy_error(&mut out, &problem, &ErrorContext::closing(DATE));
     let (status, headers, body) = read(&out);
     assert_eq!((status, header(&headers, "content-type")), (400, Some("application/json")));
     let expected = "{\"error\":\"Missing required field: topic\",\"code\":\"missing_field\",\"status\":400,\
@@ -151,8 +151,9 @@ fn a_legacy_error_is_serialized_exactly() {
 fn a_legacy_busy_error_has_retry_after() {
     let mut out = Vec::new();
     let problem = Problem::new(Code::Busy, "Server is too busy, please retry later");
-    let rejection = Refusal { outcome: Outcome::Unknown, has_success_member: true, ..Refusal::closing(DATE) };
-    response::alias_error(&mut out, &problem, &rejection);
+    let rejection =
+        ErrorContext { outcome: Outcome::Unknown, has_success_member: true, ..ErrorContext::closing(DATE) };
+    response::legacy_error(&mut out, &problem, &rejection);
     let (_, headers, body) = read(&out);
     assert_eq!(header(&headers, "retry-after"), Some("1"));
     let expected = json!({
@@ -165,7 +166,7 @@ fn a_legacy_busy_error_has_retry_after() {
 #[test]
 fn method_not_allowed_has_an_allow_header() {
     let mut out = Vec::new();
-    let rejection = Refusal { allow: Some("GET, HEAD"), head_only: true, ..Refusal::closing(DATE) };
+    let rejection = ErrorContext { allow: Some("GET, HEAD"), head_only: true, ..ErrorContext::closing(DATE) };
     response::problem(&mut out, &Problem::new(Code::MethodNotAllowed, "d"), &rejection);
     let (status, headers, body) = read(&out);
     assert_eq!((status, header(&headers, "allow"), body), (405, Some("GET, HEAD"), b"".as_slice()));
@@ -176,7 +177,7 @@ proptest! {
     fn any_problem_text_produces_valid_json(detail in "(\\PC|[\\x00-\\x7f]){0,40}", location in "\\PC{0,20}") {
         let problem = Problem::new(Code::BadJson, detail.clone()).at(location.clone());
         let mut out = Vec::new();
-        response::problem(&mut out, &problem, &Refusal::closing(DATE));
+        response::problem(&mut out, &problem, &ErrorContext::closing(DATE));
         let (_, headers, body) = read(&out);
         let length = body.len().to_string();
         prop_assert_eq!(header(&headers, "content-length"), Some(length.as_str()));

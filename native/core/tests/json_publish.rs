@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use proptest::prelude::*;
 use serde_json::{json, Value};
-use sprawl_core::json::publish::{for_each_message, parse_alias, parse_item, Content, Item};
+use sprawl_core::json::publish::{for_each_message, parse_item, parse_legacy, Content, Item};
 use sprawl_core::limits::{
     BATCH_RECORDS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
     RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
@@ -331,14 +331,14 @@ fn the_callback_can_stop_iteration() {
 
 // The legacy POST /publish.
 
-fn alias_error(body: impl AsRef<[u8]>) -> (Code, String) {
-    let problem = parse_alias(body.as_ref()).expect_err("must be refused");
+fn legacy_error(body: impl AsRef<[u8]>) -> (Code, String) {
+    let problem = parse_legacy(body.as_ref()).expect_err("must be refused");
     (problem.code, problem.detail)
 }
 
 #[test]
 fn every_legacy_field_is_parsed() {
-    let publish = parse_alias(
+    let publish = parse_legacy(
         br#"{"topic":"t","payload":"p","message":"m","id":"i","ttl":3,"key":"k","headers":{"h":"v"},"durability":"disk","x":[{}]}"#,
     )
     .expect("valid");
@@ -352,32 +352,36 @@ fn every_legacy_field_is_parsed() {
 #[test]
 fn message_is_an_alias_of_payload() {
     for body in [r#"{"topic":"t","message":"m"}"#, r#"{"topic":"t","message":"m","payload":null}"#] {
-        assert_eq!(parse_alias(body.as_bytes()).expect(body).payload, "m");
+        assert_eq!(parse_legacy(body.as_bytes()).expect(body).payload, "m");
     }
 }
 
 #[test]
 fn the_last_duplicate_legacy_field_wins() {
-    let publish = parse_alias(br#"{"topic":1,"topic":"t","payload":"a","payload":"b"}"#).expect("valid");
+    let publish = parse_legacy(br#"{"topic":1,"topic":"t","payload":"a","payload":"b"}"#).expect("valid");
     assert_eq!((&*publish.topic, &*publish.payload), ("t", "b"));
 }
 
 #[test]
 fn legacy_errors_keep_their_texts() {
     for body in [r#"{"payload":"p"}"#, r#"{"topic":"","payload":"p"}"#, r#"{"topic":null}"#, "{}"] {
-        assert_eq!(alias_error(body), (Code::MissingField, "Missing required field: topic".into()), "{body}");
+        assert_eq!(
+            legacy_error(body),
+            (Code::MissingField, "Missing required field: topic".into()),
+            "{body}"
+        );
     }
     assert_eq!(Code::MissingField.as_str(), "missing_field");
     for body in ["", "x", "[]", r#"{"topic":"t""#, r#"{"topic":"t","payload":"\ud800"}"#] {
-        assert_eq!(alias_error(body), (Code::BadJson, "Invalid request body".into()), "{body}");
+        assert_eq!(legacy_error(body), (Code::BadJson, "Invalid request body".into()), "{body}");
     }
-    assert_eq!(alias_error(b"{\"topic\":\"\xff\"}").0, Code::BadJson);
+    assert_eq!(legacy_error(b"{\"topic\":\"\xff\"}").0, Code::BadJson);
     for body in [r#"{"topic":"t","payload":5}"#, r#"{"topic":5}"#, r#"{"topic":"t","payload":"p","id":[]}"#] {
-        assert_eq!(alias_error(body), (Code::InvalidMember, "Invalid request body".into()), "{body}");
+        assert_eq!(legacy_error(body), (Code::InvalidMember, "Invalid request body".into()), "{body}");
     }
     for body in [r#"{"topic":"t"}"#, r#"{"topic":"t","payload":""}"#, r#"{"topic":"t","message":""}"#] {
         assert_eq!(
-            alias_error(body),
+            legacy_error(body),
             (Code::InvalidMember, "message payload cannot be empty".into()),
             "{body}"
         );
@@ -387,11 +391,11 @@ fn legacy_errors_keep_their_texts() {
 #[test]
 fn legacy_ttl_is_a_whole_number_of_seconds() {
     for ttl in ["-1", "1.5", "\"3\"", "{}"] {
-        let problem = parse_alias(format!("{{\"topic\":\"t\",\"payload\":\"p\",\"ttl\":{ttl}}}").as_bytes())
+        let problem = parse_legacy(format!("{{\"topic\":\"t\",\"payload\":\"p\",\"ttl\":{ttl}}}").as_bytes())
             .unwrap_err();
         assert_eq!((problem.code, problem.location.as_str()), (Code::InvalidMember, "/ttl"), "{ttl}");
     }
-    assert_eq!(parse_alias(br#"{"topic":"t","payload":"p","ttl":0}"#).unwrap().ttl_s, Some(0));
+    assert_eq!(parse_legacy(br#"{"topic":"t","payload":"p","ttl":0}"#).unwrap().ttl_s, Some(0));
 }
 
 #[test]
@@ -399,10 +403,10 @@ fn legacy_limits_are_enforced() {
     let text = |member: &str, bytes: usize| {
         format!("{{\"topic\":\"t\",\"message\":\"m\",\"{member}\":\"{}\"}}", "x".repeat(bytes))
     };
-    assert_eq!(alias_error(text("id", IDEMPOTENCY_KEY_BYTES_MAX + 1)).0, Code::InvalidMember);
-    assert_eq!(alias_error(text("key", KEY_BYTES_MAX + 1)).0, Code::InvalidMember);
-    assert_eq!(alias_error(text("payload", PAYLOAD_BYTES_MAX + 1)).0, Code::TooLarge);
-    assert!(parse_alias(text("payload", PAYLOAD_BYTES_MAX).as_bytes()).is_ok());
+    assert_eq!(legacy_error(text("id", IDEMPOTENCY_KEY_BYTES_MAX + 1)).0, Code::InvalidMember);
+    assert_eq!(legacy_error(text("key", KEY_BYTES_MAX + 1)).0, Code::InvalidMember);
+    assert_eq!(legacy_error(text("payload", PAYLOAD_BYTES_MAX + 1)).0, Code::TooLarge);
+    assert!(parse_legacy(text("payload", PAYLOAD_BYTES_MAX).as_bytes()).is_ok());
 }
 
 // Differential tests against `serde_json::Value`.
@@ -526,7 +530,7 @@ proptest! {
     #[test]
     fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
         prop_assert!(parse_item(&bytes, true).is_err());
-        prop_assert!(parse_alias(&bytes).is_err());
+        prop_assert!(parse_legacy(&bytes).is_err());
         prop_assert!(batch(&bytes).is_err());
     }
 }

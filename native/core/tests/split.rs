@@ -76,9 +76,9 @@ fn goes_to(request: &[u8]) -> Vec<u16> {
     let (mut edge, mut client) = (edge("a"), Connection::new(1, true));
     let (response, step) = send(&mut edge, &mut client, request);
     if let Step::Split(split) = step {
-        return split.shares.iter().map(|share| share.member).collect();
+        return split.sub_requests.iter().map(|sub| sub.member).collect();
     }
-    if let Some((member, sent)) = client.take_away() {
+    if let Some((member, sent)) = client.take_forwarded() {
         assert_eq!(sent, request, "the request is forwarded unchanged");
         return vec![member];
     }
@@ -88,17 +88,17 @@ fn goes_to(request: &[u8]) -> Vec<u16> {
 
 /// Runs each sub-request on its leader and returns the merged response.
 fn merged(nodes: &mut [Edge; 2], mut split: Split) -> String {
-    for share in 0..split.shares.len() {
-        let node = &mut nodes[usize::from(split.shares[share].member)];
-        let request = split.shares[share].take_request();
+    for sub in 0..split.sub_requests.len() {
+        let node = &mut nodes[usize::from(split.sub_requests[sub].member)];
+        let request = split.sub_requests[sub].take_request();
         let (response, _) = send(node, &mut Connection::new(9, true).forwarded(1), &request);
         // Deliver the response one byte at a time.
         let (last, rest) = response.as_bytes().split_last().unwrap();
-        assert!(rest.iter().all(|byte| !split.answered(share, &[*byte])));
-        assert!(split.answered(share, &[*last]));
+        assert!(rest.iter().all(|byte| !split.receive_upstream(sub, &[*byte])));
+        assert!(split.receive_upstream(sub, &[*last]));
     }
     assert!(split.is_done());
-    String::from_utf8(split.answer()).unwrap()
+    String::from_utf8(split.response()).unwrap()
 }
 
 fn expect_split(nodes: &mut [Edge; 2], request: &[u8]) -> Split {
@@ -175,7 +175,7 @@ fn keyless_messages_prefer_a_local_partition() {
     edge.log.set_slots(table(|_| 1), "a");
     let mut client = Connection::new(1, true);
     send(&mut edge, &mut client, &post("text/plain", "", b"x"));
-    assert_eq!(client.take_away().unwrap().0, 1);
+    assert_eq!(client.take_forwarded().unwrap().0, 1);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn merged_results_are_in_message_order() {
     for (content_type, body) in [(JSON, json_batch(&keys)), (LINES, lines.into_bytes())] {
         let mut nodes = nodes();
         let split = expect_split(&mut nodes, &post(content_type, "", &body));
-        assert_eq!(split.shares.len(), 2);
+        assert_eq!(split.sub_requests.len(), 2);
         let response = merged(&mut nodes, split);
         assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("Sprawl-Durability: memory\r\n"));
         assert_eq!(all_of(&response, "partition"), expected, "{response}");
@@ -266,13 +266,13 @@ fn a_lost_leader_fails_only_its_own_messages() {
     for (unseen, outcome, code) in [(0, "unknown", "leader_lost"), (1, "none", "no_leader")] {
         let mut nodes = nodes();
         let mut split = expect_split(&mut nodes, &post(JSON, "", &json_batch(&keys)));
-        assert_eq!(split.shares[1].member, 1);
+        assert_eq!(split.sub_requests[1].member, 1);
         split.lost(1, unseen);
         assert!(!split.is_done());
-        let request = split.shares[0].take_request();
+        let request = split.sub_requests[0].take_request();
         let (response, _) = send(&mut nodes[0], &mut Connection::new(9, true).forwarded(1), &request);
-        assert!(split.answered(0, response.as_bytes()));
-        let response = String::from_utf8(split.answer()).unwrap();
+        assert!(split.receive_upstream(0, response.as_bytes()));
+        let response = String::from_utf8(split.response()).unwrap();
         assert_eq!(all_of(&response, "offset"), ["0"]);
         assert_eq!(
             (all_of(&response, "outcome"), all_of(&response, "code")),
@@ -297,10 +297,10 @@ fn a_split_waits_for_earlier_responses() {
     let mixed = post(JSON, "", &json_batch(&[key(0, 0), key(1, 0)]));
     let (_, step) = send(&mut edge, &mut client, &[&forwarded[..], &mixed[..]].concat());
     assert!(matches!(step, Step::More));
-    assert_eq!(client.take_away().unwrap(), (1, forwarded));
+    assert_eq!(client.take_forwarded().unwrap(), (1, forwarded));
     let mut out = Vec::new();
     let response = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\n{}";
-    let step = edge.answered(&mut client, response, NOW, &mut out);
+    let step = edge.receive_upstream(&mut client, response, NOW, &mut out);
     assert!(matches!(step, Step::Split(_)) && out == response);
 }
 
@@ -322,7 +322,7 @@ fn pipelined_publishes_for_several_leaders_run_in_parallel() {
     let (mut nodes, mut client) = (nodes(), Connection::new(1, true));
     let (out, step) = send(&mut nodes[0], &mut client, &pipeline(&members, "", next));
     let Step::Split(split) = step else { panic!("{step:?}") };
-    assert!(out.is_empty() && !client.is_away() && split.shares.len() == 2);
+    assert!(out.is_empty() && !client.is_forwarding() && split.sub_requests.len() == 2);
     let response = merged(&mut nodes, *split);
     assert_eq!(response.matches("HTTP/1.1 201 ").count(), 5);
     let led: Vec<_> = all_of(&response, "partition").iter().map(|p| leader(p.parse().unwrap())).collect();
@@ -340,10 +340,10 @@ fn a_lost_leader_fails_only_its_own_pipelined_requests() {
     let mut nodes = nodes();
     let mut split = expect_split(&mut nodes, &pipeline(&[1, 0, 1], "", b""));
     split.lost(0, 1);
-    let request = split.shares[1].take_request();
+    let request = split.sub_requests[1].take_request();
     let (response, _) = send(&mut nodes[0], &mut Connection::new(9, true).forwarded(1), &request);
-    assert!(split.answered(1, response.as_bytes()));
-    let response = String::from_utf8(split.answer()).unwrap();
+    assert!(split.receive_upstream(1, response.as_bytes()));
+    let response = String::from_utf8(split.response()).unwrap();
     let statuses: Vec<_> = response.split("HTTP/1.1 ").skip(1).map(|rest| &rest[..3]).collect();
     // The second request for the lost leader was not fully sent.
     assert_eq!(statuses, ["504", "201", "503"]);

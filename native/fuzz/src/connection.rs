@@ -61,7 +61,7 @@ fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                 }
                 Step::Wait(mut waiting, until_ns) => {
                     assert!(until_ns > NOW);
-                    edge.answer_fetch(&mut waiting, until_ns, true, &mut out);
+                    edge.poll_read(&mut waiting, until_ns, true, &mut out);
                 }
                 Step::Stream(mut waiting) => {
                     let mut pulls = 0;

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use sprawl_core::json::publish::{for_each_message, parse_alias, parse_item, Content, Item};
+use sprawl_core::json::publish::{for_each_message, parse_item, parse_legacy, Content, Item};
 use sprawl_core::json::write_string;
 use sprawl_core::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, TTL_S_MAX};
 
@@ -48,7 +48,7 @@ pub fn run(bytes: &[u8]) {
     });
     assert_eq!(outcome.as_ref().map_or(0, |&count| count), calls);
     assert!(calls <= BATCH_RECORDS_MAX);
-    if let Ok(publish) = parse_alias(bytes) {
+    if let Ok(publish) = parse_legacy(bytes) {
         assert!(!publish.topic.is_empty() && !publish.payload.is_empty());
     }
 }

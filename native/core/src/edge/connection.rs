@@ -6,7 +6,7 @@ use super::proxy::response::ResponseParser;
 use super::proxy::resume::ResumableStream;
 use super::proxy::split::Split;
 use super::proxy::upstream::Upstream;
-use super::publish::Asked;
+use super::publish_options::PublishOptions;
 use super::reader::Reader;
 use super::request::Request;
 use crate::http::chunked::Decoder;
@@ -19,7 +19,7 @@ use std::borrow::Cow;
 
 /// A page read that has no response yet, or an open stream.
 #[derive(Clone, Debug)]
-pub struct Waiting {
+pub struct PendingRead {
     /// The read position and output format.
     pub reader: Reader,
     /// Whether the response is a stream instead of a single page.
@@ -36,7 +36,7 @@ pub struct Waiting {
     pub wait_until_ns: i64,
 }
 
-impl Waiting {
+impl PendingRead {
     /// Returns the disk read needed to continue, if any.
     #[must_use]
     pub fn want(&self, log: &Log) -> Option<Want> {
@@ -57,11 +57,11 @@ pub enum Step {
     Cold(Box<Request>),
     /// Take the connection over for a WebSocket.
     Upgrade(Box<Request>),
-    /// Poll [`Edge::answer_fetch`]: on each loop iteration while it scans, on new data while it
+    /// Poll [`Edge::poll_read`]: on each loop iteration while it scans, on new data while it
     /// waits, and a last time at this deadline (ns). Then call [`Edge::resume`].
-    Wait(Box<Waiting>, i64),
+    Wait(Box<PendingRead>, i64),
     /// Stream the reader's output until it ends.
-    Stream(Box<Waiting>),
+    Stream(Box<PendingRead>),
     /// More requests are buffered. Call [`Edge::resume`] once the write buffer has drained.
     Full,
     /// Send each sub-request to its leader, write the merged response, then call [`Edge::resume`].
@@ -89,7 +89,7 @@ pub(super) enum State {
 
 pub(super) struct Lines {
     pub(super) topic: String,
-    pub(super) requested: Asked,
+    pub(super) requested: PublishOptions,
     pub(super) rest: RemainingBody,
     pub(super) partial: Vec<u8>,
     pub(super) keep_alive: bool,
@@ -126,7 +126,7 @@ pub(super) enum RemainingBody {
 
 /// The part of a request that is being received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Inside {
+pub enum RequestPhase {
     /// No request has begun.
     Nothing = 0,
     /// The head is incomplete.
@@ -235,16 +235,18 @@ impl Connection {
 
     /// Returns the part of a request being received, which determines the read timeout.
     #[must_use]
-    pub fn inside(&self) -> Inside {
+    pub fn inside(&self) -> RequestPhase {
         match &self.state {
             // No read timeout applies while earlier responses are pending.
-            _ if self.is_full || self.is_blocked || self.is_away() || self.holds() => Inside::Nothing,
-            State::Request if self.buffer.is_empty() => Inside::Nothing,
-            State::Request if self.needed == 0 => Inside::Head,
-            State::Request | State::Chunked { .. } => Inside::Body,
+            _ if self.is_full || self.is_blocked || self.is_forwarding() || self.holds() => {
+                RequestPhase::Nothing
+            }
+            State::Request if self.buffer.is_empty() => RequestPhase::Nothing,
+            State::Request if self.needed == 0 => RequestPhase::Head,
+            State::Request | State::Chunked { .. } => RequestPhase::Body,
             // An NDJSON stream may stay idle indefinitely.
             State::Lines(_) | State::Relay(_) | State::Spliced | State::Pending | State::Closed => {
-                Inside::Nothing
+                RequestPhase::Nothing
             }
         }
     }
@@ -298,7 +300,7 @@ impl Connection {
 
     /// Returns true if forwarded requests are outstanding.
     #[must_use]
-    pub fn is_away(&self) -> bool {
+    pub fn is_forwarding(&self) -> bool {
         self.upstream.as_ref().is_some_and(|upstream| !upstream.open.is_empty())
     }
 
@@ -328,7 +330,7 @@ impl Connection {
     }
 
     /// Takes the bytes to forward, with the destination's index in the current slot table.
-    pub fn take_away(&mut self) -> Option<(u16, Vec<u8>)> {
+    pub fn take_forwarded(&mut self) -> Option<(u16, Vec<u8>)> {
         let upstream = self.upstream.as_mut().filter(|upstream| !upstream.outgoing.is_empty())?;
         Some((upstream.member, std::mem::take(&mut upstream.outgoing)))
     }

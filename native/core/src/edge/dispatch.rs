@@ -2,11 +2,12 @@
 
 use super::connection::{Connection, Served, State, Step};
 use super::encode::write_event_id;
+use super::exchange::Exchange;
 use super::ndjson::{check_lines_count, streams_lines};
 use super::proxy::retry;
 use super::request::Request;
 use super::route::{check_origin, is_media_type, route, FastRoute, NDJSON};
-use super::state::{Edge, Exchange};
+use super::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
@@ -60,7 +61,7 @@ impl Edge {
         if is_incremental && connection.pipeline.is_some() {
             return Ok(Served::Incomplete);
         }
-        if is_incremental && connection.is_hot && (!self.log.leads_all() || connection.is_away()) {
+        if is_incremental && connection.is_hot && (!self.log.leads_all() || connection.is_forwarding()) {
             if streams {
                 if let Some(served) = self.begin_relay(connection, &head, now_ns, out)? {
                     return Ok(served);
@@ -68,7 +69,7 @@ impl Edge {
             }
             let asks =
                 head.framing == Framing::Chunked || (head.expect_continue && !connection.has_continued);
-            if asks && (connection.is_away() || connection.holds()) {
+            if asks && (connection.is_forwarding() || connection.holds()) {
                 connection.is_blocked = true;
                 return Ok(Served::Incomplete);
             }
@@ -118,7 +119,9 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Served {
         // Requests forwarded before a leader change must get their responses first.
-        if connection.is_hot && (!self.log.serves_all() || connection.is_away() || self.no_quorum.is_some()) {
+        if connection.is_hot
+            && (!self.log.serves_all() || connection.is_forwarding() || self.no_quorum.is_some())
+        {
             let served = self.forward(connection, head, fast_route.as_ref(), body, consumed, now_ns, out);
             if let Some(served) = served {
                 return served;

@@ -5,21 +5,22 @@
 
 use super::admission::Address;
 use super::connection::{Connection, RemainingBody, Served, State, Step};
+use super::exchange::Exchange;
 use super::proxy::request::{begin_request, ForwardedRequest};
 use super::proxy::retry;
 use super::proxy::split::{BodyFormat, Ending, RoutedMessage, Split};
 use super::proxy::upstream::Upstream;
-use super::publish::Asked;
+use super::publish_options::PublishOptions;
 use super::publish_routing::slot_of_name;
 use super::route::{route, FastRoute, NDJSON};
 use super::routing::{is_follower_read, Destination};
-use super::state::{Edge, Exchange};
+use super::state::Edge;
 use crate::envelope::HOME_SLOT;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
 use crate::http::{Framing, Head, Method};
-use crate::json::publish::parse_alias;
+use crate::json::publish::parse_legacy;
 use crate::limits::{
     FORWARDED_BYTES_MAX, FORWARDED_REQUESTS_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS,
 };
@@ -78,7 +79,7 @@ impl Edge {
             }
             Some(FastRoute::Publish(topic)) => may_come && self.is_topic_pending(connection, topic),
             Some(FastRoute::LegacyPublish) => {
-                may_come && parse_alias(body).is_ok_and(|it| self.is_topic_pending(connection, &it.topic))
+                may_come && parse_legacy(body).is_ok_and(|it| self.is_topic_pending(connection, &it.topic))
             }
             None => false,
         };
@@ -108,7 +109,7 @@ impl Edge {
         let has_capacity =
             |upstream: &Upstream| is_same(upstream) && upstream.open.len() < FORWARDED_REQUESTS_MAX;
         let may = !connection.holds()
-            && (!connection.is_away() || connection.upstream.as_deref().is_some_and(has_capacity));
+            && (!connection.is_forwarding() || connection.upstream.as_deref().is_some_and(has_capacity));
         if !may {
             connection.is_blocked = true;
         } else if !connection.upstream.as_deref().is_some_and(is_same) {
@@ -146,7 +147,7 @@ impl Edge {
         let Ok(Destination::Member(member)) = place else {
             // A chunked request never blocks here: `serve` waited before reading its body.
             let waits = connection.holds() && matches!(place, Ok(Destination::Several(..)));
-            if connection.is_away() || waits {
+            if connection.is_forwarding() || waits {
                 connection.is_blocked = true;
                 return Some(Served::Incomplete);
             }
@@ -181,7 +182,7 @@ impl Edge {
                 // Closing without a response makes the proxy retry with its current slot table.
                 return Some(Served::Step(consumed, Step::Close));
             }
-            self.stats.refused_requests += 1;
+            self.stats.rejected_requests += 1;
             self.write_proxy_error(
                 &ForwardedRequest::new(head, None),
                 &problem,
@@ -312,7 +313,7 @@ impl Edge {
         connection.requests += 1;
         let (address, sticky, number) = (Address::default(), connection.id, connection.requests);
         let exchange = Exchange { head, now_ns, address, sticky, number, is_legacy: false };
-        let requested = Asked::parse(&exchange, self.log.levels()).ok()?;
+        let requested = PublishOptions::parse(&exchange, self.log.levels()).ok()?;
         let is_async = requested.is_async && form != BodyFormat::Lines;
         let content_type = if form == BodyFormat::Lines { NDJSON } else { "application/json" };
         let mut begun = Vec::with_capacity(256);
@@ -342,7 +343,7 @@ impl Edge {
     ) -> Result<Option<Served>, Problem> {
         let fast_route = route(head);
         let place = self.destination(connection, head, fast_route.as_ref(), &[]);
-        if connection.is_away() || (connection.holds() && !matches!(place, Ok(Destination::Here))) {
+        if connection.is_forwarding() || (connection.holds() && !matches!(place, Ok(Destination::Here))) {
             connection.is_blocked = true;
             return Ok(Some(Served::Incomplete));
         }

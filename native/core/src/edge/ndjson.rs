@@ -2,14 +2,16 @@
 
 use super::admission::Address;
 use super::connection::{Connection, Lines, RemainingBody, Served, State, Step};
+use super::exchange::Exchange;
 use super::proxy::request::begin_request;
 use super::proxy::split::{BodyFormat, Ending, Split};
-use super::publish::{draining, Asked};
+use super::publish::draining;
+use super::publish_options::PublishOptions;
 use super::publish_routing::slot_of_name;
 use super::route::{check_origin, route, FastRoute, NDJSON};
-use super::state::{Edge, Exchange};
+use super::state::Edge;
 use crate::http::chunked::Decoder;
-use crate::http::response::{self, Refusal};
+use crate::http::response::{self, ErrorContext};
 use crate::http::{Framing, Head};
 use crate::json::trim_line;
 use crate::limits::{BODY_BYTES_MAX, FORWARD_HOPS_MAX, LINES_COUNT_MAX};
@@ -51,7 +53,7 @@ impl Edge {
         let Some(FastRoute::Publish(topic)) = route(head) else { return Ok(Served::Incomplete) };
         // An error here closes the connection instead of draining the body.
         check_origin(head)?;
-        let requested = Asked::parse(&exchange, self.log.levels())?;
+        let requested = PublishOptions::parse(&exchange, self.log.levels())?;
         requested.check_lines(head)?;
         let reached = self.lines_level(&topic, &requested)?;
         connection.send_continue(head, out);
@@ -223,7 +225,7 @@ impl Edge {
 
     /// Ends an open NDJSON publish at shutdown with a `draining` line, which tells the client that
     /// nothing after the last result was stored.
-    pub fn part(&mut self, connection: &mut Connection, out: &mut Vec<u8>) {
+    pub fn end_for_shutdown(&mut self, connection: &mut Connection, out: &mut Vec<u8>) {
         if matches!(connection.state, State::Lines(_)) && !connection.holds() {
             end_lines(&draining(), out);
             self.end(connection);
@@ -245,7 +247,7 @@ pub(super) fn streams_lines(framing: Framing, has_whole_body: bool, is_forwarded
 fn end_lines(problem: &Problem, out: &mut Vec<u8>) {
     let date = [b' '; 29]; // unused: a result line has no headers
     let mut line = Vec::new();
-    response::write_problem(&mut line, problem, &Refusal::closing(&date));
+    response::write_problem(&mut line, problem, &ErrorContext::closing(&date));
     line.push(b'\n');
     response::chunk(out, &line);
     response::end_chunks(out);

@@ -3,14 +3,15 @@
 //! Nothing is stored or created here. An invalid request is rejected by the node that serves it.
 
 use super::admission::Address;
+use super::exchange::Exchange;
 use super::proxy::split::{BodyFormat, RoutedMessage};
-use super::publish::Asked;
+use super::publish_options::PublishOptions;
 use super::route::{check_origin, is_media_type, BATCH, MESSAGES_JSON, NDJSON};
-use super::state::{Edge, Exchange};
+use super::state::Edge;
 use crate::batch::Header;
 use crate::http::{Head, Known};
 use crate::ids;
-use crate::json::publish::{self, AliasPublish};
+use crate::json::publish::{self, LegacyPublish};
 use crate::json::trim_line;
 use crate::log::dedup::Producer;
 use crate::log::{NewRecord, Options};
@@ -55,7 +56,9 @@ impl Edge {
         }
         let (now_ns, address) = (0, Address::default());
         let exchange = Exchange { head, now_ns, address, sticky, number: 0, is_legacy: false };
-        let Ok(requested) = Asked::parse(&exchange, self.log.levels()) else { return PublishTarget::Invalid };
+        let Ok(requested) = PublishOptions::parse(&exchange, self.log.levels()) else {
+            return PublishTarget::Invalid;
+        };
         let options = requested.options;
         if let Some(number) = options.partition {
             return PublishTarget::Slot(parts.get(number as usize).map_or(first, |part| slot_of(*part)));
@@ -110,7 +113,7 @@ impl Edge {
     }
 
     /// Returns the slot for a legacy publish, or `None` for an invalid topic name.
-    pub(super) fn legacy_publish_slot(&mut self, sticky: u64, alias: &AliasPublish<'_>) -> Option<u16> {
+    pub(super) fn legacy_publish_slot(&mut self, sticky: u64, alias: &LegacyPublish<'_>) -> Option<u16> {
         let Some(index) = self.log.topic(alias.topic.as_bytes()) else { return slot_of_name(&alias.topic) };
         let record = NewRecord {
             key: alias.key.as_ref().map(|key| key.as_bytes()),

@@ -1,13 +1,14 @@
 //! Serves `GET /v1/topics/{topic}/messages` as a page, a long poll or a stream.
 
-use super::connection::{Step, Waiting};
+use super::connection::{PendingRead, Step};
 use super::divergence;
 use super::encode::Form;
+use super::exchange::Exchange;
 use super::fetch::{self, Fetch};
 use super::reader::{Pulled, Reader};
 use super::route::{wanted_form, BATCH, NDJSON};
-use super::state::{Edge, Exchange};
-use crate::http::response::{self, Refusal};
+use super::state::Edge;
+use crate::http::response::{self, ErrorContext};
 use crate::http::Known;
 use crate::limits::{READ_LOOK_S_MAX, UNSENT_BYTES_MAX};
 use crate::problem::{Code, Problem};
@@ -27,11 +28,11 @@ const DISK_READ_NS_MAX: i64 = 30_000_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The response has been written.
-    Answered,
+    Complete,
     /// The read has reached the end of the log and waits for new messages.
-    Waits,
+    Waiting,
     /// The read hit its scan limit without a match and has more to scan.
-    Looks,
+    Scanning,
 }
 
 impl Edge {
@@ -49,7 +50,7 @@ impl Edge {
             self.begin_stream(exchange, &waiting, out);
             return Step::Stream(Box::new(waiting));
         }
-        if self.answer_fetch(&mut waiting, exchange.now_ns, false, out) == Progress::Answered {
+        if self.poll_read(&mut waiting, exchange.now_ns, false, out) == Progress::Complete {
             return Step::More;
         }
         let is_evicted = waiting.want(&self.log).is_some();
@@ -58,7 +59,7 @@ impl Edge {
         Step::Wait(Box::new(waiting), until_ns)
     }
 
-    fn open_read(&mut self, exchange: &Exchange<'_>, topic: &str) -> Result<Waiting, Problem> {
+    fn open_read(&mut self, exchange: &Exchange<'_>, topic: &str) -> Result<PendingRead, Problem> {
         let head = exchange.head;
         let accept = head.get(Known::Accept).unwrap_or_default();
         let fetch = Fetch::parse(head.query, head.get_str(Known::LastEventId), exchange.now_ns)?;
@@ -73,7 +74,7 @@ impl Edge {
         reader.reports_gaps = !streams;
         let connection = head.connection();
         let is_chunked = head.minor_version == 1;
-        Ok(Waiting { reader, streams, is_chunked, connection, bytes_max, messages_max, wait_until_ns })
+        Ok(PendingRead { reader, streams, is_chunked, connection, bytes_max, messages_max, wait_until_ns })
     }
 
     /// Rejects a page read while the budget for unread response bytes is exhausted.
@@ -88,7 +89,7 @@ impl Edge {
         Err(Problem::new(Code::Busy, detail))
     }
 
-    fn begin_stream(&mut self, exchange: &Exchange<'_>, waiting: &Waiting, out: &mut Vec<u8>) {
+    fn begin_stream(&mut self, exchange: &Exchange<'_>, waiting: &PendingRead, out: &mut Vec<u8>) {
         let content_type = match waiting.reader.form() {
             Form::Sse => "text/event-stream",
             Form::Ndjson => NDJSON,
@@ -111,9 +112,9 @@ impl Edge {
     /// Writes the response if a message matches, if `is_due` is set, or if the log is fully scanned
     /// and the wait has expired. Otherwise writes nothing and only advances the cursor past
     /// messages that the filter excludes.
-    pub fn answer_fetch(
+    pub fn poll_read(
         &mut self,
-        waiting: &mut Waiting,
+        waiting: &mut PendingRead,
         now_ns: i64,
         is_due: bool,
         out: &mut Vec<u8>,
@@ -125,8 +126,8 @@ impl Edge {
         if let Err(problem) = in_range.and_then(|()| self.check_unsent()) {
             // The position may have expired during the wait. A page can only report that as an
             // error.
-            self.refuse_fetch(waiting, &problem, now_ns, out);
-            return Progress::Answered;
+            self.fail_read(waiting, &problem, now_ns, out);
+            return Progress::Complete;
         }
         let mut body = std::mem::take(&mut self.scratch);
         body.clear();
@@ -139,7 +140,7 @@ impl Edge {
         let has_output = pulled.messages > 0 || pulled.ended || waiting.reader.has_gaps();
         if !has_output && !is_due && (pulled.more || now_ns < waiting.wait_until_ns) {
             self.scratch = body;
-            return if pulled.more { Progress::Looks } else { Progress::Waits };
+            return if pulled.more { Progress::Scanning } else { Progress::Waiting };
         }
         let cursor = waiting.reader.cursor();
         let up_to_date = if pulled.more { "false" } else { "true" };
@@ -171,14 +172,14 @@ impl Edge {
         out.extend_from_slice(&body);
         response::end_body(out, mark);
         self.scratch = if body.capacity() > SCRATCH_BYTES_KEPT { Vec::new() } else { body };
-        Progress::Answered
+        Progress::Complete
     }
 
     /// Completes a pending page read with an error response.
-    pub fn refuse_fetch(&mut self, waiting: &Waiting, problem: &Problem, now_ns: i64, out: &mut Vec<u8>) {
-        self.stats.refused_requests += 1;
+    pub fn fail_read(&mut self, waiting: &PendingRead, problem: &Problem, now_ns: i64, out: &mut Vec<u8>) {
+        self.stats.rejected_requests += 1;
         let date = *self.clock.date(now_ns);
-        let context = Refusal { connection: waiting.connection, ..Refusal::closing(&date) };
+        let context = ErrorContext { connection: waiting.connection, ..ErrorContext::closing(&date) };
         response::problem(out, problem, &context);
     }
 

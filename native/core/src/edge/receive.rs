@@ -4,7 +4,7 @@ use super::connection::{Connection, Served, State, Step};
 use super::dispatch::{body_budget_exceeded, SMALL_BODY_BYTES};
 use super::proxy::upstream::Upstream;
 use super::state::Edge;
-use crate::http::response::{self, Refusal};
+use crate::http::response::{self, ErrorContext};
 use crate::limits::WRITE_BUFFER_BYTES_MAX;
 use crate::log::durable::both;
 use crate::problem::{Code, Outcome, Problem};
@@ -77,7 +77,7 @@ impl Edge {
 
     /// Ends a connection whose commit or upstream response timed out, reporting an unknown outcome.
     pub fn give_up(&mut self, connection: &mut Connection, now_ns: i64, out: &mut Vec<u8>) {
-        if connection.is_away() {
+        if connection.is_forwarding() {
             return self.time_out_upstream(connection, now_ns, out);
         }
         let is_legacy = connection.is_legacy;
@@ -86,9 +86,9 @@ impl Edge {
             "Request timed out; whether the message is stored is not known, publish again with the same id",
         );
         let date = *self.clock.date(now_ns);
-        let context = Refusal { outcome: Outcome::Unknown, ..Refusal::closing(&date) };
+        let context = ErrorContext { outcome: Outcome::Unknown, ..ErrorContext::closing(&date) };
         if is_legacy {
-            response::alias_error(out, &problem, &context);
+            response::legacy_error(out, &problem, &context);
         } else {
             response::problem(out, &problem, &context);
         }
@@ -205,7 +205,7 @@ impl Edge {
                 }
                 // The error is reported after the pipeline's responses.
                 Err(_) if connection.pipeline.is_some() => break,
-                Err(_) if connection.is_away() => {
+                Err(_) if connection.is_forwarding() => {
                     // The error is reported after the outstanding responses.
                     connection.is_blocked = true;
                     break;
@@ -257,7 +257,7 @@ impl Edge {
         let problem = body_budget_exceeded();
         match &connection.state {
             // An error must not overtake the outstanding responses.
-            _ if connection.is_away() => {}
+            _ if connection.is_forwarding() => {}
             State::Request | State::Chunked { .. } => {
                 self.write_final_error(connection, &connection.buffer, &problem, now_ns, out);
             }
@@ -282,12 +282,16 @@ impl Edge {
         out: &mut Vec<u8>,
     ) {
         let date = *self.clock.date(now_ns);
-        let closing = Refusal::closing(&date);
+        let closing = ErrorContext::closing(&date);
         let Some(head) = connection.head(input) else { return response::problem(out, problem, &closing) };
         if !head.path.starts_with("/v1/") {
-            return response::alias_error(out, problem, &closing);
+            return response::legacy_error(out, problem, &closing);
         }
         let request_id = format!("{:x}-{}", connection.id, connection.requests);
-        response::problem(out, problem, &Refusal { instance: head.path, request_id: &request_id, ..closing });
+        response::problem(
+            out,
+            problem,
+            &ErrorContext { instance: head.path, request_id: &request_id, ..closing },
+        );
     }
 }

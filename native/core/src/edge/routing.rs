@@ -12,7 +12,7 @@ use super::subscription_routing::slot_of_delivery;
 use crate::envelope::HOME_SLOT;
 use crate::http::{Head, Known, Method};
 use crate::ids;
-use crate::json::publish::parse_alias;
+use crate::json::publish::parse_legacy;
 use crate::limits::FORWARD_HOPS_MAX;
 use crate::log::Place;
 use crate::problem::{Code, Problem};
@@ -102,7 +102,7 @@ impl Edge {
             },
             // An invalid body is rejected locally.
             Some(FastRoute::LegacyPublish) => {
-                parse_alias(body).ok().and_then(|alias| self.legacy_publish_slot(connection.id, &alias))
+                parse_legacy(body).ok().and_then(|alias| self.legacy_publish_slot(connection.id, &alias))
             }
             Some(FastRoute::Fetch(topic)) => {
                 let replica =
@@ -216,7 +216,7 @@ impl Edge {
 
     /// Sets the expected latency (ns) of each peer. Unlisted peers are not selected for follower
     /// reads.
-    pub fn expect_answers(&mut self, nodes: Vec<(Box<str>, u64)>) {
+    pub fn set_peer_latencies(&mut self, nodes: Vec<(Box<str>, u64)>) {
         self.replica_selector.set_latencies(nodes);
     }
 

@@ -1,14 +1,14 @@
 //! State shared by all connections: the log, memory budgets, rate limits and scratch buffers.
 
-use super::admission::{Address, Admission};
+use super::admission::Admission;
 use super::connection::{Connection, State};
 use super::encoded::Encoded;
+use super::exchange::Exchange;
 use super::proxy::replica_selection::ReplicaSelector;
 use super::stats::Stats;
 use super::time::Clock;
 use crate::credit::Credit;
-use crate::http::response::{self, Refusal};
-use crate::http::Head;
+use crate::http::response::{self, ErrorContext};
 use crate::limits::{BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_ANSWERS_BYTES_MAX, UNSENT_BYTES_MAX};
 use crate::log::durable::both;
 use crate::log::Log;
@@ -50,22 +50,6 @@ pub struct Edge {
     pub(super) held_responses: Credit,
     /// The commit sequence that the latest response waits for, or 0 for none.
     pub(super) hold: u64,
-}
-
-/// The context of the request being served.
-pub struct Exchange<'a> {
-    /// The request head.
-    pub head: &'a Head<'a>,
-    /// Node time.
-    pub now_ns: i64,
-    /// The client address used for rate limiting.
-    pub address: Address,
-    /// Sticky partitioning key: keeps the connection's keyless records in one partition.
-    pub sticky: u64,
-    /// Number of the request on its connection.
-    pub number: u64,
-    /// Whether the request uses the legacy API.
-    pub is_legacy: bool,
 }
 
 impl Edge {
@@ -112,7 +96,7 @@ impl Edge {
 
     /// Returns the bytes of responses that wait for a commit on all connections.
     #[must_use]
-    pub fn held_answers(&self) -> usize {
+    pub fn held_response_bytes(&self) -> usize {
         self.held_responses.used() as usize
     }
 
@@ -128,9 +112,9 @@ impl Edge {
     }
 
     pub(super) fn reject(&mut self, exchange: &Exchange<'_>, problem: &Problem, out: &mut Vec<u8>) {
-        self.stats.refused_requests += 1;
+        self.stats.rejected_requests += 1;
         let request_id = format!("{:x}-{}", exchange.sticky, exchange.number);
-        let context = Refusal {
+        let context = ErrorContext {
             date: self.clock.date(exchange.now_ns),
             connection: exchange.head.connection(),
             outcome: Outcome::None,
@@ -141,7 +125,7 @@ impl Edge {
             has_success_member: false,
         };
         if exchange.is_legacy {
-            response::alias_error(out, problem, &context);
+            response::legacy_error(out, problem, &context);
         } else {
             response::problem(out, problem, &context);
         }

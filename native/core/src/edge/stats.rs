@@ -14,7 +14,7 @@ pub struct Stats {
     /// Requests handed to the driver.
     pub cold_requests: u64,
     /// Requests rejected on the fast path.
-    pub refused_requests: u64,
+    pub rejected_requests: u64,
     /// Connections closed for malformed HTTP.
     pub malformed_requests: u64,
     /// Messages delivered to readers.

@@ -14,7 +14,7 @@ use crate::problem::{Code, Outcome, Problem};
 impl Edge {
     /// Passes upstream response bytes to `out`. After the last outstanding response, continues with
     /// any blocked requests.
-    pub fn answered(
+    pub fn receive_upstream(
         &mut self,
         connection: &mut Connection,
         data: &[u8],
@@ -46,7 +46,7 @@ impl Edge {
 
     fn continue_input(&mut self, connection: &mut Connection, now_ns: i64, out: &mut Vec<u8>) -> Step {
         self.count_forwarded(connection);
-        if connection.is_blocked && !connection.is_away() {
+        if connection.is_blocked && !connection.is_forwarding() {
             connection.is_blocked = false;
             return self.receive(connection, &[], now_ns, out);
         }
@@ -61,7 +61,7 @@ impl Edge {
     /// the first write with an unknown outcome. `Close` with no output means that a response was
     /// truncated and the driver must abort the connection.
     pub fn lost(&mut self, connection: &mut Connection, unseen: u64, now_ns: i64, out: &mut Vec<u8>) -> Step {
-        if !connection.is_away() {
+        if !connection.is_forwarding() {
             return Step::More;
         }
         let Some(mut upstream) = connection.upstream.take() else { return Step::More };
@@ -111,7 +111,7 @@ impl Edge {
         // The rest of a relayed body or an upgraded connection must not be parsed as a request.
         let is_inside = matches!(connection.state, State::Relay(_) | State::Spliced);
         for sent in std::mem::take(&mut upstream.open) {
-            self.stats.refused_requests += 1;
+            self.stats.rejected_requests += 1;
             if seen == 0 || (sent.end > seen && !sent.is_lines) || sent.retry.is_some() {
                 let problem = no_leader("the slot leader is unavailable; nothing was stored");
                 let kept = if is_inside { response::Connection::Close } else { sent.connection };

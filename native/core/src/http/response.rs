@@ -185,7 +185,7 @@ pub fn write_number(out: &mut Vec<u8>, number: u64) {
 
 /// The request details needed to write an error response.
 #[derive(Clone, Copy, Debug)]
-pub struct Refusal<'a> {
+pub struct ErrorContext<'a> {
     /// The current time as an IMF-fixdate.
     pub date: &'a [u8; 29],
     /// The `Connection` header.
@@ -204,7 +204,7 @@ pub struct Refusal<'a> {
     pub has_success_member: bool,
 }
 
-impl<'a> Refusal<'a> {
+impl<'a> ErrorContext<'a> {
     /// Creates the context for an unidentified request that had no effect and closes its
     /// connection.
     #[must_use]
@@ -223,14 +223,14 @@ impl<'a> Refusal<'a> {
 }
 
 /// Appends a complete `application/problem+json` response.
-pub fn problem(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>) {
+pub fn problem(out: &mut Vec<u8>, problem: &Problem, context: &ErrorContext<'_>) {
     let mark = begin_error(out, problem, "application/problem+json", context);
     write_problem(out, problem, context);
     end_error(out, mark, context);
 }
 
 /// Appends a complete error response in the legacy API's format, which ends with a newline.
-pub fn alias_error(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>) {
+pub fn legacy_error(out: &mut Vec<u8>, problem: &Problem, context: &ErrorContext<'_>) {
     let code = problem.code;
     let mark = begin_error(out, problem, "application/json", context);
     out.extend_from_slice(b"{");
@@ -255,7 +255,7 @@ pub fn alias_error(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>) 
 }
 
 /// Appends a problem as a JSON object, for a response body or one result of a batch.
-pub fn write_problem(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>) {
+pub fn write_problem(out: &mut Vec<u8>, problem: &Problem, context: &ErrorContext<'_>) {
     let code = problem.code;
     out.extend_from_slice(b"{\"type\":\"urn:sprawl:problem:");
     out.extend_from_slice(code.as_str().as_bytes());
@@ -278,7 +278,12 @@ pub fn write_problem(out: &mut Vec<u8>, problem: &Problem, context: &Refusal<'_>
     out.push(b'}');
 }
 
-fn begin_error(out: &mut Vec<u8>, problem: &Problem, content_type: &str, context: &Refusal<'_>) -> BodyMark {
+fn begin_error(
+    out: &mut Vec<u8>,
+    problem: &Problem,
+    content_type: &str,
+    context: &ErrorContext<'_>,
+) -> BodyMark {
     begin(out, problem.code.status(), context.date, content_type, context.connection);
     if let Some(allow) = context.allow {
         header(out, "Allow", allow.as_bytes());
@@ -300,7 +305,7 @@ fn begin_error(out: &mut Vec<u8>, problem: &Problem, content_type: &str, context
     begin_body(out)
 }
 
-fn end_error(out: &mut Vec<u8>, mark: BodyMark, context: &Refusal<'_>) {
+fn end_error(out: &mut Vec<u8>, mark: BodyMark, context: &ErrorContext<'_>) {
     if context.head_only {
         end_body_head_only(out, mark);
     } else {

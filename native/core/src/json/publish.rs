@@ -65,7 +65,7 @@ pub struct Item<'a> {
 
 /// The body of a legacy `POST /publish`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AliasPublish<'a> {
+pub struct LegacyPublish<'a> {
     /// The topic name. It is not empty but has not been validated.
     pub topic: Cow<'a, str>,
     /// `payload`, or else `message`: 1 to `PAYLOAD_BYTES_MAX` bytes.
@@ -133,7 +133,7 @@ pub(crate) fn parse_message(index: usize, text: &str) -> Result<Item<'_>, Proble
 /// # Errors
 /// With the legacy API's texts: `BadJson` for invalid syntax, `MissingField` without a topic,
 /// `InvalidMember` for an empty payload or invalid field, and `TooLarge` for an oversized payload.
-pub fn parse_alias(body: &[u8]) -> Result<AliasPublish<'_>, Problem> {
+pub fn parse_legacy(body: &[u8]) -> Result<LegacyPublish<'_>, Problem> {
     let text = utf8(strip_bom(body)).map_err(|_| invalid_body(Code::BadJson))?;
     let mut members = LegacyFields::new();
     object(text, &mut members).map_err(|_| invalid_body(Code::BadJson))?;
@@ -664,7 +664,7 @@ impl<'a> LegacyFields<'a> {
     }
 
     /// Validates in the legacy API's order: types, then required fields, then limits.
-    fn finish(self) -> Result<AliasPublish<'a>, Problem> {
+    fn finish(self) -> Result<LegacyPublish<'a>, Problem> {
         let topic = legacy_text("topic", self.topic)?;
         let payload = legacy_text("payload", self.payload)?;
         let message = legacy_text("message", self.message)?;
@@ -678,7 +678,7 @@ impl<'a> LegacyFields<'a> {
         let payload =
             payload.or(message).ok_or_else(|| invalid("payload", "message payload cannot be empty"))?;
         payload_within(name, payload.len())?;
-        Ok(AliasPublish {
+        Ok(LegacyPublish {
             topic,
             payload,
             id: bounded("id", id, 1, IDEMPOTENCY_KEY_BYTES_MAX)?,

@@ -2,7 +2,7 @@
 
 use super::replica_selection::InFlightToken;
 use crate::edge::route::{is_media_type, route, FastRoute, NDJSON};
-use crate::http::response::{self, Refusal};
+use crate::http::response::{self, ErrorContext};
 use crate::http::{Head, Known, Method};
 use crate::problem::{Outcome, Problem};
 
@@ -55,9 +55,10 @@ impl ForwardedRequest {
         date: &[u8; 29],
         out: &mut Vec<u8>,
     ) {
-        let context = Refusal { connection, outcome, head_only: self.head_only, ..Refusal::closing(date) };
+        let context =
+            ErrorContext { connection, outcome, head_only: self.head_only, ..ErrorContext::closing(date) };
         if self.is_legacy {
-            response::alias_error(out, problem, &context);
+            response::legacy_error(out, problem, &context);
         } else {
             response::problem(out, problem, &context);
         }

@@ -7,7 +7,7 @@ use super::request::ForwardedRequest;
 use super::response::{read_head, ParseStatus, ResponseParser};
 use crate::edge::stats::Stats;
 use crate::http::chunked::Decoder;
-use crate::http::response::{self, Refusal};
+use crate::http::response::{self, ErrorContext};
 use crate::log::{Log, Place};
 use crate::problem::{Code, Outcome, Problem};
 use crate::slots::NO_LEADER;
@@ -41,7 +41,7 @@ pub(crate) struct RoutedMessage<'a> {
 
 /// The part of a split publish or pipeline that goes to one leader.
 #[derive(Debug)]
-pub struct Share {
+pub struct SubRequest {
     /// The leader's index in the slot table at the time of the split.
     pub member: u16,
     /// The encoded request, until the driver takes it.
@@ -79,7 +79,7 @@ pub(crate) enum Ending {
 #[derive(Debug)]
 pub struct Split {
     /// One sub-request per leader.
-    pub shares: Vec<Share>,
+    pub sub_requests: Vec<SubRequest>,
     /// Whether the connection closes after the response.
     pub closes: bool,
     form: BodyFormat,
@@ -91,7 +91,7 @@ pub struct Split {
     pipeline: Option<Pipeline>,
 }
 
-impl Share {
+impl SubRequest {
     fn new(member: u16, request: Vec<u8>) -> Self {
         Self {
             member,
@@ -127,7 +127,7 @@ impl Split {
     ) -> Split {
         let results = vec![Vec::new(); items.len()];
         let mut split =
-            Split { shares: Vec::new(), closes, form, response_head, ending, results, pipeline: None };
+            Split { sub_requests: Vec::new(), closes, form, response_head, ending, results, pipeline: None };
         let mut bodies: Vec<Vec<u8>> = Vec::new();
         for (at, item) in items.into_iter().enumerate() {
             let slot = item.slot.unwrap_or(free);
@@ -140,15 +140,15 @@ impl Split {
                 write_result(&mut split.results[at], &problem, Outcome::None);
                 continue;
             }
-            let share = split.shares.iter().position(|share| share.member == member).unwrap_or_else(|| {
+            let sub = split.sub_requests.iter().position(|sub| sub.member == member).unwrap_or_else(|| {
                 let is_remote = u64::from(log.place(slot) != Place::Here);
                 stats.forwarded_requests += is_remote;
                 stats.forwarded_publishes += is_remote;
                 bodies.push(Vec::new());
-                split.shares.push(Share::new(member, request.to_vec()));
+                split.sub_requests.push(SubRequest::new(member, request.to_vec()));
                 bodies.len() - 1
             });
-            let body = &mut bodies[share];
+            let body = &mut bodies[sub];
             if form == BodyFormat::Json {
                 body.extend_from_slice(if body.is_empty() { b"{\"messages\":[" } else { b"," });
             }
@@ -156,16 +156,16 @@ impl Split {
             if form == BodyFormat::Lines {
                 body.push(b'\n');
             }
-            split.shares[share].items.push(at);
+            split.sub_requests[sub].items.push(at);
         }
-        for (share, mut body) in split.shares.iter_mut().zip(bodies) {
+        for (sub, mut body) in split.sub_requests.iter_mut().zip(bodies) {
             if form == BodyFormat::Json {
                 body.extend_from_slice(b"]}");
             }
-            let mark = response::begin_body(&mut share.request);
-            share.request.extend_from_slice(&body);
-            response::end_body(&mut share.request, mark);
-            share.length = share.request.len();
+            let mark = response::begin_body(&mut sub.request);
+            sub.request.extend_from_slice(&body);
+            response::end_body(&mut sub.request, mark);
+            sub.length = sub.request.len();
         }
         split
     }
@@ -173,7 +173,7 @@ impl Split {
     /// Creates an empty pipeline of publishes for several nodes.
     pub(crate) fn pipeline(date: [u8; 29]) -> Self {
         Self {
-            shares: Vec::new(),
+            sub_requests: Vec::new(),
             closes: false,
             form: BodyFormat::Lines,
             response_head: Vec::new(),
@@ -186,17 +186,17 @@ impl Split {
     /// Appends a complete request for `member` to the pipeline.
     pub(crate) fn push(&mut self, member: u16, request: &[&[u8]], mut sent: ForwardedRequest) {
         let Some(pipeline) = &mut self.pipeline else { return };
-        let share = self.shares.iter().position(|share| share.member == member).unwrap_or_else(|| {
-            self.shares.push(Share::new(member, Vec::new()));
-            self.shares.len() - 1
+        let sub = self.sub_requests.iter().position(|sub| sub.member == member).unwrap_or_else(|| {
+            self.sub_requests.push(SubRequest::new(member, Vec::new()));
+            self.sub_requests.len() - 1
         });
-        let share = &mut self.shares[share];
+        let sub = &mut self.sub_requests[sub];
         for piece in request {
-            share.request.extend_from_slice(piece);
+            sub.request.extend_from_slice(piece);
         }
-        share.length = share.request.len();
-        share.items.push(self.results.len());
-        sent.end = share.length as u64;
+        sub.length = sub.request.len();
+        sub.items.push(self.results.len());
+        sent.end = sub.length as u64;
         pipeline.sent.push(sent);
         pipeline.is_last.push(false);
         self.results.push(Vec::new());
@@ -204,7 +204,7 @@ impl Split {
 
     /// Returns the total size of the sub-requests in bytes.
     pub(crate) fn length(&self) -> u64 {
-        self.shares.iter().map(|share| share.length as u64).sum()
+        self.sub_requests.iter().map(|sub| sub.length as u64).sum()
     }
 
     /// Returns the number of messages or pipelined requests.
@@ -213,12 +213,12 @@ impl Split {
     }
 
     /// Processes response bytes for a sub-request. Returns true once its results are final.
-    pub fn answered(&mut self, share: usize, data: &[u8]) -> bool {
+    pub fn receive_upstream(&mut self, sub: usize, data: &[u8]) -> bool {
         let mut rest = data;
-        while !rest.is_empty() && !self.shares[share].is_done {
-            let Share { parser, received, .. } = &mut self.shares[share];
+        while !rest.is_empty() && !self.sub_requests[sub].is_done {
+            let SubRequest { parser, received, .. } = &mut self.sub_requests[sub];
             let Some((used, passed)) = parser.pass(rest, false, received) else {
-                self.lost(share, 0);
+                self.lost(sub, 0);
                 break;
             };
             rest = &rest[used..];
@@ -226,29 +226,29 @@ impl Split {
                 continue;
             }
             let Some(pipeline) = &mut self.pipeline else {
-                self.extract_results(share);
+                self.extract_results(sub);
                 break;
             };
-            let share = &mut self.shares[share];
-            let item = share.items[share.completed_count];
-            self.results[item] = std::mem::take(&mut share.received);
+            let sub = &mut self.sub_requests[sub];
+            let item = sub.items[sub.completed_count];
+            self.results[item] = std::mem::take(&mut sub.received);
             pipeline.is_last[item] = passed == ParseStatus::Last;
-            share.completed_count += 1;
-            share.is_done = share.completed_count == share.items.len();
+            sub.completed_count += 1;
+            sub.is_done = sub.completed_count == sub.items.len();
         }
-        self.shares[share].is_done
+        self.sub_requests[sub].is_done
     }
 
     /// Fails a sub-request whose stream was lost or timed out. Its last `unseen` bytes were never
     /// delivered.
-    pub fn lost(&mut self, share: usize, unseen: usize) {
-        let share = &mut self.shares[share];
-        if std::mem::replace(&mut share.is_done, true) {
+    pub fn lost(&mut self, sub: usize, unseen: usize) {
+        let sub = &mut self.sub_requests[sub];
+        if std::mem::replace(&mut sub.is_done, true) {
             return;
         }
         if let Some(Pipeline { sent, date, .. }) = &self.pipeline {
-            let seen = share.length.saturating_sub(unseen) as u64;
-            for &at in &share.items[share.completed_count..] {
+            let seen = sub.length.saturating_sub(unseen) as u64;
+            for &at in &sub.items[sub.completed_count..] {
                 let (outcome, problem) = if seen == 0 || (sent[at].end > seen && !sent[at].is_lines) {
                     (Outcome::None, Problem::new(Code::NoLeader, NOT_STORED))
                 } else {
@@ -260,8 +260,8 @@ impl Split {
             return;
         }
         // NDJSON is stored line by line; other formats only once the body is complete.
-        let is_stored = unseen < if self.form == BodyFormat::Lines { share.length } else { 1 };
-        for at in &share.items {
+        let is_stored = unseen < if self.form == BodyFormat::Lines { sub.length } else { 1 };
+        for at in &sub.items {
             if is_stored {
                 write_unknown(&mut self.results[*at]);
             } else {
@@ -274,11 +274,11 @@ impl Split {
     /// Returns true once every sub-request has final results.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        self.shares.iter().all(|share| share.is_done)
+        self.sub_requests.iter().all(|sub| sub.is_done)
     }
 
     /// Builds the merged response. Call it only after [`Split::is_done`].
-    pub fn answer(&mut self) -> Vec<u8> {
+    pub fn response(&mut self) -> Vec<u8> {
         debug_assert!(self.is_done());
         if let Some(pipeline) = &self.pipeline {
             // Responses after one that closes the connection are dropped.
@@ -313,12 +313,12 @@ impl Split {
     }
 
     /// Copies the per-message results out of a leader's complete response.
-    fn extract_results(&mut self, share: usize) {
-        let share = &mut self.shares[share];
-        share.is_done = true;
-        let received = std::mem::take(&mut share.received);
-        let found = results(&received, self.form, share.items.len()).unwrap_or_default();
-        for (at, item) in share.items.iter().enumerate() {
+    fn extract_results(&mut self, sub: usize) {
+        let sub = &mut self.sub_requests[sub];
+        sub.is_done = true;
+        let received = std::mem::take(&mut sub.received);
+        let found = results(&received, self.form, sub.items.len()).unwrap_or_default();
+        for (at, item) in sub.items.iter().enumerate() {
             match found.get(at) {
                 Some(result) => self.results[*item].clone_from(result),
                 None => write_unknown(&mut self.results[*item]),
@@ -352,7 +352,7 @@ fn results(response: &[u8], form: BodyFormat, count: usize) -> Option<Vec<Vec<u8
 
 fn write_result(out: &mut Vec<u8>, problem: &Problem, outcome: Outcome) {
     let date = [b' '; 29]; // unused: a result has no headers
-    response::write_problem(out, problem, &Refusal { outcome, ..Refusal::closing(&date) });
+    response::write_problem(out, problem, &ErrorContext { outcome, ..ErrorContext::closing(&date) });
 }
 
 fn write_unknown(out: &mut Vec<u8>) {

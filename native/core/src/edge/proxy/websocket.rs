@@ -7,7 +7,7 @@
 use super::position::{StreamPosition, PARTIAL_BYTES_MAX};
 use crate::credit::{Allowance, CREDIT_MAX};
 use crate::edge::encode::{read_label, write_frame};
-use crate::http::response::{write_problem, Refusal};
+use crate::http::response::{write_problem, ErrorContext};
 use crate::json::strip_bom;
 use crate::limits::WRITE_BUFFER_BYTES_MAX;
 use crate::problem::{Code, Outcome, Problem};
@@ -264,7 +264,8 @@ impl WebSocketProxy {
             write_frame(out, TEXT, |out| {
                 out.extend_from_slice(b"{\"problem\":");
                 // The date is unused: a frame has no HTTP headers.
-                let context = Refusal { outcome: Outcome::Unknown, ..Refusal::closing(&[b' '; 29]) };
+                let context =
+                    ErrorContext { outcome: Outcome::Unknown, ..ErrorContext::closing(&[b' '; 29]) };
                 write_problem(out, &problem, &context);
                 out.push(b'}');
             });
