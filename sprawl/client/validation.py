@@ -4,21 +4,21 @@ from sprawl import limits
 from sprawl.errors import TooLarge
 
 
-def to_bytes(value: object, name: str = "data") -> bytes:
+def to_bytes(data: object, name: str = "data") -> bytes:
     """Encode text as UTF-8 and copy mutable buffers. Raise ``TypeError`` for any other type."""
-    if isinstance(value, str):
-        return value.encode()
-    if isinstance(value, bytes):
-        return bytes(value)
-    if hasattr(value, "__bytes__"):
-        return bytes(value)
+    if isinstance(data, str):
+        return data.encode()
+    if isinstance(data, bytes):
+        return bytes(data)
+    if hasattr(data, "__bytes__"):
+        return bytes(data)
     try:
-        # bytes(value) would turn the integer 5 into five zero bytes.
-        view = memoryview(value)  # type: ignore[arg-type]
+        # bytes(data) would turn the integer 5 into five zero bytes.
+        view = memoryview(data)  # type: ignore[arg-type]
     except TypeError:
         view = None
     if view is None or not view.ndim:
-        raise TypeError(f"{name} must be bytes or str, not {type(value).__name__}")
+        raise TypeError(f"{name} must be bytes or str, not {type(data).__name__}")
     return view.tobytes()
 
 
@@ -30,11 +30,11 @@ def check_payload(data: bytes) -> None:
         )
 
 
-def metadata_size(key: bytes | None, headers: list[tuple[bytes, bytes]] | None) -> int:
-    """Return the encoded size of a key and headers. Raise ``TooLarge`` for an oversize key."""
+def metadata_size(key: bytes | None, extra: list[tuple[bytes, bytes]] | None) -> int:
+    """Return the size of a key and its ``extra`` headers. Raise ``TooLarge`` for an oversize key."""
     size = 0 if key is None else len(key)
     if size > limits.KEY_BYTES_MAX:
         raise TooLarge(f"key of {size} bytes exceeds the limit of {limits.KEY_BYTES_MAX} bytes")
-    for name, value in headers or ():
+    for name, value in extra or ():
         size += len(name) + len(value) + 8
     return size
