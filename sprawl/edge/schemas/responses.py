@@ -130,10 +130,14 @@ class Receipt(TypedDict):
     duplicate: NotRequired[bool]
 
 
+# msgspec does not support a union of two TypedDicts.
+_RESULT_SCHEMAS = [{"$ref": f"#/components/schemas/{name}"} for name in ("Receipt", "Problem")]
+
+
 class Results(TypedDict):
     """The receipt or problem for each message of a batch."""
 
-    results: list[Any]
+    results: list[Annotated[Any, Meta(extra_json_schema={"anyOf": [*_RESULT_SCHEMAS, {}]})]]
 
 
 class PushStatus(TypedDict):
