@@ -37,7 +37,6 @@ from sprawl.log.filesystem import sync_folder
 JOURNAL_NAME: Final = "journal"
 _MAGIC: Final = 0x4A575053
 _VERSION: Final = 2
-_VERSIONS_READ: Final = (1, 2)
 _PAGE_BYTES: Final = 4_096
 _FILE: Final = struct.Struct("<IB3xQQQ")
 _SUM: Final = struct.Struct("<I")
@@ -229,9 +228,8 @@ def _read_head(path: Path) -> tuple[int, int, int]:
     magic, version, start, salt, own_bytes = _FILE.unpack_from(head)
     if magic != _MAGIC:
         raise _open_error(path, "it is not a journal, or its header is damaged")
-    if version not in _VERSIONS_READ:
-        known = " and ".join(map(str, _VERSIONS_READ))
-        raise _open_error(path, f"journal version {version}; this version reads {known}")
+    if version != _VERSION:
+        raise _open_error(path, f"journal version {version}; this version reads {_VERSION}")
     if _SUM.unpack_from(head, _FILE.size)[0] != zlib.crc32(head[: _FILE.size]):
         raise _open_error(path, "its header is damaged")
     if size != own_bytes:

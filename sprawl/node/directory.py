@@ -5,8 +5,8 @@ its lock until it is released. Invariants: one process per directory; ``node.jso
 whole and synced, and not before a start has found all it needs; a directory that cannot be read is refused, never started empty. Raises
 ``StartError``. Source: docs/design/node.md.
 
-Layout: ``LOCK`` (locked by flock, holds the pid for people), ``node.json`` (format 2; format 1, which
-lacks ``clean`` and ``log_start``, is read and replaced), ``log/`` (the disk tier's, docs/design/disk.md),
+Layout: ``LOCK`` (locked by flock, holds the pid for people), ``node.json`` (format 2),
+``log/`` (the disk tier's, docs/design/disk.md),
 ``old.N/`` (what was here when the cluster knew a later start, docs/design/cluster.md).
 """
 
@@ -39,7 +39,6 @@ from sprawl.log.store import DATA_NAME, FOLDER_NAME
 from sprawl.model import first_start, first_start_after
 
 FORMAT: Final = 2
-FORMATS_READ: Final = (1, 2)
 LOCK_NAME: Final = "LOCK"
 NODE_NAME: Final = "node.json"
 _FRESH_NAME: Final = "node.json.new"
@@ -426,11 +425,10 @@ def _read_identity(path: Path) -> Identity | None:
         raise _unreadable(file, f"not JSON: {error}") from error
     if not isinstance(members, dict) or type(members.get("format")) is not int:
         raise _unreadable(file, "no format number")
-    if members["format"] not in FORMATS_READ:
-        read = " and ".join(map(str, FORMATS_READ))
-        raise _unreadable(file, f"format {members['format']}, this version reads {read}")
+    if members["format"] != FORMAT:
+        raise _unreadable(file, f"format {members['format']}, this version reads {FORMAT}")
     check = members.pop("check", None)
-    if members["format"] != 1 and check != _check_of(members):
+    if check != _check_of(members):
         raise _unreadable(file, "its checksum does not hold")
     return _identity_of(file, members)
 
@@ -446,9 +444,8 @@ def _identity_of(file: Path, members: dict[str, object]) -> Identity:
         raise _unreadable(file, "bind_port is not a port")
     if type(boot_counter) is not int or boot_counter < 1:
         raise _unreadable(file, "boot_counter is not a count")
-    # Format 1 kept no log and did not say how it ended.
-    clean, log_start = members.get("clean", False), members.get("log_start", 0)
-    if members["format"] != 1 and not {"clean", "log_start"} <= members.keys():
+    clean, log_start = members.get("clean"), members.get("log_start")
+    if not {"clean", "log_start"} <= members.keys():
         raise _unreadable(file, "clean or log_start is missing")
     if not isinstance(clean, bool):
         raise _unreadable(file, "clean is not true or false")

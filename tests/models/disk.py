@@ -113,10 +113,10 @@ def shed_state(lsn: int, slots: list[int], shed_bytes: int) -> tuple[bytes, byte
     return b"shed:" + struct.pack(">Q", lsn), struct.pack("<BB6xQ", 1, 1, shed_bytes) + bits
 
 
-def journal_record(salt: int, lsn: int, log: bytes, version: int = 2) -> bytes:
+def journal_record(salt: int, lsn: int, log: bytes) -> bytes:
     """A record of the journal; without log bytes an end mark."""
     head = struct.pack("<QQI", salt, lsn, len(log))
-    head_sum = xxhash.xxh3_64_intdigest(head) % 2**32 if version == 2 else 0
+    head_sum = xxhash.xxh3_64_intdigest(head) % 2**32
     rest = head + struct.pack("<I", head_sum) + log
     return xxhash.xxh3_64_intdigest(rest).to_bytes(8, "little") + rest
 

@@ -4,10 +4,8 @@ import errno
 import itertools
 import os
 import random
-import struct
 import subprocess
 import sys
-import zlib
 from pathlib import Path
 
 import pytest
@@ -181,22 +179,6 @@ def test_end_marks_from_before_a_rewind_are_ignored(path: Path, journal: Journal
     last = append(journal, end, 10)
     assert taken_up(path, end) == [Record(end, body(10))]
     assert taken_up(path, last) == []
-
-
-def test_a_journal_of_version_1_is_read(path: Path) -> None:
-    salt = 0x0123_4567_89AB_CDEF
-    head = struct.pack("<IB3xQQQ", 0x4A575053, 1, 7, salt, JOURNAL_BYTES)
-    change(path, 0, head + struct.pack("<I", zlib.crc32(head)))
-    change(path, PAGE, journal_record(salt, 0, body(50), version=1))
-    change(path, 2 * PAGE, journal_record(salt, 50, body(100), version=1))
-    journal = Journal(path)
-    assert journal.start == 7
-    assert taken_up(path) == [Record(0, body(50)), Record(50, body(100))]
-    change(path, 2 * PAGE + HEAD, bytes([body(100)[0] ^ 4]))
-    assert taken_up(path) == [Record(0, body(50))]
-    assert journal.is_begun(50)
-    journal.begin(8)
-    assert path.read_bytes()[4] == 2
 
 
 def test_client_data_cannot_forge_a_record(path: Path, journal: Journal) -> None:

@@ -230,8 +230,8 @@ def signed(members: dict[str, object]) -> bytes:
         (b"\xff\xfe", "not JSON"),
         (b"[]", "no format number"),
         (b"{}", "no format number"),
-        (signed(GOOD | {"format": 3}), "format 3, this version reads 1 and 2"),
-        (signed(GOOD | {"format": 0}), "format 0, this version reads 1 and 2"),
+        (signed(GOOD | {"format": 3}), "format 3, this version reads 2"),
+        (signed(OLD), "format 1, this version reads 2"),
         (signed(OLD | {"format": 2}), "clean or log_start is missing"),
         (signed(GOOD | {"clean": 1}), "clean is not true or false"),
         (signed(GOOD | {"log_start": None}), "log_start is not a start"),
@@ -254,15 +254,6 @@ def test_a_node_never_starts_over_an_identity_it_cannot_read(
     assert error.code == "directory_unreadable"
     assert f"{tmp_path}/node.json: {why}" in error.detail
     assert (tmp_path / "node.json").read_bytes() == content
-
-
-def test_an_identity_of_the_format_before_is_read_and_replaced(tmp_path: Path) -> None:
-    (tmp_path / "node.json").write_text(json.dumps(OLD | {"boot_counter": 6}))
-    with opened(tmp_path) as directory:
-        assert (directory.identity.node_id, directory.identity.boot_counter) == ("n", 7)
-        assert not directory.was_clean
-        directory.sign_start(with_log=False)
-        assert identity(tmp_path)["format"] == 2
 
 
 def test_a_node_is_clean_only_between_an_orderly_end_and_the_next_start(tmp_path: Path) -> None:
