@@ -16,8 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 _ROOT = Path(__file__).resolve().parents[1]
-# The last revision that has all subscriptions with the home; those before 5d009121 have them in other slots, and are no company.
-OLDER = "26b48721"
+# The release. A rolling upgrade from it must work.
+OLDER = "7a31de9f"
 
 
 def _working(*candidates: str | Path) -> str | None:
