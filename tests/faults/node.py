@@ -185,6 +185,9 @@ _PROGRAMS: Final = {
     "muddled": ["-m", "tests.faults.muddled_node"],
     # Dies when the manifest records of a move are durable and nothing that follows from them is.
     "half-recorded": ["-m", "tests.faults.half_recorded"],
+    # Write and open the frozen data in tests/compat.
+    "release": [str(_ROOT / "tests/compat/release_node.py")],
+    "isolated": ["-m", "tests.compat.isolated_node"],
     "planted": ["-m", "tests.faults.planted_node"],
     "model": ["-m", "tests.faults.model_node"],
 }
