@@ -1,4 +1,1 @@
-"""The two commands: ``sprawl`` (``node.py``) starts a node, ``sprawlctl`` talks to one.
-
-In: command lines. Out: exit statuses. Layer: the topmost; nothing imports it.
-"""
+"""Command-line entry points: ``sprawl`` runs a node and ``sprawlctl`` is the client tool."""

@@ -1,9 +1,7 @@
-"""``sprawl``: starts a node.
+"""The ``sprawl`` command, which runs a node.
 
-In: the command line and the environment. Out: an exit status: 0 after a drain (and for help,
-version, ``-printConfig``), 1 when a port or the directory cannot be had or a part of the node dies,
-2 for a setting that is refused. Invariant: bad input and bad settings end in one line on stderr,
-never in a traceback.
+Exits with 0 after a graceful shutdown, 1 if a port or the data directory is unavailable or a
+component fails, and 2 for an invalid setting. Invalid input never produces a traceback.
 """
 
 import os
@@ -20,22 +18,22 @@ EXIT_USAGE: Final = 2
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Runs the command; ``argv`` without the program's name."""
+    """Run the command and return its exit status. ``argv`` excludes the program name."""
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, _end_before_start)
+        signal.signal(number, _exit_before_start)
     try:
         return _run(list(sys.argv[1:] if argv is None else argv), os.environ)
     except SettingsError as error:
         from sprawl.settings.show import USAGE
 
-        _complain(f"sprawl: {error.detail}")
-        _complain(USAGE)
+        _print_error(f"sprawl: {error.detail}")
+        _print_error(USAGE)
         return EXIT_USAGE
     except SprawlError as error:
-        _complain(error.detail)
+        _print_error(error.detail)
         return EXIT_FAILED
     except BrokenPipeError:
-        # Whoever read the help or the configuration has gone; so is stdout.
+        # The reader of stdout closed the pipe.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
 
@@ -55,14 +53,14 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
     if invocation.asks_print_config:
         return _print(config_lines(loaded.settings))
 
-    from sprawl.node.process import START_AGAIN, begin_again, collect_rarely
+    from sprawl.node.process import RESTART, collect_rarely, restart_process
 
     collect_rarely()
     from sprawl.node.launch import launch
 
     status = launch(loaded, lambda: load(invocation, environment))
-    if status == START_AGAIN:
-        begin_again()
+    if status == RESTART:
+        restart_process()
     return status
 
 
@@ -72,14 +70,14 @@ def _print(lines: list[str]) -> int:
     return 0
 
 
-def _complain(line: str) -> None:
-    """One line on stderr, with nothing in it that a terminal would obey."""
+def _print_error(line: str) -> None:
+    """Print one line to stderr, escaping control characters."""
     from sprawl.node.logs import escaped
 
     sys.stderr.write(escaped(line, 4_096) + "\n")
 
 
-def _end_before_start(_number: int, _frame: FrameType | None) -> None:
+def _exit_before_start(_number: int, _frame: FrameType | None) -> None:
     raise SystemExit(0)
 
 

@@ -1,5 +1,5 @@
-"""The composition root: settings come in, a running node goes out.
+"""The composition root: build and run a node from its settings.
 
-Invariants: the only room that constructs services; started in the order of their needs, stopped in
-reverse. Layer: above every room but the commands. Read ``node.py`` from top to bottom.
+Only this package constructs services. They start in dependency order and stop in reverse. See
+``node.py`` for the lifecycle and ``components.py`` for the wiring.
 """

@@ -1,8 +1,4 @@
-"""What a terminal sees at the start.
-
-In: the view of the node. Out: lines. Invariant: it says what is true, so also when messages are held
-in memory only, and how many.
-"""
+"""The startup banner that a node prints to a terminal."""
 
 import shutil
 import sys
@@ -16,7 +12,7 @@ from sprawl.node.view import LiveView
 
 
 def banner_lines(view: LiveView) -> list[str]:
-    """A few lines: who, where, what is kept how, three commands to try, and one that starts a second node."""
+    """Return the node's identity, addresses and tiers, followed by example commands."""
     settings = view.settings
     http = f"http://{_host(settings.http_addr)}:{view.http_port}"
     health = f":{view.health_port}" if view.health_port else "none"
@@ -30,7 +26,7 @@ def banner_lines(view: LiveView) -> list[str]:
         f"Sprawl {view.version}, node {view.node_id}, start {start_of(view.boot_counter)}",
         addresses,
         f"  data {view.disk_path} · {tiers_line(view)}",
-        f"  {_company(view, ctl)}",
+        f"  {_cluster_hint(view, ctl)}",
         f"  try: {ctl} subscribe -t my-topic",
         f'       {ctl} publish -t my-topic -m "Hello, World!"',
         f"       curl {http}/v1/topics/my-topic/messages",
@@ -38,7 +34,7 @@ def banner_lines(view: LiveView) -> list[str]:
 
 
 def tiers_line(view: LiveView) -> str:
-    """Which tiers are on, and what that promises about keeping messages."""
+    """Describe the enabled storage tiers and the durability they provide."""
     memory = f"{view.memory_bytes_max / MIB:g} MiB"
     if view.settings.has_cloud:
         place = object_store(view.settings)
@@ -51,12 +47,12 @@ def tiers_line(view: LiveView) -> str:
     return f"tier memory: messages are held in memory only, bounded to {memory}"
 
 
-def _company(view: LiveView, ctl: str) -> str:
-    """The other nodes; to one without any, how a second one on this host joins it."""
+def _cluster_hint(view: LiveView, ctl: str) -> str:
+    """Return the cluster size or, for a standalone node, the command to start a second one."""
     count = len(view.cluster.members)
     if count > 1:
         return f"one of {count} nodes: {ctl} cluster shows them"
-    # Between the two HTTP ports lies the health port of the first.
+    # The port after this node's HTTP port is its default health port.
     ports = f"-bindPort={view.bind_port + 1} -httpPort={view.http_port + 2}"
     seed = f"[{view.address}]" if ":" in view.address else view.address
     return f"a second node: {_command('sprawl')} {ports} -seeds={seed}:{view.bind_port}"
@@ -69,8 +65,8 @@ def _host(address: str) -> str:
 
 
 def _command(name: str) -> str:
-    """As it can be typed in another terminal: by name, or with the path beside this program."""
+    """Return ``name`` if it is on PATH, otherwise its path next to this program."""
     if shutil.which(name):
         return name
-    beside = Path(sys.argv[0]).with_name(name)
-    return str(beside) if beside.exists() else name
+    sibling = Path(sys.argv[0]).with_name(name)
+    return str(sibling) if sibling.exists() else name

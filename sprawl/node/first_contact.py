@@ -1,9 +1,8 @@
-"""The object store is asked before anything of a start can be seen.
+"""Check the object store before the node starts serving.
 
-In: settings of a cloud tier that is on. Out: a refusal, or the worker process for the cloud tier.
-Invariants: nothing is changed in the data directory or in a bucket that is there; a store that is away holds a start
-up for at most ``CLOUD_REACH_TIMEOUT_S``, one that says nothing for ``CLOUD_LOOK_TIMEOUT_S``, and
-``CloudTier.open`` asks it again. Source: docs/design/node.md, Order.
+The check modifies neither the data directory nor an existing bucket. An unreachable store delays
+startup by at most ``CLOUD_REACH_TIMEOUT_S`` and an unresponsive one by ``CLOUD_LOOK_TIMEOUT_S``;
+``CloudTier.open`` then retries.
 """
 
 import asyncio
@@ -31,45 +30,45 @@ from sprawl.worker.host import Worker
 
 
 class FirstContact:
-    """Made on the loop, which has to run for it; ``require_agreement`` once, ``stop`` at the end."""
+    """Runs the check in a worker process. Create it on a running loop and ``stop`` it on exit."""
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._settings = settings
-        self._lives: list[asyncio.Task[None]] = []
+        self._worker_tasks: list[asyncio.Task[None]] = []
         self._worker: Final = Worker(
             [WORK_MODULE],
             spawn=self._spawn,
             clock=clock,
             rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
         )
-        self._asking = asyncio.create_task(self._ask(), name="node.first-contact")
+        self._check_task = asyncio.create_task(self._check(), name="node.first-contact")
 
-    async def require_agreement(self) -> None:
-        """Returns when the store agrees, or did not say anything in time.
+    async def wait(self) -> None:
+        """Wait until the check passes or the store proves to be unavailable.
 
-        Raises StoreRefused for keys and names, StartError for a bucket that is not this log's, and
-        what ``open_directory`` would raise.
+        Raises StoreRefused for invalid credentials or names, StartError if the bucket belongs to
+        another log, and the errors of ``open_directory``.
         """
         try:
-            await self._asking
+            await self._check_task
         except (StoreRefused, StartError, LogDamaged):
             raise
         except (SprawlError, TimeoutError):
-            # It is away: ``CloudTier.open`` asks again, and tells of it.
+            # The store is unavailable. ``CloudTier.open`` retries and logs the outage.
             return
 
     def hand_over(self, tasks: Tasks) -> Worker:
-        """The worker process, for the cloud tier; from now on the node is told when its task dies."""
-        for life in self._lives:
-            tasks.adopt(life)
+        """Return the worker for the cloud tier, and have ``tasks`` supervise it."""
+        for task in self._worker_tasks:
+            tasks.adopt(task)
         return self._worker
 
     async def stop(self) -> None:
-        """Ends the worker process, whoever has it; twice does nothing."""
-        self._asking.cancel()
+        """Stop the worker process, even after ``hand_over``. Idempotent."""
+        self._check_task.cancel()
         await self._worker.stop()
 
-    async def _ask(self) -> None:
+    async def _check(self) -> None:
         settings = self._settings
         with looked_at(settings.directory, settings.bind_port) as (path, cluster_id):
             claim = claim_of(path) if cluster_id else Claim("", has_segments=False)
@@ -80,40 +79,39 @@ class FirstContact:
             timeout_s=CLOUD_OPEN_TIMEOUT_S,
             upload_bytes_per_s=settings.cloud_upload_rate,
         )
-        # How long our own process takes to start is not the store's fault. One that is away ends the
-        # wait for both, and the process goes on starting.
+        # Worker startup does not count against the store's timeout. If the store is unreachable,
+        # the wait ends early and the worker keeps starting.
         await asyncio.gather(reach(place), store.load())
         async with asyncio.timeout(CLOUD_LOOK_TIMEOUT_S):
             await check_before_start(store, cluster_id, claim)
 
     def _spawn(self, name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        life = asyncio.create_task(work, name=name)
-        self._lives.append(life)
-        return life
+        task = asyncio.create_task(work, name=name)
+        self._worker_tasks.append(task)
+        return task
 
 
 async def reach(place: StorePlace) -> None:
-    """Returns when somebody takes a connection there, for a folder at once. Raises StoreUnreachable."""
+    """Raise StoreUnreachable unless the store accepts a TCP connection or is a local folder."""
     if place.folder:
         return
     url = urlsplit(place.shown)
     address = url.hostname, url.port or (443 if place.is_secure else 80)
-    taken: Future[None] = Future()
-    taken.set_running_or_notify_cancel()
+    connected: Future[None] = Future()
+    connected.set_running_or_notify_cancel()
 
     def connect() -> None:
         try:
             socket.create_connection(address, CLOUD_REACH_TIMEOUT_S).close()
         except OSError as error:
-            taken.set_exception(error)
+            connected.set_exception(error)
         else:
-            taken.set_result(None)
+            connected.set_result(None)
 
-    # A name server may say nothing for long. The loop would wait for its own look-up before it
-    # closes; nothing waits for this thread.
+    # Use a daemon thread: DNS can hang, and the loop waits for its own resolver when it closes.
     threading.Thread(target=connect, name="node.reach", daemon=True).start()
     try:
         async with asyncio.timeout(CLOUD_REACH_TIMEOUT_S):
-            await asyncio.wrap_future(taken)
+            await asyncio.wrap_future(connected)
     except OSError as error:
-        raise StoreUnreachable(f"nobody takes a connection at {place.shown}: {error}") from error
+        raise StoreUnreachable(f"cannot connect to {place.shown}: {error}") from error

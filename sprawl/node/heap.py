@@ -1,7 +1,7 @@
-"""Gives the memory that a heavy load has used back to the system, once that is over.
+"""Return freed heap memory to the operating system after a load spike.
 
-In: bytes that wait for clients or the disk, once a second. Out: calls of ``trim``. Invariants: never under load, for what is given back has to be taken again, and whoever allocates waits for it, some milliseconds; not on
-the loop. Without it the C library keeps what was freed, up to all that the load ever had at once. Source: malloc_trim(3), mallopt(3).
+The C library otherwise keeps its peak allocation. Trimming blocks allocations for milliseconds, so
+it runs in a thread and never under load. See malloc_trim(3) and mallopt(3).
 """
 
 import asyncio
@@ -10,34 +10,35 @@ from typing import Final
 
 from sprawl.limits import HEAP_CALM_COUNT, HEAP_LOAD_BYTES
 
-HELD: Final = ("buffered_bytes", "held_answers_bytes", "unsent_bytes", "unsynced_bytes")
-"""Gauges of what waits: requests in part, answers and messages that wait for the disk, answers that clients have not taken."""
+BUFFER_GAUGES: Final = ("buffered_bytes", "held_answers_bytes", "unsent_bytes", "unsynced_bytes")
+"""Gauges of buffered data: partial requests, unsent responses and data awaiting fsync."""
 
 
 _M_ARENA_MAX: Final = -8
-"""Of malloc.h."""
+"""From malloc.h."""
 
 
 def held_bytes(gauges: Mapping[str, int]) -> int:
-    """The sum of them."""
-    return sum(gauges[name] for name in HELD)
+    """Return the total buffered bytes."""
+    return sum(gauges[name] for name in BUFFER_GAUGES)
 
 
-def share() -> None:
-    """Has all threads that begin from now on take memory from one heap.
+def use_single_arena() -> None:
+    """Make threads started from now on share one malloc arena.
 
-    The GNU C library gives each its own, of which ``trim`` does not reach the free end: tens of MiB after a load.
+    By default glibc gives each thread an arena whose free tail ``trim`` cannot release, which
+    wastes tens of MiB after a spike.
     """
     _call("mallopt", _M_ARENA_MAX, 1)
 
 
 def trim() -> None:
-    """Has the C library give back what is free; one that cannot keeps it."""
+    """Release free heap memory, if the C library supports it."""
     _call("malloc_trim", 0)
 
 
 def _call(name: str, *arguments: int) -> None:
-    """Calls a function of the C library, where it has one of this name."""
+    """Call a C library function if it exists."""
     import ctypes
 
     function = getattr(ctypes.CDLL(None), name, None)
@@ -45,21 +46,21 @@ def _call(name: str, *arguments: int) -> None:
         function(*arguments)
 
 
-class Heap:
-    """Watches ``held_bytes``; ``look`` is called once a second."""
+class HeapTrimmer:
+    """Trims the heap when the load drops. Call ``tick`` once a second."""
 
     def __init__(self, held_bytes: Callable[[], int], trim: Callable[[], None] = trim) -> None:
         self._held_bytes = held_bytes
         self._trim = trim
-        # Looks since the last one that met a load; None: its memory was given back.
-        self._calm_count: int | None = None
+        # Ticks since the last high load, or None if no trim is pending.
+        self._idle_ticks: int | None = None
 
-    async def look(self) -> None:
-        """Gives memory back when a load has been over for a few looks."""
+    async def tick(self) -> None:
+        """Trim once the load has been low for ``HEAP_CALM_COUNT`` ticks."""
         if self._held_bytes() >= HEAP_LOAD_BYTES:
-            self._calm_count = 0
-        elif self._calm_count is not None:
-            self._calm_count += 1
-            if self._calm_count == HEAP_CALM_COUNT:
-                self._calm_count = None
+            self._idle_ticks = 0
+        elif self._idle_ticks is not None:
+            self._idle_ticks += 1
+            if self._idle_ticks == HEAP_CALM_COUNT:
+                self._idle_ticks = None
                 await asyncio.to_thread(self._trim)

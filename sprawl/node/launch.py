@@ -1,8 +1,8 @@
-"""From checked settings to a running node: what must be had before its rooms are built.
+"""Acquire a node's resources and run it.
 
-In: loaded settings. Out: the exit status of the node. Raises SettingsError for what this version
-does not have, StartError for ports, object store and directory. Order: refusals, logs, ports,
-a look at the directory, object store, directory, rooms; a start that is refused says one line and nothing else.
+The order is: validate settings, configure logging, bind ports, inspect the data directory, check
+the object store, lock the directory, build the components. Warnings are deferred so that a failed
+start prints only its SettingsError or StartError.
 """
 
 import asyncio
@@ -19,11 +19,11 @@ from sprawl.log.filesystem import file_system_warning
 from sprawl.model import node_id_of
 from sprawl.node import logs
 from sprawl.node.directory import Directory, looked_at, open_directory
-from sprawl.node.heap import share
+from sprawl.node.heap import use_single_arena
 from sprawl.node.object_store import object_store
 from sprawl.node.peers import secret_warnings
-from sprawl.node.ports import take_ports
-from sprawl.node.process import keep_imports
+from sprawl.node.ports import bind_ports
+from sprawl.node.process import freeze_imports
 from sprawl.node.siblings import sibling_warnings
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.show import effective_lines
@@ -32,12 +32,12 @@ _log: Final = logging.getLogger("sprawl.node")
 
 
 def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
-    """Runs a node until it ends."""
+    """Run a node until it stops, and return its exit status or ``RESTART``."""
     settings = loaded.settings
     if settings.has_cloud:
-        # Refused before anything is begun.
+        # Validate the settings before any side effect.
         object_store(settings)
-    share()
+    use_single_arena()
     clock = SystemClock()
     logs.configure(
         log_format=settings.log_format,
@@ -46,19 +46,19 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     )
     import uvloop
 
-    return uvloop.run(_live(loaded, clock, reload))
+    return uvloop.run(_run_node(loaded, clock, reload))
 
 
-async def _live(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]) -> int:
-    """Takes what the node needs, runs it, gives everything back."""
+async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]) -> int:
+    """Acquire the ports and data directory, run the node, and release them."""
     settings = loaded.settings
-    async with contextlib.AsyncExitStack() as held:
-        ports = take_ports(settings)
-        held.callback(ports.close)
+    async with contextlib.AsyncExitStack() as stack:
+        ports = bind_ports(settings)
+        stack.callback(ports.close)
         if settings.has_disk:
             from sprawl.log.catalogue import require_usable
 
-            # Before the store is asked, which may have to make a bucket to answer.
+            # Check the directory first, because the store check may create a bucket.
             with looked_at(settings.directory, settings.bind_port) as (path, _):
                 require_usable(path, has_cloud=settings.has_cloud)
         contact = None
@@ -67,11 +67,11 @@ async def _live(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]
             from sprawl.node.rooms import load_rooms
 
             contact = FirstContact(settings, clock)
-            held.push_async_callback(contact.stop)
-            # Its worker process starts meanwhile.
+            stack.push_async_callback(contact.stop)
+            # Overlap the imports with the startup of the worker process.
             await asyncio.to_thread(load_rooms)
-            await contact.require_agreement()
-        directory = held.enter_context(_open_directory(settings))
+            await contact.wait()
+        directory = stack.enter_context(_open_directory(settings))
         place = file_system_warning(directory.path) if settings.has_disk else ""
         warnings = (
             *ports.warnings,
@@ -79,12 +79,12 @@ async def _live(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]
             *sibling_warnings(directory),
             *secret_warnings(settings),
         )
-        _tell(loaded, (*warnings, *([place] if place else [])))
+        _log_settings(loaded, (*warnings, *([place] if place else [])))
 
         from sprawl.node.node import Node
         from sprawl.node.rooms import build_rooms
 
-        keep_imports()
+        freeze_imports()
         build = build_rooms if contact is None else partial(build_rooms, contact=contact)
         node = Node(
             settings,
@@ -108,8 +108,8 @@ def _open_directory(settings: Settings) -> Directory:
     )
 
 
-def _tell(loaded: Loaded, warnings: tuple[str, ...]) -> None:
-    """What differs from the defaults, with its origin; what has no effect; what looks wrong."""
+def _log_settings(loaded: Loaded, warnings: tuple[str, ...]) -> None:
+    """Log warnings, notices, and the non-default settings with their sources."""
     for warning in (*loaded.warnings, *warnings):
         _log.warning(warning)
     for notice in loaded.notices:

@@ -1,10 +1,8 @@
-"""Log lines: one per event, structured, safe to look at, bounded.
+"""Structured text or JSON logging to stderr. Pass fields with ``extra``.
 
-In: records of the standard ``logging`` (fields by ``extra``). Out: text or JSON lines on stderr.
-Invariants: no text of a client reaches a terminal unescaped (CR, LF, ANSI, bidirectional marks);
-values and lines are cut at a bound and the cut is shown; one event writes at most
-``LOG_LINES_PER_EVENT_S_MAX`` lines a second, and what was left out is told with its next line;
-a log that cannot be written never stops the node. Source: docs/design/node.md.
+Control characters and bidirectional marks are escaped. Long values and lines are visibly truncated.
+Each event is limited to ``LOG_LINES_PER_EVENT_S_MAX`` lines per second. A failure to write never
+stops the node.
 """
 
 import logging
@@ -40,14 +38,18 @@ _COLOURS: Final[Mapping[int, str]] = {logging.WARNING: "\x1b[33m", logging.ERROR
 
 
 def escaped(text: str, chars_max: int = LOG_VALUE_CHARS_MAX) -> str:
-    """The text without anything a terminal or a line-based reader could obey, and cut."""
-    cut = text[:chars_max]
-    safe = cut if cut.isascii() and cut.isprintable() else "".join(_escape(c) for c in cut)
+    """Escape control characters and truncate the text to ``chars_max`` characters."""
+    truncated = text[:chars_max]
+    safe = (
+        truncated
+        if truncated.isascii() and truncated.isprintable()
+        else "".join(_escape(c) for c in truncated)
+    )
     return safe if len(text) <= chars_max else f"{safe}…(+{len(text) - chars_max})"
 
 
-class Rate:
-    """How many lines of one event may still be written in this second."""
+class RateLimitFilter:
+    """A logging filter that limits the lines per second of each event."""
 
     def __init__(self, clock: Clock, lines_max: int = LOG_LINES_PER_EVENT_S_MAX) -> None:
         self._clock = clock
@@ -55,7 +57,7 @@ class Rate:
         self._events: dict[str, list[int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether the line is written; the first of a new second tells what was left out."""
+        """Return whether to emit the record, adding the previous second's suppressed count."""
         second = self._clock.monotonic_ns() // SECOND_NS
         state = self._state(f"{record.name}:{record.msg}", second)
         if state[0] != second:
@@ -71,8 +73,8 @@ class Rate:
         return self._events.setdefault(event, [second, 0])
 
 
-class TextLines(logging.Formatter):
-    """``2026-01-02T03:04:05.678Z INFO message key=value``; for a terminal shorter, coloured."""
+class TextFormatter(logging.Formatter):
+    """Formats ``TIME LEVEL message key=value``, with short times and colour on a terminal."""
 
     def __init__(
         self, clock: Clock, *, is_terminal: bool = False, has_colour: bool = False
@@ -83,7 +85,7 @@ class TextLines(logging.Formatter):
         self._has_colour = has_colour
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
+        """Format the record as one line of text."""
         time = _time(self._clock)
         if self._is_terminal:
             time = time[11:19]
@@ -95,8 +97,8 @@ class TextLines(logging.Formatter):
         return f"{time} {level} {escaped(line, LOG_LINE_CHARS_MAX)}"
 
 
-class JsonLines(logging.Formatter):
-    """One JSON object a line: ``time level logger message`` and the fields of the event."""
+class JsonFormatter(logging.Formatter):
+    """Formats ``time``, ``level``, ``logger``, ``message`` and the extra fields as JSON."""
 
     def __init__(self, clock: Clock) -> None:
         super().__init__()
@@ -106,40 +108,40 @@ class JsonLines(logging.Formatter):
         self._clock = clock
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
-        members: dict[str, object] = {
+        """Format the record as one line of JSON."""
+        fields: dict[str, object] = {
             "time": _time(self._clock),
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": escaped(_message(record), LOG_LINE_CHARS_MAX),
         }
         for name, value in _fields(record).items():
-            members.setdefault(name, value if isinstance(value, int | float) else _cut(value))
-        return self._dumps(members).decode()
+            fields.setdefault(name, value if isinstance(value, int | float) else _sanitize(value))
+        return self._dumps(fields).decode()
 
 
-class Lines(logging.StreamHandler[TextIO]):
-    """Writes lines; a stream that is gone or full is not an error of the node."""
+class SafeStreamHandler(logging.StreamHandler[TextIO]):
+    """A stream handler that tolerates a closed or full stream."""
 
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - logging's name
-        """A broken defect in a log call shows; a broken stream does not."""
+        """Report bugs in logging calls, but ignore stream errors."""
         if not isinstance(sys.exception(), OSError | ValueError):
             super().handleError(record)
 
 
 def configure(*, log_format: str, level: str, clock: Clock, stream: TextIO | None = None) -> None:
-    """Sends what the package and its libraries log to ``stream`` (stderr); may be repeated."""
+    """Send all logging to ``stream`` (default: stderr), replacing any earlier configuration."""
     target = stream or sys.stderr
     is_terminal = target.isatty()
     formatter: logging.Formatter
     if log_format == "json":
-        formatter = JsonLines(clock)
+        formatter = JsonFormatter(clock)
     else:
         has_colour = is_terminal and "NO_COLOR" not in os.environ
-        formatter = TextLines(clock, is_terminal=is_terminal, has_colour=has_colour)
-    handler = Lines(target)
+        formatter = TextFormatter(clock, is_terminal=is_terminal, has_colour=has_colour)
+    handler = SafeStreamHandler(target)
     handler.setFormatter(formatter)
-    handler.addFilter(Rate(clock))
+    handler.addFilter(RateLimitFilter(clock))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(max(LEVELS[level], logging.WARNING))
@@ -155,7 +157,7 @@ def _time(clock: Clock) -> str:
 def _message(record: logging.LogRecord) -> str:
     args: Any = record.args
     if isinstance(args, tuple):
-        record.args = tuple(_cut(arg) if isinstance(arg, str) else arg for arg in args)
+        record.args = tuple(_sanitize(arg) if isinstance(arg, str) else arg for arg in args)
     return record.getMessage()
 
 
@@ -180,13 +182,13 @@ def _error_fields(error: BaseException) -> dict[str, object]:
 def _value_text(value: object) -> str:
     if isinstance(value, int | float):
         return str(value)
-    text = _cut(value)
+    text = _sanitize(value)
     if text and not any(c in ' "=' for c in text):
         return text
     return '"' + text.replace('"', '\\"') + '"'
 
 
-def _cut(value: object) -> str:
+def _sanitize(value: object) -> str:
     return escaped(value if isinstance(value, str) else str(value))
 
 

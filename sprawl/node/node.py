@@ -1,9 +1,7 @@
-"""The node: builds the rooms, starts them in the order of their needs, stops them in reverse.
+"""The node lifecycle: start components in dependency order and stop them in reverse.
 
-In: checked settings, bound ports, a locked directory. Out: a running node, and an exit status.
-Invariants: nothing else constructs a service; a failed start gives back what it took; a background
-task that dies stops the node; after ``stop`` the directory and the ports are free. Source:
-docs/design/node.md.
+A failed background task stops the node. The ports and data directory are released after ``stop``
+and after a failed start. See docs/design/node.md.
 """
 
 import asyncio
@@ -24,13 +22,13 @@ from sprawl.metrics.system import SystemLoad
 from sprawl.node import logs
 from sprawl.node.banner import banner_lines, tiers_line
 from sprawl.node.directory import Directory
-from sprawl.node.heap import Heap, held_bytes
+from sprawl.node.heap import HeapTrimmer, held_bytes
 from sprawl.node.ports import Ports
 from sprawl.node.process import (
-    START_AGAIN,
-    quiet_collector,
+    RESTART,
+    freeze_startup_objects,
     raise_file_limit,
-    share_interpreter,
+    shorten_gil_interval,
 )
 from sprawl.node.rooms import (
     Build,
@@ -48,12 +46,12 @@ from sprawl.settings.show import changes
 
 _log: Final = logging.getLogger("sprawl.node")
 _LOOPBACK: Final = ("localhost", "::1")
-# Seconds a room gets beyond its own drain before it is closed under it.
+# Extra time after the drain timeout before the edge's shutdown is cancelled.
 _DRAIN_GRACE_S: Final = 0.5
 
 
 class Node:
-    """One node; ``run`` is its whole life."""
+    """A broker node. ``run`` covers its whole lifecycle."""
 
     def __init__(
         self,
@@ -76,32 +74,32 @@ class Node:
         self._rooms: Rooms | None = None
         self._cluster: Clustering | None = None
         self._joining: asyncio.Task[None] | None = None
-        self._stop_asked = asyncio.Event()
-        self._is_hurried = asyncio.Event()
+        self._stop_requested = asyncio.Event()
+        self._abort_drain = asyncio.Event()
         self._exit_status = 0
-        self._starts_again = False
+        self._should_restart = False
 
     async def run(self) -> int:
-        """Starts, serves until a signal or a failure, stops; returns the exit status, or ``START_AGAIN``."""
+        """Serve until a signal or failure, and return the exit status or ``RESTART``."""
         self._watch_signals()
         try:
             await self.start()
-            await self._stop_asked.wait()
+            await self._stop_requested.wait()
         finally:
             await self.stop(drain=self._exit_status == 0)
-        return START_AGAIN if self._starts_again else self._exit_status
+        return RESTART if self._should_restart else self._exit_status
 
     async def start(self) -> None:
-        """Builds and starts the rooms; on return the node is ready, or was told to stop before.
+        """Start the components. Return when the node is ready or a stop was requested.
 
-        It answers as soon as its log is there: an object store may take long to say anything.
+        HTTP is served as soon as the log is open, because the object store may be slow to respond.
         """
         view, settings = self.view, self.view.settings
         if shortage := raise_file_limit(settings.connections_max):
             is_asked = settings.is_given("connections_max")
             _log.log(logging.WARNING if is_asked else logging.DEBUG, shortage)
         rooms = self._rooms = self._build(settings, view, self.tasks, self._directory)
-        # The log has noted this start already: a crash between the two leaves the log ahead.
+        # The log has already recorded this boot, so a crash here leaves it ahead of node.json.
         self._directory.sign_start(with_log=settings.has_disk)
         view.load = SystemLoad(
             self._clock,
@@ -110,49 +108,49 @@ class Node:
             lambda: 0 if self._cluster is None else self._cluster.traffic_bytes,
             lambda: len(self.tasks),
         )
-        share_interpreter()
+        shorten_gil_interval()
         await rooms.edge.start(self._ports.http, self._ports.health)
         self._announce_ports()
         self.tasks.start("node.sample-load", self._sample_load(view.load, rooms.predictor))
         if rooms.predictor is not None:
             self.tasks.start("predictor.run", rooms.predictor.run())
             self.tasks.start("predictor.thresholds", rooms.predictor.follow_thresholds())
-        heap = Heap(lambda: held_bytes(rooms.engine.stats()["gauges"]))
-        self.tasks.start("node.heap", self._every_second(heap.look))
+        heap = HeapTrimmer(lambda: held_bytes(rooms.engine.stats()["gauges"]))
+        self.tasks.start("node.heap", self._every_second(heap.tick))
         if rooms.clock is not None:
-            self.tasks.start("node.clock", self._every_second(rooms.clock.look))
+            self.tasks.start("node.clock", self._every_second(rooms.clock.tick))
         if rooms.disk is not None:
             self.tasks.start("log.tick", self._every_second(rooms.disk.tick))
             self.tasks.start("log.keep", self._every_second(rooms.disk.maintain))
             self.tasks.start("log.scrub", rooms.disk.scrubber.run())
         if rooms.cloud is not None:
-            contact = await _ended_before(self._stop_asked, rooms.cloud.open())
+            contact = await _run_until(self._stop_requested, rooms.cloud.open())
             if contact is None:
                 return
             contact.result()
             self.tasks.start("log.move", rooms.cloud.run())
         if rooms.disk is not None:
-            # It reads from the cloud, too.
+            # Started after the cloud tier, which it reads from.
             self.tasks.start("log.oldest", self._every_second(rooms.disk.oldest_times.look))
         new_cluster = rooms.new_cluster
         if new_cluster is not None and not rooms.is_alone:
-            joined = await _ended_before(self._stop_asked, self._join(new_cluster))
+            joined = await _run_until(self._stop_requested, self._join(new_cluster))
             if joined is None:
                 return
             joined.result()
-        quiet_collector()
+        freeze_startup_objects()
         view.state = "ready"
         self._announce()
         if new_cluster is not None and rooms.is_alone:
-            # Nobody else can lead anything, and most nodes are never asked by another one.
-            self._joining = self.tasks.start("cluster.start", self._join_if_called(new_cluster))
+            # A standalone node leads every slot, so defer clustering until a peer connects.
+            self._joining = self.tasks.start("cluster.start", self._join_on_connection(new_cluster))
 
     async def stop(self, *, drain: bool) -> None:
-        """Drains within ``drain_timeout_s``, then gives everything back; twice does nothing."""
+        """Optionally drain for ``drain_timeout_s``, then release all resources. Idempotent."""
         if self._rooms is not None:
             self.view.state = "draining"
             if self._cluster is not None and drain:
-                # Others lead before this node turns anybody away.
+                # Transfer leadership before rejecting any client.
                 await self._cluster.leave()
             await self._drain(self._rooms, self.view.settings.drain_timeout_s if drain else 0)
             if self._joining is not None:
@@ -167,43 +165,43 @@ class Node:
                     await _seal_for_snapshot(self._rooms)
                 await self._rooms.cloud.stop()
             await self.tasks.stop()
-            is_kept = self._rooms.disk is None or await self._rooms.disk.stop()
+            is_flushed = self._rooms.disk is None or await self._rooms.disk.stop()
             self._rooms = None
-            if drain and is_kept:
-                self._sign_clean()
+            if drain and is_flushed:
+                self._record_clean_stop()
             _log.info("node stopped", extra={"uptime_s": round(self.view.uptime_s(), 1)})
         if self.view.load is not None:
             self.view.load.close()
         self._ports.close()
         self._directory.release()
 
-    async def _join_if_called(self, new_cluster: NewCluster) -> None:
-        """The same once somebody connects to the cluster port; until then it costs nothing."""
-        await _called(self._ports.cluster)
+    async def _join_on_connection(self, new_cluster: NewCluster) -> None:
+        """Start clustering when the first connection arrives on the cluster port."""
+        await _wait_for_connection(self._ports.cluster)
         await self._join(new_cluster)
 
     async def _join(self, new_cluster: NewCluster) -> None:
-        """Starts this node's part in its cluster."""
+        """Create and start the cluster service."""
         await asyncio.to_thread(load_cluster)
         self._cluster = new_cluster(self._ports.cluster)
         await self._cluster.start()
 
     def start_again(self, why: str) -> None:
-        """Ends ``run`` with a drain, for a process that begins once more; a signal ends it for good."""
-        if not self._stop_asked.is_set():
+        """Drain and make ``run`` return ``RESTART``. A stop signal cancels the restart."""
+        if not self._stop_requested.is_set():
             _log.info("starting again: %s", why)
-            self._starts_again = True
-            self._stop_asked.set()
+            self._should_restart = True
+            self._stop_requested.set()
 
-    def ask_stop(self) -> None:
-        """Ends ``run`` with a drain; asked again while draining, it ends at once."""
-        self._starts_again = False
-        if self._stop_asked.is_set():
-            self._is_hurried.set()
-        self._stop_asked.set()
+    def request_stop(self) -> None:
+        """Request a graceful shutdown. A second request ends the drain immediately."""
+        self._should_restart = False
+        if self._stop_requested.is_set():
+            self._abort_drain.set()
+        self._stop_requested.set()
 
     def reload(self) -> None:
-        """Reads the settings again and applies those that may change while the node runs."""
+        """Reload the settings and apply those that can change at runtime."""
         if self._reload is None:
             return
         try:
@@ -226,37 +224,37 @@ class Node:
         _log.info("settings reloaded", extra={"changed_count": len(applied)})
 
     async def _drain(self, rooms: Rooms, timeout_s: float) -> None:
-        """Lets the edge end what is open, until it has, the time is over, or somebody hurries."""
+        """Wait for in-flight requests, until the timeout or a second stop request."""
         _log.info("draining", extra={"drain_timeout_s": timeout_s})
         work = rooms.edge.stop(timeout_s)
-        drained = await _ended_before(self._is_hurried, work, timeout_s + _DRAIN_GRACE_S)
+        drained = await _run_until(self._abort_drain, work, timeout_s + _DRAIN_GRACE_S)
         if drained is None:
-            _log.warning("not everything in flight has ended, closing")
+            _log.warning("closing with requests still in flight")
         elif error := drained.exception():
             _log.error("drain failed", exc_info=error)
 
-    def _sign_clean(self) -> None:
+    def _record_clean_stop(self) -> None:
         try:
             self._directory.sign_clean()
         except SprawlError as error:
-            # The next start then looks at everything, as after a crash.
-            _log.warning("the orderly stop is not noted: %s", error.detail)
+            # The next boot will run crash recovery.
+            _log.warning("cannot record the clean shutdown: %s", error.detail)
 
     def _watch_signals(self) -> None:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self.ask_stop)
+            loop.add_signal_handler(number, self.request_stop)
         loop.add_signal_handler(signal.SIGHUP, self.reload)
 
     def _task_failed(self, failure: SprawlError) -> None:
         cause = failure.__cause__
         if isinstance(cause, StartError):
-            # It ends with what to do, so the log gets the error itself: text would be cut.
+            # Pass the exception itself: a string would be truncated, losing the advice at its end.
             _log.error("stopping: %s", cause)
         else:
             _log.error("stopping: %s", failure.detail, exc_info=cause)
-        self._exit_status, self._starts_again = 1, False
-        self._stop_asked.set()
+        self._exit_status, self._should_restart = 1, False
+        self._stop_requested.set()
 
     async def _every_second(self, act: Callable[[], Awaitable[None]]) -> None:
         while True:
@@ -273,7 +271,7 @@ class Node:
             try:
                 load.sample()
             except OSError as error:
-                # As while all file descriptors are in use.
+                # For example, the process has run out of file descriptors.
                 is_known = False
                 if was_known:
                     _log.warning("the load of this machine cannot be read: %s", error)
@@ -295,42 +293,42 @@ class Node:
         _log.info("data in %s, %s", view.disk_path, tiers_line(view), extra=_ids(view))
         if not _is_loopback(http_addr):
             _log.warning(
-                "no client authentication on %s:%d: whoever reaches the port may publish and read; "
-                "bind it with -httpAddr=127.0.0.1 or guard it by a firewall",
+                "no client authentication on %s:%d: anyone who can reach the port can "
+                "publish and read; bind it with -httpAddr=127.0.0.1 or use a firewall",
                 self._shown_addr(),
                 view.http_port,
             )
-        view.tell_leader()
+        view.log_leadership()
         if sys.stderr.isatty():
             sys.stderr.write("\n".join([*banner_lines(view), ""]))
             sys.stderr.flush()
 
 
-async def _called(sockets: Sequence[socket.socket]) -> None:
-    """Returns when a connection waits on one of the TCP sockets; it is not taken."""
-    loop, is_called = asyncio.get_running_loop(), asyncio.Event()
-    listening = [held for held in sockets if held.type == socket.SOCK_STREAM]
-    for held in listening:
-        loop.add_reader(held, is_called.set)
+async def _wait_for_connection(sockets: Sequence[socket.socket]) -> None:
+    """Wait until a connection is pending on one of the TCP sockets, without accepting it."""
+    loop, is_pending = asyncio.get_running_loop(), asyncio.Event()
+    listening = [sock for sock in sockets if sock.type == socket.SOCK_STREAM]
+    for sock in listening:
+        loop.add_reader(sock, is_pending.set)
     try:
-        await is_called.wait()
+        await is_pending.wait()
     finally:
-        for held in listening:
-            loop.remove_reader(held)
+        for sock in listening:
+            loop.remove_reader(sock)
 
 
-async def _ended_before(
+async def _run_until(
     event: asyncio.Event, work: Coroutine[Any, Any, None], timeout_s: float | None = None
 ) -> "asyncio.Task[None] | None":
-    """The task of ``work`` once it has ended; None when it was cancelled for the event or the time."""
-    task, coming = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
+    """Return the finished task, or cancel it and return None on ``event`` or a timeout."""
+    task, waiter = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
     try:
-        await asyncio.wait({task, coming}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({task, waiter}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         return task if task.done() else None
     finally:
         task.cancel()
-        coming.cancel()
-        await asyncio.wait({task, coming})
+        waiter.cancel()
+        await asyncio.wait({task, waiter})
 
 
 def _ids(view: LiveView) -> dict[str, object]:

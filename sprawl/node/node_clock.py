@@ -1,8 +1,7 @@
-"""The clock of a running node: looked at once a second, reported when it is suspect, taken over when told to.
+"""Drive ``Timekeeper`` from the system clocks and report a suspect wall clock.
 
-In: the machine's clocks, the log's lapses. Out: node time for all rooms, lines in the log of the node, the
-state that answers show. Invariant: node time jumps forward only after the log has the lapse on disk, so
-that no crash makes removal count the time that was skipped. Decisions are those of ``timekeeper``.
+Node time jumps forward only after the skipped interval is durably recorded as downtime, so that
+retention never counts it, even after a crash.
 """
 
 import asyncio
@@ -13,76 +12,78 @@ from typing import Final, Protocol
 from sprawl.clock import SECOND_NS, Clock, go_duration, rfc3339
 from sprawl.edge.node_view import ClockState
 from sprawl.node.tasks import Tasks
-from sprawl.node.timekeeper import Steered, Timekeeper
+from sprawl.node.timekeeper import AdjustableClock, Timekeeper
 
 _log: Final = logging.getLogger("sprawl.node")
 
-AddLapse = Callable[[int, int], Awaitable[None]]
-"""Makes a span of node time one that removal does not count; durable on return."""
+AddDowntime = Callable[[int, int], Awaitable[None]]
+"""Durably records a downtime interval, which retention does not count."""
 
-Lapses = Callable[[], Sequence[tuple[int, int]]]
-"""The spans that removal does not count, oldest first."""
+Downtimes = Callable[[], Sequence[tuple[int, int]]]
+"""Returns the downtime intervals, oldest first."""
 
 
-class Running(Steered, Protocol):
-    """Node time that reads the machine's monotone clock itself."""
+class RunningClock(AdjustableClock, Protocol):
+    """An adjustable clock that reads the system's monotonic clock itself."""
 
     def now_ns(self) -> int:
-        """Node time."""
+        """Return the current node time."""
 
 
 class NodeClock:
-    """Made before the log is opened; ``begin`` comes from there, ``look`` once a second."""
+    """Maintains node time. Call ``begin`` when the log opens, then ``tick`` once a second."""
 
-    def __init__(self, time: Running, clock: Clock, tasks: Tasks) -> None:
+    def __init__(self, time: RunningClock, clock: Clock, tasks: Tasks) -> None:
         self.now_ns: Final = time.now_ns
         self._clock = clock
         self._tasks = tasks
         self._keeper = Timekeeper(time)
-        self._add_lapse: AddLapse | None = None
-        self._lapses: Lapses = lambda: ()
+        self._add_downtime: AddDowntime | None = None
+        self._downtimes: Downtimes = lambda: ()
         self._newest_ns: Callable[[], int] = lambda: 0
-        # Where the newest lapse ended that is on disk.
-        self._noted_ns = 0
+        # The end of the latest durable downtime interval.
+        self._recorded_ns = 0
         self._is_reported = False
         self._slept_ns = clock.slept_ns()
-        self._is_jumping = asyncio.Lock()
+        self._jump_lock = asyncio.Lock()
 
-    def use_log(self, add_lapse: AddLapse, lapses: Lapses, newest_ns: Callable[[], int]) -> None:
-        """Names the log whose removals must not count what node time skips; it notes lapses itself, too.
+    def use_log(
+        self, add_downtime: AddDowntime, downtimes: Downtimes, newest_ns: Callable[[], int]
+    ) -> None:
+        """Attach the log that stores downtime intervals. The log may also add its own.
 
-        ``newest_ns`` is the time that it has come to, perhaps by another node.
+        ``newest_ns`` returns the log's latest timestamp, which may come from another node.
         """
-        self._add_lapse = add_lapse
-        self._lapses = lapses
+        self._add_downtime = add_downtime
+        self._downtimes = downtimes
         self._newest_ns = newest_ns
-        self._noted_ns = min(self._lapsed_until(), self.now_ns())
+        self._recorded_ns = min(self._downtime_end(), self.now_ns())
 
     def begin(self, newest_ns: int) -> int:
-        """Node time at this start, by the newest one that the log knows (0: none)."""
+        """Initialize and return node time, given the log's latest timestamp (0 if none)."""
         self._slept_ns = self._clock.slept_ns()
         return self._keeper.begin(newest_ns, self._clock.monotonic_ns(), self._clock.now_ns())
 
-    async def look(self) -> None:
-        """Follows the wall clock, or reports it."""
-        async with self._is_jumping:
+    async def tick(self) -> None:
+        """Adjust node time toward the wall clock, or warn if the wall clock is suspect."""
+        async with self._jump_lock:
             await self._skip_sleep()
             await self._follow_log()
-            to_ns = self._keeper.look(self._clock.monotonic_ns(), self._clock.now_ns())
+            to_ns = self._keeper.tick(self._clock.monotonic_ns(), self._clock.now_ns())
             if to_ns is not None:
                 await self._jump(to_ns)
         self._report()
 
     async def accept(self) -> None:
-        """Takes the wall clock over: at once when it is ahead, else at half the pace until they meet.
+        """Trust the wall clock: jump if it is ahead, or run at half speed until it catches up.
 
-        Goes on when the caller is cancelled: else a lapse could be noted that node time never skips,
-        and nothing that is appended inside it would ever be old enough to go.
+        Shielded from cancellation. Otherwise an interval could be recorded but not skipped, and
+        messages appended during it would not age.
         """
         await asyncio.shield(self._tasks.start("node.accept-clock", self._accept()))
 
     async def _accept(self) -> None:
-        async with self._is_jumping:
+        async with self._jump_lock:
             await self._skip_sleep()
             to_ns = self._keeper.accept(self._clock.monotonic_ns(), self._clock.now_ns())
             if to_ns is not None:
@@ -90,7 +91,7 @@ class NodeClock:
         self._report()
 
     def state(self) -> ClockState:
-        """Both clocks now."""
+        """Return node time, wall time and whether the wall clock is suspect."""
         return ClockState(
             node_ns=self.now_ns(),
             wall_ns=self._clock.now_ns(),
@@ -98,57 +99,58 @@ class NodeClock:
         )
 
     async def _skip_sleep(self) -> None:
-        """Makes up for a sleep of the machine, in which node time stood still."""
+        """Advance node time over a system suspend, during which it did not run."""
         slept_ns = self._clock.slept_ns() - self._slept_ns
         if slept_ns < SECOND_NS:
             return
         to_ns = self.now_ns() + slept_ns
-        await self._note_lapse(to_ns)
+        await self._record_downtime(to_ns)
         self._keeper.skip(self._clock.monotonic_ns(), to_ns)
         self._slept_ns += slept_ns
         _log.info("the machine slept for %s", go_duration(slept_ns))
 
     async def _follow_log(self) -> None:
-        """Goes on from the time of another node that is ahead; makes durable what the log noted where that is clearly another one."""
-        await self._follow_lapses()
+        """Catch up with a peer that is ahead, and persist downtime recorded for clock skew."""
+        await self._follow_downtimes()
         if (newest_ns := self._newest_ns()) > self.now_ns():
             self._keeper.skip(self._clock.monotonic_ns(), newest_ns)
 
-    async def _follow_lapses(self) -> None:
-        until_ns, from_ns = self._lapsed_until(), self.now_ns()
-        if until_ns <= self._noted_ns:
+    async def _follow_downtimes(self) -> None:
+        until_ns, from_ns = self._downtime_end(), self.now_ns()
+        if until_ns <= self._recorded_ns:
             return
-        await self._note_lapse(max(until_ns, from_ns))
+        await self._record_downtime(max(until_ns, from_ns))
         if until_ns > from_ns:
             self._keeper.skip(self._clock.monotonic_ns(), until_ns)
             _log.warning(
-                "node time went from %s to %s, that of another node: compare the clocks of all nodes",
+                "node time jumped from %s to %s to match another node: compare the clocks "
+                "of all nodes",
                 rfc3339(from_ns),
                 rfc3339(until_ns),
             )
         else:
             _log.warning(
-                "node time is %s, and another node is behind: nothing here grows old meanwhile; "
+                "node time is %s, and another node is behind: retention is paused; "
                 "compare the clocks of all nodes",
                 rfc3339(from_ns),
             )
 
-    def _lapsed_until(self) -> int:
-        return max((end_ns for _, end_ns in self._lapses()), default=0)
+    def _downtime_end(self) -> int:
+        return max((end_ns for _, end_ns in self._downtimes()), default=0)
 
     async def _jump(self, to_ns: int) -> None:
         from_ns = self.now_ns()
-        await self._note_lapse(to_ns)
+        await self._record_downtime(to_ns)
         self._keeper.jump(self._clock.monotonic_ns(), to_ns)
         _log.warning(
             "node time went from %s to the wall clock's %s", rfc3339(from_ns), rfc3339(to_ns)
         )
 
-    async def _note_lapse(self, to_ns: int) -> None:
-        """Has the log know that node time is about to skip what lies between now and then."""
-        assert self._add_lapse is not None, "the log is known before the first look"
-        await self._add_lapse(self.now_ns(), to_ns)
-        self._noted_ns = max(self._noted_ns, to_ns)
+    async def _record_downtime(self, to_ns: int) -> None:
+        """Record the interval from now to ``to_ns`` as downtime, before skipping it."""
+        assert self._add_downtime is not None, "use_log must be called before tick"
+        await self._add_downtime(self.now_ns(), to_ns)
+        self._recorded_ns = max(self._recorded_ns, to_ns)
 
     def _report(self) -> None:
         is_suspect = self._keeper.is_suspect
@@ -158,10 +160,10 @@ class NodeClock:
         if is_suspect:
             state = self.state()
             _log.warning(
-                "the wall clock says %s, node time is %s: it is not followed; set it right, "
-                "or take it over by: sprawlctl node clock --accept",
+                "the wall clock says %s, node time is %s: ignoring the wall clock; "
+                "correct it, or accept it with: sprawlctl node clock --accept",
                 rfc3339(state.wall_ns),
                 rfc3339(state.node_ns),
             )
         else:
-            _log.warning("the wall clock is believed again")
+            _log.warning("the wall clock is trusted again")

@@ -1,8 +1,4 @@
-"""Where the cloud tier keeps its objects, as the settings say it.
-
-In: settings. Out: a ``StorePlace``. Invariant: nothing is contacted. Raises SettingsError, with which
-the process ends with 2.
-"""
+"""Derive the object store location from the settings, without contacting the store."""
 
 import os
 
@@ -13,10 +9,10 @@ from sprawl.settings import Settings
 
 
 def object_store(settings: Settings) -> StorePlace:
-    """The place of a cloud tier that is on."""
+    """Return the cloud tier's location. Raise SettingsError if the settings are invalid."""
     if not settings.has_disk:
         raise SettingsError(
-            "the cloud tier takes what leaves the disk tier, which is off: turn the disk tier on "
+            "the cloud tier requires the disk tier, which is off: turn the disk tier on "
             "or the cloud tier off",
             location=settings.origin("cloud_enabled").where,
         )

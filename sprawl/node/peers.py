@@ -1,7 +1,6 @@
-"""What this node is to its peers: its address, and the secrets that they share.
+"""Determine a node's advertised address, cluster secrets and TLS certificates.
 
-In: settings. Out: an address, secrets, and what is to be said of these. Raises StartError for a file that cannot be read, and
-for a name without an address. Invariant: without a secret, peers can only be on this host, and are told an address that reaches it there.
+Without a cluster secret, peers must be on the same host, so the default address is loopback.
 """
 
 import os
@@ -27,19 +26,20 @@ if TYPE_CHECKING:
 
 WILDCARDS: Final = ("0.0.0.0", "::", "")
 _LOOPBACK: Final = {socket.AF_INET: "127.0.0.1", socket.AF_INET6: "::1"}
-# Never sent to: they only ask the system which of our addresses leads outside (RFC 5737, RFC 3849).
+# Documentation addresses (RFC 5737, RFC 3849), used only to look up a route. Nothing is sent.
 _OUTSIDE: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
-# Variable of this process by which it knows the address of a name when it begins its command once more.
-_FOUND: Final = "_SPRAWL_ADVERTISED"
+# Environment variable that preserves the resolved address across an in-place restart.
+_RESOLVED_VARIABLE: Final = "_SPRAWL_ADVERTISED"
 
 
 def advertised_host(settings: Settings, bound: socket.socket) -> str:
-    """The address that peers are told; ``bound`` is a socket of the cluster port.
+    """Return the address to advertise to peers. ``bound`` is a socket on the cluster port.
 
-    A name is looked up at the start alone: its server may be away later. Raises StartError for one without an address.
+    A host name is resolved only at startup, since DNS may be unavailable later. Raises StartError
+    if it does not resolve.
     """
     if settings.advertise_addr:
-        return _looked_up(settings.advertise_addr, bound.family)
+        return _resolve(settings.advertise_addr, bound.family)
     if settings.bind_addr not in WILDCARDS:
         return str(bound.getsockname()[0])
     is_open = settings.cluster_secret or settings.cluster_secret_file or settings.insecure
@@ -48,7 +48,7 @@ def advertised_host(settings: Settings, bound: socket.socket) -> str:
 
 
 def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
-    """The secrets, the one that seals first; there is one a line, so that it can be replaced."""
+    """Return the cluster secrets, signing secret first. Each line holds one, to allow rotation."""
     lines = settings.cluster_secret.splitlines()
     if settings.cluster_secret_file:
         try:
@@ -82,7 +82,7 @@ def accepted_secrets(secrets: tuple[bytes, ...]) -> tuple[bytes, ...]:
 
 
 def secret_warnings(settings: Settings) -> tuple[str, ...]:
-    """How others could come to pass for one of the nodes. Raises StartError for a secret that cannot be read."""
+    """Return warnings about weak or exposed secrets. Raise StartError if one is unreadable."""
     warnings = [
         f"a cluster secret has {len(secret)} bytes and may be guessed, "
         f"it should have {CLUSTER_SECRET_BYTES_MIN} or more: openssl rand -hex 32"
@@ -93,10 +93,10 @@ def secret_warnings(settings: Settings) -> tuple[str, ...]:
     if settings.cluster_tls_dir:
         files.append(f"{settings.cluster_tls_dir}/tls.key")
     for file in files:
-        # Whoever needs one that is not there refuses the start.
+        # A missing file is reported by the code that loads it.
         with suppress(OSError):
             mode = stat.S_IMODE(Path(file).stat().st_mode)
-            # The group may: what is mounted into a container is often root's.
+            # Allow group access, because files mounted into containers are often owned by root.
             if mode & stat.S_IROTH:
                 warnings.append(
                     f"every user of this machine may read {file}, its mode is {mode:04o}: chmod o= {file}"
@@ -105,58 +105,56 @@ def secret_warnings(settings: Settings) -> tuple[str, ...]:
 
 
 def cluster_certificates(settings: Settings) -> "Certificates | None":
-    """Those of links, where some are given."""
+    """Return the TLS certificates for peer connections, if configured."""
     if not settings.cluster_tls_dir:
         return None
     if not (settings.cluster_secret or settings.cluster_secret_file):
-        raise SettingsError(
-            "clusterTlsDir needs a cluster secret as well: it seals what goes by UDP"
-        )
+        raise SettingsError("clusterTlsDir needs a cluster secret as well, to protect UDP gossip")
     from sprawl.security import Certificates
 
     return Certificates(Path(settings.cluster_tls_dir))
 
 
-def _looked_up(name: str, family: int) -> str:
+def _resolve(name: str, family: int) -> str:
     try:
         found = socket.getaddrinfo(name, None, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError) as error:
-        known, _, address = os.environ.get(_FOUND, "").partition("=")
+        known, _, address = os.environ.get(_RESOLVED_VARIABLE, "").partition("=")
         if known == name:
             return address
         why = error.strerror if isinstance(error, OSError) else error
         raise StartError(
             f"-advertiseAddr={name} has no address: {why}; it must be one by which other nodes reach this one"
         ) from error
-    # Of several rather one that this node listens on.
+    # Prefer the address family that this node listens on.
     address = str(min(found, key=lambda each: each[0] != family)[4][0])
     known_as = ip_address(address.partition("%")[0])
     if known_as.is_unspecified or known_as.is_multicast:
         raise StartError(
-            f"-advertiseAddr={name} is the address of no host: other nodes reach this one by it"
+            f"-advertiseAddr={name} is not a unicast address; use one that other nodes can reach"
         )
-    os.environ[_FOUND] = f"{name}={address}"
+    os.environ[_RESOLVED_VARIABLE] = f"{name}={address}"
     return address
 
 
 def _routable(family: socket.AddressFamily, seeds: Sequence[str]) -> str:
-    """By which this host reaches a seed, or the outside; without a way there, the first address of an interface."""
+    """Return the local address that routes to a seed or the internet, else any interface's."""
     hosts = [seed.rpartition(":")[0].strip("[]") for seed in seeds]
     used = (_source(family, host) for host in (*hosts, _OUTSIDE[family]))
-    # An address with a zone says nothing on another host.
-    found = (text for text in chain(used, _own(family)) if text and "%" not in text)
+    # A zone-scoped address is meaningless on another host.
+    found = (text for text in chain(used, _interface_addresses(family)) if text and "%" not in text)
     return next((text for text in found if not ip_address(text).is_loopback), _LOOPBACK[family])
 
 
-def _own(family: socket.AddressFamily) -> Iterator[str]:
-    """Those of all interfaces; none where a sandbox keeps them from this process."""
+def _interface_addresses(family: socket.AddressFamily) -> Iterator[str]:
+    """Yield the addresses of all interfaces, or nothing if a sandbox hides them."""
     with suppress(OSError):
         for interface in psutil.net_if_addrs().values():
             yield from (each.address for each in interface if each.family == family)
 
 
 def _source(family: socket.AddressFamily, host: str) -> str:
-    """Our address on the way there; empty without a way, or for a name, which a start does not wait for."""
+    """Return the source address for ``host``, or "" if it is unroutable or would need DNS."""
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
             found = socket.getaddrinfo(host, 9, family, flags=socket.AI_NUMERICHOST)

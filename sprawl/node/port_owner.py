@@ -1,8 +1,7 @@
-"""Who holds a port on this host, asked only after a bind was refused.
+"""Identify the process that owns a local port, to explain a failed bind.
 
-In: a port. Out: one line, or an empty text when nobody can be named. Invariants: it takes at most
-``PORT_OWNER_TIMEOUT_S`` per question, reads at most ``PORT_OWNER_BYTES_MAX``, and believes nothing:
-what a foreign process answers is parsed, escaped and cut before it is shown.
+Each request is limited to ``PORT_OWNER_TIMEOUT_S`` and ``PORT_OWNER_BYTES_MAX``. Responses are
+untrusted, so they are escaped and truncated before display.
 """
 
 import json
@@ -17,7 +16,7 @@ from sprawl.node.logs import escaped
 
 _ID_CHARS_MAX: Final = 8
 _PORTS: Final = {"http_port": "HTTP", "bind_port": "cluster"}
-"""Members of ``/status`` that name a port, and what it is called."""
+"""Maps the port fields of ``/status`` to their display names."""
 
 
 class _Owner(Struct, frozen=True):
@@ -27,9 +26,9 @@ class _Owner(Struct, frozen=True):
 
 
 def owner_line(port: int, flag: str) -> str:
-    """``port 8081 is the health port of node ab12cd34 (pid 4242); choose another with …``."""
-    pid, process, own_ports = _holder(port)
-    owner = _ask_any(port, own_ports)
+    """Describe the port's owner and suggest ``flag``. Return "" if the owner is unknown."""
+    pid, process, own_ports = _owning_process(port)
+    owner = _probe_ports(port, own_ports)
     hint = f"choose another with {flag}"
     if owner is not None:
         shown = f" (pid {pid or owner.pid})" if pid or owner.pid else ""
@@ -40,15 +39,14 @@ def owner_line(port: int, flag: str) -> str:
     return ""
 
 
-def _ask_any(port: int, own_ports: list[int]) -> _Owner | None:
-    """Asks the port itself first, then the other ports of the process that holds it.
+def _probe_ports(port: int, own_ports: list[int]) -> _Owner | None:
+    """Probe ``port``, then the other ports of the owning process.
 
-    A health port answers without naming the others, so it speaks for itself alone while another
-    one may know more.
+    A health port does not report the node's other ports, so its response is only a fallback.
     """
     owner = None
     for candidate in dict.fromkeys((port, *own_ports)):
-        if (status := _ask(candidate)) is None:
+        if (status := _probe(candidate)) is None:
             continue
         if candidate == port or _PORTS.keys() & status.keys():
             return _owner(status, _role(status, port))
@@ -57,7 +55,7 @@ def _ask_any(port: int, own_ports: list[int]) -> _Owner | None:
 
 
 def _role(status: dict[str, object], port: int) -> str:
-    """Without ports in the answer it is one of ``/health`` alone, so of a health port."""
+    """Return the role of ``port``. One that the response does not list is the health port."""
     return next((role for name, role in _PORTS.items() if status.get(name) == port), "health")
 
 
@@ -66,14 +64,14 @@ def _owner(status: dict[str, object], role: str) -> _Owner:
     return _Owner(str(status["node_id"]), role, pid if type(pid) is int else 0)
 
 
-def _ask(port: int) -> dict[str, object] | None:
-    """What ``/status`` or ``/health`` on the port says, when it is a node's answer."""
+def _probe(port: int) -> dict[str, object] | None:
+    """Return the ``/status`` or ``/health`` response if a Sprawl node serves the port."""
     for path in ("/status", "/health"):
-        members = _get_json(port, path)
-        if members is None:
+        fields = _get_json(port, path)
+        if fields is None:
             return None
-        if isinstance(members.get("node_id"), str):
-            return members
+        if isinstance(fields.get("node_id"), str):
+            return fields
     return None
 
 
@@ -88,20 +86,20 @@ def _get_json(port: int, path: str) -> dict[str, object] | None:
                 data += part
                 link.settimeout(max(end_s - monotonic(), 1e-3))
     except OSError:
-        # Nobody answers in time: then the port's holder has no name that we can tell.
+        # Without a response, the owner cannot be identified.
         if not data:
             return None
     _, _, body = data.partition(b"\r\n\r\n")
     start, end = body.find(b"{"), body.rfind(b"}")
     try:
-        members = json.loads(body[start : end + 1]) if start >= 0 else None
+        fields = json.loads(body[start : end + 1]) if start >= 0 else None
     except ValueError:
-        members = None
-    return members if isinstance(members, dict) else {}
+        fields = None
+    return fields if isinstance(fields, dict) else {}
 
 
-def _holder(port: int) -> tuple[int, str, list[int]]:
-    """Pid, name and listening ports of the process that holds the port; 0 when not to be seen."""
+def _owning_process(port: int) -> tuple[int, str, list[int]]:
+    """Return the owner's pid, name and listening ports. The pid is 0 if unknown."""
     import psutil
 
     try:

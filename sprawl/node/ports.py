@@ -1,9 +1,7 @@
-"""The node's ports: taken before anything else starts, so that two nodes collide at once.
+"""Bind the node's ports first, so that a conflict between nodes is detected at once.
 
-In: settings. Out: ``Ports`` with bound sockets (HTTP and health ones listening). Raises
-``StartError`` whose detail is the one line the user sees; a port in use names its holder when that
-is a node on this host. Invariants: all TCP sockets listen, so that who connects early waits; a health
-port that nobody asked for is given up with a warning.
+TCP sockets listen immediately, so early clients wait in the backlog. A bind failure raises
+StartError, except on the default health port, which is skipped with a warning.
 """
 
 import errno
@@ -20,7 +18,7 @@ from sprawl.settings import Settings
 
 @dataclass(slots=True)
 class Ports:
-    """The bound sockets of a node; ``close`` gives all back. ``address`` is where others find its cluster port."""
+    """A node's bound sockets. ``address`` is the host advertised to peers."""
 
     http: list[socket.socket] = field(default_factory=list)
     health: list[socket.socket] = field(default_factory=list)
@@ -30,39 +28,39 @@ class Ports:
 
     @property
     def http_port(self) -> int:
-        """The real HTTP port, also when the system chose it."""
+        """The bound HTTP port, even if the system assigned it."""
         return int(self.http[0].getsockname()[1])
 
     @property
     def health_port(self) -> int:
-        """The health port, 0 without one."""
+        """The health port, or 0 if there is none."""
         return int(self.health[0].getsockname()[1]) if self.health else 0
 
     def close(self) -> None:
-        """Closes every socket that no server has closed already."""
-        for held in (*self.http, *self.health, *self.cluster):
-            held.close()
+        """Close all sockets that are still open."""
+        for sock in (*self.http, *self.health, *self.cluster):
+            sock.close()
 
 
 _FLAGS: Final = {"HTTP": "-httpPort", "health": "SPRAWL_HEALTH_PORT", "cluster": "-bindPort"}
 _ADDRESS_FLAGS: Final = {"HTTP": "-httpAddr", "health": "-httpAddr", "cluster": "-bindAddr"}
 
 
-def take_ports(settings: Settings) -> Ports:
-    """Binds HTTP, cluster and health ports, in this order; on a refusal nothing stays bound."""
+def bind_ports(settings: Settings) -> Ports:
+    """Bind the HTTP, cluster and health ports in that order. On failure, close them all."""
     ports = Ports()
     try:
         ports.http = _listen("HTTP", settings.http_addr, settings.http_port)
-        ports.cluster = _reserve(settings.bind_addr, settings.bind_port)
+        ports.cluster = _bind_cluster(settings.bind_addr, settings.bind_port)
         ports.address = advertised_host(settings, ports.cluster[0])
-        _take_health(ports, settings)
+        _bind_health(ports, settings)
     except BaseException:
         ports.close()
         raise
     return ports
 
 
-def _take_health(ports: Ports, settings: Settings) -> None:
+def _bind_health(ports: Ports, settings: Settings) -> None:
     port = settings.health_port
     if port == 0:
         return
@@ -70,15 +68,15 @@ def _take_health(ports: Ports, settings: Settings) -> None:
     own = {ports.http_port: "HTTP", settings.bind_port: "cluster"}.get(port)
     try:
         if own is None:
-            ports.health = _listen("health", settings.http_addr, port, asks_owner=is_given)
+            ports.health = _listen("health", settings.http_addr, port, identify_owner=is_given)
             return
-        refusal = _own_port(port, own)
+        failure = _own_port(port, own)
     except StartError as error:
-        refusal = error
+        failure = error
     if is_given:
-        raise refusal
+        raise failure
     ports.warnings.append(
-        f"{refusal.detail}; running without a health port, "
+        f"{failure.detail}; running without a health port, "
         f"/health and /metrics are on port {ports.http_port}"
     )
 
@@ -89,50 +87,51 @@ def _own_port(port: int, role: str) -> StartError:
     )
 
 
-def _listen(role: str, host: str, port: int, *, asks_owner: bool = True) -> list[socket.socket]:
-    """Listening, non-blocking TCP sockets on every address that ``host`` stands for."""
+def _listen(role: str, host: str, port: int, *, identify_owner: bool = True) -> list[socket.socket]:
+    """Return a non-blocking listening socket for each address that ``host`` resolves to."""
     sockets: list[socket.socket] = []
     try:
         for family, address in _addresses(role, host, port):
-            held = socket.socket(family, socket.SOCK_STREAM)
-            sockets.append(held)
-            held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            _bind(held, family, address)
-            # Its connections inherit it: of a client that does not read, the kernel would else hold megabytes.
-            held.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
-            held.listen(LISTEN_BACKLOG_MAX)
-            held.setblocking(False)
+            sock = socket.socket(family, socket.SOCK_STREAM)
+            sockets.append(sock)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            _bind(sock, family, address)
+            # Inherited by connections. It stops the kernel from buffering megabytes for a stalled
+            # client.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
+            sock.listen(LISTEN_BACKLOG_MAX)
+            sock.setblocking(False)
     except OSError as error:
         _close(sockets)
-        raise _refusal(role, host, port, error, asks_owner=asks_owner) from error
+        raise _bind_error(role, host, port, error, identify_owner=identify_owner) from error
     return sockets
 
 
-def _reserve(host: str, port: int) -> list[socket.socket]:
-    """The cluster port: TCP, listening, and UDP."""
+def _bind_cluster(host: str, port: int) -> list[socket.socket]:
+    """Bind the cluster port for both TCP and UDP."""
     sockets: list[socket.socket] = []
     try:
         for family, address in _addresses("cluster", host, port):
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-                held = socket.socket(family, kind)
-                sockets.append(held)
+                sock = socket.socket(family, kind)
+                sockets.append(sock)
                 if kind == socket.SOCK_STREAM:
-                    # What an earlier process of this node left behind does not hold up the next.
-                    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                _bind(held, family, address)
+                    # Allow a restart while old connections are in TIME_WAIT.
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                _bind(sock, family, address)
                 if kind == socket.SOCK_STREAM:
-                    held.listen(LISTEN_BACKLOG_MAX)
-                held.setblocking(False)
+                    sock.listen(LISTEN_BACKLOG_MAX)
+                sock.setblocking(False)
     except OSError as error:
         _close(sockets)
-        raise _refusal("cluster", host, port, error, asks_owner=True) from error
+        raise _bind_error("cluster", host, port, error, identify_owner=True) from error
     return sockets
 
 
-def _bind(held: socket.socket, family: int, address: tuple[str, int]) -> None:
+def _bind(sock: socket.socket, family: int, address: tuple[str, int]) -> None:
     if family == socket.AF_INET6:
-        held.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-    held.bind(address)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+    sock.bind(address)
 
 
 def _addresses(role: str, host: str, port: int) -> list[tuple[int, tuple[str, int]]]:
@@ -147,14 +146,16 @@ def _addresses(role: str, host: str, port: int) -> list[tuple[int, tuple[str, in
     return [(int(family), (str(host), int(number))) for family, (host, number) in unique]
 
 
-def _refusal(role: str, host: str, port: int, error: OSError, *, asks_owner: bool) -> StartError:
-    """The one line for a port that cannot be had."""
+def _bind_error(
+    role: str, host: str, port: int, error: OSError, *, identify_owner: bool
+) -> StartError:
+    """Build the user-facing error for a failed bind."""
     flag = _FLAGS[role]
     if error.errno == errno.EADDRINUSE:
-        owner = owner_line(port, flag) if asks_owner else ""
+        owner = owner_line(port, flag) if identify_owner else ""
         detail = f"Failed to bind to port {port}: address already in use"
         return StartError(
-            f"{detail}; {owner or f'choose another with {flag}'}" if asks_owner else detail
+            f"{detail}; {owner or f'choose another with {flag}'}" if identify_owner else detail
         )
     why = (error.strerror or str(error)).lower()
     if error.errno == errno.EADDRNOTAVAIL:
@@ -164,5 +165,5 @@ def _refusal(role: str, host: str, port: int, error: OSError, *, asks_owner: boo
 
 
 def _close(sockets: list[socket.socket]) -> None:
-    for held in sockets:
-        held.close()
+    for sock in sockets:
+        sock.close()

@@ -1,7 +1,4 @@
-"""What the node asks of its own process: descriptors, a quiet garbage collector, another start.
-
-In: bounds. Out: a warning, or nothing. Invariant: called once, by the root.
-"""
+"""Process-wide operations: file limits, interpreter tuning and in-place restart."""
 
 import gc
 import os
@@ -9,21 +6,20 @@ import resource
 import sys
 from typing import Final, NoReturn
 
-START_AGAIN: Final = -1
-"""What a node ends with, instead of a status, when the same command is to begin once more."""
+RESTART: Final = -1
+"""Returned instead of an exit status when the process should restart."""
 
-# Descriptors beside those of clients: listeners, log, directory, worker pipes.
+# Descriptors reserved for listeners, the log, the data directory and worker pipes.
 _OWN_FILES: Final = 256
-# Allocations before the youngest generation is looked at: the loop makes few cycles, and each
-# collection is a pause of everybody's.
+# Collect rarely: the event loop creates few cycles, and every collection pauses all requests.
 _GC_THRESHOLDS: Final = (50_000, 20, 100)
 
-# Seconds after which a thread has to let the loop go on; 5 ms by default, which publishes notice.
+# The GIL switch interval. The default of 5 ms adds noticeable publish latency.
 _SWITCH_S: Final = 0.0002
 
 
 def raise_file_limit(connections_max: int) -> str:
-    """Raises the soft limit of open files as far as needed; says so when that is not enough."""
+    """Raise the soft open-file limit as needed. Return a warning if it is still too low."""
     wanted = connections_max + _OWN_FILES
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
@@ -32,7 +28,7 @@ def raise_file_limit(connections_max: int) -> str:
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (reached, hard))
     except (OSError, ValueError):
-        # macOS has a bound of its own below an infinite hard limit.
+        # macOS enforces a maximum even when the hard limit is infinite.
         reached = soft
     if reached >= wanted:
         return ""
@@ -42,29 +38,29 @@ def raise_file_limit(connections_max: int) -> str:
     )
 
 
-def begin_again() -> NoReturn:
-    """Begins the command of this process once more, in its place: whoever watches over it sees no end."""
+def restart_process() -> NoReturn:
+    """Re-execute the current command in place, so that a supervisor sees no exit."""
     sys.stdout.flush()
     sys.stderr.flush()
     os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 # it is this program
 
 
-def share_interpreter() -> None:
-    """Has threads that compute give the interpreter back to the loop soon after it asks for it."""
+def shorten_gil_interval() -> None:
+    """Make CPU-bound threads release the GIL to the event loop sooner."""
     sys.setswitchinterval(_SWITCH_S)
 
 
 def collect_rarely() -> None:
-    """Makes collections rare; before the imports, which would have a hundred of them and leave next to nothing."""
+    """Raise the GC thresholds. Call before imports, which trigger many useless collections."""
     gc.set_threshold(*_GC_THRESHOLDS)
 
 
-def keep_imports() -> None:
-    """Puts what was imported out of the collector's sight without a look at it, which takes a fifteenth of a start."""
+def freeze_imports() -> None:
+    """Exclude imported objects from GC. Collecting first would cost about 7% of startup time."""
     gc.freeze()
 
 
-def quiet_collector() -> None:
-    """Puts what the start made out of the collector's sight, less its garbage."""
+def freeze_startup_objects() -> None:
+    """Collect startup garbage and exclude the survivors from future collections."""
     gc.collect()
     gc.freeze()

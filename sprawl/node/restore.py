@@ -1,9 +1,7 @@
-"""A data directory made out of a bucket, for a node that is not running.
+"""Create a data directory from a bucket, without a running node.
 
-In: a cluster's bucket, an empty path. Out: a directory that ``sprawl`` starts on as after an orderly
-stop. Invariants: one that is not empty is refused and left alone; what was begun and failed is
-removed; the log gets its place when it is whole, and ``node.json`` asks for it before, so a start
-after a restore that was killed is refused.
+A non-empty target is rejected, and a failed restore is cleaned up. ``node.json`` requires the log
+before the complete log is renamed into place, so a node will not start from a killed restore.
 """
 
 import os
@@ -32,9 +30,10 @@ def restore_directory(
     clock: Clock,
     fault: Fault,
 ) -> Restored:
-    """Makes the directory; ``node_id`` may be empty for a new one. ``fault`` as ``restore_states``.
+    """Restore the directory. An empty ``node_id`` generates a new id.
 
-    Raises StartError for a path that cannot be had, and what reading the bucket raises.
+    ``fault`` is passed to ``restore_states``. Raises StartError if the path is unusable; errors
+    from reading the bucket propagate.
     """
     is_made = not Path(path).exists()
     directory = new_directory(
@@ -47,9 +46,9 @@ def restore_directory(
     )
     with directory:
         try:
-            # From here on a start misses the log, until the whole one has its place.
+            # From here on, startup fails until the complete log is in place.
             directory.sign_start(with_log=True)
-            found = _fill(bucket, directory, clock, fault)
+            found = _restore_log(bucket, directory, clock, fault)
         except BaseException:
             remove_partial_restore(directory.path, is_made=is_made)
             raise
@@ -57,13 +56,13 @@ def restore_directory(
     return found
 
 
-def _fill(bucket: Bucket, directory: Directory, clock: Clock, fault: Fault) -> Restored:
-    aside = directory.path / STAGING_NAME
-    aside.mkdir()
-    with LogStore(aside, disk_bytes_max=0, is_new=True, clock=clock) as store:
+def _restore_log(bucket: Bucket, directory: Directory, clock: Clock, fault: Fault) -> Restored:
+    staging = directory.path / STAGING_NAME
+    staging.mkdir()
+    with LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock) as store:
         found = restore_states(bucket, store, directory.identity.boot_counter, fault)
-    (aside / FOLDER_NAME).rename(directory.path / FOLDER_NAME)
-    aside.rmdir()
+    (staging / FOLDER_NAME).rename(directory.path / FOLDER_NAME)
+    staging.rmdir()
     sync_folder(directory.path)
     return found
 

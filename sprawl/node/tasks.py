@@ -1,8 +1,7 @@
-"""Tasks: each has a name that begins with its room, and an end.
+"""Supervise a node's background tasks.
 
-In: coroutines. Out: running tasks. Invariants: a task that ends with an error is reported once and
-stops the node; cancellation always passes; after ``stop`` none is left. How many run is bounded by
-who starts them: the rooms by their number, requests by the connections.
+A task that fails is reported once and stops the node. Cancellation is not a failure. Callers are
+responsible for bounding the number of tasks.
 """
 
 import asyncio
@@ -13,9 +12,9 @@ from sprawl.errors import SprawlError, TaskFailed
 
 
 class Tasks:
-    """All tasks of a node; ``on_failure`` hears of each that dies.
+    """Tracks a node's tasks and calls ``on_failure`` for each one that fails.
 
-    ``start_again(why)`` ends the node in order, and starts it once more.
+    ``start_again(reason)`` restarts the node gracefully.
     """
 
     def __init__(
@@ -30,14 +29,14 @@ class Tasks:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """What runs, in the order of the starts."""
+        """The names of the running tasks, in start order."""
         return tuple(task.get_name() for task in self._running)
 
     def __len__(self) -> int:
         return len(self._running)
 
     def start(self, name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Starts ``work`` on the running loop as ``room.what``; refused while stopping."""
+        """Start a task named ``component.action``. Raise TaskFailed during shutdown."""
         if self._is_stopping:
             work.close()
             raise TaskFailed(f"task {name} started while the node stops")
@@ -46,18 +45,18 @@ class Tasks:
         return task
 
     def adopt(self, task: "asyncio.Task[None]") -> None:
-        """Takes over a task that was started before there was a node."""
+        """Supervise a task that is already running."""
         self._running[task] = None
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_done)
 
     def fail(self, error: SprawlError) -> None:
-        """A part of the node that is no task has failed for good: stops the node."""
+        """Stop the node because of a fatal error outside any task."""
         failure = TaskFailed(error.detail)
         failure.__cause__ = error
         self._on_failure(failure)
 
     async def stop(self) -> None:
-        """Cancels all, the youngest first, and returns when all have ended."""
+        """Cancel all tasks, newest first, and wait for them to finish."""
         self._is_stopping = True
         running = tuple(reversed(self._running))
         for task in running:
@@ -65,7 +64,7 @@ class Tasks:
         for task in running:
             await asyncio.wait({task})
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _on_done(self, task: "asyncio.Task[None]") -> None:
         self._running.pop(task, None)
         if task.cancelled():
             return

@@ -1,10 +1,7 @@
-"""How node time follows the wall clock, and when it does not.
+"""Decide how node time follows the wall clock. This module performs no I/O.
 
-In: readings of the monotone and the wall clock, the newest node time that the log knows. Out: node time,
-steered; whether the wall clock is suspect; the time to which node time should jump. Invariants: node time
-never goes back; it runs with the monotone clock, at most 500 ppm faster or slower, and at half its pace
-after a step back that was accepted; it jumps only forward, and only when the caller says so. No clock
-and no log here. Source: docs/design/time.md.
+Node time never goes backwards. It runs within 500 ppm of the monotonic clock, or at half speed
+after an accepted backward step. It jumps only forward, and only at the caller's request.
 """
 
 from typing import Final, Protocol
@@ -15,49 +12,49 @@ from sprawl.limits import CLOCK_STEP_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
 _STEP_NS: Final = CLOCK_STEP_S_MAX * SECOND_NS
 _DOWNTIME_NS: Final = DOWNTIME_S_MAX * SECOND_NS
 _TRUST_NS: Final = CLOCK_TRUST_S * SECOND_NS
-# Of so many nanoseconds one makes up for a difference: 500 ppm, and after an accepted step back.
+# Slew divisors: correct by 1 ns in every N. Normally 500 ppm; half after an accepted backward step.
 _SLEW: Final = 2_000
 _HALF_PACE: Final = 2
 
 
-class Steered(Protocol):
-    """Node time as it runs; the compiled clock."""
+class AdjustableClock(Protocol):
+    """A clock whose offset and rate can be adjusted."""
 
     def at(self, monotonic_ns: int) -> int:
-        """Node time at a reading of the monotone clock, not older than the last steering."""
+        """Return node time at a monotonic reading taken since the last ``steer``."""
 
     def steer(self, monotonic_ns: int, node_ns: int, behind_ns: int, part: int) -> None:
-        """From a reading on: where node time is, how far behind, one of how many makes up for it."""
+        """Set node time at ``monotonic_ns``, then slew by ``behind_ns`` at a rate of 1/``part``."""
 
 
 class Timekeeper:
-    """Steers node time; asked once a second."""
+    """Steers node time toward the wall clock. Call ``tick`` once a second."""
 
-    def __init__(self, time: Steered) -> None:
+    def __init__(self, time: AdjustableClock) -> None:
         self.is_suspect = False
         self._time = time
-        # Whether a wall clock was believed since the start.
+        # Whether the wall clock has been trusted at any point since startup.
         self._is_set = True
         self._is_slowed = False
         self._behind_ns = 0
         self._trusted_from_ns = 0
 
     def begin(self, newest_ns: int, monotonic_ns: int, wall_ns: int) -> int:
-        """Sets node time at a start and gives it; ``newest_ns`` is 0 where no log knows of any."""
+        """Initialize and return node time. ``newest_ns`` is the log's latest timestamp, or 0."""
         self._is_set = newest_ns == 0 or -_STEP_NS < wall_ns - newest_ns <= _DOWNTIME_NS
         node_ns = max(newest_ns, wall_ns) if self._is_set else newest_ns
         self._time.steer(monotonic_ns, node_ns, 0, _SLEW)
         return node_ns
 
-    def look(self, monotonic_ns: int, wall_ns: int) -> int | None:
-        """Steers toward a wall clock that is believed; else node time goes on alone.
+    def tick(self, monotonic_ns: int, wall_ns: int) -> int | None:
+        """Slew toward the wall clock if it is plausible; otherwise let node time run freely.
 
-        Gives the time to jump to when a start found no clock to believe and this is the first.
+        Return a time to jump to if this is the first plausible reading since startup.
         """
         node_ns = self._time.at(monotonic_ns)
         was_behind_ns, self._behind_ns = self._behind_ns, wall_ns - node_ns
         behind_ns = self._behind_ns
-        # Slowed until the two meet, unless the wall clock is set back once more.
+        # Stay at half speed until the clocks meet, unless the wall clock steps back again.
         self._is_slowed &= was_behind_ns - _STEP_NS < behind_ns < -SECOND_NS
         is_right = abs(behind_ns) < _STEP_NS
         self._is_set |= is_right
@@ -73,7 +70,7 @@ class Timekeeper:
         return None
 
     def accept(self, monotonic_ns: int, wall_ns: int) -> int | None:
-        """Believes the wall clock as it is; gives the time to jump to when it is ahead."""
+        """Trust the wall clock. Return the time to jump to if it is ahead."""
         node_ns = self._time.at(monotonic_ns)
         if wall_ns > node_ns:
             return wall_ns
@@ -83,11 +80,11 @@ class Timekeeper:
         return None
 
     def jump(self, monotonic_ns: int, to_ns: int) -> None:
-        """Node time goes on from ``to_ns``; what was skipped is a lapse of the log by now."""
+        """Jump to ``to_ns`` and trust the wall clock. Record the gap as downtime first."""
         self._trust(monotonic_ns, max(to_ns, self._time.at(monotonic_ns)))
 
     def skip(self, monotonic_ns: int, to_ns: int) -> None:
-        """As ``jump``, over a sleep of the machine, which says nothing of the wall clock."""
+        """Jump to ``to_ns``, as after a suspend, without changing trust in the wall clock."""
         self._time.steer(monotonic_ns, max(to_ns, self._time.at(monotonic_ns)), 0, _SLEW)
 
     def _trust(self, monotonic_ns: int, node_ns: int) -> None:

@@ -1,9 +1,4 @@
-"""The node as its answers show it: the real ``NodeView``.
-
-In: settings, directory, ports, clock, and the sampler of the load. Out: plain values, at once.
-Invariant: the settings may be replaced as a whole by a reload; everything else is fixed at the
-start, but for the state.
-"""
+"""The node state that request handlers read. Reads never block."""
 
 import logging
 from typing import Final
@@ -24,7 +19,7 @@ _log: Final = logging.getLogger("sprawl.node")
 
 
 class LiveView:
-    """Implements ``sprawl.edge.node_view.NodeView``; the node alone sets state and settings."""
+    """Implements ``sprawl.edge.node_view.NodeView``. Only ``Node`` sets state and settings."""
 
     def __init__(
         self,
@@ -52,10 +47,10 @@ class LiveView:
         self.address = ports.address
         self._cluster_id = directory.identity.cluster_id
         self.cluster = self.alone(leads=True)
-        self._told_term = 0
+        self._logged_term = 0
 
     def alone(self, *, leads: bool) -> ClusterView:
-        """The cluster of this node alone, or, when it does not lead, that of a node without one."""
+        """Return a single-member view: standalone if ``leads``, otherwise not yet joined."""
         member = MemberView(
             node_id=self.node_id,
             host=self.address,
@@ -70,83 +65,83 @@ class LiveView:
             members=(member,), leader_id=self.node_id, cluster_id=self._cluster_id, term=1
         )
 
-    def show_cluster(self, sight: ClusterView) -> None:
-        """Takes a newer one."""
-        self.cluster = sight
-        self.tell_leader()
+    def show_cluster(self, cluster: ClusterView) -> None:
+        """Replace the cluster view."""
+        self.cluster = cluster
+        self.log_leadership()
 
-    def tell_leader(self) -> None:
-        """Writes that this node leads the agreement, once a term: alone it leads the first one, too."""
+    def log_leadership(self) -> None:
+        """Log Raft leadership once per term. A standalone node is the leader of term 1."""
         term = self.cluster.term
-        if self.cluster.leader_id == self.node_id and term != self._told_term:
-            self._told_term = term
+        if self.cluster.leader_id == self.node_id and term != self._logged_term:
+            self._logged_term = term
             _log.info("[Node %s] Became leader for term %d", short_id(self.node_id), term)
 
     @property
     def storage_type(self) -> str:
-        """The type that was asked for."""
+        """The configured storage type."""
         return self.settings.storage_type_asked
 
     @property
     def storage_type_effective(self) -> str:
-        """What is on."""
+        """The coldest enabled tier."""
         if self.settings.has_cloud:
             return "s3"
         return "disk" if self.settings.has_disk else "memory"
 
     @property
     def memory_bytes_max(self) -> int:
-        """Bytes of the memory tier."""
+        """The capacity of the memory tier."""
         return self.settings.memory_max_size
 
     @property
     def memory_to_disk_age_s(self) -> int:
-        """Seconds."""
+        """The age at which messages are evicted from memory."""
         return int(self.settings.memory_to_disk_age)
 
     @property
     def disk_bytes_max(self) -> int:
-        """Bytes."""
+        """The capacity of the disk tier."""
         return self.settings.disk_max_size
 
     @property
     def disk_to_cloud_age_s(self) -> int:
-        """Seconds."""
+        """The age at which messages move to the cloud tier."""
         return int(self.settings.disk_to_cloud_age)
 
     @property
     def sample_interval_s(self) -> float:
-        """Seconds between two samples of the load."""
+        """The interval between load samples."""
         return SAMPLE_INTERVAL_S
 
     @property
     def log_payloads(self) -> bool:
-        """Whether payloads of deliveries are written to the log."""
+        """Whether delivered payloads are logged."""
         return self.settings.log_payloads
 
     def follow(self, clock: NodeClock) -> None:
-        """Takes the time of the node from its own clock from here on."""
+        """Use ``clock`` as the source of node time."""
         self._node_clock = clock
 
     def now_ns(self) -> int:
-        """Node time in nanoseconds since the Unix epoch: that of messages, too."""
+        """Return node time, as used for message timestamps, in nanoseconds since the epoch."""
         return (self._node_clock or self._clock).now_ns()
 
     def clock_state(self) -> ClockState:
-        """Node time and the wall clock."""
-        assert self._node_clock is not None, "the clock is there before the edge"
+        """Return node time and wall time."""
+        assert self._node_clock is not None, "the clock must be set before the edge starts"
         return self._node_clock.state()
 
     async def accept_clock(self) -> None:
-        """Takes the wall clock over."""
-        assert self._node_clock is not None, "the clock is there before the edge"
+        """Trust the current wall clock."""
+        assert self._node_clock is not None, "the clock must be set before the edge starts"
         await self._node_clock.accept()
 
     def uptime_s(self) -> float:
-        """Seconds since the start, by the monotone clock."""
+        """Return the monotonic time since startup."""
         return (self._clock.monotonic_ns() - self._since_ns) / SECOND_NS
 
     def system(self) -> SystemSample:
-        """The newest sample; the node takes one before it answers anything."""
+        """Return the latest load sample."""
         assert self.load is not None, "the load is sampled before the edge starts"
         return self.load.latest

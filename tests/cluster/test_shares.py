@@ -172,7 +172,7 @@ def test_the_last_copy_of_old_messages_is_given_up_by_force_alone_and_readers_ar
     path = f"/v1/cluster/members/{last.name}:remove"
     assert unrefused(lambda: post(path)).json()["code"] == "last_replica"
     told = ctl(home, "cluster", "remove", last.name, "--force", "--dry-run", "-o", "json").stdout
-    assert "are lost for good" in told and "goes on alone" not in told
+    assert "are lost permanently" in told and "continue alone" not in told
     until(lambda: post(f"{path}?force=true").is_success)
     pages = {topic: ask(home, f"/v1/topics/{topic}/messages") for topic in sent}
     lost = {topic for topic, page in pages.items() if page.get("gaps")}

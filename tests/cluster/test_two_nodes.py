@@ -238,12 +238,14 @@ def test_the_live_view_stays_in_its_place_on_a_terminal(pair: Pair) -> None:
 def test_whoever_removes_a_node_hears_first_what_goes(pair: Pair) -> None:
     told = ctl(pair[1], "cluster", "remove", "one", "--dry-run", "-o", "json")
     effect = json.loads(told.stdout)["effect"]
-    assert "1 other node has what was acknowledged there" in effect
-    assert "level memory a moment ago may be lost" in effect
+    assert "1 other node has their acknowledged messages" in effect
+    assert "memory durability may be lost" in effect
     told = ctl(pair[1], "cluster", "remove", "two", "--force")
     assert told.returncode == 2
-    assert told.stderr.startswith("two holds 4096 slots; 1 other node has what was acknowledged")
-    assert "never say the same to both nodes" in told.stderr
-    assert "say --yes" in told.stderr
+    assert told.stderr.startswith(
+        "two is a replica of 4096 slots; 1 other node has their acknowledged"
+    )
+    assert "never force removal on both nodes" in told.stderr
+    assert "use --yes" in told.stderr
     assert ctl(pair[1], "cluster", "remove", "nobody", "--dry-run").returncode == 3
     assert len(ask(pair[0], "/v1/cluster")["members"]) == 2

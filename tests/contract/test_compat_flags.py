@@ -219,7 +219,7 @@ def test_a_bad_setting_is_one_line_and_the_usage_with_2(
         (
             ["-storageType=memory"],
             {"SPRAWL_STORAGE_CLOUD_ENABLED": "true", "MINIO_ENDPOINT": "file:///nowhere"},
-            "the cloud tier takes what leaves the disk tier, which is off",
+            "the cloud tier requires the disk tier, which is off",
         ),
         (
             ["-s3Bucket=No"],

@@ -1,11 +1,8 @@
-"""``sprawlctl``: what people and scripts do with nodes, from a terminal.
+"""``sprawlctl``, the command-line client and administration tool.
 
-In: the command line. Out: text or JSON on stdout, complaints and progress on stderr, an exit
-status (``exits``). Invariants: stdout holds results only; nothing is destroyed without asking or
-``--yes``; a closed pipe ends a command silently.
-
-Read in this order: ``app`` (the tree of commands and how one ends), ``arguments`` (the original's
-spellings), one file per command.
+Results go to stdout; errors and progress go to stderr. Destructive commands require confirmation or
+``--yes``. ``app`` builds the command tree, ``arguments`` normalizes legacy option syntax, and each
+command has its own module.
 """
 
 from sprawl.cli.ctl.app import main

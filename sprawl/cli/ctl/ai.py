@@ -1,7 +1,4 @@
-"""``sprawlctl ai``: the next hour of a node's load, what was unusual, and whether to scale.
-
-In: urls. Out: one row per resource, with a line that shows the hour. Each node forecasts its own load.
-"""
+"""``sprawlctl ai``: show a node's load forecast, anomalies and scaling recommendations."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -11,8 +8,8 @@ import msgspec
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.answers import listed, read
 from sprawl.cli.ctl.options import nodes_option, output_option
+from sprawl.cli.ctl.responses import list_field, read
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client
 
@@ -25,7 +22,7 @@ _MINUTES_PER_BAR: Final = 3
 @output_option
 @click.pass_context
 def ai(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
-    """Show the forecast of the next hour; train, anomalies, advice."""
+    """Show the load forecast for the next hour."""
     if context.invoked_subcommand is None:
         run(_forecasts(nodes, output))
 
@@ -35,12 +32,12 @@ def ai(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
 @nodes_option
 @output_option
 def train(resources: tuple[str, ...], nodes: tuple[str, ...], output: str) -> None:
-    """Train the models of RESOURCES now, of all without a name."""
+    """Train the forecast models for RESOURCES (default: all)."""
 
     async def work() -> int:
         async with Client(nodes) as client:
-            answer = await client.post("/ai/train", {"resources": list(resources)})
-        out.rows([_flat(row) for row in listed(answer, "results")], output)
+            response = await client.post("/ai/train", {"resources": list(resources)})
+        out.rows([_without_backtest(row) for row in list_field(response, "results")], output)
         return exits.OK
 
     run(work())
@@ -50,16 +47,16 @@ def train(resources: tuple[str, ...], nodes: tuple[str, ...], output: str) -> No
 @nodes_option
 @output_option
 def anomalies(nodes: tuple[str, ...], output: str) -> None:
-    """Show what was unusual about the load, the newest first."""
-    run(_listed(nodes, "anomalies", output))
+    """List load anomalies, newest first."""
+    run(_print_list(nodes, "anomalies", output))
 
 
 @ai.command("advice")
 @nodes_option
 @output_option
 def advice(nodes: tuple[str, ...], output: str) -> None:
-    """Show whether to scale, and why."""
-    run(_listed(nodes, "recommendations", output))
+    """Show scaling recommendations."""
+    run(_print_list(nodes, "recommendations", output))
 
 
 class _Step(msgspec.Struct, frozen=True):
@@ -88,38 +85,40 @@ class _Overview(msgspec.Struct, frozen=True):
 async def _forecasts(nodes: tuple[str, ...], output: str) -> int:
     async with Client(nodes) as client:
         overview = read(await client.get("/ai"), _Overview)
-        answers = [
+        responses = [
             await client.get(f"/ai/predictions?resource={name}") for name in overview.status.models
         ]
     if output == "table":
         now = overview.current_metrics
-        out.rows([_shown(read(answer, _Prediction), now) for answer in answers], output)
+        out.rows(
+            [_forecast_row(read(response, _Prediction), now) for response in responses], output
+        )
     else:
-        out.rows([answer for answer in answers if isinstance(answer, dict)], output)
+        out.rows([response for response in responses if isinstance(response, dict)], output)
     return exits.OK
 
 
-def _shown(found: _Prediction, now: Mapping[str, float | str]) -> out.Row:
+def _forecast_row(found: _Prediction, now: Mapping[str, float | str]) -> out.Row:
     return {
         "resource": found.resource,
-        "now": _short(now.get(found.resource)),
+        "now": _format_number(now.get(found.resource)),
         "next_hour": sparkline([step.prediction for step in found.steps]),
-        "in_an_hour": _short(found.prediction),
-        "from": _short(found.lower),
-        "to": _short(found.upper),
+        "in_an_hour": _format_number(found.prediction),
+        "from": _format_number(found.lower),
+        "to": _format_number(found.upper),
         "unit": found.unit,
         "confidence": found.confidence,
     }
 
 
-async def _listed(nodes: tuple[str, ...], name: str, output: str) -> int:
+async def _print_list(nodes: tuple[str, ...], name: str, output: str) -> int:
     async with Client(nodes) as client:
-        answer = await client.get(f"/ai/{name}")
-    out.rows(listed(answer, name), output)
+        response = await client.get(f"/ai/{name}")
+    out.rows(list_field(response, name), output)
     return exits.OK
 
 
-def _flat(row: out.Row) -> out.Row:
+def _without_backtest(row: out.Row) -> out.Row:
     return {name: value for name, value in row.items() if name != "backtest"}
 
 
@@ -139,5 +138,5 @@ def sparkline(values: Sequence[float]) -> str:
     return "".join(_BARS[int((mean - low) / width * (len(_BARS) - 1))] for mean in means)
 
 
-def _short(value: float | str | None) -> str:
+def _format_number(value: float | str | None) -> str:
     return f"{value:,.1f}" if isinstance(value, float | int) else "-"

@@ -1,8 +1,4 @@
-"""The tree of commands, and how a command ends.
-
-In: the command line. Out: an exit status. Invariants: an error is one line on stderr, never a
-traceback; a closed pipe is silence; an interrupt is 130.
-"""
+"""Build the command tree and convert errors to one-line messages and exit statuses."""
 
 import sys
 from collections.abc import Sequence
@@ -12,7 +8,7 @@ import click
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl.ai import ai
-from sprawl.cli.ctl.arguments import arranged
+from sprawl.cli.ctl.arguments import normalize_arguments
 from sprawl.cli.ctl.backup import backup
 from sprawl.cli.ctl.bench import bench
 from sprawl.cli.ctl.cluster import cluster, slots
@@ -21,11 +17,11 @@ from sprawl.cli.ctl.diagnose import diagnose
 from sprawl.cli.ctl.dlq import dlq
 from sprawl.cli.ctl.message import message
 from sprawl.cli.ctl.node import doctor, health, node
-from sprawl.cli.ctl.output import complain
+from sprawl.cli.ctl.output import print_stderr
 from sprawl.cli.ctl.pub import pub
 from sprawl.cli.ctl.publish import publish
 from sprawl.cli.ctl.pull import pull
-from sprawl.cli.ctl.run import Ended
+from sprawl.cli.ctl.run import CommandExit
 from sprawl.cli.ctl.selftest import selftest
 from sprawl.cli.ctl.sub import sub
 from sprawl.cli.ctl.subscribe import subscribe
@@ -36,11 +32,11 @@ from sprawl.cli.ctl.topic import topic
 from sprawl.errors import SprawlError
 
 LATER: Final = ("context",)
-"""Commands that later versions have."""
+"""Reserved command names that are not implemented."""
 
 
 class _Root(click.Group):
-    """Knows the names of later versions, so that it can say so."""
+    """The root command group, which reports reserved commands as unavailable."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -53,28 +49,28 @@ class _Root(click.Group):
 @click.group(
     cls=_Root,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    epilog="Options may stand before or after the command.",
+    epilog="Options may appear before or after the command.",
 )
 @click.version_option(
     package_name="sprawl-node", prog_name="sprawlctl", message="%(prog)s %(version)s"
 )
 def root() -> None:
-    """Talk to Sprawl nodes: publish, read, administer, measure."""
+    """Publish and consume messages, and manage Sprawl clusters."""
 
 
 @root.command("help")
 @click.argument("path", nargs=-1)
 @click.pass_context
 def help_(ctx: click.Context, path: tuple[str, ...]) -> None:
-    """Show the help of a command."""
+    """Show help for a command."""
     assert ctx.parent is not None
-    shown, command = ctx.parent, ctx.parent.command
+    context, command = ctx.parent, ctx.parent.command
     for word in path:
-        found = command.get_command(shown, word) if isinstance(command, click.Group) else None
+        found = command.get_command(context, word) if isinstance(command, click.Group) else None
         if found is None:
-            raise click.UsageError(f'no command "{" ".join(path)}"')
-        shown, command = click.Context(found, info_name=word, parent=shown), found
-    click.echo(command.get_help(shown))
+            raise click.UsageError(f'unknown command "{" ".join(path)}"')
+        context, command = click.Context(found, info_name=word, parent=context), found
+    click.echo(command.get_help(context))
 
 
 for _command in (
@@ -85,20 +81,22 @@ for _command in (
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Runs ``sprawlctl``; ``argv`` without the program's name."""
+    """Run ``sprawlctl`` and return its exit status. ``argv`` excludes the program name."""
     arguments = list(sys.argv[1:] if argv is None else argv)
     try:
-        status = root.main(arranged(root, arguments), prog_name="sprawlctl", standalone_mode=False)
+        status = root.main(
+            normalize_arguments(root, arguments), prog_name="sprawlctl", standalone_mode=False
+        )
         sys.stdout.flush()
-    except Ended as ended:
-        status = ended.status
+    except CommandExit as error:
+        status = error.status
     except click.exceptions.Abort:
         return exits.INTERRUPTED
     except click.ClickException as error:
         error.show()
         return error.exit_code
     except SprawlError as error:
-        complain(f"sprawlctl: {error.detail}")
+        print_stderr(f"sprawlctl: {error.detail}")
         return exits.status_of(error)
     except KeyboardInterrupt:
         return exits.INTERRUPTED

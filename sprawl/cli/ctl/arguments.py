@@ -1,11 +1,8 @@
-"""The original's spellings of options, brought into the one that click reads.
+"""Normalize legacy option syntax for click.
 
-In: the arguments as typed, the tree of commands. Out: the same with every option behind its
-command. Invariants: what stands behind ``--`` is left alone; an argument that is no option of the
-command stays where click will name it in its complaint.
-
-``-t=x`` → ``-t x``; ``-w=false``, ``--wait=false`` → ``--no-wait``; options before the command go
-behind it.
+``-t=x`` becomes ``-t x``, ``--wait=false`` becomes ``--no-wait``, and options that precede the
+command are moved after it. Arguments after ``--`` are unchanged. Unknown arguments are kept so that
+click reports them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -28,7 +25,7 @@ def _options(command: click.Command) -> Iterator[click.Option]:
 
 
 def _valued_names(root: click.Group) -> set[str]:
-    """Every option of any command that is followed by a value."""
+    """Return the names of all options, in any command, that take a value."""
     return {
         name
         for command in _leaves(root)
@@ -38,8 +35,8 @@ def _valued_names(root: click.Group) -> set[str]:
     }
 
 
-def arranged(root: click.Group, arguments: Sequence[str]) -> list[str]:
-    """``arguments`` with the command's path first, its options behind it, each spelled plainly."""
+def normalize_arguments(root: click.Group, arguments: Sequence[str]) -> list[str]:
+    """Return ``arguments`` with the command path first and its options in click syntax."""
     valued = _valued_names(root)
     left = list(arguments)
     path: list[str] = []
@@ -60,10 +57,10 @@ def arranged(root: click.Group, arguments: Sequence[str]) -> list[str]:
         else:
             left.insert(0, word)
             break
-    return [*path, *_spelled(group, early + left)]
+    return [*path, *_normalize_options(group, early + left)]
 
 
-def _spelled(command: click.Command, arguments: Sequence[str]) -> Iterator[str]:
+def _normalize_options(command: click.Command, arguments: Sequence[str]) -> Iterator[str]:
     flags = {name: option for option in _options(command) if option.is_flag for name in option.opts}
     valued = {n for option in _options(command) if not option.is_flag for n in option.opts}
     rest = iter(arguments)

@@ -15,7 +15,7 @@ import click
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option
-from sprawl.cli.ctl.run import Ended
+from sprawl.cli.ctl.run import CommandExit
 from sprawl.cli.ctl.source import bucket_options
 from sprawl.cli.ctl.target import target_options
 from sprawl.clock import SystemClock
@@ -71,10 +71,10 @@ def verify(directory: Path, quiet: bool, output: str) -> None:
         manifest = read_manifest(directory)
         faults = list(find_faults(directory, manifest, progress))
     for fault in faults:
-        out.complain(fault)
+        out.print_stderr(fault)
     _show({"backup": str(directory), "faults": len(faults)}, manifest, output)
     if faults:
-        raise Ended(exits.FAILED)
+        raise CommandExit(exits.FAILED)
 
 
 @backup.command("restore")
@@ -126,7 +126,7 @@ def _operation(*, quiet: bool) -> Iterator["Progress"]:
 
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        yield Progress((lambda _: None) if quiet else out.complain, SystemClock())
+        yield Progress((lambda _: None) if quiet else out.print_stderr, SystemClock())
     except OSError as error:
         raise DiskFailed(str(error)) from error
     finally:
@@ -135,7 +135,7 @@ def _operation(*, quiet: bool) -> Iterator["Progress"]:
 
 def _show(row: out.Row, manifest: "Manifest", output: str) -> None:
     for description in manifest.skipped:
-        out.complain(f"warning: not in this backup: {description}")
+        out.print_stderr(f"warning: not in this backup: {description}")
     summary = {
         "recovery_point": manifest.recovery_point,
         "source_cluster_id": manifest.origin.cluster_id,

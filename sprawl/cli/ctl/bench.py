@@ -1,7 +1,6 @@
-"""``sprawlctl bench``: how fast the nodes are, seen from here, and whether anything went missing.
+"""``sprawlctl bench``: measure throughput and latency from the client side.
 
-In: a plan. Out: messages and megabytes per second, latencies, errors, duplicates, lost; exit 1 when
-something was lost or failed. The topic is made for the run and deleted after it, unless named.
+Exits with 1 on errors, lost messages or duplicates. Uses a temporary topic unless one is given.
 """
 
 import asyncio
@@ -16,7 +15,15 @@ import click
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.load import HEAD, Check, Plan, Receiver, Sender, Totals, Workers
+from sprawl.cli.ctl.load import (
+    PAYLOAD_HEADER,
+    DeliveryChecker,
+    Plan,
+    Receiver,
+    Sender,
+    Totals,
+    Workers,
+)
 from sprawl.cli.ctl.options import Duration, Size, nodes_option, output_option
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client
@@ -27,7 +34,7 @@ _SETTLE_S = 5.0
 
 @click.group()
 def bench() -> None:
-    """Measure publishing and reading (open loop with --rate)."""
+    """Measure throughput and latency (open loop with --rate)."""
 
 
 def _options(*, rate: float) -> Callable[[_Command], _Command]:
@@ -35,21 +42,21 @@ def _options(*, rate: float) -> Callable[[_Command], _Command]:
         for option in (
             nodes_option,
             output_option,
-            click.option("--topic", default=None, help="An existing topic; it is kept."),
-            click.option("--clients", type=click.IntRange(1, 1000), default=1, show_default=True),
+            click.option("--topic", default=None, help="Use this topic instead of a temporary one."),
+            click.option("--clients", type=click.IntRange(1, 1000), default=1, show_default=True, help="Concurrent clients."),
             click.option(
                 "--size",
-                type=Size(HEAD.size, 1024 * 1024),
+                type=Size(PAYLOAD_HEADER.size, 1024 * 1024),
                 default=128,
                 show_default=True,
-                help="Bytes of a payload.",
+                help="Payload size in bytes.",
             ),
             click.option("--batch", type=click.IntRange(1, 10_000), default=1000 if not rate else 1,
-                         show_default=True, help="Messages of a batch."),
+                         show_default=True, help="Messages per batch."),
             click.option("--rate", type=click.FloatRange(0), default=rate, show_default=True,
-                         help="Messages a second, all clients; 0: as fast as answers allow."),
-            click.option("--duration", type=Duration(), default=10.0, show_default="10s"),
-            click.option("--warmup", type=Duration(), default=1.0, show_default="1s"),
+                         help="Total messages per second; 0 is unlimited."),
+            click.option("--duration", type=Duration(), default=10.0, show_default="10s", help="Measurement time."),
+            click.option("--warmup", type=Duration(), default=1.0, show_default="1s", help="Unmeasured warm-up time."),
             click.option("--durability", type=str.lower, metavar="LEVEL", default=None, help="memory, disk, quorum, quorum-disk."),
             click.option("--json", "as_json", is_flag=True, help="Same as -o json."),
         ):  # fmt: skip
@@ -76,31 +83,40 @@ def _plan(topic: str | None, options: dict[str, Any]) -> Plan:
 @bench.command("pub")
 @_options(rate=0)
 def pub(nodes: tuple[str, ...], topic: str | None, **options: Any) -> None:
-    """Publish; latency is from the planned time to the acknowledgement."""
+    """Benchmark publishing.
+
+    Latency runs from the scheduled send time to the acknowledgement.
+    """
     _run(nodes, topic, options, kind="pub")
 
 
 @bench.command("sub")
 @_options(rate=0)
 def sub(nodes: tuple[str, ...], topic: str | None, **options: Any) -> None:
-    """Read what is stored (of a topic filled first, unless one is named), as fast as it comes."""
+    """Benchmark reading stored messages.
+
+    Without --topic, a temporary topic is filled first.
+    """
     _run(nodes, topic, options, kind="sub")
 
 
 @bench.command("pubsub")
 @_options(rate=0)
 def pubsub(nodes: tuple[str, ...], topic: str | None, **options: Any) -> None:
-    """Publish and read at once; everything acknowledged must arrive, once."""
+    """Benchmark concurrent publishing and reading.
+
+    Checks that every acknowledged message arrives exactly once.
+    """
     _run(nodes, topic, options, kind="pubsub")
 
 
 @bench.command("queue")
 @_options(rate=0)
 def queue(nodes: tuple[str, ...], topic: str | None, **options: Any) -> None:
-    """Pull and acknowledge through one subscription that all clients share.
+    """Benchmark pulling and acknowledging on a shared subscription.
 
-    What was published for the duration is taken as fast as it comes; with --rate while it is published,
-    and latency is from the planned time to the consumer.
+    By default, messages are published first and then consumed at full speed. With --rate, both run
+    concurrently, and latency runs from the scheduled send time to delivery.
     """
     _run(nodes, topic, options, kind="queue")
 
@@ -108,14 +124,17 @@ def queue(nodes: tuple[str, ...], topic: str | None, **options: Any) -> None:
 @bench.command("latency")
 @_options(rate=1000)
 def latency(nodes: tuple[str, ...], topic: str | None, **options: Any) -> None:
-    """As pubsub at a steady rate; latency is from the planned time to the reader."""
+    """Measure end-to-end latency at a fixed publish rate.
+
+    Latency runs from the scheduled send time to delivery.
+    """
     _run(nodes, topic, options, kind="latency")
 
 
 def _run(nodes: tuple[str, ...], topic: str | None, options: dict[str, Any], *, kind: str) -> None:
     form = "json" if options["as_json"] else options["output"]
     if kind == "latency" and not options["rate"]:
-        raise click.UsageError("latency takes a --rate above 0")
+        raise click.UsageError("latency requires a --rate above 0")
     plan = _plan(topic, options)
     run(_Bench(nodes, plan, kind, form).run(keeps_topic=topic is not None), fast=True)
 
@@ -130,7 +149,7 @@ class _Bench:
         self._seconds = plan.duration_s
 
     async def run(self, *, keeps_topic: bool) -> int:
-        """The whole benchmark; its exit status."""
+        """Run the benchmark and return its exit status."""
         async with Client(self._nodes) as client:
             if not keeps_topic:
                 await client.topics().put(self._plan.topic)
@@ -138,7 +157,7 @@ class _Bench:
                 if self._kind == "sub":
                     await self._read_stored(is_filled=keeps_topic)
                 elif self._kind == "queue":
-                    await self._work_off()
+                    await self._consume_queue()
                 else:
                     await self._publish(client)
             finally:
@@ -149,7 +168,7 @@ class _Bench:
         return exits.FAILED if is_bad else exits.OK
 
     async def _publish(self, client: Client) -> None:
-        """Sends; reads at the same time unless only sending is measured."""
+        """Publish, and read concurrently unless only publishing is measured."""
         receiver: Receiver | None = None
         if self._kind != "pub":
             receiver = Receiver(client, self._plan, self._totals, "latest")
@@ -159,8 +178,8 @@ class _Bench:
             if receiver is not None:
                 await receiver.settle(_SETTLE_S)
 
-    async def _work_off(self) -> None:
-        """Consumes a subscription while, or after, its messages are published."""
+    async def _consume_queue(self) -> None:
+        """Consume a subscription, during publishing if a rate is set and afterwards if not."""
         workers = Workers(self._nodes, self._plan, self._totals)
         await workers.start()
         try:
@@ -178,7 +197,7 @@ class _Bench:
         finally:
             await workers.end()
 
-    async def _send_all(self, receiver: Check | None) -> None:
+    async def _send_all(self, receiver: DeliveryChecker | None) -> None:
         clients = [Client(self._nodes) for _ in range(self._plan.clients)]
         start_ns = time.monotonic_ns()
         if receiver is not None:
@@ -187,13 +206,13 @@ class _Bench:
             async with asyncio.TaskGroup() as group:
                 for number, client in enumerate(clients):
                     sender = Sender(client, self._plan, number, self._totals)
-                    group.create_task(sender.run(start_ns, keeps=receiver is not None))
+                    group.create_task(sender.run(start_ns, track_loss=receiver is not None))
         finally:
             for client in clients:
                 await client.close()
 
     async def _read_stored(self, *, is_filled: bool) -> None:
-        """Reads from the beginning for the duration, once more from there at the end."""
+        """Read the topic from the start, repeatedly, until the duration has elapsed."""
         if not is_filled:
             await self._send_all(None)
         readers = [Client(self._nodes) for _ in range(self._plan.clients)]
@@ -224,7 +243,7 @@ class _Bench:
 
     @asynccontextmanager
     async def _progress(self) -> AsyncIterator[None]:
-        """A bar on stderr, where that is a terminal."""
+        """Show a progress bar if stderr is a terminal."""
         if not sys.stderr.isatty():
             yield
             return
@@ -253,11 +272,13 @@ class _Bench:
         totals, plan = self._totals, self._plan
         is_read = self._kind == "sub" or (self._kind == "queue" and not plan.rate)
         count = totals.received_measured if is_read else totals.measured
-        latencies = totals.acks if self._kind == "pub" else totals.ends
+        latencies = totals.acks if self._kind == "pub" else totals.end_to_end
         row: dict[str, object] = {
             "bench": self._kind,
             "messages_per_s": round(count / self._seconds),
-            "megabytes_per_s": round(count * max(plan.size, HEAD.size) / self._seconds / 1e6, 2),
+            "megabytes_per_s": round(
+                count * max(plan.size, PAYLOAD_HEADER.size) / self._seconds / 1e6, 2
+            ),
             "messages": count,
             "seconds": round(self._seconds, 3),
             "clients": plan.clients,
@@ -277,7 +298,7 @@ class _Bench:
 
 @asynccontextmanager
 async def _running(receiver: Receiver | Workers | None) -> AsyncIterator[None]:
-    """Runs ``receiver`` inside the block; its error ends the block."""
+    """Run ``receiver`` in the background. If it fails, the enclosed block is cancelled."""
     if receiver is None:
         yield
         return

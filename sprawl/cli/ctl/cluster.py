@@ -1,8 +1,4 @@
-"""``sprawlctl cluster`` and ``slots``: who is in the cluster, what each has to do, who leads what.
-
-In: urls. Out: members and slots as the first node that answers knows them; loads as each node tells
-it of itself.
-"""
+"""``sprawlctl cluster`` and ``slots``: inspect and manage membership and slot leadership."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -12,22 +8,23 @@ import msgspec
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.answers import listed, read
 from sprawl.cli.ctl.members import Member, rows
-from sprawl.cli.ctl.options import agreed, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.options import confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.responses import list_field, read
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, NotFound
 from sprawl.limits import MIB
 
-_FORCED: Final = (
-    "This node then goes on alone, without asking {0}, which is not let in again with its messages. Be sure that {0} "
-    "does not run, and never say the same to both nodes: each would go on with messages of its own, and those "
-    "of one of them are lost"
+_SPLIT_BRAIN_WARNING: Final = (
+    "This node will continue alone without contacting {0}, which cannot rejoin with its "
+    "data. Make sure that {0} is stopped, and never force removal on both nodes: their "
+    "logs would diverge and one node's messages would be lost"
 )
-_FORCED_OF_MANY: Final = (
-    "But where more than three nodes held messages, old ones that only {0} still has are lost for good, and readers get a "
-    "gap: without --force the cluster says whether there are any"
+_LAST_COPY_WARNING: Final = (
+    "If the cluster has had more than three storage nodes, old messages stored only on "
+    "{0} are lost permanently and readers see a gap. Run without --force to check for "
+    "such messages"
 )
 
 
@@ -36,21 +33,21 @@ _FORCED_OF_MANY: Final = (
 @output_option
 @click.pass_context
 def cluster(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
-    """Show the members of the cluster and what each has to do; share that anew, remove one."""
+    """Show cluster members and their load, or manage the cluster."""
     if context.invoked_subcommand is not None:
         return
 
     async def work() -> int:
         async with Client(nodes) as client:
             found = await rows(client)
-        out.rows(_shown(read(found, list[Member])) if output == "table" else found, output)
+        out.rows(_member_rows(read(found, list[Member])) if output == "table" else found, output)
         return exits.OK
 
     run(work())
 
 
-def _shown(members: Sequence[Member]) -> list[out.Row]:
-    """What fits a line; a node that does not answer the others has no load."""
+def _member_rows(members: Sequence[Member]) -> list[out.Row]:
+    """Return one table row per member. Unreachable members have empty load columns."""
     return [
         {
             "node_id": member.node_id,
@@ -76,7 +73,8 @@ def _shown(members: Sequence[Member]) -> list[out.Row]:
     "--force",
     "is_forced",
     is_flag=True,
-    help="It is lost for good: as one of two, or with the last copy of some old messages.",
+    help="Remove a permanently lost node even if it is one of two, or has the last copy of "
+    "some messages.",
 )
 @yes_options
 @nodes_option
@@ -84,7 +82,10 @@ def _shown(members: Sequence[Member]) -> list[out.Row]:
 def remove(
     node_id: str, is_forced: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str
 ) -> None:
-    """Take a member out for good; it can come back as a new node only."""
+    """Permanently remove NODE_ID from the cluster.
+
+    It can rejoin only as a new node.
+    """
 
     async def work() -> int:
         async with Client(nodes) as client:
@@ -93,23 +94,26 @@ def remove(
                 if all(member.node_id != node_id for member in known):
                     raise NotFound(f"{node_id} is not a member", code="member_not_found")
                 table = read(await client.get("/v1/slots"), _Slots).slots
-                effect = what_goes(node_id, table)
+                effect = describe_removal(node_id, table)
                 if is_forced:
-                    holders = {holder for slots in table for holder in slots.replicas}
-                    warnings = [_FORCED_OF_MANY, *([_FORCED] if len(holders) <= 2 else [])]
+                    storage_nodes = {replica for slots in table for replica in slots.replicas}
+                    warnings = [
+                        _LAST_COPY_WARNING,
+                        *([_SPLIT_BRAIN_WARNING] if len(storage_nodes) <= 2 else []),
+                    ]
                     effect = ". ".join((effect, *(text.format(node_id) for text in warnings)))
                 if dry_run:
                     row = {"node_id": node_id, "status": "would be asked for", "effect": effect}
                     out.record(row, output)
                     return exits.OK
-                out.complain(effect)
-                if not agreed(f"Remove {node_id} from the cluster?"):
+                out.print_stderr(effect)
+                if not confirm(f"Remove {node_id} from the cluster?"):
                     raise click.Abort
             query = "?force=true" if is_forced else ""
-            answer = await client.post(f"/v1/cluster/members/{node_id}:remove{query}")
-        if not isinstance(answer, dict):
-            raise BadAnswer("the node answered no object")
-        out.record(answer, output)
+            response = await client.post(f"/v1/cluster/members/{node_id}:remove{query}")
+        if not isinstance(response, dict):
+            raise BadAnswer("the response is not a JSON object")
+        out.record(response, output)
         return exits.OK
 
     run(work())
@@ -120,35 +124,39 @@ def remove(
 @nodes_option
 @output_option
 def drain(node_id: str, nodes: tuple[str, ...], output: str) -> None:
-    """Have others lead what a member leads, before you work on its machine; its next start ends that."""
+    """Transfer all slot leadership away from NODE_ID.
+
+    Use this before maintenance. The node stays in the draining state until it restarts.
+    """
 
     async def work() -> int:
         async with Client(nodes) as client:
-            answer = await client.post(f"/v1/cluster/members/{node_id}:drain")
-        out.record(read(answer, dict[str, object]), output)
+            response = await client.post(f"/v1/cluster/members/{node_id}:drain")
+        out.record(read(response, dict[str, object]), output)
         return exits.OK
 
     run(work())
 
 
 @cluster.command("rebalance")
-@click.option("--dry-run", is_flag=True, help="Only say what the first step would be.")
+@click.option("--dry-run", is_flag=True, help="Show the first step without applying it.")
 @nodes_option
 @output_option
 def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
-    """Have busy slots led by nodes with less to do, however little there is.
+    """Transfer leadership of busy slots to less loaded nodes.
 
-    The cluster does the same by itself once there is much to do. Messages are not copied for it.
+    The cluster does this automatically under high load; this command works at any load. No messages
+    are copied.
     """
 
     async def work() -> int:
         async with Client(nodes) as client:
-            answer = await client.post(f"/v1/cluster:rebalance?dry_run={str(dry_run).lower()}")
+            response = await client.post(f"/v1/cluster:rebalance?dry_run={str(dry_run).lower()}")
         if output != "table":
-            out.record(read(answer, dict[str, object]), output)
+            out.record(read(response, dict[str, object]), output)
             return exits.OK
-        plan = read(answer, _Plan)
-        out.complain(plan.reason)
+        plan = read(response, _Plan)
+        out.print_stderr(plan.reason)
         out.rows(
             [{"from": m.source, "to": m.target, "slots": len(m.slots)} for m in plan.moves], output
         )
@@ -158,19 +166,20 @@ def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
 
 
 @cluster.command("upgrade")
-@click.option("--finish", is_flag=True, required=True, help="There is no way back after that.")
+@click.option("--finish", is_flag=True, required=True, help="Confirm; prevents a downgrade.")
 @nodes_option
 @output_option
-def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # it has to be said
-    """Use what the version before cannot, once all nodes have this one.
+def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # confirmation only
+    """Enable new features after all nodes are upgraded.
 
-    Subscriptions and groups are spread over all nodes, their progress with their partitions. Of more than three nodes, three keep each old message.
+    Subscriptions and groups are distributed over all nodes, and their progress is stored with their
+    partitions. Clusters of more than three nodes keep three copies of each old message.
     """
 
     async def work() -> int:
         async with Client(nodes) as client:
-            answer = await client.post("/v1/cluster:upgrade")
-        out.record(read(answer, dict[str, object]), output)
+            response = await client.post("/v1/cluster:upgrade")
+        out.record(read(response, dict[str, object]), output)
         return exits.OK
 
     run(work())
@@ -196,7 +205,7 @@ class _Cluster(msgspec.Struct, frozen=True):
 
 
 class SlotRange(msgspec.Struct, frozen=True):
-    """Slots that the same nodes hold; ``end`` is not among them, ``isr`` are those that have everything."""
+    """Slots ``[start, end)`` with the same replicas. ``isr`` lists the in-sync replicas."""
 
     start: int
     end: int
@@ -209,41 +218,47 @@ class _Slots(msgspec.Struct, frozen=True):
     slots: list[SlotRange]
 
 
-def what_goes(node_id: str, table: Sequence[SlotRange]) -> str:
-    """What is lost, or may be, without this node."""
-    held = [slots for slots in table if node_id in slots.replicas]
-    if not held:
-        return f"{node_id} holds no messages: none is lost"
-    count = sum(slots.end - slots.start for slots in held)
-    alone = sum(slots.end - slots.start for slots in held if len(slots.replicas) == 1)
+def describe_removal(node_id: str, table: Sequence[SlotRange]) -> str:
+    """Describe the risk of data loss from removing ``node_id``."""
+    assigned = [slots for slots in table if node_id in slots.replicas]
+    if not assigned:
+        return f"{node_id} stores no messages, so none will be lost"
+    count = sum(slots.end - slots.start for slots in assigned)
+    alone = sum(slots.end - slots.start for slots in assigned if len(slots.replicas) == 1)
     if alone:
         return (
-            f"{node_id} alone holds the messages of {alone} slots, and would take them along: the "
-            "cluster refuses that"
+            f"{node_id} is the only replica of {alone} slots, so the cluster will reject "
+            "its removal"
         )
-    if missing := {name for slots in held for name in _missing(node_id, slots)}:
+    if missing := {name for slots in assigned for name in _lagging_replicas(node_id, slots)}:
         return (
-            f"{', '.join(sorted(missing))} lacks what was acknowledged a moment ago, and without {node_id} there would be no "
-            "majority: while it cannot be reached the cluster refuses that"
+            f"{', '.join(sorted(missing))} is out of sync, and without {node_id} there would "
+            "be no majority: the cluster rejects the removal while the lagging replica "
+            "is unreachable"
         )
-    left = min(len({*slots.isr} - {node_id}) for slots in held)
+    left = min(len({*slots.isr} - {node_id}) for slots in assigned)
     others = "1 other node has" if left == 1 else f"{left} other nodes have"
-    text = f"{node_id} holds {count} slots; {others} what was acknowledged there"
+    text = f"{node_id} is a replica of {count} slots; {others} their acknowledged messages"
     if left == 1:
-        text += ", and it is lost if that one is lost, too"
-    if any(slots.leader == node_id for slots in held):
-        text += f". What {node_id} acknowledged at level memory a moment ago may be lost"
+        text += ", which will be lost if that node is also lost"
+    if any(slots.leader == node_id for slots in assigned):
+        text += (
+            f". Messages that {node_id} recently acknowledged with memory durability may be lost"
+        )
     return text
 
 
-def _missing(node_id: str, slots: SlotRange) -> set[str]:
-    """Who of the others lacks something, where no majority of them has everything, and one has with this node."""
-    others, sound = {*slots.replicas} - {node_id}, {*slots.isr} - {node_id}
-    return others - sound if node_id in slots.isr and 2 * len(sound) <= len(others) else set()
+def _lagging_replicas(node_id: str, slots: SlotRange) -> set[str]:
+    """Return the lagging replicas if removing in-sync ``node_id`` leaves no in-sync majority."""
+    others, in_sync = {*slots.replicas} - {node_id}, {*slots.isr} - {node_id}
+    return others - in_sync if node_id in slots.isr and 2 * len(in_sync) <= len(others) else set()
 
 
-def together(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, object]]:
-    """One row for all slots that the same nodes hold, those without a leader first: after a move there are thousands of ranges."""
+def group_slots(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, object]]:
+    """Merge slot ranges that have the same leader and replicas, leaderless slots first.
+
+    Rebalancing can leave thousands of ranges, too many for a table.
+    """
     found: dict[tuple[str, ...], dict[str, Any]] = {}
     for row in rows:
         nodes = [str(row["leader"] or ""), *(" ".join(row[of]) for of in ("replicas", "isr"))]
@@ -265,13 +280,16 @@ def together(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, object]]:
 @nodes_option
 @output_option
 def slots(nodes: tuple[str, ...], output: str) -> None:
-    """Show who leads and who holds how many slots; with -o json which ones."""
+    """Show slot counts by leader and replica set.
+
+    Use -o json to list the slot ranges.
+    """
 
     async def work() -> int:
         async with Client(nodes) as client:
-            answer = await client.get("/v1/slots?load=true")
-        rows = listed(answer, "slots")
-        out.rows(together(rows) if output == "table" else rows, output)
+            response = await client.get("/v1/slots?load=true")
+        rows = list_field(response, "slots")
+        out.rows(group_slots(rows) if output == "table" else rows, output)
         return exits.OK
 
     run(work())

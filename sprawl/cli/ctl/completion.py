@@ -1,7 +1,4 @@
-"""``sprawlctl completion``: scripts that make shells complete commands and options.
-
-In: the name of a shell. Out: its script on stdout. bash, zsh and fish by click; PowerShell here.
-"""
+"""``sprawlctl completion``: print completion scripts for bash, zsh, fish and PowerShell."""
 
 import os
 
@@ -20,7 +17,7 @@ from sprawl.cli.ctl.options import Choice
 
 @add_completion_class
 class _PowerShell(ShellComplete):
-    """Completion by ``Register-ArgumentCompleter``."""
+    """PowerShell completion, which click does not provide."""
 
     name = "powershell"
     source_template = """\
@@ -43,7 +40,7 @@ Register-ArgumentCompleter -Native -CommandName %(prog_name)s -ScriptBlock {
 """
 
     def get_completion_args(self) -> tuple[list[str], str]:
-        """The words before the one under the cursor, and that one."""
+        """Return the completed arguments and the word under the cursor."""
         words = os.environ.get("COMP_WORDS", "").split("\n")[1:]
         incomplete = os.environ.get("COMP_CWORD", "")
         if incomplete and words and words[-1] == incomplete:
@@ -51,7 +48,7 @@ Register-ArgumentCompleter -Native -CommandName %(prog_name)s -ScriptBlock {
         return words, incomplete
 
     def format_completion(self, item: CompletionItem) -> str:
-        """One line: the value, a tab, its help."""
+        """Return the value and its help, separated by a tab."""
         return f"{item.value}\t{item.help or ''}"
 
 
@@ -67,8 +64,11 @@ _SHELLS: dict[str, type[ShellComplete]] = {
 @click.argument("shell", type=Choice(list(_SHELLS)))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print the completion script of a shell (bash: `source <(sprawlctl completion bash)`)."""
+    """Print a shell completion script.
+
+    For bash, run `source <(sprawlctl completion bash)`.
+    """
     root = ctx.find_root()
-    made = _SHELLS[shell](root.command, {}, "sprawlctl", "_SPRAWLCTL_COMPLETE")
-    # click's own ``source`` of bash asks the installed bash for its version; printing needs none.
-    click.echo(made.source_template % made.source_vars())
+    completer = _SHELLS[shell](root.command, {}, "sprawlctl", "_SPRAWLCTL_COMPLETE")
+    # Avoid click's ``source()``, which runs bash to check its version.
+    click.echo(completer.source_template % completer.source_vars())

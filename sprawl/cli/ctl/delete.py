@@ -1,8 +1,4 @@
-"""Deleting by name, as the commands of topics and of subscriptions do.
-
-In: names, and what holds them. Out: a row for each. Invariant: all of them were found, and somebody agreed, before the
-first one is deleted.
-"""
+"""Confirmation and deletion logic shared by the topic and subscription commands."""
 
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
@@ -10,24 +6,24 @@ from typing import Any, Protocol, TypeVar
 import click
 
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.options import agreed
+from sprawl.cli.ctl.options import confirm
 
 _Details_co = TypeVar("_Details_co", covariant=True)
 _Details = TypeVar("_Details")
 
 
-class Holding(Protocol[_Details_co]):
-    """Topics or subscriptions of a cluster."""
+class Resources(Protocol[_Details_co]):
+    """The client API for either topics or subscriptions."""
 
     def get(self, name: str, /) -> Coroutine[Any, Any, _Details_co]:
-        """The one of this name. Raises NotFound."""
+        """Return the resource's details. Raise NotFound if it does not exist."""
 
     def delete(self, name: str, /) -> Coroutine[Any, Any, None]:
-        """Deletes it."""
+        """Delete the resource."""
 
 
 async def delete_all(
-    held: Holding[_Details],
+    resources: Resources[_Details],
     names: Sequence[str],
     output: str,
     *,
@@ -37,17 +33,18 @@ async def delete_all(
     yes: bool,
     dry_run: bool,
 ) -> None:
-    """Deletes what is called so, and tells it; ``fate``: what becomes of its ``messages``, which whoever agrees is told.
+    """Delete the named resources after confirmation, and print a row for each.
 
-    Raises NotFound, click.Abort; nothing was deleted then.
+    ``fate`` is the verb that the prompt uses for their messages, and ``messages`` counts them.
+    NotFound and click.Abort from the lookup and prompt are raised before anything is deleted.
     """
-    counts = [messages(await held.get(name)) for name in names]
+    counts = [messages(await resources.get(name)) for name in names]
     if dry_run:
         rows = zip(names, counts, strict=True)
         out.rows([{noun: name, f"would_{fate}_messages": count} for name, count in rows], output)
         return
-    if not yes and not agreed(f"Delete {', '.join(names)} and {fate} {sum(counts)} messages?"):
+    if not yes and not confirm(f"Delete {', '.join(names)} and {fate} {sum(counts)} messages?"):
         raise click.Abort
     for name in names:
-        await held.delete(name)
+        await resources.delete(name)
     out.rows([{noun: name, "status": "deleted"} for name in names], output)

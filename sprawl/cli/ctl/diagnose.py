@@ -1,4 +1,4 @@
-"""``sprawlctl diagnose``: the original's checks, with its texts."""
+"""``sprawlctl diagnose``: the legacy endpoint checks, with their legacy output."""
 
 from typing import Final
 
@@ -39,30 +39,30 @@ async def _diagnose(nodes: tuple[str, ...], form: str) -> int:
                 row = await _check(client, path)
                 rows.append({"node": url} | row)
                 if form == "table":
-                    _tell(text, row)
+                    _print_check(text, row)
     if form != "table":
-        out.rows([{k: v for k, v in row.items() if k != "answer"} for row in rows], form)
+        out.rows([{k: v for k, v in row.items() if k != "response"} for row in rows], form)
     return exits.OK if all(row["ok"] for row in rows) else exits.FAILED
 
 
 async def _check(client: Client, path: str) -> dict[str, object]:
     try:
-        answer = await client.get(path)
-        if not isinstance(answer, dict):
-            raise BadAnswer(f"{path} answered no object")
+        response = await client.get(path)
+        if not isinstance(response, dict):
+            raise BadAnswer(f"the response from {path} is not a JSON object")
     except SprawlError as error:
         return {"path": path, "ok": False, "error": error.detail}
-    return {"path": path, "ok": True, "error": None, "answer": answer}
+    return {"path": path, "ok": True, "error": None, "response": response}
 
 
-def _tell(text: str, row: dict[str, object]) -> None:
+def _print_check(text: str, row: dict[str, object]) -> None:
     out.line(f"{text}... {'OK' if row['ok'] else 'FAILED'}")
     if not row["ok"]:
         out.line(f"  Error: {row['error']}")
-    answer = row.get("answer")
-    if row["path"] == "/status" and isinstance(answer, dict):
-        members = answer.get("cluster_members")
-        out.line(f"  Node ID: {answer.get('node_id')}")
-        out.line(f"  HTTP Port: {answer.get('http_port')}")
-        out.line(f"  Address: {answer.get('address')}")
+    response = row.get("response")
+    if row["path"] == "/status" and isinstance(response, dict):
+        members = response.get("cluster_members")
+        out.line(f"  Node ID: {response.get('node_id')}")
+        out.line(f"  HTTP Port: {response.get('http_port')}")
+        out.line(f"  Address: {response.get('address')}")
         out.line(f"  Cluster Members: {len(members) if isinstance(members, list) else 0}")

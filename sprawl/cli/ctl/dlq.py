@@ -1,7 +1,7 @@
-"""``sprawlctl dlq``: messages that a subscription gave up, and how to publish them again.
+"""``sprawlctl dlq``: list and replay a subscription's dead letters.
 
-In: the name of a subscription. Out: its dead letters. Invariant: a letter that is replayed twice is
-stored once, inside its topic's deduplication window; it stays in the dead-letter topic all the same.
+Replay is idempotent within the topic's deduplication window. Replayed messages remain in the
+dead-letter topic.
 """
 
 from collections.abc import AsyncIterator
@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import click
 
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.message import get, message_of
-from sprawl.cli.ctl.options import Range, agreed, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.message import fetch_message, get
+from sprawl.cli.ctl.options import Range, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Message
 from sprawl.errors import InvalidRequest, NotFound
@@ -28,14 +28,16 @@ dlq.add_command(get, "show")
 
 @dlq.command("ls")
 @click.argument("subscription")
-@click.option("--from", "from_", type=Range(), default="earliest", show_default=True)
-@click.option("--limit", type=click.IntRange(1), default=None)
+@click.option(
+    "--from", "from_", type=Range(), default="earliest", show_default=True, help="Start position."
+)
+@click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to list.")
 @nodes_option
 @output_option
 def ls(
     subscription: str, nodes: tuple[str, ...], from_: str, limit: int | None, output: str
 ) -> None:
-    """List the messages that SUBSCRIPTION gave up."""
+    """List the dead letters of SUBSCRIPTION."""
 
     async def work() -> None:
         async with Client(nodes) as client:
@@ -48,8 +50,10 @@ def ls(
 @dlq.command("replay")
 @click.argument("subscription")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
-@click.option("--from", "from_", type=Range(), default="earliest", show_default=True)
-@click.option("--limit", type=click.IntRange(1), default=None)
+@click.option(
+    "--from", "from_", type=Range(), default="earliest", show_default=True, help="Start position."
+)
+@click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to replay.")
 @yes_options
 @nodes_option
 @output_option
@@ -63,30 +67,31 @@ def replay(
     yes: bool,
     dry_run: bool,
 ) -> None:
-    """Publish dead letters of SUBSCRIPTION again, all or those named, to the topics they came from.
+    """Republish dead letters to their original topics.
 
-    All subscriptions of those topics get them. Replayed once more soon, they are not stored again.
+    Replays the given IDs, or all dead letters of SUBSCRIPTION. Every subscription to those topics
+    receives them. Repeating a replay within the deduplication window stores no duplicates.
     """
 
     async def work() -> None:
         async with Client(nodes) as client:
             if ids:
-                found = [await message_of(client, name) for name in ids]
+                found = [await fetch_message(client, name) for name in ids]
             else:
                 found = [letter async for letter in letters(client, subscription, from_, limit)]
             for letter in found:
                 if letter.headers.get(f"{_PREFIX}subscription") != subscription:
                     raise InvalidRequest(
-                        f"message {letter.id} is no dead letter of subscription {subscription}",
+                        f"message {letter.id} is not a dead letter of subscription {subscription}",
                         code="invalid_parameter",
                     )
             if dry_run:
                 out.rows([row_of(letter) for letter in found], output)
                 return
-            if found and not yes and not agreed(f"Publish {len(found)} messages again?"):
+            if found and not yes and not confirm(f"Publish {len(found)} messages again?"):
                 raise click.Abort
-            # One after another: messages of a key keep their order.
-            rows = [{"letter": letter.id, **await _replayed(client, letter)} for letter in found]
+            # Publish sequentially to preserve per-key order.
+            rows = [{"letter": letter.id, **await _republish(client, letter)} for letter in found]
         out.rows(rows, output)
 
     run(work())
@@ -95,16 +100,16 @@ def replay(
 async def letters(
     client: Client, subscription: str, from_: str, limit: int | None
 ) -> AsyncIterator[Message]:
-    """The dead letters of a subscription. Raises NotFound when there is no such subscription."""
+    """Yield a subscription's dead letters. Raise NotFound if the subscription does not exist."""
     topic = (await client.subscriptions().get(subscription)).config.dead_letter
     reader = client.read(topic, from_=from_, follow=False)
     try:
         await reader.start()
     except NotFound:
-        return  # the first dead letter makes the topic
+        return  # The topic is created with the first dead letter.
     count = 0
     async for letter in reader:
-        # The topic may be that of other subscriptions, too.
+        # Several subscriptions may share a dead-letter topic.
         if letter.headers.get(f"{_PREFIX}subscription") == subscription:
             yield letter
             count += 1
@@ -113,7 +118,7 @@ async def letters(
 
 
 def row_of(letter: Message) -> dict[str, object]:
-    """A dead letter as a list shows it: where it lies, why, and where it came from."""
+    """Convert a dead letter to an output row."""
     headers = letter.headers
     return {
         "id": letter.id,
@@ -126,9 +131,9 @@ def row_of(letter: Message) -> dict[str, object]:
     }
 
 
-async def _replayed(client: Client, letter: Message) -> dict[str, object]:
-    """Publishes a letter as it was before it died; where it lies now."""
-    own = {
+async def _republish(client: Client, letter: Message) -> dict[str, object]:
+    """Republish a message without its dead-letter headers, and return the receipt as a row."""
+    original_headers = {
         name.decode(): value
         for name, value in reversed(letter.raw_headers)
         if not name.startswith(_PREFIX.encode())
@@ -137,7 +142,7 @@ async def _replayed(client: Client, letter: Message) -> dict[str, object]:
         letter.headers[f"{_PREFIX}topic"],
         letter.data,
         key=letter.key,
-        headers=own,
+        headers=original_headers,
         content_type=letter.content_type,
         idempotency_key=f"replay/{letter.id}",
     )

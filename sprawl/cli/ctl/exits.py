@@ -1,7 +1,4 @@
-"""Exit statuses of ``sprawlctl``.
-
-In: errors. Out: integers that scripts rely on; they never change.
-"""
+"""Exit statuses of ``sprawlctl``. Scripts rely on them, so they must not change."""
 
 from typing import Final
 
@@ -17,7 +14,7 @@ INTERRUPTED: Final = 130
 
 
 def status_of(error: SprawlError) -> int:
-    """The exit status that tells of ``error``."""
+    """Return the exit status for ``error``."""
     if isinstance(error, NotFound):
         return NOT_FOUND
     if isinstance(error, NotAllowed):

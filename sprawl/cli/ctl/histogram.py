@@ -1,7 +1,4 @@
-"""Latencies by buckets of one percent: any number of values in a few kilobytes.
-
-In: nanoseconds with a weight. Out: quantiles, each at most one percent above the true value.
-"""
+"""A compact latency histogram whose quantiles are at most 1% above the true value."""
 
 import math
 from collections import Counter
@@ -11,7 +8,7 @@ _GROWTH: Final = math.log(1.01)
 
 
 class Histogram:
-    """Counts of values by the logarithm of their size."""
+    """Counts values in logarithmic buckets."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -19,15 +16,15 @@ class Histogram:
         self._buckets: Counter[int] = Counter()
 
     def add(self, value_ns: int, weight: int = 1) -> None:
-        """Counts ``value_ns`` (at least 1) ``weight`` times."""
+        """Record ``value_ns`` ``weight`` times. Values below 1 count as 1."""
         value_ns = max(value_ns, 1)
         self._buckets[math.ceil(math.log(value_ns) / _GROWTH)] += weight
         self.count += weight
         self.max_ns = max(self.max_ns, value_ns)
 
-    def quantile_ns(self, share: float) -> int:
-        """The value that ``share`` of all values do not exceed; 0 when there are none."""
-        wanted = math.ceil(share * self.count)
+    def quantile_ns(self, fraction: float) -> int:
+        """Return the quantile for ``fraction`` (0 to 1), or 0 if the histogram is empty."""
+        wanted = math.ceil(fraction * self.count)
         seen = 0
         for bucket in sorted(self._buckets):
             seen += self._buckets[bucket]
@@ -36,9 +33,9 @@ class Histogram:
         return 0
 
     def milliseconds(self) -> dict[str, float]:
-        """p50, p90, p99, p99.9 and the maximum."""
-        shares = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p99.9": 0.999}
-        found = {name: self.quantile_ns(share) / 1e6 for name, share in shares.items()}
+        """Return p50, p90, p99, p99.9 and the maximum in milliseconds."""
+        fractions = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p99.9": 0.999}
+        found = {name: self.quantile_ns(fraction) / 1e6 for name, fraction in fractions.items()}
         return {
             name: round(value, 3) for name, value in (found | {"max": self.max_ns / 1e6}).items()
         }

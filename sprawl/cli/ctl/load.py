@@ -1,9 +1,8 @@
-"""Senders and checking receivers of the benchmark.
+"""Producers and consumers for ``sprawlctl bench``.
 
-In: a client, a plan. Out: counts and latencies. Invariants: with a rate, a message's latency begins
-when the plan says it should leave, whether or not it could (no coordinated omission); every payload
-carries run, sender, sequence and the planned time, so the receiver counts what is missing and what
-came twice. Messages of the warm-up are counted by nobody but checked like all others.
+At a fixed rate, latency is measured from the scheduled send time to avoid coordinated omission.
+Each payload identifies its sender and sequence number so that consumers can detect loss and
+duplicates. Warm-up messages are checked but not measured.
 """
 
 import asyncio
@@ -18,16 +17,16 @@ from sprawl.client import Client, Delivery, Message
 from sprawl.errors import SprawlError
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 
-HEAD: Final = struct.Struct("<QIQQ")
-"""Run, sender, sequence, planned time (ns of the monotonic clock)."""
+PAYLOAD_HEADER: Final = struct.Struct("<QIQQ")
+"""Run id, sender, sequence number and scheduled time in monotonic nanoseconds."""
 
-_TURN_S: Final = 0.001
+_TICK_S: Final = 0.001
 _CHUNK: Final = 256
 
 
 @dataclass
 class Plan:
-    """What to send: ``rate`` 0 is as fast as acknowledgements allow."""
+    """Benchmark parameters. A ``rate`` of 0 is unlimited."""
 
     topic: str
     run: int
@@ -42,7 +41,7 @@ class Plan:
 
 @dataclass
 class Totals:
-    """What came of it."""
+    """Counters and latencies collected during a run."""
 
     sent: int = 0
     acknowledged: int = 0
@@ -53,17 +52,17 @@ class Totals:
     duplicates: int = 0
     first_error: str = ""
     acks: Histogram = field(default_factory=Histogram)
-    ends: Histogram = field(default_factory=Histogram)
+    end_to_end: Histogram = field(default_factory=Histogram)
     sequences: dict[int, set[int]] = field(default_factory=dict)
 
     @property
     def lost(self) -> int:
-        """Acknowledged, and not received."""
+        """The number of messages acknowledged but not received."""
         return sum(len(missing) for missing in self.sequences.values())
 
 
 class Sender:
-    """One client that publishes by the plan."""
+    """A client that publishes according to a plan."""
 
     def __init__(self, client: Client, plan: Plan, number: int, totals: Totals) -> None:
         self._client = client
@@ -72,15 +71,15 @@ class Sender:
         self._totals = totals
         self._missing = totals.sequences.setdefault(number, set())
         self._sequence = 0
-        self._filler = bytes(max(0, plan.size - HEAD.size))
+        self._filler = bytes(max(0, plan.size - PAYLOAD_HEADER.size))
         self._start_ns = 0
 
-    async def run(self, start_ns: int, *, keeps: bool) -> None:
-        """Sends until the duration is over; ``keeps`` remembers what a receiver must see."""
+    async def run(self, start_ns: int, *, track_loss: bool) -> None:
+        """Publish for the planned duration. ``track_loss`` records acknowledged sequences."""
         plan = self._plan
         self._start_ns = start_ns
         end_ns = start_ns + int((plan.warmup_s + plan.duration_s) * 1e9)
-        size = max(plan.size, HEAD.size) + 24
+        size = max(plan.size, PAYLOAD_HEADER.size) + 24
         rate = plan.rate / plan.clients
         async with self._client.producer(
             linger_ms=0 if plan.batch == 1 else 1,
@@ -98,59 +97,61 @@ class Sender:
                     planned_ns = now_ns
                     if rate:
                         planned_ns = start_ns + int(self._sequence * 1e9 / rate)
-                    head = HEAD.pack(plan.run, self._number, self._sequence, planned_ns)
-                    delivery = producer.publish_nowait(plan.topic, head + self._filler)
-                    self._expect(delivery, planned_ns, keeps=keeps)
+                    header = PAYLOAD_HEADER.pack(plan.run, self._number, self._sequence, planned_ns)
+                    delivery = producer.publish_nowait(plan.topic, header + self._filler)
+                    self._expect(delivery, planned_ns, track_loss=track_loss)
                     self._sequence += 1
-                await asyncio.sleep(_TURN_S if rate else 0)
+                await asyncio.sleep(_TICK_S if rate else 0)
             try:
                 await producer.flush()
             except SprawlError as error:
                 self._totals.first_error = self._totals.first_error or error.detail
 
-    def _expect(self, delivery: Delivery, planned_ns: int, *, keeps: bool) -> None:
+    def _expect(self, delivery: Delivery, planned_ns: int, *, track_loss: bool) -> None:
         self._totals.sent += 1
         sequence = self._sequence
         delivery.add_done_callback(
-            lambda done: self._answered(done, sequence, planned_ns, keeps=keeps)
+            lambda done: self._on_ack(done, sequence, planned_ns, track_loss=track_loss)
         )
 
-    def _answered(self, delivery: Delivery, sequence: int, planned_ns: int, *, keeps: bool) -> None:
+    def _on_ack(
+        self, delivery: Delivery, sequence: int, planned_ns: int, *, track_loss: bool
+    ) -> None:
         totals = self._totals
         if delivery.exception() is not None:
             totals.errors += 1
             return
         totals.acknowledged += 1
-        if keeps:
+        if track_loss:
             self._missing.add(sequence)
         if planned_ns >= self._start_ns + int(self._plan.warmup_s * 1e9):
             totals.measured += 1
             totals.acks.add(time.monotonic_ns() - planned_ns)
 
 
-class Check:
-    """Compares what was received with what was acknowledged."""
+class DeliveryChecker:
+    """Compares received messages with acknowledged ones."""
 
     def __init__(self, plan: Plan, totals: Totals) -> None:
         self._plan = plan
         self._totals = totals
         self._seen: set[tuple[int, int]] = set()
-        self._news = asyncio.Event()
+        self._arrived = asyncio.Event()
         self.start_ns = 0
 
-    def take(self, page: Sequence[Message]) -> None:
-        """Counts messages that arrived now."""
+    def record(self, page: Sequence[Message]) -> None:
+        """Record messages that have just arrived."""
         now_ns = time.monotonic_ns()
         for message in page:
-            self._take(message, now_ns)
-        self._news.set()
+            self._record_message(message, now_ns)
+        self._arrived.set()
 
-    def _take(self, message: Message, now_ns: int) -> None:
+    def _record_message(self, message: Message, now_ns: int) -> None:
         totals = self._totals
         totals.received += 1
-        if len(message.data) < HEAD.size:
+        if len(message.data) < PAYLOAD_HEADER.size:
             return
-        run, sender, sequence, planned_ns = HEAD.unpack_from(message.data)
+        run, sender, sequence, planned_ns = PAYLOAD_HEADER.unpack_from(message.data)
         if run != self._plan.run:
             return
         if (sender, sequence) in self._seen:
@@ -159,22 +160,22 @@ class Check:
         self._seen.add((sender, sequence))
         if planned_ns >= self.start_ns + int(self._plan.warmup_s * 1e9):
             totals.received_measured += 1
-            totals.ends.add(now_ns - planned_ns)
+            totals.end_to_end.add(now_ns - planned_ns)
 
     async def settle(self, timeout_s: float) -> None:
-        """Waits until all that was acknowledged is here, or nothing came for ``timeout_s``."""
-        # Comparing is dear: it begins once as many are here as were acknowledged.
-        while len(self._seen) < self._totals.acknowledged or self._strike_out():
-            self._news.clear()
+        """Wait for all acknowledged messages, or until none has arrived for ``timeout_s``."""
+        # Reconciling is expensive, so wait until the counts match.
+        while len(self._seen) < self._totals.acknowledged or self._reconcile():
+            self._arrived.clear()
             try:
                 async with asyncio.timeout(timeout_s):
-                    await self._news.wait()
+                    await self._arrived.wait()
             except TimeoutError:
                 break
-        self._strike_out()
+        self._reconcile()
 
-    def _strike_out(self) -> int:
-        """Removes what was received from what is missing; how much is left."""
+    def _reconcile(self) -> int:
+        """Remove received messages from the missing sets and return how many remain."""
         for sender, sequence in self._seen:
             missing = self._totals.sequences.get(sender)
             if missing is not None:
@@ -182,25 +183,25 @@ class Check:
         return self._totals.lost
 
 
-class Receiver(Check):
-    """Reads the topic."""
+class Receiver(DeliveryChecker):
+    """A consumer that reads the topic directly."""
 
     def __init__(self, client: Client, plan: Plan, totals: Totals, from_: str) -> None:
         super().__init__(plan, totals)
         self._reader = client.read(plan.topic, from_=from_)
 
     async def start(self) -> None:
-        """Finds its place: what is published from now on is received."""
+        """Resolve the start position, so that later publishes are received."""
         await self._reader.start()
 
     async def run(self) -> None:
-        """Receives until it is cancelled."""
+        """Receive messages until cancelled."""
         async for page in self._reader.pages():
-            self.take(page)
+            self.record(page)
 
 
-class Workers(Check):
-    """Consumers that share a subscription, each on a client of its own."""
+class Workers(DeliveryChecker):
+    """Consumers that share a subscription, each with its own client."""
 
     def __init__(self, nodes: Sequence[str], plan: Plan, totals: Totals) -> None:
         super().__init__(plan, totals)
@@ -208,7 +209,7 @@ class Workers(Check):
         self._name = f"bench-{plan.run:x}"
 
     async def start(self) -> None:
-        """Makes the subscription: what is published from now on is received."""
+        """Create the subscription, so that later publishes are received."""
         async with Client(self._nodes) as client:
             await client.subscriptions().put(
                 self._name,
@@ -218,12 +219,12 @@ class Workers(Check):
             )
 
     async def end(self) -> None:
-        """Deletes the subscription."""
+        """Delete the subscription."""
         async with Client(self._nodes) as client:
             await client.subscriptions().delete(self._name)
 
     async def run(self) -> None:
-        """Receives and acknowledges until it is cancelled."""
+        """Receive and acknowledge messages until cancelled."""
         async with asyncio.TaskGroup() as group:
             for _ in range(self._plan.clients):
                 group.create_task(self._work())
@@ -232,10 +233,10 @@ class Workers(Check):
         async with Client(self._nodes) as client, client.subscription(self._name) as jobs:
             while True:
                 page = await jobs.fetch(self._plan.batch)
-                self.take(page)
+                self.record(page)
                 for message in page:
-                    message.ack().add_done_callback(self._answered)
+                    message.ack().add_done_callback(self._on_ack)
 
-    def _answered(self, ack: "asyncio.Future[bool | None]") -> None:
+    def _on_ack(self, ack: "asyncio.Future[bool | None]") -> None:
         if ack.exception() is not None or not ack.result():
             self._totals.errors += 1

@@ -1,20 +1,17 @@
-"""The members of a cluster with what each has to do, as one node tells it.
-
-In: a client. Out: rows as the node answers them, or ``Member``. Raises BadAnswer for anything else.
-"""
+"""Fetch cluster members and their load. Malformed responses raise BadAnswer."""
 
 from typing import Final
 
 import msgspec
 
-from sprawl.cli.ctl.answers import read
+from sprawl.cli.ctl.responses import read
 from sprawl.client import Client
 
 _PATH: Final = "/v1/cluster?load=true"
 
 
 class Load(msgspec.Struct, frozen=True):
-    """What a node has to do; counts are since its start."""
+    """A node's load. Counters are cumulative since the node started."""
 
     uptime_s: float
     cpu_percent: float
@@ -31,7 +28,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One node; ``load`` is None when it does not answer the others."""
+    """A cluster member. ``load`` is None if its peers cannot reach it."""
 
     node_id: str
     address: str
@@ -48,10 +45,10 @@ class _Cluster(msgspec.Struct, frozen=True):
 
 
 async def rows(client: Client) -> list[dict[str, object]]:
-    """As the node answers them."""
+    """Return the members as raw JSON objects."""
     return read(await client.get(_PATH), _Cluster).members
 
 
 async def members(client: Client) -> list[Member]:
-    """In the order of their ids."""
+    """Return the members ordered by node id."""
     return read(await rows(client), list[Member])

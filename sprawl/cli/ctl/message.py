@@ -1,4 +1,4 @@
-"""``sprawlctl message``: single messages by their ids, from any tier."""
+"""``sprawlctl message``: fetch a message by id from any storage tier."""
 
 from urllib.parse import quote
 
@@ -8,7 +8,7 @@ import msgspec
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import nodes_option, output_option
 from sprawl.cli.ctl.run import run
-from sprawl.cli.ctl.sub import members_of, show
+from sprawl.cli.ctl.sub import message_row, show
 from sprawl.client import Client, Message
 from sprawl.client import message as wire
 from sprawl.errors import BadAnswer
@@ -24,23 +24,23 @@ def message() -> None:
 @nodes_option
 @output_option
 def get(name: str, nodes: tuple[str, ...], output: str) -> None:
-    """Show the message of this ID."""
+    """Show the message with the given ID."""
 
     async def work() -> None:
         async with Client(nodes) as client:
-            found = await message_of(client, name)
+            found = await fetch_message(client, name)
         if output == "raw":
             show(found, output)
         else:
-            out.record(members_of(found), output)
+            out.record(message_row(found), output)
 
     run(work())
 
 
-async def message_of(client: Client, name: str) -> Message:
-    """The message of an id. Raises NotFound, Expired."""
-    answer = await client.get(f"/v1/messages/{quote(name, safe='')}")
+async def fetch_message(client: Client, name: str) -> Message:
+    """Fetch a message by id. Raise NotFound or Expired if it is unavailable."""
+    response = await client.get(f"/v1/messages/{quote(name, safe='')}")
     try:
-        return Message(**wire.members_of(msgspec.convert(answer, wire.Wire)))
+        return Message(**wire.members_of(msgspec.convert(response, wire.Wire)))
     except (msgspec.ValidationError, ValueError) as error:
-        raise BadAnswer(f"message {name} not understood: {error}") from error
+        raise BadAnswer(f"invalid response for message {name}: {error}") from error

@@ -1,7 +1,6 @@
-"""What ``sprawlctl tier`` does with a bucket alone: verify, restore, query.
+"""The ``sprawlctl tier`` commands that read a bucket directly: verify, restore and query.
 
-In: where the bucket is, what was asked. Out: rows on stdout, complaints on stderr, an exit status.
-Apart from ``tier`` because it imports the log, which no other command needs.
+Kept separate from ``tier`` so that other commands do not import the storage modules.
 """
 
 import base64
@@ -20,7 +19,7 @@ import click
 from sprawl._native import __version__
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.run import Ended
+from sprawl.cli.ctl.run import CommandExit
 from sprawl.clock import SystemClock, rfc3339
 from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_SHOWN_MAX
@@ -35,7 +34,7 @@ from sprawl.node.restore import restore_directory
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """What the options of ``source`` were given."""
+    """The parsed values of ``source_options``."""
 
     from_: str | None
     cluster_id: str
@@ -50,7 +49,7 @@ class Source:
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Store, Bucket]]:
-        """The store and the cluster's part of it. Raises a usage error for a place that is none."""
+        """Open the store and the cluster's prefix. Raise UsageError for an invalid location."""
         try:
             place, named = self.place()
         except SettingsError as error:
@@ -89,33 +88,33 @@ class Source:
 
 
 def show_verified(source: Source, output: str) -> None:
-    """Verifies a bucket; Ended when something does not hold."""
+    """Verify a bucket and print the result. Raise CommandExit if it has faults."""
     faults: list[dict[str, str]] = []
 
     def fault(key: str, why: str) -> None:
-        out.complain(f"{key}: {why}")
+        out.print_stderr(f"{key}: {why}")
         if len(faults) < FAULTS_SHOWN_MAX:
             faults.append({"key": key, "fault": why})
 
     with source.opened() as (_, bucket):
-        row = _dated(asdict(verify.verify(bucket, fault)))
+        row = _format_times(asdict(verify.verify(bucket, fault)))
     if output in ("json", "ndjson"):
         out.record(row | {"first_faults": faults}, output)
     else:
         out.record(row, output)
     if row["faults"]:
-        raise Ended(exits.FAILED)
+        raise CommandExit(exits.FAILED)
 
 
 def show_restored(
     source: Source, path: str, bind_port: int, node_id: str, output: str, *, skips: bool
 ) -> None:
-    """Makes a data directory; ``skips``: what is damaged is left out, not refused."""
+    """Restore a data directory. With ``skips``, omit corrupt objects instead of failing."""
 
     def fault(key: str, why: str) -> None:
         if not skips:
-            raise ObjectDamaged(f"{key}: {why} (--skip-damaged leaves it out)")
-        out.complain(f"left out: {key}: {why}")
+            raise ObjectDamaged(f"{key}: {why} (use --skip-damaged to skip it)")
+        out.print_stderr(f"skipped: {key}: {why}")
 
     with source.opened() as (_, bucket):
         found = restore_directory(
@@ -127,18 +126,18 @@ def show_restored(
             clock=SystemClock(),
             fault=fault,
         )
-    row = _dated(asdict(found))
+    row = _format_times(asdict(found))
     out.record({"directory": path, "recovery_point": row.pop("newest")} | row, output)
 
 
 def show_rows(source: Source, query: str, output: str) -> None:
-    """Runs a query; rows are written as they come where the form allows it."""
+    """Run a query and print its rows, streaming them if the output format allows."""
     with (
         source.opened() as (store, bucket),
         sql.query(store, bucket.cluster_id, query, SystemClock()) as found,
     ):
         names = found.columns
-        rows = (dict(zip(names, map(_plain, row), strict=True)) for row in found.rows())
+        rows = (dict(zip(names, map(_to_json, row), strict=True)) for row in found.rows())
         if output in ("ndjson", "raw"):
             for row in rows:
                 out.rows([row], output)
@@ -146,8 +145,8 @@ def show_rows(source: Source, query: str, output: str) -> None:
             out.rows(list(rows), output)
 
 
-def _dated(row: Mapping[str, Any]) -> dict[str, object]:
-    """The row with times as text: ``oldest_ns`` becomes ``oldest``; 0 is none."""
+def _format_times(row: Mapping[str, Any]) -> dict[str, object]:
+    """Format ``*_ns`` fields as RFC 3339 and drop the suffix. Zero becomes None."""
     shown: dict[str, object] = {}
     for name, value in row.items():
         if name.endswith("_ns"):
@@ -157,17 +156,17 @@ def _dated(row: Mapping[str, Any]) -> dict[str, object]:
     return shown
 
 
-def _plain(value: object) -> object:
-    """A value of DuckDB's as JSON has it."""
+def _to_json(value: object) -> object:
+    """Convert a DuckDB value to a JSON-compatible one."""
     if isinstance(value, bytes | bytearray):
         try:
             return value.decode()
         except UnicodeDecodeError:
             return {"base64": base64.b64encode(value).decode()}
     if isinstance(value, Mapping):
-        return {str(_plain(key)): _plain(inner) for key, inner in value.items()}
+        return {str(_to_json(key)): _to_json(inner) for key, inner in value.items()}
     if isinstance(value, list | tuple):
-        return [_plain(inner) for inner in value]
+        return [_to_json(inner) for inner in value]
     if isinstance(value, datetime | date | time):
         return value.isoformat().replace("+00:00", "Z")
     if isinstance(value, timedelta | Decimal | UUID):

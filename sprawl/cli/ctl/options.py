@@ -1,7 +1,4 @@
-"""Options that commands share, and the kinds of values they take.
-
-In: text from the command line. Out: values, or a usage error that names what is taken.
-"""
+"""Options and parameter types shared by the commands."""
 
 import os
 import re
@@ -110,14 +107,14 @@ class Range(click.ParamType[str]):
 
 
 class Nodes(click.ParamType[tuple[str, ...]]):
-    """Urls of nodes, a comma list."""
+    """A comma-separated list of node URLs."""
 
     name = "urls"
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
-        """The urls in order, each with its scheme."""
+        """Return the URLs in order, each with a scheme."""
         if isinstance(value, tuple):
             return value
         try:
@@ -153,46 +150,44 @@ def _merged(
 
 
 def nodes_option(command: _Command) -> _Command:
-    """``-n, --nodes``: passes ``nodes``, a tuple of urls."""
+    """Add ``-n, --nodes``, passed to the command as a tuple of URLs."""
     return click.option(
         "-n",
         "--nodes",
         type=Nodes(),
         multiple=True,
         callback=_merged,
-        help=f"Urls of nodes: a comma list, or repeated.  [default: {DEFAULT_NODE}]",
+        help=f"Node URLs, comma-separated or repeated.  [default: {DEFAULT_NODE}]",
     )(command)
 
 
 def output_option(command: _Command) -> _Command:
-    """``-o, --output``: passes ``output``."""
+    """Add ``-o, --output``."""
     return click.option(
         "-o",
         "--output",
         type=Choice(["table", "json", "ndjson", "raw"]),
         default="table",
         show_default=True,
-        help="How results are written.",
+        help="Output format.",
     )(command)
 
 
 def topic_option(default: str) -> Callable[[_Command], _Command]:
-    """``-t, --topic``: passes ``topic``."""
+    """Return a decorator that adds ``-t, --topic``."""
     return click.option(
         "-t", "--topic", default=default, show_default=True, help="Name of the topic."
     )
 
 
 def yes_options(command: _Command) -> _Command:
-    """``--yes`` and ``--dry-run`` of a destructive command."""
-    command = click.option("--yes", is_flag=True, help="Do not ask.")(command)
-    return click.option("--dry-run", is_flag=True, help="Say what would be done, do nothing.")(
-        command
-    )
+    """Add ``--yes`` and ``--dry-run`` to a destructive command."""
+    command = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")(command)
+    return click.option("--dry-run", is_flag=True, help="Preview without making changes.")(command)
 
 
-def agreed(question: str) -> bool:
-    """Asks whether to go on; a usage error where nobody can answer."""
+def confirm(prompt: str) -> bool:
+    """Prompt for confirmation. Raise UsageError if stdin is not a terminal."""
     if not sys.stdin.isatty():
-        raise click.UsageError("nobody can be asked here; say --yes (or --dry-run)")
-    return click.confirm(question, err=True)
+        raise click.UsageError("cannot prompt without a terminal; use --yes or --dry-run")
+    return click.confirm(prompt, err=True)

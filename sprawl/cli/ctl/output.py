@@ -1,8 +1,7 @@
-"""Results on stdout.
+"""Print results as a table, JSON, NDJSON or raw values.
 
-In: rows (dicts with the same members). Out: a table, one JSON document, JSON lines, or bare values.
-Invariants: JSON has the members' own names and types; colour and rich only where stdout is a
-terminal. ``raw`` writes the first member of each row.
+JSON preserves field names and types. ``raw`` prints the first field of each row. Styling is used
+only when stdout is a terminal.
 """
 
 import sys
@@ -20,22 +19,22 @@ Row = Mapping[str, object]
 
 
 def line(text: str) -> None:
-    """One line, written through at once so that a reader of a pipe sees it."""
+    """Print and flush one line to stdout."""
     click.echo(text)
 
 
-def complain(text: str) -> None:
-    """One line on stderr."""
+def print_stderr(text: str) -> None:
+    """Print one line to stderr."""
     click.echo(text, err=True)
 
 
 def encoded(value: object) -> str:
-    """Compact JSON."""
+    """Return ``value`` as compact JSON."""
     return msgspec.json.encode(value).decode()
 
 
 def rows(found: Sequence[Row], output: str) -> None:
-    """A list of rows."""
+    """Print a list of rows in the format ``output``."""
     if output == "json":
         line(encoded(found))
     elif output == "ndjson":
@@ -43,36 +42,36 @@ def rows(found: Sequence[Row], output: str) -> None:
             line(encoded(row))
     elif output == "raw":
         for row in found:
-            line(_plain(next(iter(row.values()))))
+            line(_format_cell(next(iter(row.values()))))
     elif found:
         _table(found)
 
 
 @contextmanager
-def changing(output: str) -> Iterator[Callable[[Sequence[Row]], None]]:
-    """Gives what shows a list of rows again and again: a table on a terminal stays in its place."""
+def live_rows(output: str) -> Iterator[Callable[[Sequence[Row]], None]]:
+    """Yield a function that prints rows. On a terminal, each table replaces the previous one."""
     if output != "table" or not sys.stdout.isatty():
         yield lambda found: rows(found, output)
         return
     from rich.live import Live
 
     with Live(auto_refresh=False) as live:
-        yield lambda found: live.update(_drawn(found), refresh=True)
+        yield lambda found: live.update(_rich_table(found), refresh=True)
 
 
 def record(row: Row, output: str) -> None:
-    """One thing: a JSON object, or its members below each other."""
+    """Print a single record. The table format prints one field per line."""
     if output in {"json", "ndjson"}:
         line(encoded(row))
     elif output == "raw":
-        line(_plain(next(iter(row.values()))))
+        line(_format_cell(next(iter(row.values()))))
     else:
         width = max(map(len, row), default=0)
         for name, value in row.items():
-            line(f"{name:<{width}}  {_plain(value)}")
+            line(f"{name:<{width}}  {_format_cell(value)}")
 
 
-def _plain(value: object) -> str:
+def _format_cell(value: object) -> str:
     if isinstance(value, Mapping | list | tuple):
         return encoded(value)
     if isinstance(value, bool):
@@ -81,23 +80,23 @@ def _plain(value: object) -> str:
 
 
 def escaped(text: str) -> str:
-    """``text`` with nothing in it that a terminal would obey, when stdout is one."""
+    """Escape control characters in ``text`` if stdout is a terminal."""
     if not sys.stdout.isatty() or text.isprintable():
         return text
     return "".join(
-        sign if sign.isprintable() or sign in "\n\t" else sign.encode("unicode_escape").decode()
-        for sign in text
+        char if char.isprintable() or char in "\n\t" else char.encode("unicode_escape").decode()
+        for char in text
     )
 
 
 def _cells(found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
-    """Names of the columns, and the text of each row."""
+    """Return the column names and the formatted cells of each row."""
     names = list(found[0])
-    return names, [[_plain(row.get(name)) for name in names] for row in found]
+    return names, [[_format_cell(row.get(name)) for name in names] for row in found]
 
 
-def _drawn(found: Sequence[Row]) -> "Table":
-    """The table for a terminal."""
+def _rich_table(found: Sequence[Row]) -> "Table":
+    """Build a styled table for a terminal."""
     from rich.table import Table
     from rich.text import Text
 
@@ -112,7 +111,7 @@ def _table(found: Sequence[Row]) -> None:
     if sys.stdout.isatty():
         from rich.console import Console
 
-        Console().print(_drawn(found))
+        Console().print(_rich_table(found))
         return
     names, cells = _cells(found)
     widths = [max(len(n), *(len(r[i]) for r in cells)) for i, n in enumerate(names)]
@@ -121,6 +120,6 @@ def _table(found: Sequence[Row]) -> None:
         line("  ".join(padded).rstrip())
 
 
-def line_or_complaint(text: str, output: str) -> None:
-    """A line of a table's text on stdout; beside JSON and raw values it goes to stderr."""
+def status_line(text: str, output: str) -> None:
+    """Print a status line: to stdout in the table format, otherwise to stderr."""
     click.echo(text, err=output != "table")

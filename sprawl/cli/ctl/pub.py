@@ -1,7 +1,4 @@
-"""``sprawlctl pub``: publish with everything a message can have.
-
-In: a topic; the payload as argument, as stdin, or as stdin's lines. Out: a receipt per message.
-"""
+"""``sprawlctl pub``: publish an argument or standard input and print the receipts."""
 
 import os
 import sys
@@ -10,7 +7,7 @@ import click
 
 from sprawl.cli.ctl import output as out
 from sprawl.cli.ctl.options import WholeSeconds, nodes_option, output_option
-from sprawl.cli.ctl.pub_lines import LinePublisher, members_of
+from sprawl.cli.ctl.pub_lines import LinePublisher, receipt_row
 from sprawl.cli.ctl.run import run
 from sprawl.client import Client, Outgoing
 from sprawl.errors import TooLarge
@@ -21,9 +18,16 @@ from sprawl.limits import PAYLOAD_BYTES_MAX
 @click.argument("topic")
 @click.argument("payload", required=False)
 @nodes_option
-@click.option("--key", default=None, help="Key: its messages keep their order.")
-@click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE")
-@click.option("--content-type", default=None)
+@click.option("--key", default=None, help="Message key. Messages with the same key stay in order.")
+@click.option(
+    "-H",
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Message header; repeatable.",
+)
+@click.option("--content-type", default=None, help="Media type of the payload.")
 @click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
 @click.option(
     "--durability",
@@ -32,9 +36,14 @@ from sprawl.limits import PAYLOAD_BYTES_MAX
     default=None,
     help="memory, disk, quorum or quorum-disk.",
 )
-@click.option("--id", "name", default=None, help="Idempotency key: stored once.")
-@click.option("--if-match", type=click.IntRange(0), default=None, help="Only after this offset.")
-@click.option("--partition", type=click.IntRange(0), default=None)
+@click.option("--id", "name", default=None, help="Idempotency key for deduplicating retries.")
+@click.option(
+    "--if-match",
+    type=click.IntRange(0),
+    default=None,
+    help="Publish only if this is the last offset.",
+)
+@click.option("--partition", type=click.IntRange(0), default=None, help="Target partition.")
 @click.option("--lines", is_flag=True, help="Publish each line of stdin as it arrives.")
 @output_option
 def pub(
@@ -76,7 +85,7 @@ def pub(
                 partition=partition,
                 if_match=if_match,
             )
-        out.record(members_of(receipt), output)
+        out.record(receipt_row(receipt), output)
         return 0
 
     async def publish_lines() -> int:
@@ -104,7 +113,7 @@ def _read_payload(argument: str | None) -> bytes:
 
 
 def header(text: str) -> tuple[str, str]:
-    """Name and value of ``NAME=VALUE``; a usage error for anything else."""
+    """Split ``NAME=VALUE``. Raise UsageError if it is malformed."""
     name, sign, value = text.partition("=")
     if not sign or not name:
         raise click.UsageError(f'header "{text}" is not NAME=VALUE')

@@ -86,7 +86,7 @@ class LinePublisher:
             if is_last:
                 break
         if splitter.has_partial_line:
-            output.complain(
+            output.print_stderr(
                 f"sprawlctl: line {self._lines_count + 1} is incomplete and was not published"
             )
 
@@ -147,7 +147,7 @@ class LinePublisher:
         self._printer.show(receipts)
         if failures:
             number, error = failures[0]
-            output.complain(
+            output.print_stderr(
                 f"sprawlctl: stopped with {len(failures)} unacknowledged line(s), "
                 f"starting at line {number}: {error.detail}"
             )
@@ -155,7 +155,7 @@ class LinePublisher:
         return not failures
 
     def _skip(self, number: int, reason: str) -> None:
-        output.complain(f"sprawlctl: line {number} was not published: {reason}")
+        output.print_stderr(f"sprawlctl: line {number} was not published: {reason}")
         self._status = exits.FAILED
 
 
@@ -170,7 +170,7 @@ class _ReceiptPrinter:
     def show(self, receipts: list[Receipt]) -> None:
         if not receipts:
             return
-        rows = [members_of(receipt) for receipt in receipts]
+        rows = [receipt_row(receipt) for receipt in receipts]
         if self._form == "json":
             _write(("," if self._has_output else "[") + output.encoded(rows)[1:-1])
         elif self._form == "ndjson":
@@ -204,7 +204,7 @@ def _write(text: str) -> None:
         discard_stdout()  # Keep publishing when the receipts are piped into `head`.
 
 
-def members_of(receipt: Receipt) -> dict[str, object]:
+def receipt_row(receipt: Receipt) -> dict[str, object]:
     """Convert a receipt to an output row."""
     return {
         "id": receipt.id,

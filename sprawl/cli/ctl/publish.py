@@ -1,7 +1,6 @@
-"""``sprawlctl publish``: the original's publisher, with its texts and retries.
+"""``sprawlctl publish``: the legacy publisher, with its output and retry policy.
 
-In: topic, payload, counts. Out: one ``ID:`` line per message, a last line with the counts; exit 0
-only if every message was stored. Invariant: a message keeps its id through every retry and node, so
+Exits with 0 only if every message was stored. A message keeps its id across retries and nodes, so
 it is stored once.
 """
 
@@ -31,7 +30,7 @@ from sprawl.errors import BadAnswer, ConnectionFailed, SprawlError, Timeout
 RETRIES_MAX: Final = 5
 BACKOFF_S: Final = 0.1
 BACKOFF_S_MAX: Final = 10.0
-ANSWER_TIMEOUT_S: Final = 20.0
+RESPONSE_TIMEOUT_S: Final = 20.0
 
 _WORST_FIRST: Final = (exits.NOT_ALLOWED, exits.NOT_FOUND, exits.TIMED_OUT, exits.FAILED)
 
@@ -39,10 +38,14 @@ _WORST_FIRST: Final = (exits.NOT_ALLOWED, exits.NOT_FOUND, exits.TIMED_OUT, exit
 @click.command()
 @nodes_option
 @topic_option("test")
-@click.option("-p", "--payload", "-m", "--message", "payload", default="test message")
-@click.option("-c", "--count", type=click.IntRange(1), default=1, help="Messages of each sender.")
-@click.option("-P", "--parallel", type=click.IntRange(1, 1000), default=1, help="Senders.")
-@click.option("-i", "--interval", type=Duration(), default=0.0, help="Pause of a sender.")
+@click.option(
+    "-p", "--payload", "-m", "--message", "payload", default="test message", help="Message payload."
+)
+@click.option("-c", "--count", type=click.IntRange(1), default=1, help="Messages per sender.")
+@click.option(
+    "-P", "--parallel", type=click.IntRange(1, 1000), default=1, help="Concurrent senders."
+)
+@click.option("-i", "--interval", type=Duration(), default=0.0, help="Delay between messages.")
 @click.option("-w", "--wait/--no-wait", default=True, help="Wait until the message is stored.")
 @click.option("--ttl", type=WholeSeconds(), default=None, help="Time to live, such as 90s or 7d.")
 @output_option
@@ -89,14 +92,14 @@ class _Job:
             headers.append(("Prefer", "respond-async"))
         self._headers = tuple(headers)
         self._form = output_form
-        self._answers: list[dict[str, object]] = []
+        self._responses: list[dict[str, object]] = []
         self._published_count = 0
         self._failures_count = 0
         self._statuses: set[int] = set()
         self._pools: list[Pool] = []
 
     async def run(self) -> int:
-        """Sends everything; the exit status."""
+        """Publish all messages and return the exit status."""
         self._pools = [Pool(parse(url)) for url in self._nodes]
         try:
             async with asyncio.TaskGroup() as group:
@@ -108,7 +111,7 @@ class _Job:
         counts = f"Published {self._published_count} messages ({self._failures_count} failures)"
         if self._form == "json":
             summary = {"published": self._published_count, "failures": self._failures_count}
-            output.line(output.encoded(summary | {"messages": self._answers}))
+            output.line(output.encoded(summary | {"messages": self._responses}))
         elif self._form == "table":
             output.line(counts)
         return next((status for status in _WORST_FIRST if status in self._statuses), exits.OK)
@@ -120,7 +123,7 @@ class _Job:
             await self._send(sender * self._count + n)
 
     async def _send(self, index: int) -> None:
-        """One message: its node first, then the others."""
+        """Publish one message to its round-robin node, failing over to the others."""
         payload = self._payload
         if self._count * self._parallel > 1:
             payload += f"-{index}"
@@ -129,60 +132,60 @@ class _Job:
         for turn in range(len(self._pools)):
             pool = self._pools[(index + turn) % len(self._pools)]
             try:
-                answer = await self._try(pool, request)
+                response = await self._send_with_retries(pool, request)
             except SprawlError as error:
-                output.line_or_complaint(
+                output.status_line(
                     f"Error: failed to publish to {pool.address.url}: {error.detail}", self._form
                 )
                 last = error
-                if not _is_passing(error):
+                if not _is_retryable(error):
                     break
             else:
                 self._published_count += 1
-                self._show(answer)
+                self._show(response)
                 return
         self._failures_count += 1
         self._statuses.add(exits.status_of(last))
 
-    def _show(self, answer: dict[str, object]) -> None:
+    def _show(self, response: dict[str, object]) -> None:
         if self._form == "table":
-            output.line(f"ID: {answer.get('id')}")
+            output.line(f"ID: {response.get('id')}")
         elif self._form == "ndjson":
-            output.line(output.encoded(answer))
+            output.line(output.encoded(response))
         elif self._form == "raw":
-            output.line(str(answer.get("id")))
+            output.line(str(response.get("id")))
         else:
-            self._answers.append(answer)
+            self._responses.append(response)
 
-    async def _try(self, pool: Pool, request: Request) -> dict[str, object]:
-        """One node, with the original's retries. Raises the error of the last try."""
+    async def _send_with_retries(self, pool: Pool, request: Request) -> dict[str, object]:
+        """Send a request to one node with retries. Raise the last error if all attempts fail."""
         for retry in range(RETRIES_MAX + 1):
             try:
-                return await _ask(pool, request)
+                return await _send_request(pool, request)
             except SprawlError as error:
-                if retry == RETRIES_MAX or not _is_passing(error):
+                if retry == RETRIES_MAX or not _is_retryable(error):
                     raise
                 is_slow = isinstance(error, Timeout)
                 wait_s = min(BACKOFF_S * 2**retry, BACKOFF_S_MAX) * (2 if is_slow else 1)
                 if error.retry_after_s is not None:
                     wait_s = float(error.retry_after_s)
-                output.complain(_notice(error, wait_s, retry + 1))
+                output.print_stderr(_notice(error, wait_s, retry + 1))
                 await asyncio.sleep(wait_s)
         raise AssertionError("unreachable: the last retry returns or raises")
 
 
-async def _ask(pool: Pool, request: Request) -> dict[str, object]:
-    response = await pool.exchange(request, ANSWER_TIMEOUT_S)
+async def _send_request(pool: Pool, request: Request) -> dict[str, object]:
+    response = await pool.exchange(request, RESPONSE_TIMEOUT_S)
     if response.status >= 400:
         raise error_of(response)
     try:
         return msgspec.json.decode(response.body, type=dict[str, object])
     except msgspec.DecodeError as error:
-        raise BadAnswer(f"{pool.address.url} answered no JSON: {error}") from error
+        raise BadAnswer(f"invalid JSON response from {pool.address.url}: {error}") from error
 
 
-def _is_passing(error: SprawlError) -> bool:
-    """Connection errors, 429, 503; 408 and 504."""
+def _is_retryable(error: SprawlError) -> bool:
+    """Return True for connection errors, timeouts (408, 504), 429 and 503."""
     return isinstance(error, ConnectionFailed | Timeout) or error.status in {429, 503}
 
 

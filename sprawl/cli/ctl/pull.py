@@ -1,7 +1,6 @@
-"""``sprawlctl pull``: take messages of a subscription.
+"""``sprawlctl pull``: fetch messages from a subscription.
 
-In: its name. Out: messages. Invariant: a message is acknowledged after it was written out, and only
-with ``--ack``; else it is given back.
+With ``--ack``, a message is acknowledged after it is printed. Otherwise it is released.
 """
 
 import asyncio
@@ -17,47 +16,53 @@ from sprawl.client import Client
 @click.command()
 @click.argument("subscription")
 @nodes_option
-@click.option("--limit", type=click.IntRange(1), default=10, show_default=True)
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    default=10,
+    show_default=True,
+    help="Maximum messages to fetch.",
+)
 @click.option(
     "--max-wait",
     "wait_s",
     type=Duration(),
     default=0.0,
     show_default="0",
-    help="For the first one.",
+    help="How long to wait for the first message.",
 )
 @click.option(
     "--ack",
     is_flag=True,
-    help="They are done. Without it they are given again, as if nobody had seen them.",
+    help="Acknowledge the messages. By default they are released without counting an attempt.",
 )
 @output_option
 def pull(
     subscription: str, nodes: tuple[str, ...], limit: int, wait_s: float, ack: bool, output: str
 ) -> None:
-    """Take messages of SUBSCRIPTION and print them."""
+    """Fetch and print messages from SUBSCRIPTION."""
 
     async def work() -> int:
         printer = Printer(output)
         async with Client(nodes) as client, client.subscription(subscription) as jobs:
             left, wait = limit, wait_s
-            # Kept until the end: what is given back would come again at once.
-            given = []
+            # Release only at the end, or the next fetch would return the same messages.
+            leased = []
             try:
                 while left and (messages := await jobs.fetch(left, wait)):
-                    given += messages
+                    leased += messages
                     for message in messages:
                         printer.show(message)
                     if ack:
                         await asyncio.gather(*(message.ack() for message in messages))
-                        given.clear()
+                        leased.clear()
                     left, wait = left - len(messages), 0
             finally:
                 printer.end()
-                for message in given:
-                    # One that no node takes back comes again when its time is over: no error to tell.
-                    said = message.nack(untried=True)
-                    said.add_done_callback(asyncio.Future.exception)
+                for message in leased:
+                    # Ignore failures: the message is redelivered when its lease expires.
+                    released = message.nack(untried=True)
+                    released.add_done_callback(asyncio.Future.exception)
         return 0
 
     run(work())

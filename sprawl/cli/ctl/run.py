@@ -1,7 +1,6 @@
-"""Commands that talk to nodes, on a loop of their own.
+"""Run a command's coroutine on a new event loop.
 
-In: a coroutine. Out: its exit status, as ``Ended`` when it is not 0. Invariant: an interrupt cancels
-the work, which puts away what it made, and ends with 130.
+An interrupt cancels the coroutine, lets it clean up, and exits with status 130.
 """
 
 import asyncio
@@ -17,8 +16,8 @@ from sprawl.client import Client
 from sprawl.errors import SprawlError
 
 
-class Ended(Exception):
-    """The command ended with a status other than 0 and has said why."""
+class CommandExit(Exception):
+    """Exit with ``status``. The command has already reported any error."""
 
     def __init__(self, status: int) -> None:
         super().__init__(status)
@@ -26,7 +25,7 @@ class Ended(Exception):
 
 
 def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
-    """Runs ``work`` to its end; ``fast`` on uvloop, where throughput is measured."""
+    """Run ``work``, on uvloop if ``fast``. Raise CommandExit for a nonzero status."""
     # Commands report failed publishes themselves.
     logging.getLogger("sprawl.client.producer").addHandler(logging.NullHandler())
     factory = None
@@ -39,22 +38,22 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
             runner.get_loop().add_signal_handler(signal.SIGTERM, _terminate)
             status = runner.run(work)
     except (KeyboardInterrupt, asyncio.CancelledError):
-        raise Ended(exits.INTERRUPTED) from None
+        raise CommandExit(exits.INTERRUPTED) from None
     except BrokenPipeError:
-        raise Ended(discard_stdout()) from None
+        raise CommandExit(discard_stdout()) from None
     except BaseExceptionGroup as group:
-        known = _known(group)
+        known = _first_expected_error(group)
         if known is None:
             raise
         if isinstance(known, BrokenPipeError):
-            raise Ended(discard_stdout()) from None
+            raise CommandExit(discard_stdout()) from None
         raise known from None
     if status:
-        raise Ended(status)
+        raise CommandExit(status)
 
 
 def run_with(nodes: tuple[str, ...], work: Callable[[Client], Coroutine[Any, Any, None]]) -> None:
-    """As ``run``, with a client of these nodes."""
+    """Run ``work`` with a client connected to ``nodes``."""
 
     async def connected() -> None:
         async with Client(nodes) as client:
@@ -63,11 +62,11 @@ def run_with(nodes: tuple[str, ...], work: Callable[[Client], Coroutine[Any, Any
     run(connected())
 
 
-def _known(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """The first error that says itself what happened, of those that ended tasks together."""
+def _first_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
+    """Return the first SprawlError or BrokenPipeError in a possibly nested group."""
     for error in group.exceptions:
         if isinstance(error, BaseExceptionGroup):
-            if (found := _known(error)) is not None:
+            if (found := _first_expected_error(error)) is not None:
                 return found
         elif isinstance(error, SprawlError | BrokenPipeError):
             return error
@@ -81,6 +80,6 @@ def discard_stdout() -> int:
 
 
 def _terminate() -> None:
-    """SIGTERM ends a command as an interrupt does."""
+    """Cancel all tasks, so that SIGTERM behaves like an interrupt."""
     for task in asyncio.all_tasks():
         task.cancel()

@@ -1,7 +1,6 @@
-"""``sprawlctl test``: the original's integration tests, which really read back what they sent.
+"""``sprawlctl test``: the legacy integration tests, with their legacy output.
 
-In: nodes, a topic, how many messages. Out: the original's lines; exit 1 if one failed. Invariant: a
-test passes only when every message was read again, once, byte for byte.
+A test passes only if every message is read back exactly once and unchanged.
 """
 
 import asyncio
@@ -24,8 +23,22 @@ _READ_TIMEOUT_S: Final = 15.0
 @click.command("test")
 @nodes_option
 @topic_option("test")
-@click.option("-c", "--count", type=click.IntRange(1), default=100, show_default=True)
-@click.option("-P", "--parallel", type=click.IntRange(1, 1000), default=10, show_default=True)
+@click.option(
+    "-c",
+    "--count",
+    type=click.IntRange(1),
+    default=100,
+    show_default=True,
+    help="Messages in the load test.",
+)
+@click.option(
+    "-P",
+    "--parallel",
+    type=click.IntRange(1, 1000),
+    default=10,
+    show_default=True,
+    help="Concurrent senders per node.",
+)
 @output_option
 def selftest(nodes: tuple[str, ...], topic: str, count: int, parallel: int, output: str) -> None:
     """Run integration tests against the nodes."""
@@ -33,7 +46,7 @@ def selftest(nodes: tuple[str, ...], topic: str, count: int, parallel: int, outp
 
 
 class _Failed(Exception):
-    """A test found what should not be."""
+    """An integration test failed."""
 
 
 class _Tests:
@@ -49,11 +62,11 @@ class _Tests:
         self._rows: list[dict[str, object]] = []
 
     async def run(self) -> int:
-        """All three tests, then the nodes' counters."""
-        self._say("Running integration tests...")
-        await self._one("Test 1: Basic pub/sub", self._basic)
-        await self._one("Test 2: Message delivery under load", self._load)
-        await self._one("Test 3: Node failure recovery", self._failure)
+        """Run the three tests, print node metrics and return the exit status."""
+        self._print("Running integration tests...")
+        await self._run_test("Test 1: Basic pub/sub", self._basic)
+        await self._run_test("Test 2: Message delivery under load", self._load)
+        await self._run_test("Test 3: Node failure recovery", self._failure)
         if self._form == "table":
             for url in self._nodes:
                 await self._metrics(url)
@@ -61,43 +74,43 @@ class _Tests:
             out.rows(self._rows, self._form)
         return exits.OK if all(row["passed"] for row in self._rows) else exits.FAILED
 
-    def _say(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         if self._form == "table":
             out.line(text)
 
-    async def _one(self, name: str, test: Callable[[], Awaitable[None]]) -> None:
-        self._say(name)
+    async def _run_test(self, name: str, test: Callable[[], Awaitable[None]]) -> None:
+        self._print(name)
         error: str | None = None
         try:
             await test()
         except* (_Failed, SprawlError, TimeoutError) as failures:
-            error = _why(failures)
+            error = _describe_failure(failures)
         self._rows.append({"test": name, "passed": error is None, "error": error})
-        self._say("✅ Passed" if error is None else f"❌ Failed: {error}")
+        self._print("✅ Passed" if error is None else f"❌ Failed: {error}")
 
     async def _basic(self) -> None:
-        """A subscription, a message, and the message by its id."""
+        """Subscribe, publish a message and fetch it by id."""
         for url in self._nodes:
             async with Client(url) as client:
-                answer = await client.post("/subscribe", {"topics": [self._topic]})
+                response = await client.post("/subscribe", {"topics": [self._topic]})
                 payload = f"basic {self._mark}"
                 receipt = await client.publish(self._topic, payload)
                 await self._read_back(client, {payload: receipt})
                 found = await client.get(f"/messages/{receipt.id}")
                 if not isinstance(found, dict) or found.get("payload") != payload:
-                    raise _Failed(f"{url} answers another payload for message {receipt.id}")
-                if isinstance(answer, dict):
-                    await client.post("/unsubscribe", {"id": answer.get("id")})
+                    raise _Failed(f"{url} returned the wrong payload for message {receipt.id}")
+                if isinstance(response, dict):
+                    await client.post("/unsubscribe", {"id": response.get("id")})
 
     async def _load(self) -> None:
-        """Many messages from many senders."""
+        """Publish from many concurrent senders."""
         async with asyncio.TaskGroup() as group:
             for n, url in enumerate(self._nodes):
                 numbers = range(n, self._count, len(self._nodes))
                 group.create_task(self._load_one(url, numbers))
 
     async def _load_one(self, url: str, numbers: range) -> None:
-        """Nodes of one cluster share the topic: no other node gets these numbers."""
+        """Publish ``numbers``, which are unique to this node because nodes share the topic."""
         sent: dict[str, Receipt] = {}
         left = iter(numbers)
 
@@ -114,8 +127,8 @@ class _Tests:
                 await self._read_back(client, sent)
 
     async def _failure(self) -> None:
-        """A node that dies in the middle of every publish stands before each real one."""
-        async with _dying_node() as dead:
+        """Check that the client fails over from a server that drops every request."""
+        async with _AbortingServer() as dead:
             for url in self._nodes:
                 async with Client([dead, url]) as client:
                     payload = f"failure {self._mark}"
@@ -123,7 +136,7 @@ class _Tests:
                     await self._read_back(client, {payload: receipt})
 
     async def _read_back(self, client: Client, sent: dict[str, Receipt]) -> None:
-        """Every message sent is read, once, at the place its receipt names."""
+        """Check that each message is read exactly once, at the offset in its receipt."""
         left = dict(sent)
         for partition in sorted({receipt.partition for receipt in sent.values()}):
             offsets = [r.offset for r in sent.values() if r.partition == partition]
@@ -146,32 +159,32 @@ class _Tests:
     async def _metrics(self, url: str) -> None:
         async with Client(url) as client:
             try:
-                answer = await client.get("/metrics")
+                response = await client.get("/metrics")
             except SprawlError as error:
-                out.complain(f"no metrics from {url}: {error.detail}")
+                out.print_stderr(f"no metrics from {url}: {error.detail}")
                 return
-        router = answer.get("router") if isinstance(answer, dict) else None
+        router = response.get("router") if isinstance(response, dict) else None
         found = router if isinstance(router, dict) else {}
         out.line(f"Metrics for {url}:")
         for name in ("Routed", "Sent", "Stored", "Received"):
             out.line(f"  Messages {name}: {found.get(f'messages_{name.lower()}', 0)}")
 
 
-def _why(failures: BaseExceptionGroup[Exception]) -> str:
-    """The first failure in words; tasks that ended together may have several, in groups of groups."""
+def _describe_failure(failures: BaseExceptionGroup[Exception]) -> str:
+    """Describe the first failure in a possibly nested exception group."""
     first = failures.exceptions[0]
     if isinstance(first, BaseExceptionGroup):
-        return _why(first)
+        return _describe_failure(first)
     if isinstance(first, TimeoutError):
         return f"the messages were not read within {_READ_TIMEOUT_S:g} s"
     return str(first)
 
 
-class _dying_node:  # noqa: N801 - reads as a statement
-    """``async with``: the url of something that reads requests and breaks off."""
+class _AbortingServer:
+    """Context manager yielding the URL of a server that aborts every request."""
 
     async def __aenter__(self) -> str:
-        self._server = await asyncio.start_server(self._meet, "127.0.0.1", 0)
+        self._server = await asyncio.start_server(self._abort, "127.0.0.1", 0)
         host, port = self._server.sockets[0].getsockname()[:2]
         return f"http://{host}:{port}"
 
@@ -179,6 +192,6 @@ class _dying_node:  # noqa: N801 - reads as a statement
         self._server.close()
         await self._server.wait_closed()
 
-    async def _meet(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _abort(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1024)
         writer.transport.abort()

@@ -1,8 +1,7 @@
-"""Where the bucket is that a command reads: ``--from``, and the variables that a node takes, too.
+"""Options that locate a bucket: ``--from``, ``--cluster`` and ``--s3-*``.
 
-In: the command line, variables. Out: options, and what they were given. Invariants: keys are shown
-nowhere; a flag goes before a variable; names and variables are those of the node's settings (a test
-holds the two together: importing the table would cost every command 20 ms).
+Flags override environment variables, and credentials are never printed. The definitions duplicate
+the node's settings table, which takes 20 ms to import; a test keeps the two in sync.
 """
 
 from collections.abc import Callable
@@ -14,12 +13,12 @@ from sprawl.cli.ctl.options import SettingOption
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
-_VISIBLE: Final = "A flag is visible in ps: better by the variable."
+_PREFER_ENV_HELP: Final = "Prefer the environment variable: flags are visible in ps."
 SETTINGS: Final = {
     "s3_endpoint": (("MINIO_ENDPOINT", "SPRAWL_S3_ENDPOINT"), "", "URL or host:port."),
-    "s3_access_key": (("MINIO_ACCESS_KEY", "SPRAWL_S3_ACCESS_KEY"), "", _VISIBLE),
-    "s3_secret_key": (("MINIO_SECRET_KEY", "SPRAWL_S3_SECRET_KEY"), "", _VISIBLE),
-    "s3_session_token": (("SPRAWL_S3_SESSION_TOKEN",), "", _VISIBLE),
+    "s3_access_key": (("MINIO_ACCESS_KEY", "SPRAWL_S3_ACCESS_KEY"), "", _PREFER_ENV_HELP),
+    "s3_secret_key": (("MINIO_SECRET_KEY", "SPRAWL_S3_SECRET_KEY"), "", _PREFER_ENV_HELP),
+    "s3_session_token": (("SPRAWL_S3_SESSION_TOKEN",), "", _PREFER_ENV_HELP),
     "s3_credentials": (("SPRAWL_S3_CREDENTIALS",), "static", "static, web-identity or instance-role."),
     "s3_credentials_endpoint": (("SPRAWL_S3_CREDENTIALS_ENDPOINT",), "", "URL of STS or the metadata service."),
     "s3_bucket": (
@@ -27,20 +26,20 @@ SETTINGS: Final = {
     ),
     "s3_region": (("MINIO_REGION", "SPRAWL_S3_REGION"), "us-east-1", "If unset, an AWS endpoint determines it."),
 }  # fmt: skip
-"""By the name of the setting: its variables, its default, what to say of it."""
+"""Maps each setting to its environment variables, default and help text."""
 
 
-class _From(click.ParamType[str]):
+class _Location(click.ParamType[str]):
     """``s3://BUCKET[/CLUSTER_ID]`` or ``file:///PATH/BUCKET``."""
 
-    name = "place"
+    name = "location"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """The text as it is, once it has one of the two forms."""
+        """Validate the location and return it unchanged."""
         scheme, sign, rest = str(value).partition("://")
         if not sign or scheme not in ("s3", "file") or not rest.strip("/"):
             text = (
-                f'"{value}" is no place, it takes s3://BUCKET[/CLUSTER_ID] or file:///PATH/BUCKET'
+                f'invalid location "{value}"; use s3://BUCKET[/CLUSTER_ID] or file:///PATH/BUCKET'
             )
             self.fail(text, param, ctx)
         return str(value)
@@ -63,15 +62,15 @@ def bucket_options(command: _Command) -> _Command:
 
 
 def source_options(command: _Command) -> _Command:
-    """``--from``, ``--cluster``, ``--s3-…``: passes what ``offline.Source`` is made of."""
+    """Add the options that make up an ``offline.Source``."""
     command = bucket_options(command)
     command = click.option(
-        "--cluster", "cluster_id", default="", help="Id of the cluster, where there are several."
+        "--cluster", "cluster_id", default="", help="Cluster id, if the bucket holds several."
     )(command)
     return click.option(
         "--from",
         "from_",
-        type=_From(),
+        type=_Location(),
         default=None,
-        help="s3://BUCKET[/CLUSTER_ID] or file:///PATH/BUCKET.  [default: the bucket of the settings]",
+        help="s3://BUCKET[/CLUSTER_ID] or file:///PATH/BUCKET.  [default: --s3-bucket]",
     )(command)

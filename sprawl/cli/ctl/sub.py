@@ -1,8 +1,4 @@
-"""``sprawlctl sub``: read a topic.
-
-In: a topic or pattern, where to begin. Out: messages, until the end (``-e``), the limit or an
-interrupt.
-"""
+"""``sprawlctl sub``: read and print messages from a topic or pattern."""
 
 import base64
 import sys
@@ -27,10 +23,10 @@ from sprawl.errors import Expired, LogDamaged
     show_default=True,
     help="earliest, latest, offset:N, -10m, @2026-01-01T00:00:00Z or cursor:C.",
 )
-@click.option("-e", "--end", is_flag=True, help="End at the present end of the topic.")
-@click.option("--limit", type=click.IntRange(1), default=None, help="End after so many messages.")
-@click.option("--partition", type=click.IntRange(0), default=None)
-@click.option("--key", default=None, help="Only messages of this key.")
+@click.option("-e", "--end", is_flag=True, help="Exit at the current end of the topic.")
+@click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to read.")
+@click.option("--partition", type=click.IntRange(0), default=None, help="Read only this partition.")
+@click.option("--key", default=None, help="Read only messages with this key.")
 @click.option(
     "--skip-gaps",
     is_flag=True,
@@ -51,7 +47,10 @@ def sub(
     show_cursor: bool,
     output: str,
 ) -> None:
-    """Read TOPIC (or a pattern: * one token, > the rest) and print its messages."""
+    """Read and print messages from TOPIC.
+
+    TOPIC may be a pattern: * matches one token and > matches the remaining tokens.
+    """
 
     async def work() -> int:
         async with Client(nodes) as client:
@@ -80,29 +79,29 @@ def sub(
 
 
 class Printer:
-    """Writes messages as they come; as ``json`` they are the elements of one array."""
+    """Prints messages incrementally. The ``json`` format produces a single array."""
 
     def __init__(self, form: str) -> None:
         self._form = form
         self._count = 0
 
     def show(self, message: Message) -> None:
-        """Writes one message."""
+        """Print one message."""
         if self._form == "json":
-            output.line(("[" if not self._count else ",") + output.encoded(members_of(message)))
+            output.line(("[" if not self._count else ",") + output.encoded(message_row(message)))
         else:
             show(message, self._form)
         self._count += 1
 
     def end(self) -> None:
-        """Closes the array."""
+        """Close the JSON array, if any."""
         if self._form == "json":
             output.line("]" if self._count else "[]")
 
 
-def members_of(message: Message) -> dict[str, object]:
-    """A message as the API writes it in JSON."""
-    members: dict[str, object] = {
+def message_row(message: Message) -> dict[str, object]:
+    """Convert a message to the JSON representation used by the HTTP API."""
+    fields: dict[str, object] = {
         "id": message.id,
         "topic": message.topic,
         "partition": message.partition,
@@ -110,17 +109,17 @@ def members_of(message: Message) -> dict[str, object]:
         "timestamp": message.timestamp.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
     }
     if message.key is not None:
-        members |= _text_or_base64("key", "key_base64", message.key)
+        fields |= _text_or_base64("key", "key_base64", message.key)
     if message.raw_headers:
-        members["headers"] = {
+        fields["headers"] = {
             name.decode(errors="backslashreplace"): _header_value(value)
             for name, value in reversed(message.raw_headers)
         }
     if message.content_type is not None:
-        members["content_type"] = message.content_type
+        fields["content_type"] = message.content_type
     if isinstance(message, LeasedMessage):
-        members["attempt"] = message.attempt
-    return members | _text_or_base64("payload", "base64", message.data)
+        fields["attempt"] = message.attempt
+    return fields | _text_or_base64("payload", "base64", message.data)
 
 
 def _header_value(value: bytes) -> object:
@@ -137,9 +136,9 @@ def _text_or_base64(name: str, binary_name: str, data: bytes) -> dict[str, objec
 
 
 def show(message: Message, form: str) -> None:
-    """One message: a JSON line, its bytes, or a line for people."""
+    """Print one message as JSON, raw bytes or readable text."""
     if form in {"ndjson", "json"}:
-        output.line(output.encoded(members_of(message)))
+        output.line(output.encoded(message_row(message)))
     elif form == "raw":
         sys.stdout.buffer.write(message.data + b"\n")
         sys.stdout.buffer.flush()

@@ -1,9 +1,7 @@
-"""``sprawlctl subscribe``: the original's subscriber.
+"""``sprawlctl subscribe``: the legacy subscriber.
 
-In: a topic, nodes. Out: a ``Subscribed`` line per node, then (on a terminal or with ``-f``) messages
-until interrupted. Invariants: a message published after the ``Subscribed`` line is printed, once,
-whatever the number of nodes that tell of it; a subscription made by a command that follows goes
-when it ends, unless ``--id`` named it.
+When following, each message published after the ``Subscribed`` line is printed once, even if
+several nodes deliver it. The subscription is then deleted on exit unless ``--id`` named it.
 """
 
 import asyncio
@@ -32,7 +30,9 @@ _UNSUBSCRIBE_S: Final = 2
 @click.option(
     "-f", "--follow/--no-follow", default=None, help="Print messages.  [default: on a terminal]"
 )
-@click.option("--id", "name", default=None, help="Name of the subscription; it is kept.")
+@click.option(
+    "--id", "name", default=None, help="Subscription name. A named subscription is kept on exit."
+)
 @output_option
 def subscribe(
     nodes: tuple[str, ...], topic: str, follow: bool | None, name: str | None, output: str
@@ -54,15 +54,13 @@ async def _subscribe(
             for client in clients:
                 url = client.addresses[0].url
                 try:
-                    reader = await _placed(client, topic) if is_following else None
-                    made.append((client, await _subscribed(client, topic, name)))
+                    reader = await _open_reader(client, topic) if is_following else None
+                    made.append((client, await _create_subscription(client, topic, name)))
                 except SprawlError as error:
-                    output.complain(f"Error: failed to subscribe on {url}: {error.detail}")
+                    output.print_stderr(f"Error: failed to subscribe on {url}: {error.detail}")
                     status = status or exits.status_of(error)
                     continue
-                output.line_or_complaint(
-                    f"Subscribed to {topic} on {url} (ID: {made[-1][1]})", form
-                )
+                output.status_line(f"Subscribed to {topic} on {url} (ID: {made[-1][1]})", form)
                 if is_following:
                     group.create_task(_follow(client, topic, reader, seen, form))
     finally:
@@ -75,18 +73,18 @@ async def _subscribe(
     return status
 
 
-async def _subscribed(client: Client, topic: str, name: str | None) -> str:
-    asked: dict[str, object] = {"topics": [topic]}
+async def _create_subscription(client: Client, topic: str, name: str | None) -> str:
+    request: dict[str, object] = {"topics": [topic]}
     if name is not None:
-        asked["id"] = name
-    answer = await client.post("/subscribe", asked)
-    if not isinstance(answer, dict) or not isinstance(answer.get("id"), str):
-        raise BadAnswer("answer of /subscribe has no id")
-    return str(answer["id"])
+        request["id"] = name
+    response = await client.post("/subscribe", request)
+    if not isinstance(response, dict) or not isinstance(response.get("id"), str):
+        raise BadAnswer("the response from /subscribe has no id")
+    return str(response["id"])
 
 
-async def _placed(client: Client, topic: str) -> Reader | None:
-    """A reader at the end of the topic; None while the topic does not exist."""
+async def _open_reader(client: Client, topic: str) -> Reader | None:
+    """Return a reader at the end of the topic, or None if the topic does not exist."""
     reader = client.read(topic, from_="latest", on_gap="skip")
     try:
         await reader.start()
@@ -98,7 +96,7 @@ async def _placed(client: Client, topic: str) -> Reader | None:
 async def _follow(
     client: Client, topic: str, reader: Reader | None, seen: "_Seen", form: str
 ) -> None:
-    """Prints messages for ever; a topic that did not exist is read from its first message."""
+    """Print messages until cancelled. A topic created later is read from its first message."""
     while reader is None:
         await asyncio.sleep(_POLL_S)
         first = client.read(topic, from_="earliest", on_gap="skip")
@@ -113,13 +111,13 @@ async def _follow(
 
 
 class _Seen:
-    """The ids of late; nodes of one cluster tell of the same messages."""
+    """Recent message ids, used to drop duplicates delivered by different nodes."""
 
     def __init__(self) -> None:
         self._ids: OrderedDict[str, None] = OrderedDict()
 
     def is_new(self, message: Message) -> bool:
-        """Whether no node has told of it yet."""
+        """Record the message and return whether it was seen for the first time."""
         if message.id in self._ids:
             return False
         self._ids[message.id] = None
@@ -135,5 +133,5 @@ async def _unsubscribe(made: Sequence[tuple[Client, str]]) -> None:
                 await client.post("/unsubscribe", {"id": subscription})
         except (SprawlError, TimeoutError) as error:
             url = client.addresses[0].url
-            why = str(error) or f"no answer from {url} within {_UNSUBSCRIBE_S} s"
-            output.complain(f"subscription {subscription} was not removed: {why}")
+            why = str(error) or f"no response from {url} within {_UNSUBSCRIBE_S} s"
+            output.print_stderr(f"subscription {subscription} was not removed: {why}")

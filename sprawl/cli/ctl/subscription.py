@@ -1,4 +1,4 @@
-"""``sprawlctl subscription``: make, list, show, move, pause, delete subscriptions."""
+"""``sprawlctl subscription``: manage subscriptions."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -56,28 +56,77 @@ def ls(nodes: tuple[str, ...], output: str) -> None:
 @nodes_option
 @output_option
 def show(name: str, nodes: tuple[str, ...], output: str) -> None:
-    """Show a subscription and how far it has come."""
+    """Show a subscription's configuration and progress."""
     _show(nodes, output, lambda subscriptions: subscriptions.get(name))
 
 
 @subscription.command("create")
 @click.argument("name")
 @click.argument("topics", nargs=-1, required=True)
-@click.option("--from", "from_", type=Range(), default=None, help="In topics that exist.")
-@click.option("--ack-mode", "ack", type=Choice(["explicit", "auto", "none"]), default=None)
-@click.option("--lease", "lease_s", type=Duration(), default=None)
-@click.option("--max-in-flight", type=click.IntRange(1), default=None)
-@click.option("--retry", type=Duration(), multiple=True, help="After the first, second, … nack.")
-@click.option("--max-attempts", type=click.IntRange(0), default=None)
-@click.option("--dead-letter", default=None, help="Topic.  [default: NAME.dead]")
-@click.option("--order", type=Choice(["key", "none"]), default=None)
-@click.option("--idle-expiry", "idle_expiry_s", type=Duration(), default=None)
-@click.option("--on-full", type=Choice(["block", "drop_oldest", "disconnect"]), default=None)
-@click.option("--hold-retention", is_flag=True, help="Retention takes only what is settled.")
-@click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="Only these.")
-@click.option("--push", "url", default=None, metavar="URL", help="Push messages there.")
-@click.option("--push-secret", default=None, metavar="NAME", help="Of the node, to sign them with.")
-@click.option("--replace", is_flag=True, help="Change the one that exists.")
+@click.option(
+    "--from", "from_", type=Range(), default=None, help="Start position in existing topics."
+)
+@click.option(
+    "--ack-mode",
+    "ack",
+    type=Choice(["explicit", "auto", "none"]),
+    default=None,
+    help="Acknowledgement mode.",
+)
+@click.option(
+    "--lease",
+    "lease_s",
+    type=Duration(),
+    default=None,
+    help="Time to acknowledge before redelivery.",
+)
+@click.option(
+    "--max-in-flight", type=click.IntRange(1), default=None, help="Maximum unacknowledged messages."
+)
+@click.option(
+    "--retry",
+    type=Duration(),
+    multiple=True,
+    help="Redelivery delay after a nack; repeat for successive attempts.",
+)
+@click.option(
+    "--max-attempts",
+    type=click.IntRange(0),
+    default=None,
+    help="Delivery attempts before dead-lettering.",
+)
+@click.option("--dead-letter", default=None, help="Dead-letter topic.  [default: NAME.dead]")
+@click.option("--order", type=Choice(["key", "none"]), default=None, help="Delivery ordering.")
+@click.option(
+    "--idle-expiry",
+    "idle_expiry_s",
+    type=Duration(),
+    default=None,
+    help="Delete the subscription after this idle time.",
+)
+@click.option(
+    "--on-full",
+    type=Choice(["block", "drop_oldest", "disconnect"]),
+    default=None,
+    help="Policy for slow consumers.",
+)
+@click.option("--hold-retention", is_flag=True, help="Retain messages until they are settled.")
+@click.option(
+    "-H",
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Deliver only messages with this header; repeatable.",
+)
+@click.option("--push", "url", default=None, metavar="URL", help="Push messages to this webhook.")
+@click.option(
+    "--push-secret",
+    default=None,
+    metavar="NAME",
+    help="Name of the node's secret that signs webhook requests.",
+)
+@click.option("--replace", is_flag=True, help="Replace an existing subscription's configuration.")
 @nodes_option
 @output_option
 def create(
@@ -91,7 +140,10 @@ def create(
     push_secret: str | None,
     **given: Any,
 ) -> None:
-    """Create subscription NAME to TOPICS (patterns: * one token, > the rest)."""
+    """Create subscription NAME for TOPICS.
+
+    TOPICS may be patterns: * matches one token and > matches the remaining tokens.
+    """
     options = {option: value for option, value in given.items() if value not in {None, ()}}
     if headers:
         options["headers"] = dict(header(text) for text in headers)
@@ -112,7 +164,10 @@ def create(
 @nodes_option
 @output_option
 def seek(name: str, from_: str, nodes: tuple[str, ...], output: str) -> None:
-    """Go on FROM earliest, latest, offset:N, -10m (after --), @2026-01-01T00:00:00Z or cursor:C."""
+    """Move a subscription to the position FROM.
+
+    FROM is earliest, latest, offset:N, -10m (after --), @2026-01-01T00:00:00Z or cursor:C.
+    """
     _show(nodes, output, lambda subscriptions: subscriptions.seek(name, from_))
 
 
@@ -121,7 +176,7 @@ def seek(name: str, from_: str, nodes: tuple[str, ...], output: str) -> None:
 @nodes_option
 @output_option
 def pause(name: str, nodes: tuple[str, ...], output: str) -> None:
-    """Give nothing until it is resumed."""
+    """Pause message delivery."""
     _show(nodes, output, lambda subscriptions: subscriptions.pause(name))
 
 
@@ -130,7 +185,7 @@ def pause(name: str, nodes: tuple[str, ...], output: str) -> None:
 @nodes_option
 @output_option
 def resume(name: str, nodes: tuple[str, ...], output: str) -> None:
-    """Give messages again."""
+    """Resume message delivery."""
     _show(nodes, output, lambda subscriptions: subscriptions.resume(name))
 
 
@@ -142,7 +197,7 @@ def resume(name: str, nodes: tuple[str, ...], output: str) -> None:
 def delete(
     names: tuple[str, ...], nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool
 ) -> None:
-    """Delete subscriptions; their topics stay."""
+    """Delete subscriptions without deleting their topics."""
 
     async def work(client: Client) -> None:
         await delete_all(

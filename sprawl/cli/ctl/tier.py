@@ -1,6 +1,6 @@
-"""``sprawlctl tier``: where messages lie, moving them on, and what can be done with a bucket alone.
+"""``sprawlctl tier``: inspect and manage storage tiers.
 
-``status``, ``move`` and ``fork`` ask a node; ``verify``, ``restore`` and ``query`` read a bucket, with no node.
+``status``, ``move`` and ``fork`` call a node. The other commands read a bucket directly.
 """
 
 import asyncio
@@ -11,12 +11,12 @@ import click
 
 from sprawl.cli.ctl import exits
 from sprawl.cli.ctl import output as out
-from sprawl.cli.ctl.answers import listed, of_each
 from sprawl.cli.ctl.options import (
     Choice,
     nodes_option,
     output_option,
 )
+from sprawl.cli.ctl.responses import list_field, query_nodes
 from sprawl.cli.ctl.run import run
 from sprawl.cli.ctl.source import source_options
 from sprawl.cli.ctl.target import target_options
@@ -35,15 +35,17 @@ def tier() -> None:
 @nodes_option
 @output_option
 def status(nodes: tuple[str, ...], output: str) -> None:
-    """Show each tier of each node: what lies there, and what is wrong; exit 1 when one does not answer."""
+    """Show each node's storage tiers; exit 1 if a node does not respond."""
 
-    def tiers_of(url: str, answer: object) -> list[dict[str, object]]:
-        found = listed(answer, "tiers", url)
+    def tiers_of(url: str, response: object) -> list[dict[str, object]]:
+        found = list_field(response, "tiers", url)
         return [{"node": url} | row for row in found] if len(nodes) > 1 else found
 
     async def work() -> int:
-        rows, status = await of_each(nodes, "/v1/tiers", tiers_of, {"node": "", "state": "failed"})
-        out.rows(_shown(rows) if output == "table" else rows, output)
+        rows, status = await query_nodes(
+            nodes, "/v1/tiers", tiers_of, {"node": "", "state": "failed"}
+        )
+        out.rows(_table_rows(rows) if output == "table" else rows, output)
         if output == "table":
             # Too long for a cell, and usually the same on every node.
             for error in dict.fromkeys(row.get("last_error") for row in rows):
@@ -54,8 +56,8 @@ def status(nodes: tuple[str, ...], output: str) -> None:
     run(work())
 
 
-def _shown(rows: Sequence[out.Row]) -> list[out.Row]:
-    """The members that every tier has, and its state."""
+def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
+    """Select the columns for the table format."""
     names = (
         "node", "tier", "state", "messages", "bytes", "stored_messages", "stored_bytes",
         "oldest", "newest", "detail",
@@ -66,18 +68,18 @@ def _shown(rows: Sequence[out.Row]) -> list[out.Row]:
 
 @tier.command("move")
 @click.argument("topic")
-@click.option("--to", type=Choice(["disk", "cloud"]), required=True)
+@click.option("--to", type=Choice(["disk", "cloud"]), required=True, help="Target tier.")
 @nodes_option
 @output_option
 def move(topic: str, to: str, nodes: tuple[str, ...], output: str) -> None:
-    """Move what TOPIC holds now at least that far, ahead of its age."""
+    """Move TOPIC's current messages to a colder tier regardless of age."""
 
     async def work() -> int:
         async with Client(nodes) as client:
-            answer = await client.post("/store/tiers", {"topic": topic, "tier": to})
-        if not isinstance(answer, dict):
-            raise BadAnswer("/store/tiers answered no object")
-        out.record({"topic": topic} | answer, output)
+            response = await client.post("/store/tiers", {"topic": topic, "tier": to})
+        if not isinstance(response, dict):
+            raise BadAnswer("the response from /store/tiers is not a JSON object")
+        out.record({"topic": topic} | response, output)
         return exits.OK
 
     run(work())
@@ -94,7 +96,7 @@ def fork(nodes: tuple[str, ...], output: str) -> None:
     """
 
     async def cloud_tier(client: Client) -> out.Row:
-        return listed(await client.get("/v1/tiers"), "tiers", nodes[0])[-1]
+        return list_field(await client.get("/v1/tiers"), "tiers", nodes[0])[-1]
 
     async def work() -> int:
         # One node only: the others learn of the fork a moment later.
@@ -104,10 +106,12 @@ def fork(nodes: tuple[str, ...], output: str) -> None:
             while (row := await cloud_tier(client)).get("state") == "forking":
                 if row.get("fork_status") != progress:
                     progress = row.get("fork_status")
-                    out.complain(str(progress))
+                    out.print_stderr(str(progress))
                 await asyncio.sleep(_FORK_POLL_S)
         if row.get("state") == "fenced":
-            out.complain(str(row.get("fork_status") or "the fork was interrupted; run it again"))
+            out.print_stderr(
+                str(row.get("fork_status") or "the fork was interrupted; run it again")
+            )
             return exits.FAILED
         out.record(
             {name: row.get(name) for name in ("state", "bucket", "prefix", "segments")}, output
@@ -121,7 +125,7 @@ def fork(nodes: tuple[str, ...], output: str) -> None:
 @source_options
 @output_option
 def verify(output: str, **place: Any) -> None:
-    """Read a whole bucket and name what does not hold; exit 1 when anything does not."""
+    """Check a bucket's integrity; exit 1 if it has faults."""
     from sprawl.cli.ctl.offline import Source, show_verified
 
     show_verified(Source(**place), output)
@@ -130,15 +134,15 @@ def verify(output: str, **place: Any) -> None:
 @tier.command("restore")
 @source_options
 @target_options
-@click.option("--skip-damaged", is_flag=True, help="Leave out what cannot be read, naming it.")
+@click.option("--skip-damaged", is_flag=True, help="Skip and report unreadable objects.")
 @output_option
 def restore(
     path: str, bind_port: int, node_id: str, skip_damaged: bool, output: str, **place: Any
 ) -> None:
-    """Make the data directory of a node that serves what a bucket holds.
+    """Create a node's data directory from a bucket.
 
-    No message is downloaded. What had not reached the bucket is lost: the recovery point is the
-    append time of the newest message that had.
+    No messages are downloaded. Messages that were never uploaded are lost: the recovery point is
+    the append time of the newest uploaded message.
     """
     from sprawl.cli.ctl.offline import Source, show_restored
 
@@ -151,10 +155,10 @@ def restore(
 @source_options
 @output_option
 def query(sql: str, output: str, **place: Any) -> None:
-    """Run one SELECT over the messages of a bucket, as the view `messages`.
+    """Run a SELECT on a bucket's `messages` view.
 
-    Needs DuckDB: pip install '.[sql]' in a checkout. Bytes are shown as text if valid UTF-8, else
-    as {"base64": …}. "offset" is a word of SQL and wants quotes.
+    Requires DuckDB: run pip install '.[sql]' in a checkout. Bytes are shown as text if they are
+    valid UTF-8, otherwise as {"base64": …}. Quote "offset", which is an SQL keyword.
     """
     from sprawl.cli.ctl.offline import Source, show_rows
 

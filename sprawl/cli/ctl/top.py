@@ -1,7 +1,6 @@
-"""``sprawlctl top``: what each node of a cluster has to do, again and again.
+"""``sprawlctl top``: poll one node for the load of all cluster members.
 
-In: urls; one node tells of all. Out: a table that changes in place on a terminal, else one after
-another. Rates are those between two answers, by the clock of the node that counted.
+Rates are computed between consecutive samples, using each member's own uptime.
 """
 
 import asyncio
@@ -19,19 +18,29 @@ from sprawl.limits import MIB
 
 @click.command()
 @click.option(
-    "-i", "--interval", type=Duration(), default=1.0, show_default="1s", help="Time between views."
+    "-i",
+    "--interval",
+    type=Duration(),
+    default=1.0,
+    show_default="1s",
+    help="Time between refreshes.",
 )
-@click.option("-c", "--count", type=click.IntRange(1), help="Views, then end.  [default: endless]")
+@click.option(
+    "-c",
+    "--count",
+    type=click.IntRange(1),
+    help="Exit after this many refreshes.  [default: unlimited]",
+)
 @nodes_option
 @output_option
 def top(interval: float, count: int | None, nodes: tuple[str, ...], output: str) -> None:
-    """Watch what each node of the cluster has to do."""
+    """Watch the load of each cluster member."""
 
     async def work() -> int:
         shown = 0
         async with Client(nodes) as client:
             before = {member.node_id: member.load for member in await members(client)}
-            with out.changing(output) as show:
+            with out.live_rows(output) as show:
                 while count is None or shown < count:
                     await asyncio.sleep(interval)
                     found = await members(client)
@@ -44,7 +53,7 @@ def top(interval: float, count: int | None, nodes: tuple[str, ...], output: str)
 
 
 def _row(member: Member, before: Load | None) -> out.Row:
-    """The same members in every form; None is what the node does not tell."""
+    """Build a member's output row. Unavailable values are None."""
     load = member.load
     return {
         "node_id": member.node_id,
@@ -63,8 +72,8 @@ def _row(member: Member, before: Load | None) -> out.Row:
 
 
 def rate(load: Load | None, before: Load | None, name: str) -> float | None:
-    """How much a count grew per second; None when the node is away or has started anew."""
+    """Return a counter's rate per second, or None if the node is offline or has restarted."""
     if load is None or before is None or load.uptime_s <= before.uptime_s:
         return None
-    grown: int = getattr(load, name) - getattr(before, name)
-    return round(grown / (load.uptime_s - before.uptime_s), 1)
+    increase: int = getattr(load, name) - getattr(before, name)
+    return round(increase / (load.uptime_s - before.uptime_s), 1)

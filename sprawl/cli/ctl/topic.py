@@ -1,4 +1,4 @@
-"""``sprawlctl topic``: list, show, create, delete topics, bring them back."""
+"""``sprawlctl topic``: manage topics."""
 
 from typing import Any
 
@@ -58,15 +58,45 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 
 @topic.command("create")
 @click.argument("name")
-@click.option("--partitions", type=click.IntRange(1), default=None)
-@click.option("--replicas", type=click.IntRange(1), default=None)
-@click.option("--retention-age", "retention_age_s", type=WholeSeconds(), default=None)
-@click.option("--retention-bytes", type=Size(0), default=None)
-@click.option("--retention-count", type=click.IntRange(0), default=None)
-@click.option("--ttl", "ttl_s", type=WholeSeconds(), default=None)
-@click.option("--durability", type=str.lower, metavar="LEVEL", default=None)
-@click.option("--discard", type=Choice(["old", "new"]), default=None)
-@click.option("--dedup-window", "dedup_window_s", type=WholeSeconds(), default=None)
+@click.option("--partitions", type=click.IntRange(1), default=None, help="Number of partitions.")
+@click.option("--replicas", type=click.IntRange(1), default=None, help="Number of replicas.")
+@click.option(
+    "--retention-age",
+    "retention_age_s",
+    type=WholeSeconds(),
+    default=None,
+    help="Retention limit by age.",
+)
+@click.option("--retention-bytes", type=Size(0), default=None, help="Retention limit by size.")
+@click.option(
+    "--retention-count",
+    type=click.IntRange(0),
+    default=None,
+    help="Retention limit by message count.",
+)
+@click.option(
+    "--ttl", "ttl_s", type=WholeSeconds(), default=None, help="Default message time to live."
+)
+@click.option(
+    "--durability",
+    type=str.lower,
+    metavar="LEVEL",
+    default=None,
+    help="memory, disk, quorum or quorum-disk.",
+)
+@click.option(
+    "--discard",
+    type=Choice(["old", "new"]),
+    default=None,
+    help="At a retention limit, drop old messages or reject new ones.",
+)
+@click.option(
+    "--dedup-window",
+    "dedup_window_s",
+    type=WholeSeconds(),
+    default=None,
+    help="How long idempotency keys are remembered.",
+)
 @nodes_option
 @output_option
 def create(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
@@ -86,7 +116,7 @@ def create(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> Non
 def delete(
     names: tuple[str, ...], nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool
 ) -> None:
-    """Delete topics with their messages, everywhere."""
+    """Delete topics and their messages from all nodes and tiers."""
 
     async def work(client: Client) -> None:
         await delete_all(

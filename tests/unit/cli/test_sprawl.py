@@ -1,4 +1,4 @@
-"""The command `sprawl`, as a process with twin rooms: exit statuses, one-line refusals, signals."""
+"""Run `sprawl` with fake components to test exit statuses, errors and signals."""
 
 import json
 import os
@@ -15,14 +15,14 @@ import pytest
 
 from tests.ports import free_ports
 
-TWIN = Path(__file__).parents[1] / "node/twin_sprawl.py"
+FAKE_SPRAWL = Path(__file__).parents[1] / "node/twin_sprawl.py"
 Running = subprocess.Popen[str]
-# When something counts as hanging.
+# A process that takes longer than this is considered hung.
 DEADLINE_S = 60
 
 
 class Command:
-    """Starts `sprawl` in one fresh directory and ends what it started."""
+    """Starts `sprawl` processes in a fresh directory and stops them afterwards."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -31,7 +31,7 @@ class Command:
     def start(self, *argv: str, **environment: str) -> Running:
         kept = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
         process = subprocess.Popen(
-            [sys.executable, str(TWIN), *argv],
+            [sys.executable, str(FAKE_SPRAWL), *argv],
             cwd=self._directory,
             env=kept | environment,
             stdout=subprocess.PIPE,
@@ -42,27 +42,27 @@ class Command:
         return process
 
     def node(self, *argv: str, **environment: str) -> tuple[Running, list[int]]:
-        """A node on free loopback ports (cluster, HTTP, health) that answers."""
+        """Start a node on free cluster, HTTP and health ports, and wait until it responds."""
         ports = free_ports(3)
         names = ("bindPort", "httpPort", "healthPort")
         flags = [f"-{name}={port}" for name, port in zip(names, ports, strict=True)]
         addresses = ["-httpAddr=127.0.0.1", "-bindAddr=127.0.0.1"]
         process = self.start(*flags, *addresses, *argv, **environment)
-        self.await_answer(process, ports[1])
+        self.wait_until_serving(process, ports[1])
         return process, ports
 
-    def await_answer(self, process: Running, port: int) -> None:
+    def wait_until_serving(self, process: Running, port: int) -> None:
         deadline = time.monotonic() + DEADLINE_S
         while process.poll() is None and time.monotonic() < deadline:
             try:
-                with urlopen(f"http://127.0.0.1:{port}/status", timeout=10) as answer:
-                    assert json.load(answer)["http_port"] == port
+                with urlopen(f"http://127.0.0.1:{port}/status", timeout=10) as response:
+                    assert json.load(response)["http_port"] == port
                     return
             except OSError:
                 time.sleep(0.02)
         pytest.fail(f"no answer on port {port}; status {process.poll()}")
 
-    def ended(self, *argv: str, **environment: str) -> tuple[int, str, str]:
+    def run(self, *argv: str, **environment: str) -> tuple[int, str, str]:
         process = self.start(*argv, **environment)
         out, err = process.communicate(timeout=DEADLINE_S)
         return process.returncode, out, err
@@ -82,7 +82,7 @@ def sprawl(tmp_path: Path) -> Iterator[Command]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_an_idle_node_with_0(sprawl: Command, number: signal.Signals) -> None:
+def test_signal_stops_an_idle_node_with_status_0(sprawl: Command, number: signal.Signals) -> None:
     process, _ = sprawl.node()
     process.send_signal(number)
     _, err = process.communicate(timeout=DEADLINE_S)
@@ -90,7 +90,7 @@ def test_a_signal_ends_an_idle_node_with_0(sprawl: Command, number: signal.Signa
     assert "node stopped" in err
 
 
-def test_a_start_says_what_it_is_and_where(sprawl: Command, tmp_path: Path) -> None:
+def test_startup_logs_addresses_and_settings(sprawl: Command, tmp_path: Path) -> None:
     process, (bind, http, _) = sprawl.node("-s3SecretKey=hunter2", SPRAWL_XYZ="1")
     process.terminate()
     _, err = process.communicate(timeout=DEADLINE_S)
@@ -104,14 +104,14 @@ def test_a_start_says_what_it_is_and_where(sprawl: Command, tmp_path: Path) -> N
     assert identity["bind_port"] == bind
 
 
-def test_a_node_that_the_network_reaches_warns(sprawl: Command) -> None:
+def test_non_loopback_address_logs_a_warning(sprawl: Command) -> None:
     process, (_, http, _) = sprawl.node("-httpAddr=0.0.0.0")
     process.terminate()
     _, err = process.communicate(timeout=DEADLINE_S)
     assert f"WARNING no client authentication on 0.0.0.0:{http}" in err
 
 
-def test_a_secret_that_others_may_know_is_warned_of(sprawl: Command, tmp_path: Path) -> None:
+def test_weak_or_exposed_secret_logs_a_warning(sprawl: Command, tmp_path: Path) -> None:
     (file := tmp_path / "secret").write_text("hunter2")
     file.chmod(0o644)
     process, _ = sprawl.node(SPRAWL_CLUSTER_SECRET_FILE=str(file))
@@ -122,10 +122,10 @@ def test_a_secret_that_others_may_know_is_warned_of(sprawl: Command, tmp_path: P
     assert "hunter2" not in err
 
 
-def test_a_second_node_on_the_same_port_is_told_whose_it_is(sprawl: Command) -> None:
+def test_port_conflict_names_the_owning_node(sprawl: Command) -> None:
     first, (_, _, health) = sprawl.node()
     bind, _ = free_ports(2)
-    status, _, err = sprawl.ended(f"-bindPort={bind}", f"-httpPort={health}", "-httpAddr=127.0.0.1")
+    status, _, err = sprawl.run(f"-bindPort={bind}", f"-httpPort={health}", "-httpAddr=127.0.0.1")
     assert status == 1
     assert re.fullmatch(
         rf"Failed to bind to port {health}: address already in use; port {health} is the health "
@@ -134,26 +134,26 @@ def test_a_second_node_on_the_same_port_is_told_whose_it_is(sprawl: Command) -> 
     )
 
 
-def test_a_second_node_on_the_same_cluster_port_is_told_whose_it_is(sprawl: Command) -> None:
+def test_cluster_port_conflict_names_the_owning_node(sprawl: Command) -> None:
     first, (bind, _, _) = sprawl.node()
-    status, _, err = sprawl.ended(f"-bindPort={bind}", "-httpPort=0", "-httpAddr=127.0.0.1")
+    status, _, err = sprawl.run(f"-bindPort={bind}", "-httpPort=0", "-httpAddr=127.0.0.1")
     assert status == 1
     assert f"port {bind} is the cluster port of node " in err
     assert f"(pid {first.pid}); choose another with -bindPort\n" in err
 
 
-def test_nodes_with_the_same_path_get_folders_of_their_own(sprawl: Command, tmp_path: Path) -> None:
+def test_nodes_sharing_a_path_get_separate_directories(sprawl: Command, tmp_path: Path) -> None:
     _, (first, _, _) = sprawl.node("-diskStoragePath=shared")
     _, (second, _, _) = sprawl.node("-diskStoragePath=shared")
     assert json.loads((tmp_path / "shared/node.json").read_text())["bind_port"] == first
     assert (tmp_path / f"shared/{second}/node.json").exists()
 
 
-def test_an_identity_that_cannot_be_read_is_refused_with_1(sprawl: Command, tmp_path: Path) -> None:
+def test_unreadable_identity_exits_1(sprawl: Command, tmp_path: Path) -> None:
     (tmp_path / "bad").mkdir()
     (tmp_path / "bad/node.json").write_text("{")
     (bind,) = free_ports(1)
-    status, _, err = sprawl.ended(
+    status, _, err = sprawl.run(
         f"-bindPort={bind}", "-httpPort=0", "-httpAddr=127.0.0.1", "-diskStoragePath=bad"
     )
     assert status == 1
@@ -172,10 +172,10 @@ def test_an_identity_that_cannot_be_read_is_refused_with_1(sprawl: Command, tmp_
         (["-nodeId=\udcff"], "sprawl: -nodeId: '\\udcff' may contain only letters, digits and"),
     ],
 )
-def test_a_bad_setting_is_one_line_and_the_usage_with_2(
+def test_invalid_setting_prints_error_and_usage_and_exits_2(
     sprawl: Command, argv: list[str], line: str
 ) -> None:
-    status, out, err = sprawl.ended(*argv)
+    status, out, err = sprawl.run(*argv)
     assert (status, out) == (2, "")
     first, usage = err.splitlines()
     assert first.startswith(line)
@@ -184,14 +184,14 @@ def test_a_bad_setting_is_one_line_and_the_usage_with_2(
 
 @pytest.mark.parametrize("flag", ["-h", "-help", "--help"])
 def test_help_is_on_stdout_with_0(sprawl: Command, flag: str) -> None:
-    status, out, err = sprawl.ended(flag)
+    status, out, err = sprawl.run(flag)
     assert (status, err) == (0, "")
     assert "-bindPort" in out
 
 
 def test_version_and_print_config_are_on_stdout_with_0(sprawl: Command) -> None:
-    assert sprawl.ended("-version")[:2] == (0, "sprawl 0.1.0\n")
-    status, out, err = sprawl.ended("-printConfig", "-bindPort=7950", MINIO_SECRET_KEY="hunter2")
+    assert sprawl.run("-version")[:2] == (0, "sprawl 0.1.0\n")
+    status, out, err = sprawl.run("-printConfig", "-bindPort=7950", MINIO_SECRET_KEY="hunter2")
     assert (status, err) == (0, "")
     assert "bindPort = 7950  # flag -bindPort\n" in out
     assert "hunter2" not in out

@@ -1,9 +1,9 @@
-"""The original's spellings of options."""
+"""Normalization of legacy option syntax."""
 
 import pytest
 
 from sprawl.cli.ctl.app import root
-from sprawl.cli.ctl.arguments import arranged
+from sprawl.cli.ctl.arguments import normalize_arguments
 
 
 @pytest.mark.parametrize(
@@ -27,11 +27,11 @@ from sprawl.cli.ctl.arguments import arranged
         ("nope -t=x", "nope -t=x"),
     ],
 )
-def test_arguments_are_arranged(typed: str, read: str) -> None:
-    assert arranged(root, typed.split()) == read.split()
+def test_arguments_are_normalized(typed: str, read: str) -> None:
+    assert normalize_arguments(root, typed.split()) == read.split()
 
 
-def test_one_option_is_followed_by_a_value_in_all_commands_or_in_none() -> None:
+def test_no_option_name_is_both_a_flag_and_a_valued_option() -> None:
     from sprawl.cli.ctl.arguments import _leaves, _options
 
     kinds: dict[str, set[bool]] = {}

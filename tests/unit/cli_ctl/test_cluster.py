@@ -1,61 +1,62 @@
-"""What ``sprawlctl`` makes of the slot table and of two loads."""
+"""Removal warnings, slot summaries and rate calculation in ``sprawlctl``."""
 
 import pytest
 from msgspec.structs import replace
 
-from sprawl.cli.ctl.cluster import SlotRange, together, what_goes
+from sprawl.cli.ctl.cluster import SlotRange, describe_removal, group_slots
 from sprawl.cli.ctl.members import Load
 from sprawl.cli.ctl.top import rate
 
 
-def held(*replicas: str, start: int = 0, end: int = 4096, away: str = "") -> SlotRange:
-    """Slots that the first one leads, and of which one may lack something."""
-    isr = [name for name in replicas if name != away]
+def slot_range(*replicas: str, start: int = 0, end: int = 4096, lagging: str = "") -> SlotRange:
+    """Return a slot range led by the first replica, with ``lagging`` out of sync."""
+    isr = [name for name in replicas if name != lagging]
     return SlotRange(start, end, replicas[0], list(replicas), isr)
 
 
 @pytest.mark.parametrize(
-    ("node_id", "table", "said"),
+    ("node_id", "table", "expected"),
     [
-        ("two", [held("one")], "two holds no messages: none is lost"),
+        ("two", [slot_range("one")], "two stores no messages, so none will be lost"),
         (
             "one",
-            [held("one")],
-            "one alone holds the messages of 4096 slots, and would take them along: the cluster refuses that",
+            [slot_range("one")],
+            "one is the only replica of 4096 slots, so the cluster will reject its removal",
         ),
         (
             "two",
-            [held("one", "two", "three")],
-            "two holds 4096 slots; 2 other nodes have what was acknowledged there",
+            [slot_range("one", "two", "three")],
+            "two is a replica of 4096 slots; 2 other nodes have their acknowledged messages",
         ),
         (
             "one",
-            [held("one", "two", end=1000), held("two", "one", "three", start=1000)],
+            [slot_range("one", "two", end=1000), slot_range("two", "one", "three", start=1000)],
             (
-                "one holds 4096 slots; 1 other node has what was acknowledged there, and it is lost if that one is lost, "
-                "too. What one acknowledged at level memory a moment ago may be lost"
+                "one is a replica of 4096 slots; 1 other node has their acknowledged "
+                "messages, which will be lost if that node is also lost. Messages that "
+                "one recently acknowledged with memory durability may be lost"
             ),
         ),
         (
             "one",
-            [held("one", "two", "three", away="three")],
+            [slot_range("one", "two", "three", lagging="three")],
             (
-                "three lacks what was acknowledged a moment ago, and without one there would be no majority: while it cannot "
-                "be reached the cluster refuses that"
+                "three is out of sync, and without one there would be no majority: the "
+                "cluster rejects the removal while the lagging replica is unreachable"
             ),
         ),
         (
             "three",
-            [held("one", "two", "three", away="three")],
-            "three holds 4096 slots; 2 other nodes have what was acknowledged there",
+            [slot_range("one", "two", "three", lagging="three")],
+            "three is a replica of 4096 slots; 2 other nodes have their acknowledged messages",
         ),
     ],
-    ids=["door", "alone", "follower", "leader", "one is away", "it is away"],
+    ids=["proxy", "alone", "follower", "leader", "peer lagging", "lagging"],
 )
-def test_whoever_removes_a_node_is_told_what_goes(
-    node_id: str, table: list[SlotRange], said: str
+def test_removal_warning_describes_the_risk_of_data_loss(
+    node_id: str, table: list[SlotRange], expected: str
 ) -> None:
-    assert what_goes(node_id, table) == said
+    assert describe_removal(node_id, table) == expected
 
 
 LOAD = Load(10.0, 1.0, 1, 1.0, 1, 100, 200, 0, 0.0)
@@ -69,16 +70,16 @@ LOAD = Load(10.0, 1.0, 1, 1.0, 1, 100, 200, 0, 0.0)
         (LOAD, None, None),
         (None, LOAD, None),
     ],
-    ids=["went on", "started anew", "new", "away"],
+    ids=["running", "restarted", "new", "offline"],
 )
-def test_rates_are_those_of_one_life_of_a_node(
+def test_rate_needs_two_samples_from_the_same_run(
     now: Load | None, before: Load | None, per_s: float | None
 ) -> None:
     assert rate(now, before, "messages_received") == per_s
 
 
-def test_slots_that_the_same_nodes_hold_are_one_row_and_those_without_a_leader_the_first() -> None:
-    def held_by(start: int, end: int, leader: str | None) -> dict[str, object]:
+def test_slots_are_grouped_by_replicas_with_leaderless_first() -> None:
+    def range_row(start: int, end: int, leader: str | None) -> dict[str, object]:
         nodes = {"replicas": ["a", "b"], "isr": ["a"]}
         return {
             "start": start,
@@ -89,7 +90,12 @@ def test_slots_that_the_same_nodes_hold_are_one_row_and_those_without_a_leader_t
             "work_per_s": 0.5,
         }
 
-    table = [held_by(0, 5, "a"), held_by(5, 6, None), held_by(6, 9, "a"), held_by(9, 10, "b")]
-    shown = [(row["leader"], row["slots"], row["first"]) for row in together(table)]
+    table = [
+        range_row(0, 5, "a"),
+        range_row(5, 6, None),
+        range_row(6, 9, "a"),
+        range_row(9, 10, "b"),
+    ]
+    shown = [(row["leader"], row["slots"], row["first"]) for row in group_slots(table)]
     assert shown == [(None, 1, 5), ("a", 8, 0), ("b", 1, 9)]
-    assert together(table)[1]["work_per_s"] == 1.0
+    assert group_slots(table)[1]["work_per_s"] == 1.0

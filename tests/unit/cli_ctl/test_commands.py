@@ -1,4 +1,4 @@
-"""Commands as processes: what they print and how they end."""
+"""Output and exit statuses of ``sprawlctl`` processes."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ async def node() -> AsyncIterator[FlakyServer]:
 
 
 async def ctl(*arguments: str, stdin: bytes = b"") -> tuple[int, str, str]:
-    """Runs ``sprawlctl``: (exit status, stdout, stderr)."""
+    """Run ``sprawlctl`` and return its exit status, stdout and stderr."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "sprawl.cli.ctl", *arguments,
         stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
@@ -40,7 +40,7 @@ async def test_publish_sends_one_payload_exactly(node: FlakyServer) -> None:
     assert "ttl" not in json.loads(node.asked[0].body)
 
 
-async def test_publish_numbers_several_payloads_and_goes_round_the_nodes(
+async def test_publish_numbers_payloads_and_uses_nodes_round_robin(
     node: FlakyServer,
 ) -> None:
     async with FlakyServer().serve() as other:
@@ -54,7 +54,7 @@ async def test_publish_numbers_several_payloads_and_goes_round_the_nodes(
 
 
 @pytest.mark.parametrize(
-    ("failure", "said"),
+    ("failure", "expected"),
     [
         ("drop-after", "Connection error, retrying in 100ms... (1/5): "),
         (problem(503, "busy"), "Server busy, retrying in 100ms... (1/5)"),
@@ -66,13 +66,13 @@ async def test_publish_numbers_several_payloads_and_goes_round_the_nodes(
     ],
     ids=["lost", "503", "429", "504"],
 )
-async def test_publish_tries_again_with_the_same_id(
-    node: FlakyServer, failure: str, said: str
+async def test_publish_retries_with_the_same_id(
+    node: FlakyServer, failure: str, expected: str
 ) -> None:
     node.script.append(failure)
     status, out, err = await ctl("publish", "-t", "t", "-n", node.url)
     assert status == 0
-    assert err.startswith(said)
+    assert err.startswith(expected)
     assert len(node.values("t")) == 1
     ids = [json.loads(asked.body)["id"] for asked in node.asked]
     assert len(ids) == 2
@@ -80,7 +80,7 @@ async def test_publish_tries_again_with_the_same_id(
     assert out.splitlines()[0] == f"ID: {ids[0]}"
 
 
-async def test_publish_waits_as_long_as_the_node_asks(node: FlakyServer) -> None:
+async def test_publish_honors_retry_after(node: FlakyServer) -> None:
     node.script.append(problem(429, "too_many_requests", retry_after="1"))
     _, _, err = await ctl("publish", "-n", node.url)
     assert err.startswith("Server busy, retrying in 1s... (1/5)")
@@ -101,7 +101,7 @@ async def test_publish_fails_at_once_on_other_statuses(node: FlakyServer) -> Non
     ("code", "http", "status"),
     [("topic_not_found", 404, 3), ("unauthenticated", 401, 4), ("bad_json", 400, 1)],
 )
-async def test_exit_statuses_tell_what_failed(
+async def test_exit_status_reflects_the_error(
     node: FlakyServer, code: str, http: int, status: int
 ) -> None:
     node.script.append(problem(http, code))
@@ -123,7 +123,7 @@ async def test_pub_and_sub(node: FlakyServer) -> None:
     assert out.splitlines()[1] == "[t/0@1] a"
 
 
-async def test_sub_prints_what_came_before_a_gap_and_says_how_to_go_on(node: FlakyServer) -> None:
+async def test_sub_stops_at_a_gap_and_suggests_skip_gaps(node: FlakyServer) -> None:
     node.partitions["t"] = 1
     node.append("t", *[b"%d" % n for n in range(10)])
     node.gaps = [(0, 4, 8, "damaged")]
@@ -136,7 +136,7 @@ async def test_sub_prints_what_came_before_a_gap_and_says_how_to_go_on(node: Fla
     assert skipped == (0, "0\n1\n2\n3\n8\n9\n", "")
 
 
-async def test_sub_of_no_topic_is_not_found(node: FlakyServer) -> None:
+async def test_sub_of_a_missing_topic_exits_3(node: FlakyServer) -> None:
     status, out, err = await ctl("sub", "none", "-n", node.url)
     assert (status, out) == (3, "")
     assert err == "sprawlctl: told to answer topic_not_found\n"
@@ -156,7 +156,7 @@ async def test_an_interrupt_ends_a_following_read_with_130(node: FlakyServer) ->
     assert (process.returncode, out, err) == (130, b"", b"")
 
 
-async def test_a_closed_pipe_is_silence(node: FlakyServer) -> None:
+async def test_closed_pipe_exits_silently(node: FlakyServer) -> None:
     node.partitions["t"] = 1
     node.append("t", *[b"%d" % n for n in range(5_000)])
     process = await asyncio.create_subprocess_exec(
@@ -172,18 +172,18 @@ async def test_a_closed_pipe_is_silence(node: FlakyServer) -> None:
 
 
 @pytest.mark.parametrize("name", ["context"])
-async def test_commands_of_later_versions_say_so(name: str) -> None:
+async def test_reserved_command_is_reported_as_unavailable(name: str) -> None:
     status, _, err = await ctl(name)
     assert status == 2
     assert f'command "{name}" is not in this version' in err
 
 
 @pytest.mark.parametrize("arguments", [["nope"], ["publish", "--nope"], ["publish", "-c", "0"]])
-async def test_wrong_usage_is_2(arguments: list[str]) -> None:
+async def test_usage_error_exits_2(arguments: list[str]) -> None:
     assert (await ctl(*arguments))[0] == 2
 
 
-async def test_help_lists_what_there_is() -> None:
+async def test_help_lists_commands() -> None:
     status, out, _ = await ctl("help")
     assert status == 0
     assert "publish" in out
@@ -198,18 +198,18 @@ async def test_completion_scripts(shell: str) -> None:
     assert "_SPRAWLCTL_COMPLETE" in out
 
 
-async def test_the_commands_start_without_the_drawing_library() -> None:
+async def test_startup_does_not_import_rich_or_uvloop() -> None:
     code = "import sprawl.cli.ctl, sys; assert not {'rich', 'uvloop'} & set(sys.modules)"
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", code)
     assert await process.wait() == 0
 
 
-async def test_a_subscriber_says_why_its_subscription_stays(
+async def test_failed_unsubscribe_reports_the_cause(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     client = Client("http://127.0.0.1:1")
     await _unsubscribe([(client, "mine")])
     await client.close()
-    said = capsys.readouterr().err.strip()
-    assert said.startswith("subscription mine was not removed: ")
-    assert "127.0.0.1:1" in said.partition("removed: ")[2], said
+    stderr = capsys.readouterr().err.strip()
+    assert stderr.startswith("subscription mine was not removed: ")
+    assert "127.0.0.1:1" in stderr.partition("removed: ")[2], stderr

@@ -4,11 +4,11 @@ import click
 import pytest
 
 from sprawl.cli.ctl.app import root
-from sprawl.cli.ctl.arguments import arranged
+from sprawl.cli.ctl.arguments import normalize_arguments
 
 
 def parse(line):
-    command, words = root, arranged(root, line.split(" "))
+    command, words = root, normalize_arguments(root, line.split(" "))
     while isinstance(command, click.Group):
         command = command.commands[words.pop(0)]
     return command.make_context("sprawlctl", words).params

@@ -1,4 +1,4 @@
-"""``sprawlctl tier`` over a bucket alone, as processes: what is printed and how it ends."""
+"""Output and exit statuses of the offline ``sprawlctl tier`` commands."""
 
 import json
 import os
@@ -31,7 +31,7 @@ def tier(
     )  # fmt: skip
 
 
-def test_names_and_variables_are_those_of_the_node() -> None:
+def test_bucket_options_match_the_node_settings() -> None:
     for name, (variables, default, _) in SETTINGS.items():
         row = TABLE[name]
         assert (row.variables, row.default) == (variables, default)
@@ -63,14 +63,14 @@ def test_verify_names_each_fault_and_ends_with_1(tmp_path: Path) -> None:
     found = json.loads(done.stdout)
     assert found["faults"] == 2
     assert sorted(fault["key"] for fault in found["first_faults"]) == keys
-    said = "it has a manifest but is missing"
-    assert sorted(done.stderr.splitlines()) == [f"{key}: {said}" for key in keys]
+    expected = "it has a manifest but is missing"
+    assert sorted(done.stderr.splitlines()) == [f"{key}: {expected}" for key in keys]
 
 
 @pytest.mark.parametrize(
-    ("arguments", "status", "said"),
+    ("arguments", "status", "expected"),
     [
-        (["--from", "nowhere"], 2, '"nowhere" is no place, it takes s3://BUCKET[/CLUSTER_ID]'),
+        (["--from", "nowhere"], 2, 'invalid location "nowhere"; use s3://BUCKET[/CLUSTER_ID]'),
         (["--from", "s3://x"], 2, "needs an endpoint: set MINIO_ENDPOINT"),
         (["--from", "s3://messages", "--s3-endpoint", "http://127.0.0.1:1"], 2, "needs keys: set "),
         (["--from", "file:///x/A"], 2, "bucket 'A': use 3 to 63 lowercase letters"),
@@ -78,17 +78,17 @@ def test_verify_names_each_fault_and_ends_with_1(tmp_path: Path) -> None:
         (["--from", "{url}-2"], 1, "has no cluster: no objects found under sprawl/"),
     ],
 )
-def test_a_place_that_is_none_is_one_line(
-    tmp_path: Path, arguments: list[str], status: int, said: str
+def test_invalid_location_is_reported_without_a_traceback(
+    tmp_path: Path, arguments: list[str], status: int, expected: str
 ) -> None:
     made = filled(tmp_path)
     done = tier("verify", *(word.format(url=made.url) for word in arguments))
     assert done.returncode == status
-    assert said in " ".join(done.stderr.split())
+    assert expected in " ".join(done.stderr.split())
     assert "Traceback" not in done.stderr and done.stdout == ""
 
 
-def test_keys_are_shown_nowhere(tmp_path: Path) -> None:
+def test_credentials_are_never_printed(tmp_path: Path) -> None:
     place = ["--from", "s3://messages", "--s3-endpoint", "http://127.0.0.1:1/x"]
     for command in (["verify"], ["restore", "--path", str(tmp_path / "x")], ["query", "select 1"]):
         for arguments in ([*command, *place], [*command, "--help"]):
@@ -97,7 +97,7 @@ def test_keys_are_shown_nowhere(tmp_path: Path) -> None:
     assert not (tmp_path / "x").exists()
 
 
-def test_restore_makes_a_directory_and_says_the_recovery_point(tmp_path: Path) -> None:
+def test_restore_creates_a_directory_and_prints_the_recovery_point(tmp_path: Path) -> None:
     made = filled(tmp_path)
     done = tier("restore", "--from", made.url, "--bindPort", "7999", "-o", "json", cwd=tmp_path)
     assert (done.returncode, done.stderr) == (0, "")
@@ -111,17 +111,17 @@ def test_restore_makes_a_directory_and_says_the_recovery_point(tmp_path: Path) -
     assert again.stderr == "sprawlctl: cannot use data directory data/7999: it is not empty\n"
 
 
-def test_restore_refuses_damage_unless_it_may_leave_it_out(tmp_path: Path) -> None:
+def test_restore_rejects_corruption_without_skip_damaged(tmp_path: Path) -> None:
     made = filled(tmp_path)
     next(made.top.glob("data/*/*.parquet")).unlink()
     target = str(tmp_path / "new")
     done = tier("restore", "--from", made.url, "--path", target)
     assert done.returncode == 1
-    assert done.stderr.endswith("(--skip-damaged leaves it out)\n")
+    assert done.stderr.endswith("(use --skip-damaged to skip it)\n")
     assert not Path(target).exists()
     done = tier("restore", "--from", made.url, "--path", target, "--skip-damaged", "-o", "json")
     assert done.returncode == 0
-    assert done.stderr.startswith("left out: data/day=")
+    assert done.stderr.startswith("skipped: data/day=")
     assert json.loads(done.stdout)["records"] < 36
 
 
@@ -148,13 +148,13 @@ def test_query_shows_rows_in_every_form(tmp_path: Path) -> None:
 
 @pytest.mark.needs("duckdb")
 @pytest.mark.parametrize("query", ["selec", "select nope from messages", "drop table messages"])
-def test_a_query_that_cannot_be_run_is_one_line(tmp_path: Path, query: str) -> None:
+def test_invalid_query_prints_a_one_line_error(tmp_path: Path, query: str) -> None:
     done = tier("query", query, "--from", filled(tmp_path).url)
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.startswith("sprawlctl: ") and done.stderr.count("\n") == 1
 
 
-def test_without_duckdb_query_says_how_to_get_it(tmp_path: Path) -> None:
+def test_query_without_duckdb_prints_an_install_hint(tmp_path: Path) -> None:
     made: FolderBucket = filled(tmp_path)
     (tmp_path / "duckdb.py").write_text("raise ImportError('no duckdb')")
     path = os.pathsep.join([str(tmp_path), *sys.path])

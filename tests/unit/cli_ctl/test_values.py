@@ -1,4 +1,4 @@
-"""Values of options, latencies, results."""
+"""Option parsing, latency histograms and output formats."""
 
 import json
 import random
@@ -20,7 +20,7 @@ def test_go_durations(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "5,5", "s", "1x", "1s2", "-1s", "1M"])
-def test_what_is_no_duration_is_refused(text: str) -> None:
+def test_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter):
         Duration().convert(text, None, None)
 
@@ -41,7 +41,7 @@ def test_ranges(text: str, from_: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "5", "offset:", "offset:-1", "newest", "cursor:a b"])
-def test_what_is_no_range_is_refused(text: str) -> None:
+def test_invalid_start_position_is_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter):
         Range().convert(text, None, None)
 

@@ -1,4 +1,4 @@
-"""Whether an object store is there, before a start waits for what it says."""
+"""The object store reachability check at startup."""
 
 import asyncio
 import socket
@@ -23,16 +23,16 @@ def place_at(port: int) -> StorePlace:
     return StorePlace(f"http://127.0.0.1:{port}", "bucket", host=f"127.0.0.1:{port}")
 
 
-async def test_who_takes_a_connection_is_there_whatever_it_says() -> None:
+async def test_listening_port_is_reachable() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         await reach(place_at(listener.getsockname()[1]))
 
 
-async def test_a_folder_is_there() -> None:
+async def test_folder_store_is_reachable() -> None:
     await reach(StorePlace("file:///srv/objects", "bucket", folder="/srv/objects"))
 
 
-async def test_a_port_where_nobody_listens_is_not_waited_for(
+async def test_closed_port_fails_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(first_contact, "CLOUD_REACH_TIMEOUT_S", 3_600)
@@ -41,18 +41,18 @@ async def test_a_port_where_nobody_listens_is_not_waited_for(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere a full queue refuses")
-async def test_a_host_that_answers_nothing_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_host_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(first_contact, "CLOUD_REACH_TIMEOUT_S", 0.05)
     with socket.socket() as listener, socket.socket() as first:
         listener.bind(("127.0.0.1", 0))
         listener.listen(0)
-        # One that is not taken fills the queue: those behind it get no answer.
+        # One unaccepted connection fills the backlog, so later ones hang.
         first.connect(listener.getsockname())
         with pytest.raises(StoreUnreachable):
             await reach(place_at(listener.getsockname()[1]))
 
 
-def test_a_name_server_that_says_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_dns_lookup_does_not_block_loop_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     is_over, has_said = threading.Event(), threading.Event()
 
     def look_up(*_: object, **__: object) -> list[object]:
@@ -71,7 +71,7 @@ def test_a_name_server_that_says_nothing_is_not_waited_for(monkeypatch: pytest.M
     assert has_said.wait(60)
 
 
-async def test_a_store_that_is_away_ends_the_wait_for_the_worker_process(
+async def test_unreachable_store_ends_the_wait_for_the_worker(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     async def start_for_ever(_: RemoteStore) -> None:
@@ -87,5 +87,5 @@ async def test_a_store_that_is_away_ends_the_wait_for_the_worker_process(
     settings = load(parse_flags([f"-diskStoragePath={tmp_path}/data"]), environment).settings
     contact = FirstContact(settings, SystemClock())
     async with asyncio.timeout(60):
-        await contact.require_agreement()
+        await contact.wait()
     await contact.stop()

@@ -1,4 +1,4 @@
-"""The log of a node as its replicator has it."""
+"""The storage adapter used by replication."""
 
 import asyncio
 from pathlib import Path
@@ -15,10 +15,8 @@ _SLOTS = [(slot, 1) for slot in range(SLOTS_COUNT)]
 
 
 @pytest.mark.parametrize("size", [3_500_000, 5_000_000])
-async def test_a_replica_with_little_memory_holds_up_no_large_message(
-    tmp_path: Path, size: int
-) -> None:
-    """Its leader takes what this node would not, up to more than all the memory here."""
+async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path, size: int) -> None:
+    """The leader may accept a message that is larger than the follower's memory tier."""
     house = House(tmp_path, 1)
     house.open()
     await house.tier.replica.become_replica()
@@ -32,17 +30,17 @@ async def test_a_replica_with_little_memory_holds_up_no_large_message(
         disk_lsn=0,
     )
     first, second = Replicas(leader), Replicas(house.engine)
-    nobody = Mock()
-    held = HeldLog(house.engine, house.tier, nobody, cloud=None, start_again=nobody)
-    held.use(Mock())
+    unused = Mock()
+    storage = HeldLog(house.engine, house.tier, unused, cloud=None, start_again=unused)
+    storage.use(Mock())
     table = SlotTable(["n"], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
     for engine in (leader, house.engine):
         engine.set_slots(table)
     first.lead(_SLOTS, [(0, True)], house.now_ns)
     second.follow(_SLOTS, 0, house.now_ns)
 
-    def tell() -> None:
-        """What the two say to each other; the leader's disk is as fast as its memory."""
+    def exchange() -> None:
+        """Exchange one round of replication messages."""
         house.engine.end_tick(house.now_ns)
         house.tier.committer.wake()
         if have := second.have(0):
@@ -50,19 +48,19 @@ async def test_a_replica_with_little_memory_holds_up_no_large_message(
         for message in (first.feed(0, 1 << 20), first.committed(0)):
             if message:
                 second.hear(0, message, house.now_ns)
-                held.heard([])
+                storage.heard([])
         if took := second.took(0):
             first.hear(0, took, house.now_ns)
 
     async with asyncio.timeout(30):
         for _ in range(4):
             body = b'{"payload":"%s"}' % (b"." * size)
-            answer, mark = leader.publish_json("t", body, house.now_ns)
-            assert b'"offset"' in answer, answer
+            response, mark = leader.publish_json("t", body, house.now_ns)
+            assert b'"offset"' in response, response
             leader.end_tick(house.now_ns)
             while taken := leader.take_commit(1 << 30):
                 leader.synced(*taken[2:])
             while leader.synced_mark < mark:
-                tell()
+                exchange()
                 await asyncio.sleep(0.005)
     await house.tier.stop()

@@ -1,4 +1,4 @@
-"""Log lines: one per event, harmless, bounded."""
+"""Log formatting, escaping, truncation and rate limiting."""
 
 import io
 import json
@@ -74,7 +74,7 @@ def test_a_terminal_without_colour_gets_none(monkeypatch: pytest.MonkeyPatch) ->
     assert stream.getvalue() == "00:00:00 ERROR   no\n"
 
 
-def test_a_level_below_the_least_is_silent() -> None:
+def test_records_below_the_level_are_dropped() -> None:
     log, stream, _ = configured(level="warning")
     log.info("quiet")
     log.warning("loud")
@@ -83,7 +83,7 @@ def test_a_level_below_the_least_is_silent() -> None:
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
 @given(text=st.text())
-def test_no_text_breaks_a_line_or_commands_a_terminal(log_format: str, text: str) -> None:
+def test_control_characters_never_reach_the_output(log_format: str, text: str) -> None:
     log, stream, _ = configured(log_format)
     log.info("from %s", text, extra={"value": text})
     line = stream.getvalue()
@@ -92,11 +92,11 @@ def test_no_text_breaks_a_line_or_commands_a_terminal(log_format: str, text: str
     assert not set(line[:-1]) & set("\r\x1b\x07\x00\u202e\u2028\u200f\x9b")
 
 
-def test_escapes_show_what_was_there() -> None:
+def test_escapes_identify_the_original_characters() -> None:
     assert escaped("a\r\n\x1b[2J\u202eb\U000e0001") == ("a\\r\\n\\x1b[2J\\u202eb\\U000e0001")
 
 
-def test_values_and_lines_are_cut_and_say_so() -> None:
+def test_long_values_and_lines_are_visibly_truncated() -> None:
     log, stream, _ = configured()
     log.info("from %s", "x" * 1000, extra={f"f{i}": "y" * 1000 for i in range(40)})
     line = stream.getvalue()
@@ -104,7 +104,7 @@ def test_values_and_lines_are_cut_and_say_so() -> None:
     assert len(line) <= LOG_LINE_CHARS_MAX + 100
 
 
-def test_an_error_is_one_line_with_its_place() -> None:
+def test_exception_is_one_line_with_its_location() -> None:
     log, stream, _ = configured()
     broken = OSError(5, "disk\nbroken")
     try:
@@ -132,7 +132,7 @@ def test_one_event_is_rate_limited_and_others_are_not() -> None:
     assert stream.getvalue().endswith("event 99 suppressed_count=7\n")
 
 
-def test_a_stream_that_is_gone_is_no_error() -> None:
+def test_closed_stream_is_ignored() -> None:
     log, stream, _ = configured()
     stream.close()
     log.info("nobody reads this")

@@ -1,4 +1,4 @@
-"""The clock of a node: what it writes into its log, and when node time jumps."""
+"""Clock warnings, downtime recording and jumps of node time."""
 
 import asyncio
 import logging
@@ -16,7 +16,7 @@ _YEAR_NS = 365 * 86_400 * SECOND_NS
 
 
 class Wall(SystemClock):
-    """The machine's clocks; the wall clock is off."""
+    """The system clocks with an adjustable wall clock offset."""
 
     off_ns = 0
     sleep_ns = 0
@@ -28,7 +28,7 @@ class Wall(SystemClock):
         return self.sleep_ns
 
     def sleep(self, elapsed_ns: int) -> None:
-        """Afterwards the wall clock is right."""
+        """Simulate a suspend, during which only the wall clock advances."""
         self.sleep_ns += elapsed_ns
         self.off_ns += elapsed_ns
 
@@ -37,16 +37,16 @@ def _fail(failure: TaskFailed) -> None:
     raise AssertionError(f"a task failed: {failure}")
 
 
-async def test_a_suspect_clock_is_one_line_that_says_what_to_do(
+async def test_suspect_clock_logs_one_warning_with_advice(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     wall = Wall()
     clock = NodeClock(NodeTime(), wall, Tasks(_fail))
-    await clock.look()
+    await clock.tick()
     assert not caplog.records
     wall.off_ns = -2 * CLOCK_STEP_S_MAX * SECOND_NS
     for _ in range(3):
-        await clock.look()
+        await clock.tick()
     (line,) = caplog.records
     assert line.levelno == logging.WARNING
     assert "sprawlctl node clock --accept" in line.getMessage()
@@ -55,68 +55,68 @@ async def test_a_suspect_clock_is_one_line_that_says_what_to_do(
     assert state.wall_ns < state.node_ns - CLOCK_STEP_S_MAX * SECOND_NS
 
 
-async def test_node_time_jumps_once_the_log_has_the_lapse() -> None:
+async def test_node_time_jumps_only_after_downtime_is_durable() -> None:
     wall = Wall()
     clock = NodeClock(NodeTime(), wall, Tasks(_fail))
     before_ns = clock.now_ns()
     asked, durable = asyncio.Event(), asyncio.Event()
-    lapses: list[tuple[int, int]] = []
+    downtimes: list[tuple[int, int]] = []
 
-    async def add_lapse(start_ns: int, end_ns: int) -> None:
-        lapses.append((start_ns, end_ns))
+    async def add_downtime(start_ns: int, end_ns: int) -> None:
+        downtimes.append((start_ns, end_ns))
         asked.set()
         await durable.wait()
 
-    clock.use_log(add_lapse, lambda: lapses, lambda: 0)
+    clock.use_log(add_downtime, lambda: downtimes, lambda: 0)
     wall.off_ns = 5 * _YEAR_NS
     accepting = asyncio.ensure_future(clock.accept())
     await asked.wait()
     assert clock.now_ns() < before_ns + _YEAR_NS
     durable.set()
     await accepting
-    ((start_ns, end_ns),) = lapses
+    ((start_ns, end_ns),) = downtimes
     assert before_ns <= start_ns < before_ns + _YEAR_NS
     assert clock.now_ns() >= end_ns >= before_ns + 5 * _YEAR_NS
     assert not clock.state().is_suspect
 
 
 @pytest.mark.parametrize("off_ns", [0, 5 * _YEAR_NS])
-async def test_a_sleep_of_the_machine_is_a_lapse_and_no_step_of_its_clock(off_ns: int) -> None:
+async def test_suspend_counts_as_downtime_not_a_clock_step(off_ns: int) -> None:
     wall = Wall()
     clock = NodeClock(NodeTime(), wall, Tasks(_fail))
-    lapses: list[tuple[int, int]] = []
+    downtimes: list[tuple[int, int]] = []
 
-    async def add_lapse(start_ns: int, end_ns: int) -> None:
-        lapses.append((start_ns, end_ns))
+    async def add_downtime(start_ns: int, end_ns: int) -> None:
+        downtimes.append((start_ns, end_ns))
 
-    clock.use_log(add_lapse, lambda: lapses, lambda: 0)
+    clock.use_log(add_downtime, lambda: downtimes, lambda: 0)
     wall.off_ns = off_ns
-    await clock.look()
+    await clock.tick()
     before_ns = clock.now_ns()
     wall.sleep(_YEAR_NS)
     for _ in range(2):
-        await clock.look()
-    ((start_ns, end_ns),) = lapses
+        await clock.tick()
+    ((start_ns, end_ns),) = downtimes
     assert before_ns <= start_ns < end_ns <= clock.now_ns()
     assert before_ns + _YEAR_NS <= end_ns < before_ns + 2 * _YEAR_NS
     # A clock that was suspect before stays so.
     assert clock.state().is_suspect == (off_ns > 0)
 
 
-async def test_node_time_skips_a_noted_lapse_although_the_client_has_gone() -> None:
+async def test_accept_completes_when_the_caller_is_cancelled() -> None:
     wall, tasks = Wall(), Tasks(_fail)
     clock = NodeClock(NodeTime(), wall, tasks)
-    noted: asyncio.Queue[int] = asyncio.Queue()
+    recorded: asyncio.Queue[int] = asyncio.Queue()
     durable = asyncio.Event()
 
-    async def add_lapse(_start_ns: int, end_ns: int) -> None:
-        noted.put_nowait(end_ns)
+    async def add_downtime(_start_ns: int, end_ns: int) -> None:
+        recorded.put_nowait(end_ns)
         await durable.wait()
 
-    clock.use_log(add_lapse, list, lambda: 0)
+    clock.use_log(add_downtime, list, lambda: 0)
     wall.off_ns = 5 * _YEAR_NS
     request = asyncio.ensure_future(clock.accept())
-    end_ns = await noted.get()
+    end_ns = await recorded.get()
     request.cancel()
     with pytest.raises(asyncio.CancelledError):
         await request
@@ -127,37 +127,37 @@ async def test_node_time_skips_a_noted_lapse_although_the_client_has_gone() -> N
 
 
 @pytest.mark.parametrize("off_ns", [_YEAR_NS, -_YEAR_NS])
-async def test_what_the_log_notes_by_another_node_is_made_durable_and_skipped(
+async def test_downtime_from_peer_clock_skew_is_persisted_and_skipped(
     off_ns: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = NodeClock(NodeTime(), Wall(), Tasks(_fail))
-    lapses: list[tuple[int, int]] = []
+    downtimes: list[tuple[int, int]] = []
     durable = []
 
-    async def add_lapse(_start_ns: int, _end_ns: int) -> None:
-        durable.append(lapses[-1])
+    async def add_downtime(_start_ns: int, _end_ns: int) -> None:
+        durable.append(downtimes[-1])
 
-    clock.use_log(add_lapse, lambda: lapses, lambda: 0)
+    clock.use_log(add_downtime, lambda: downtimes, lambda: 0)
     before_ns = clock.now_ns()
-    # It is ahead, or appends what is a year old at once.
-    lapses.append(
+    # The peer's clock is a year ahead or a year behind.
+    downtimes.append(
         (before_ns, before_ns + off_ns) if off_ns > 0 else (before_ns + off_ns, before_ns)
     )
     for _ in range(2):
-        await clock.look()
-    assert durable == lapses
+        await clock.tick()
+    assert durable == downtimes
     assert (clock.now_ns() >= before_ns + _YEAR_NS) == (off_ns > 0)
     assert [r for r in caplog.records if "compare the clocks of all nodes" in r.getMessage()]
 
 
-async def test_node_time_goes_on_from_that_of_another_node_that_is_a_little_ahead() -> None:
+async def test_node_time_catches_up_with_a_peer_that_is_slightly_ahead() -> None:
     clock = NodeClock(NodeTime(), Wall(), Tasks(_fail))
 
-    async def add_lapse(start_ns: int, end_ns: int) -> None:
+    async def add_downtime(start_ns: int, end_ns: int) -> None:
         raise AssertionError(f"{start_ns} to {end_ns} is running time")
 
     newest_ns = clock.now_ns() + 20 * SECOND_NS
-    clock.use_log(add_lapse, list, lambda: newest_ns)
-    await clock.look()
+    clock.use_log(add_downtime, list, lambda: newest_ns)
+    await clock.tick()
     assert newest_ns <= clock.now_ns() < newest_ns + 30 * SECOND_NS
     assert not clock.state().is_suspect

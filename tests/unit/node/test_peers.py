@@ -1,4 +1,4 @@
-"""What nodes share, by variable and by file, and what they tell each other."""
+"""Cluster secrets, certificates and the advertised address."""
 
 import socket
 import sys
@@ -29,7 +29,7 @@ def warnings(**environment: str) -> tuple[str, ...]:
     return secret_warnings(load(parse_flags([]), environment).settings)
 
 
-def test_the_variable_takes_what_the_file_takes(tmp_path: Path) -> None:
+def test_variable_and_file_use_the_same_format(tmp_path: Path) -> None:
     (file := tmp_path / "secret").write_text("new\n\n old \n")
     by_file = secrets(SPRAWL_CLUSTER_SECRET_FILE=str(file))
     assert by_file == secrets(SPRAWL_CLUSTER_SECRET="new\n\n old \n") == (b"new", b"old")
@@ -41,7 +41,7 @@ def test_the_variable_comes_before_the_file(tmp_path: Path) -> None:
     assert secrets(SPRAWL_CLUSTER_SECRET="new", **named) == (b"new", b"old")
 
 
-def test_blank_lines_are_no_secret(tmp_path: Path) -> None:
+def test_blank_secret_is_rejected(tmp_path: Path) -> None:
     (file := tmp_path / "secret").write_text("\n")
     assert secrets() == ()
     with pytest.raises(
@@ -52,7 +52,7 @@ def test_blank_lines_are_no_secret(tmp_path: Path) -> None:
         secrets(SPRAWL_CLUSTER_SECRET_FILE=str(file))
 
 
-def test_a_file_is_warned_of_that_every_user_may_read(tmp_path: Path) -> None:
+def test_world_readable_secret_file_warns(tmp_path: Path) -> None:
     (secret := tmp_path / "secret").write_text("0123456789abcdef")
     (key := tmp_path / "tls.key").write_text("key")
     named = {"SPRAWL_CLUSTER_SECRET_FILE": str(secret), "SPRAWL_CLUSTER_TLS_DIR": str(tmp_path)}
@@ -74,7 +74,7 @@ def test_certificates_need_a_secret_as_well(tmp_path: Path) -> None:
         )
 
 
-def test_a_secret_is_warned_of_that_may_be_guessed() -> None:
+def test_short_secret_warns() -> None:
     assert warnings() == warnings(SPRAWL_CLUSTER_SECRET="0123456789abcdef") == ()
     (warning,) = warnings(SPRAWL_CLUSTER_SECRET="0123456789abcdef\nabc")
     assert warning == (
@@ -83,17 +83,17 @@ def test_a_secret_is_warned_of_that_may_be_guessed() -> None:
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "::", "224.0.0.1"])
-def test_an_address_of_no_host_is_not_told_to_others(address: str) -> None:
+def test_non_unicast_advertised_address_is_rejected(address: str) -> None:
     settings = load(parse_flags([f"-advertiseAddr={address}"]), {}).settings
-    with socket.socket() as bound, pytest.raises(StartError, match="is the address of no host"):
+    with socket.socket() as bound, pytest.raises(StartError, match="is not a unicast address"):
         advertised_host(settings, bound)
 
 
-def test_a_sandbox_may_keep_the_interfaces_from_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refused() -> None:
+def test_hidden_interfaces_fall_back_to_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail() -> None:
         raise OSError(97, "Address family not supported by protocol")
 
-    monkeypatch.setattr(psutil, "net_if_addrs", refused)
+    monkeypatch.setattr(psutil, "net_if_addrs", fail)
     monkeypatch.setattr(peers, "_source", lambda *_: "")
     settings = load(parse_flags(["-insecure"]), {}).settings
     with socket.socket() as bound:
@@ -111,18 +111,20 @@ print(advertised_host(settings, socket.socket()))
 
 
 @pytest.mark.needs("namespaces")
-def test_others_are_told_the_address_on_the_way_to_a_seed() -> None:
+def test_advertised_address_follows_the_route_to_a_seed() -> None:
     with Network(1) as network:
         (space,) = network.spaces
 
-        def told(*flags: str) -> str:
+        def advertised(*flags: str) -> str:
             return run(*space.command, sys.executable, "-c", _ADDRESS, *flags).strip()
 
         in_space = ("ip", "-n", space.name)
         run(*in_space, "address", "add", "203.0.113.7/24", "dev", "eth0")
-        assert told() == told("-seeds=127.0.0.1:7946,name.invalid:7946") == space.address
-        assert told("-seeds=203.0.113.9:7946") == "203.0.113.7"
+        assert (
+            advertised() == advertised("-seeds=127.0.0.1:7946,name.invalid:7946") == space.address
+        )
+        assert advertised("-seeds=203.0.113.9:7946") == "203.0.113.7"
         run(*in_space, "route", "add", "default", "via", "203.0.113.1")
-        assert told() == "203.0.113.7"
+        assert advertised() == "203.0.113.7"
         run(*in_space, "address", "flush", "dev", "eth0")
-        assert told("-seeds=203.0.113.9:7946") == "127.0.0.1"
+        assert advertised("-seeds=203.0.113.9:7946") == "127.0.0.1"

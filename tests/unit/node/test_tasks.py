@@ -1,4 +1,4 @@
-"""Background tasks: none dies unheard, none outlives the node."""
+"""Failure reporting and shutdown of background tasks."""
 
 import asyncio
 
@@ -15,14 +15,14 @@ async def test_a_task_that_fails_is_reported_with_its_name_and_cause() -> None:
     async def broken() -> None:
         raise ValueError("boom")
 
-    tasks.start("room.broken", broken())
+    tasks.start("component.broken", broken())
     failure = await asyncio.wait_for(heard, 60)
-    assert failure.detail == "room.broken ended: ValueError: boom"
+    assert failure.detail == "component.broken ended: ValueError: boom"
     assert isinstance(failure.__cause__, ValueError)
     assert tasks.names == ()
 
 
-async def test_stop_cancels_all_and_waits_the_youngest_first() -> None:
+async def test_stop_cancels_and_awaits_tasks_newest_first() -> None:
     ended: list[str] = []
     tasks = Tasks(lambda failure: pytest.fail(failure.detail))
 
@@ -49,11 +49,11 @@ async def test_no_task_starts_while_the_node_stops() -> None:
     async def late() -> None:
         return
 
-    with pytest.raises(TaskFailed, match=r"room\.late started while the node stops"):
-        tasks.start("room.late", late())
+    with pytest.raises(TaskFailed, match=r"component\.late started while the node stops"):
+        tasks.start("component.late", late())
 
 
-async def test_a_task_that_ends_by_itself_is_forgotten() -> None:
+async def test_finished_task_is_removed() -> None:
     tasks = Tasks(lambda failure: pytest.fail(failure.detail))
 
     async def short() -> None:

@@ -1,4 +1,4 @@
-"""Node time against a wall clock that does what it likes."""
+"""Node time under wall clock drift, steps and restarts."""
 
 from dataclasses import dataclass
 
@@ -18,7 +18,7 @@ NOW = 1_800_000_000 * SECOND
 
 @dataclass
 class Machine:
-    """A node whose clocks are moved by hand; ``begin`` is a start of its process."""
+    """A node with manual clocks. ``begin`` simulates a process start."""
 
     wall: int = NOW
     monotonic: int = 5 * SECOND
@@ -29,11 +29,11 @@ class Machine:
         return self.keeper.begin(newest, self.monotonic, self.wall)
 
     def run(self, seconds: int) -> int | None:
-        """Looks every second; gives the first time to jump to, if there is one."""
+        """Tick once per second and return the first jump target, if any."""
         for _ in range(seconds):
             self.wall += SECOND
             self.monotonic += SECOND
-            jump = self.keeper.look(self.monotonic, self.wall)
+            jump = self.keeper.tick(self.monotonic, self.wall)
             if jump is not None:
                 return jump
         return None
@@ -43,7 +43,7 @@ class Machine:
         return self.time.at(self.monotonic)
 
 
-def test_small_differences_are_made_up_for_slowly() -> None:
+def test_small_offset_is_slewed() -> None:
     machine = Machine()
     machine.begin()
     machine.wall += SECOND
@@ -69,17 +69,17 @@ def test_a_step_is_reported_and_not_followed_until_the_clock_is_back(step_s: int
     assert not machine.keeper.is_suspect
 
 
-def test_a_clock_that_strobes_stays_suspect() -> None:
+def test_flapping_clock_stays_suspect() -> None:
     machine = Machine()
     machine.begin()
     for number in range(60):
         machine.wall = NOW + (number + (0, 600, 0, -600)[number % 4]) * SECOND
         machine.monotonic += SECOND
-        assert machine.keeper.look(machine.monotonic, machine.wall) is None
+        assert machine.keeper.tick(machine.monotonic, machine.wall) is None
         assert machine.keeper.is_suspect == (number > 0)
 
 
-def test_an_accepted_clock_that_is_ahead_counts_at_once() -> None:
+def test_accepted_clock_that_is_ahead_applies_immediately() -> None:
     machine = Machine()
     machine.begin()
     machine.wall += 5 * YEAR
@@ -92,7 +92,7 @@ def test_an_accepted_clock_that_is_ahead_counts_at_once() -> None:
     assert not machine.keeper.is_suspect
 
 
-def test_an_accepted_clock_that_is_behind_is_met_at_half_the_pace() -> None:
+def test_accepted_clock_that_is_behind_halves_the_speed() -> None:
     machine = Machine()
     machine.begin()
     machine.wall -= 1_000 * SECOND
@@ -117,9 +117,7 @@ def test_a_second_step_back_is_not_accepted_with_the_first() -> None:
 
 
 @pytest.mark.parametrize(("down", "node"), [(0, 0), (DAY, DAY), (-60 * SECOND, 0)])
-def test_a_start_believes_a_wall_clock_that_an_honest_downtime_explains(
-    down: int, node: int
-) -> None:
+def test_startup_trusts_a_plausible_wall_clock(down: int, node: int) -> None:
     machine = Machine(wall=NOW + down)
     assert machine.begin(NOW) == NOW + node
     machine.run(1)
@@ -127,7 +125,7 @@ def test_a_start_believes_a_wall_clock_that_an_honest_downtime_explains(
 
 
 @pytest.mark.parametrize("down_s", [-CLOCK_STEP_S_MAX, DOWNTIME_S_MAX + 1])
-def test_a_start_with_another_wall_clock_goes_on_from_the_log(down_s: int) -> None:
+def test_startup_with_an_implausible_wall_clock_resumes_from_the_log(down_s: int) -> None:
     machine = Machine(wall=NOW + down_s * SECOND)
     assert machine.begin(NOW) == NOW
     assert machine.run(10) is None
@@ -135,8 +133,8 @@ def test_a_start_with_another_wall_clock_goes_on_from_the_log(down_s: int) -> No
     assert machine.node == NOW + 10 * SECOND
 
 
-def test_the_first_clock_to_believe_after_such_a_start_is_taken_over() -> None:
-    """A machine without a battery begins in 1970 and asks the network for the time later."""
+def test_first_plausible_wall_clock_after_startup_is_adopted() -> None:
+    """A machine without a clock battery boots in 1970 and synchronizes later."""
     machine = Machine(wall=0)
     machine.begin(NOW)
     machine.run(30)
@@ -160,19 +158,19 @@ MOVES = st.lists(
 
 
 @given(moves=MOVES)
-def test_node_time_never_goes_back_and_removal_counts_no_time_that_did_not_run(
+def test_node_time_is_monotonic_and_retention_excludes_downtime(
     moves: list[tuple[str, int, int]],
 ) -> None:
-    """Whatever the wall clock does: between two moments node time without lapses passes no faster than time itself."""
+    """Excluding downtime, node time never outruns real time by more than the slew rate."""
     machine = Machine()
     newest = machine.begin()
-    lapsed, ran = 0, 0
-    seen = [(newest, lapsed, ran)]
+    downtime, ran = 0, 0
+    seen = [(newest, downtime, ran)]
 
     def jump(to: int | None) -> None:
-        nonlocal lapsed
+        nonlocal downtime
         if to is not None:
-            lapsed += to - machine.node
+            downtime += to - machine.node
             machine.keeper.jump(machine.monotonic, to)
 
     for kind, length_s, step_s in moves:
@@ -180,20 +178,20 @@ def test_node_time_never_goes_back_and_removal_counts_no_time_that_did_not_run(
             machine.monotonic += length_s * SECOND
             machine.wall += length_s * SECOND
             ran += length_s * SECOND
-            jump(machine.keeper.look(machine.monotonic, machine.wall))
+            jump(machine.keeper.tick(machine.monotonic, machine.wall))
         elif kind == "step":
             machine.wall = max(0, machine.wall + step_s * SECOND)
-            jump(machine.keeper.look(machine.monotonic, machine.wall))
+            jump(machine.keeper.tick(machine.monotonic, machine.wall))
         elif kind == "accept":
             jump(machine.keeper.accept(machine.monotonic, machine.wall))
         else:
             newest = machine.node
-            # After a boot it begins anywhere.
+            # The monotonic clock has an arbitrary origin after a reboot.
             machine.monotonic = length_s * SECOND
             machine.wall = max(0, machine.wall + abs(step_s) * SECOND)
-            lapsed += machine.begin(newest) - newest
+            downtime += machine.begin(newest) - newest
         assert machine.node >= seen[-1][0]
-        seen.append((machine.node, lapsed, ran))
-    for node, lapsed_then, ran_then in seen[:-1]:
-        counted = machine.node - node - (lapsed - lapsed_then)
+        seen.append((machine.node, downtime, ran))
+    for node, downtime_then, ran_then in seen[:-1]:
+        counted = machine.node - node - (downtime - downtime_then)
         assert counted <= (ran - ran_then) * 2_001 // 2_000 + 1

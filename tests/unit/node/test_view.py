@@ -1,4 +1,4 @@
-"""The node as its answers show it."""
+"""The node state exposed to request handlers."""
 
 import asyncio
 import logging
@@ -11,7 +11,7 @@ import pytest
 
 from sprawl.clock import ManualClock
 from sprawl.node.directory import Directory, open_directory
-from sprawl.node.ports import take_ports
+from sprawl.node.ports import bind_ports
 from sprawl.node.rooms import build_rooms
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
@@ -28,7 +28,7 @@ def _opened(folder: Path, clock: ManualClock) -> Iterator[tuple[LiveView, Direct
     settings = load(
         parse_flags([*flags, "-httpAddr=127.0.0.1", "-storageType=memory"]), {}
     ).settings
-    ports = take_ports(settings)
+    ports = bind_ports(settings)
     directory = open_directory(str(folder), bind, "ab12cd34-5", "0.1.0", lambda: "x")
     try:
         yield LiveView(settings, directory, ports, clock, "0.1.0"), directory
@@ -37,7 +37,7 @@ def _opened(folder: Path, clock: ManualClock) -> Iterator[tuple[LiveView, Direct
         directory.release()
 
 
-async def test_the_node_has_one_clock_that_a_step_of_the_wall_clock_does_not_move(
+async def test_wall_clock_step_does_not_move_node_time(
     tmp_path: Path,
 ) -> None:
     clock = ManualClock(5 * SECOND_NS)
@@ -50,13 +50,15 @@ async def test_the_node_has_one_clock_that_a_step_of_the_wall_clock_does_not_mov
         assert 5 * SECOND_NS < first <= view.now_ns() < first + 60 * SECOND_NS
 
 
-def test_a_leader_says_so_once_a_term(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_leadership_is_logged_once_per_term(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.INFO, "sprawl.node")
     with _opened(tmp_path, ManualClock(0)) as (view, _):
-        view.tell_leader()
-        # Another node has come: the agreement begins with the same term.
+        view.log_leadership()
+        # When a peer joins, the Raft group starts in the same term.
         alone = view.cluster
         for leader_id, term in ((view.node_id, 1), (None, 1), (view.node_id, 1), (view.node_id, 3)):
             view.show_cluster(replace(alone, leader_id=leader_id, term=term))
-    told = [line for line in caplog.messages if "Became leader" in line]
-    assert told == [f"[Node ab12cd34] Became leader for term {term}" for term in (1, 3)]
+    logged = [line for line in caplog.messages if "Became leader" in line]
+    assert logged == [f"[Node ab12cd34] Became leader for term {term}" for term in (1, 3)]

@@ -1,4 +1,4 @@
-"""Rooms that need no compiled code: an engine that counts, servers that answer `/status`."""
+"""Fake node components that need no compiled extensions."""
 
 import asyncio
 import json
@@ -10,26 +10,26 @@ from sprawl.cluster.balance import Plan
 from sprawl.cluster.load import Load
 from sprawl.errors import StartError
 from sprawl.node.directory import Directory
-from sprawl.node.heap import HELD
+from sprawl.node.heap import BUFFER_GAUGES
 from sprawl.node.rooms import Rooms
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Settings
 
 
-class TwinEngine:
-    """Has received nothing."""
+class FakeEngine:
+    """An engine whose statistics are all zero."""
 
     def stats(self) -> Stats:
         return {
             "counters": {"messages_received": 0},
-            "gauges": dict.fromkeys(HELD, 0),
+            "gauges": dict.fromkeys(BUFFER_GAUGES, 0),
             "histograms": {},
         }
 
 
-class TwinServer:
-    """Answers every request with the node's status and closes."""
+class FakeServer:
+    """Responds to every request with the node's status, then closes the connection."""
 
     def __init__(self, view: LiveView, events: list[str]) -> None:
         self._view = view
@@ -42,7 +42,7 @@ class TwinServer:
     ) -> None:
         self._events.append("edge start")
         for listening in (*http_sockets, *health_sockets):
-            self._servers.append(await asyncio.start_server(self._answer, sock=listening))
+            self._servers.append(await asyncio.start_server(self._respond, sock=listening))
 
     async def stop(self, timeout_s: float) -> None:
         self._events.append(f"edge stop {timeout_s:g}")
@@ -50,10 +50,10 @@ class TwinServer:
             server.close()
         await asyncio.sleep(self.drain_s)
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         view = self._view
-        members = {
+        fields = {
             "address": view.address,
             "http_port": view.http_port,
             "node_id": view.node_id,
@@ -61,38 +61,38 @@ class TwinServer:
             "health_port": view.health_port,
             "state": view.state,
         }
-        body = json.dumps(members).encode() + b"\n"
+        body = json.dumps(fields).encode() + b"\n"
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(body) + body)
         await writer.drain()
         writer.close()
 
 
-class TwinCloud:
-    """A cloud tier whose first contact ends when a test says so, by ``refusal`` if there is one."""
+class FakeCloud:
+    """A cloud tier whose ``open`` waits for ``may_open``, then raises ``open_error`` if set."""
 
     def __init__(self, events: list[str]) -> None:
         self._events = events
-        self.is_asked = asyncio.Event()
-        self.may_answer = asyncio.Event()
-        self.is_moving = asyncio.Event()
-        self.refusal: StartError | None = None
+        self.is_opening = asyncio.Event()
+        self.may_open = asyncio.Event()
+        self.is_running = asyncio.Event()
+        self.open_error: StartError | None = None
 
     async def open(self) -> None:
-        self.is_asked.set()
-        await self.may_answer.wait()
-        if self.refusal is not None:
-            raise self.refusal
+        self.is_opening.set()
+        await self.may_open.wait()
+        if self.open_error is not None:
+            raise self.open_error
 
     async def run(self) -> None:
-        self.is_moving.set()
+        self.is_running.set()
         await asyncio.Event().wait()
 
     async def stop(self) -> None:
         self._events.append("cloud stop")
 
 
-class TwinCluster:
-    """Says when it was started."""
+class FakeCluster:
+    """A cluster service that records lifecycle calls."""
 
     def __init__(self, events: list[str]) -> None:
         self._events = events
@@ -136,5 +136,5 @@ class TwinCluster:
 
 
 def twin_rooms(_settings: Settings, view: LiveView, _tasks: Tasks, _directory: Directory) -> Rooms:
-    """Rooms that nobody watches."""
-    return Rooms(TwinEngine(), TwinServer(view, []))
+    """Build fake components whose events are discarded."""
+    return Rooms(FakeEngine(), FakeServer(view, []))

@@ -1,4 +1,4 @@
-"""The command `sprawl` with twin rooms, for tests of everything around the rooms."""
+"""The `sprawl` command with fake components."""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What nodes answered, as a command needs it; BadAnswer for anything else."""
+"""Validate node responses and collect them from several nodes."""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
@@ -9,34 +9,35 @@ from sprawl.cli.ctl import exits
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, SprawlError
 
-_Answer = TypeVar("_Answer")
+_Response = TypeVar("_Response")
 
 
-def read(answer: object, kind: type[_Answer]) -> _Answer:
-    """The answer as ``kind``."""
+def read(response: object, kind: type[_Response]) -> _Response:
+    """Convert a response to ``kind``. Raise BadAnswer if it does not match."""
     try:
-        return msgspec.convert(answer, kind)
+        return msgspec.convert(response, kind)
     except msgspec.ValidationError as error:
-        raise BadAnswer(f"the node answered something else than was asked: {error}") from error
+        raise BadAnswer(f"unexpected response from the node: {error}") from error
 
 
-def listed(answer: object, name: str, node: str = "the node") -> list[dict[str, object]]:
-    """The rows that an answer of ``node`` has under a name."""
-    found = answer.get(name) if isinstance(answer, dict) else None
+def list_field(response: object, name: str, node: str = "the node") -> list[dict[str, object]]:
+    """Return the list in the response field ``name``. Raise BadAnswer if there is none."""
+    found = response.get(name) if isinstance(response, dict) else None
     if not isinstance(found, list):
-        raise BadAnswer(f"{node} answered no {name}")
+        raise BadAnswer(f"the response from {node} has no {name} list")
     return found
 
 
-async def of_each(
+async def query_nodes(
     nodes: Sequence[str],
     path: str,
     rows_of: Callable[[str, object], list[dict[str, object]]],
     failed: dict[str, object],
 ) -> tuple[list[dict[str, object]], int]:
-    """The rows of all nodes, and the exit status; one that does not answer has the row ``failed`` with the reason.
+    """GET ``path`` from every node and return the combined rows and an exit status.
 
-    A single one raises its error instead.
+    A failed node contributes the row ``failed`` plus the error detail. If only one node is given,
+    its error is raised instead.
     """
     if len(nodes) == 1:
         async with Client(nodes[0]) as client:
