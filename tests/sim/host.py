@@ -29,7 +29,7 @@ from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import DEFECT, Outcome
 from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
-from sprawl.cluster.replication.connectivity import decode_apart, encode_apart
+from sprawl.cluster.replication.connectivity import decode_link_report, encode_link_report
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.limits import REPLICA_RUNS_BYTES
 from tests.sim.cloud import Cloud
@@ -270,7 +270,9 @@ class Host(ReplicaNode):
         if self.state.table is not None:
             members = self.world.nodes[self.name].swim.members()
             dead = {member.node_id for member in members if member.state in ("dead", "left")}
-            link_reports = {m.node_id: decode_apart(m.meta) for m in members if m.state == "alive"}
+            link_reports = {
+                m.node_id: decode_link_report(m.meta) for m in members if m.state == "alive"
+            }
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
             if self.delivery is not None:
                 self.delivery.learn(self.state.table)
@@ -356,7 +358,7 @@ class Host(ReplicaNode):
 
     def report_unreachable(self, node_ids: frozenset[str]) -> None:
         self.world.gossip_meta(
-            self.name, encode_apart(node_ids, self.state.voters, self.state.holders)
+            self.name, encode_link_report(node_ids, self.state.voters, self.state.holders)
         )
 
     def route(self, table: FewSlots) -> None:

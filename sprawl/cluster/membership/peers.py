@@ -10,7 +10,7 @@ from sprawl.cluster.control.commands import Member
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.replication.connectivity import decode_apart
+from sprawl.cluster.replication.connectivity import decode_link_report
 from sprawl.cluster.view import Liveness, MemberView
 from sprawl.model import short_id
 
@@ -103,7 +103,9 @@ class Peers:
     def connectivity_reports(self) -> dict[str, frozenset[str] | None]:
         """Map each live node to the peers it reports having no link to; None without a report."""
         return {
-            m.node_id: decode_apart(m.meta) for m in self._gossip_members() if m.state == "alive"
+            m.node_id: decode_link_report(m.meta)
+            for m in self._gossip_members()
+            if m.state == "alive"
         }
 
     def address(self, member: Member) -> Address:

@@ -11,7 +11,7 @@ from sprawl.cluster.membership.interfaces import Routing
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import is_isolated, unroutable_nodes
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.cluster.replication.connectivity import encode_apart, relays
+from sprawl.cluster.replication.connectivity import encode_link_report, relays
 
 
 class Router:
@@ -75,7 +75,7 @@ class Router:
         self._partitioned = node_ids
         if (gossip := self._peers.gossip) is not None:
             state = self._raft.state
-            gossip.set_meta(encode_apart(node_ids, state.voters, state.holders))
+            gossip.set_meta(encode_link_report(node_ids, state.voters, state.holders))
         self.update_relays()
 
     def update_relays(self) -> None:

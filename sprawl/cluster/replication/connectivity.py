@@ -24,7 +24,7 @@ class _LinkReport(msgspec.Struct, frozen=True, array_like=True):
 _decoder: Final = msgspec.msgpack.Decoder(_LinkReport)
 
 
-def encode_apart(
+def encode_link_report(
     unreachable: Collection[str], voters: Collection[str] = (), storage_nodes: Collection[str] = ()
 ) -> bytes:
     """Encode as many unreachable peers as fit in gossip metadata: voters, then storage nodes."""
@@ -37,7 +37,7 @@ def encode_apart(
 
 
 @lru_cache(MEMBERS_COUNT_MAX)
-def decode_apart(encoded: bytes) -> frozenset[str] | None:
+def decode_link_report(encoded: bytes) -> frozenset[str] | None:
     """Return the peers that a node cannot reach, or None if its report is absent or malformed."""
     try:
         return frozenset(_decoder.decode(encoded).unreachable)

@@ -1,6 +1,11 @@
 """Detection of partial partitions, and the choice of leaders and relays."""
 
-from sprawl.cluster.replication.connectivity import LinkMonitor, decode_apart, encode_apart, relays
+from sprawl.cluster.replication.connectivity import (
+    LinkMonitor,
+    decode_link_report,
+    encode_link_report,
+    relays,
+)
 from sprawl.limits import GOSSIP_META_BYTES_MAX, REPLICA_APART_TICKS, REPLICA_LOST_TICKS
 
 ALL = frozenset("abcd")
@@ -54,19 +59,19 @@ def test_relay_is_a_peer_connected_to_both_nodes() -> None:
 
 def test_report_is_truncated_keeping_voters_and_storage_nodes() -> None:
     for few in (set[str](), {"a", "b"}):
-        assert decode_apart(encode_apart(few)) == few
+        assert decode_link_report(encode_link_report(few)) == few
     many = {f"node-{number:>03}" + 50 * "x" for number in range(100)}
     *_, storage_node, last = sorted(many)
-    encoded = encode_apart(many, {last}, {storage_node})
+    encoded = encode_link_report(many, {last}, {storage_node})
     assert len(encoded) <= GOSSIP_META_BYTES_MAX
-    found = decode_apart(encoded)
+    found = decode_link_report(encoded)
     assert found is not None
     assert {last, storage_node} < found < many
     assert len(found) > 5
 
 
 def test_extra_report_fields_are_ignored_and_garbage_decodes_to_none() -> None:
-    assert decode_apart(b"\x92\x91\xa1a\x07") == {"a"}
+    assert decode_link_report(b"\x92\x91\xa1a\x07") == {"a"}
     for encoded in (
         b"",
         b"\x90",
@@ -76,7 +81,7 @@ def test_extra_report_fields_are_ignored_and_garbage_decodes_to_none() -> None:
         b"\x91" * 400,
         b"\x91\x91\xa1\xff",
     ):
-        assert decode_apart(encoded) is None
+        assert decode_link_report(encoded) is None
 
 
 def test_peer_suspected_before_disconnecting_becomes_unreachable() -> None:
