@@ -75,7 +75,7 @@ def restore_backup(
     ) as directory:
         identity, staging, history = directory.identity, path / STAGING_NAME, new_history()
         try:
-            directory.sign_start(with_log=True)
+            directory.record_start(with_log=True)
             if fault := next(archive.find_faults(backup, manifest, progress), None):
                 raise ObjectDamaged(f"backup {backup} is corrupt: {fault}")
             progress.start("Restoring the log", manifest.files[LOG_FILE].size_bytes)
@@ -91,7 +91,7 @@ def restore_backup(
         (staging / FOLDER_NAME).rename(path / FOLDER_NAME)
         shutil.rmtree(staging)
         sync_folder(path)
-        directory.sign_clean()
+        directory.record_clean_stop()
     return identity
 
 

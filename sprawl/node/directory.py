@@ -1,13 +1,11 @@
-"""The data directory: which one it is, whose it is, and that only one process has it.
+"""Select, lock and identify a node's data directory.
 
-In: the path of the settings, the cluster port, the id asked for. Out: a ``Directory`` that holds
-its lock until it is released. Invariants: one process per directory; ``node.json`` is replaced
-whole and synced, and not before a start has found all it needs; a directory that cannot be read is refused, never started empty. Raises
-``StartError``. Source: docs/design/node.md.
+Only one process may use a directory. An unreadable directory raises StartError and is never treated
+as empty. ``node.json`` is replaced atomically, and only after the startup checks pass.
 
-Layout: ``LOCK`` (locked by flock, holds the pid for people), ``node.json`` (format 2),
-``log/`` (the disk tier's, docs/design/disk.md),
-``old.N/`` (what was here when the cluster knew a later start, docs/design/cluster.md).
+The directory contains ``LOCK`` (held with flock; the pid in it is informational), ``node.json``
+(format 2), ``log/`` (the disk tier) and
+``old.N/`` (stale data archived before a resync).
 """
 
 import contextlib
@@ -43,19 +41,20 @@ LOCK_NAME: Final = "LOCK"
 NODE_NAME: Final = "node.json"
 _FRESH_NAME: Final = "node.json.new"
 _CLUSTER_ID: Final = re.compile(r"(?:[0-9a-f]{32})?", re.ASCII)
-# What may lie in a directory that counts as empty: our own beginnings, and a volume's own folder.
+# Entries allowed in an empty directory: leftovers of an interrupted first start, and lost+found.
 _NEUTRAL_NAMES: Final = frozenset({LOCK_NAME, _FRESH_NAME, "lost+found"})
-# Starts that asked a cluster to take them in, and have no answer; with more nothing is known of them.
-_TOLD_STARTS_MAX: Final = 16
-# All that a start takes for the node's log, or for its part in the agreement.
-_OLD_NAMES: Final = (FOLDER_NAME, "copied", "log.damaged", "memory", "raft")
+# Maximum boots announced to a cluster without confirmation. Beyond this, tracking is dropped.
+_ANNOUNCED_BOOTS_MAX: Final = 16
+# The entries that hold log or Raft state, which a resync archives.
+_ARCHIVED_NAMES: Final = (FOLDER_NAME, "copied", "log.damaged", "memory", "raft")
 
 
 @dataclass(frozen=True, slots=True)
 class Resync:
-    """The cluster knows this node by ``start``, which was with another disk: ``seeds`` are to take it in anew.
+    """A pending rejoin, needed because this directory is a stale copy.
 
-    ``aside`` numbers the folder to which what is here has yet to go; 0 once it has.
+    The cluster knows the node by boot ``start``, which used another disk. The node rejoins through
+    ``seeds``. ``aside`` is the N of the ``old.N`` archive still to be created, or 0 once it exists.
     """
 
     start: int
@@ -65,12 +64,14 @@ class Resync:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What ``node.json`` holds; ``boot_counter`` numbers the starts, from ``first_start`` on.
+    """The contents of ``node.json``. Field names are stored and must not change.
 
-    ``clean`` is false while a node runs and true after an orderly stop. ``log_start`` is the last
-    start that had the log under ``log/``, 0 when none was made: one that is gone or older is missed.
-    ``cluster_id`` is made once; a bucket holds each cluster's objects under its own. ``told_starts`` are those of which a cluster may
-    know; none where an older version did not note them. ``resync`` is written only while there is one.
+    ``boot_counter`` numbers the boots, beginning at ``first_start``. ``clean`` is true only after a
+    graceful shutdown. ``log_start`` is the last boot that used ``log/``, or 0; it detects a missing
+    or stale log. ``cluster_id`` is generated once and prefixes the cluster's objects in a bucket.
+
+    ``told_starts`` lists the boots that may have been announced to a cluster, and is empty if they
+    were not tracked. ``resync`` is stored only while one is pending.
     """
 
     format: int
@@ -86,10 +87,11 @@ class Identity:
 
 
 class Directory(Struct):
-    """A locked data directory; release it, or use it as a context manager.
+    """A locked data directory. Call ``release`` or use it as a context manager.
 
-    ``identity`` is what ``node.json`` says once this start is signed. ``was_clean`` tells how the
-    start before this one ended; true at the first start.
+    ``identity`` matches ``node.json`` once ``record_start`` has run. ``was_clean`` is true if the
+    previous run shut down gracefully or there was none. Methods that update ``node.json`` fsync it
+    before returning and raise StartError on failure.
     """
 
     path: Path
@@ -98,71 +100,71 @@ class Directory(Struct):
     warnings: tuple[str, ...]
     _lock: int
 
-    def sign_start(self, *, with_log: bool) -> None:
-        """Notes this start, and that it has the log; synced on return. Raises StartError."""
+    def record_start(self, *, with_log: bool) -> None:
+        """Record this boot and whether it uses the log."""
         number = self.identity.boot_counter
         log_start = number if with_log else self.identity.log_start
-        self._sign(replace(self.identity, log_start=log_start))
+        self._save(replace(self.identity, log_start=log_start))
 
-    def may_have_told(self, start: int) -> bool:
-        """Whether this directory was there when a cluster was told of that start: it is an older copy otherwise."""
-        told = self.identity.told_starts
-        return not told or start in told
+    def may_have_announced(self, start: int) -> bool:
+        """Return whether this directory may have announced boot ``start``; if not, it is stale."""
+        announced = self.identity.told_starts
+        return not announced or start in announced
 
     @property
-    def told_start(self) -> int:
-        """The newest start of which a cluster may know; this one where none is noted."""
+    def last_announced_boot(self) -> int:
+        """The latest boot that may have been announced, or the current one if none is tracked."""
         return (self.identity.told_starts or (self.identity.boot_counter,))[-1]
 
-    def tell_start(self, known: int | None = None) -> None:
-        """Notes that others are told of this start, before they are; synced on return. Raises StartError.
+    def record_announcement(self, known: int | None = None) -> None:
+        """Record that this boot is about to be announced to the cluster.
 
-        ``known`` is the one that they know for certain: those before it do not count any more.
+        ``known`` is a boot that the cluster has confirmed. Earlier boots are forgotten.
         """
-        told, number = self.identity.told_starts, self.identity.boot_counter
+        announced, number = self.identity.told_starts, self.identity.boot_counter
         if known is not None:
-            told = (known, number)
-        elif told:
-            told = tuple(dict.fromkeys((*told, number)))
-        if len(told) > _TOLD_STARTS_MAX:
-            told = ()
-        if told != self.identity.told_starts:
-            self._sign(replace(self.identity, told_starts=told))
+            announced = (known, number)
+        elif announced:
+            announced = tuple(dict.fromkeys((*announced, number)))
+        if len(announced) > _ANNOUNCED_BOOTS_MAX:
+            announced = ()
+        if announced != self.identity.told_starts:
+            self._save(replace(self.identity, told_starts=announced))
 
     def has_missed(self, start: int) -> bool:
-        """Whether that start was with another disk, and later than the last one that is known for certain."""
-        return not self.may_have_told(start) and start > self.identity.told_starts[0]
+        """Return whether boot ``start`` used another disk after the last confirmed boot."""
+        return not self.may_have_announced(start) and start > self.identity.told_starts[0]
 
     @property
     def replaces(self) -> int:
-        """The start that the cluster has to remove, since this directory took the place of an old one; else 0."""
+        """The boot that the cluster must remove for a pending resync, or 0."""
         return self.identity.resync.start if self.identity.resync else 0
 
     def seeds(self, given: Sequence[str]) -> tuple[str, ...]:
-        """Those that are given, and those that are to take this node in anew."""
+        """Return the seeds of a pending resync, followed by the configured seeds."""
         if self.identity.resync is None:
             return tuple(given)
         return tuple(dict.fromkeys((*self.identity.resync.seeds, *given)))[:GOSSIP_SEEDS_MAX]
 
-    def note_old(self, start: int, seeds: Sequence[str]) -> Path:
-        """Has the next start set all aside, and ask ``seeds`` to be taken in for ``start``; gives where it will lie.
+    def schedule_resync(self, start: int, seeds: Sequence[str]) -> Path:
+        """Schedule a resync and return the path where the stale data will be archived.
 
-        Synced on return. Raises StartError.
+        The next boot archives the data and rejoins through ``seeds``, replacing boot ``start``.
         """
-        number = next(n for n in itertools.count(1) if not _aside(self.path, n).exists())
-        self._sign(replace(self.identity, resync=Resync(start, tuple(seeds), number)))
-        return _aside(self.path, number)
+        number = next(n for n in itertools.count(1) if not _archive_path(self.path, n).exists())
+        self._save(replace(self.identity, resync=Resync(start, tuple(seeds), number)))
+        return _archive_path(self.path, number)
 
-    def note_taken_in(self) -> None:
-        """Notes that nothing is to be replaced any more; synced on return. Raises StartError."""
+    def finish_resync(self) -> None:
+        """Clear the pending resync after the node has rejoined."""
         if self.identity.resync is not None:
-            self._sign(replace(self.identity, resync=None))
+            self._save(replace(self.identity, resync=None))
 
-    def sign_clean(self) -> None:
-        """Notes an orderly end, as its last act; synced on return. Raises StartError."""
-        self._sign(replace(self.identity, clean=True))
+    def record_clean_stop(self) -> None:
+        """Record a graceful shutdown. This must be the last write."""
+        self._save(replace(self.identity, clean=True))
 
-    def _sign(self, identity: Identity) -> None:
+    def _save(self, identity: Identity) -> None:
         assert self._lock >= 0, "the directory was released"
         try:
             _write_identity(self.path, identity)
@@ -171,7 +173,7 @@ class Directory(Struct):
         self.identity = identity
 
     def release(self) -> None:
-        """Gives the lock back; twice does nothing."""
+        """Release the lock. Idempotent."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
@@ -191,30 +193,33 @@ class Directory(Struct):
 def open_directory(
     path: str, bind_port: int, node_id: str, version: str, make_id: Callable[[], str]
 ) -> Directory:
-    """Chooses, creates, locks and signs the directory.
+    """Select, create and lock the data directory.
 
-    ``node_id`` is the id asked for, or empty. On return a first ``node.json`` is written and synced;
-    one that was there is replaced by ``sign_start``. Raises StartError: ``directory_locked`` with the holder's pid, or
-    ``directory_unreadable`` with what and why.
+    ``node_id`` is the requested id, or empty. A new directory gets its ``node.json`` at once; an
+    existing file is updated later by ``record_start``. Raises StartError with the code
+    ``directory_locked``, ``directory_unreadable`` or ``cannot_join``.
     """
     base = Path(path)
     try:
-        with _Turn(base):
+        with _SelectionLock(base):
             chosen, warnings = _choose(base, bind_port)
             chosen.mkdir(parents=True, exist_ok=True)
-            # Looked at before the lock file is made: what is not ours stays as it is.
-            _read_ours(chosen)
+            # Validate before creating the lock file, so that a foreign directory is not modified.
+            _validate_directory(chosen)
             lock = _lock(chosen)
             try:
-                found = _read_ours(chosen)
+                found = _validate_directory(chosen)
                 identity = _next_identity(found, bind_port, node_id, version, make_id)
                 if found is not None and found.node_id != identity.node_id:
-                    _refuse_another_member(chosen, found.node_id)
+                    _reject_id_change(chosen, found.node_id)
                 warnings += _differences(chosen, found, identity)
                 if found is not None and found.resync is not None and found.resync.aside:
-                    aside = _aside(chosen, found.resync.aside)
-                    _set_aside(chosen, aside, found)
-                    warnings.append(f"the old log and journal are in {aside}; nothing removes them")
+                    aside = _archive_path(chosen, found.resync.aside)
+                    _archive_data(chosen, aside, found)
+                    warnings.append(
+                        f"the old log and journal are in {aside}; they are not deleted "
+                        "automatically"
+                    )
                     identity, found = _successor(identity, found.resync), None
                 if found is None:
                     _write_identity(chosen, identity)
@@ -228,23 +233,23 @@ def open_directory(
 
 
 @contextlib.contextmanager
-def looked_at(path: str, bind_port: int) -> Iterator[tuple[Path, str]]:
-    """The directory that ``open_directory`` would choose, and the id of its cluster, empty when new.
+def inspect_directory(path: str, bind_port: int) -> Iterator[tuple[Path, str]]:
+    """Yield the path that ``open_directory`` would select, and its cluster id (empty if new).
 
-    Nothing is changed, and no node starts there until the block ends. Raises what
-    ``open_directory`` would.
+    Changes nothing, and prevents a node from starting there until the block exits. Raises the same
+    errors as ``open_directory``.
     """
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         try:
             chosen, found = Path(path), None
             if chosen.exists():
-                with _Turn(chosen):
+                with _SelectionLock(chosen):
                     chosen = _choose(chosen, bind_port)[0]
-                    found = _read_ours(chosen) if chosen.exists() else None
+                    found = _validate_directory(chosen) if chosen.exists() else None
                     if found is not None and (chosen / LOCK_NAME).exists():
                         handle = os.open(chosen / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC)
-                        held.callback(os.close, handle)
-                        _take(handle, chosen, fcntl.LOCK_SH)
+                        stack.callback(os.close, handle)
+                        _flock(handle, chosen, fcntl.LOCK_SH)
             require_writable(chosen)
         except OSError as error:
             raise _unusable(path, error) from error
@@ -261,9 +266,9 @@ def new_directory(
     *,
     cluster_id: str,
 ) -> Directory:
-    """Locks an empty or absent directory that is to be filled before its first start; signs nothing.
+    """Lock an empty or new directory to restore data into, without writing ``node.json``.
 
-    It is one of the cluster ``cluster_id``. Raises StartError for one that holds anything.
+    Raises StartError if the directory is not empty.
     """
     chosen = Path(path)
     try:
@@ -277,8 +282,8 @@ def new_directory(
         raise _unreadable(chosen, error.strerror or str(error)) from error
 
 
-class _Turn:
-    """The base directory's own lock: two nodes given the same fresh path choose one by one."""
+class _SelectionLock:
+    """Serializes directory selection among nodes that were given the same base path."""
 
     def __init__(self, base: Path) -> None:
         base.mkdir(parents=True, exist_ok=True)
@@ -294,17 +299,21 @@ class _Turn:
 
 
 def _choose(base: Path, bind_port: int) -> tuple[Path, list[str]]:
-    """The directory by rules 1 to 3, and a warning when it is not the one that was named."""
+    """Return the directory to use and any warnings.
+
+    Prefer an existing ``base/<bind_port>``, then ``base`` if it is empty or belongs to this port.
+    Otherwise use a new ``base/<bind_port>`` and warn.
+    """
     own = base / str(bind_port)
     if own.exists():
         return own, []
-    _refuse_rocksdb(base)
+    _reject_rocksdb(base)
     found = _read_identity(base)
     if found is None:
-        _refuse_lone_log(base)
+        _reject_orphaned_log(base)
         if _is_empty(base):
             return base, []
-        _refuse_foreign(base)
+        _reject_foreign(base)
     if found is not None and found.bind_port == bind_port:
         return base, []
     whose = (
@@ -319,50 +328,50 @@ def _is_empty(path: Path) -> bool:
     return all(entry.name in _NEUTRAL_NAMES for entry in path.iterdir())
 
 
-def _refuse_foreign(base: Path) -> None:
-    """Refuses a path that holds something and no node's directory: it was hardly meant."""
+def _reject_foreign(base: Path) -> None:
+    """Reject a non-empty path that has no node directories, since it is probably a mistake."""
     entries = sorted(base.iterdir())
-    if any(_is_nodes(entry) for entry in entries):
+    if any(_is_node_directory(entry) for entry in entries):
         return
     first, *others = [entry.name for entry in entries if entry.name not in _NEUTRAL_NAMES]
     more = f" and {len(others)} more" if others else ""
     raise _unreadable(
         base,
-        f"it holds {first}{more} and nothing of a node; "
-        "name an empty or a new directory with -diskStoragePath",
+        f"it holds {first}{more} and no node data; name an empty or a new directory with "
+        "-diskStoragePath",
     )
 
 
-def _refuse_another_member(path: Path, node_id: str) -> None:
-    """Refuses to start a member of a cluster under another id: the others would miss it, and what it has."""
+def _reject_id_change(path: Path, node_id: str) -> None:
+    """Reject changing a cluster member's id, because its peers depend on it and its data."""
     if not is_alone(path):
         raise StartError(
-            f"data directory {path} is that of node {node_id}, which is in a cluster: start it with -nodeId={node_id}; "
-            "another node needs another -diskStoragePath",
+            f"data directory {path} belongs to node {node_id}, which is in a cluster: "
+            f"start it with -nodeId={node_id}; another node needs another -diskStoragePath",
             code="cannot_join",
         )
 
 
-def _is_nodes(entry: Path) -> bool:
-    """Whether it is a node's directory beside others, or was made for one."""
+def _is_node_directory(entry: Path) -> bool:
+    """Return whether ``entry`` is a per-port node directory, possibly still empty."""
     if not (entry.name.isdecimal() and entry.is_dir()):
         return False
     return (entry / NODE_NAME).exists() or _is_empty(entry)
 
 
-def _read_ours(path: Path) -> Identity | None:
-    """The identity of a directory, None of an empty one; StartError for what is not ours."""
+def _validate_directory(path: Path) -> Identity | None:
+    """Return the directory's identity, or None if empty. Raise StartError for foreign data."""
     found = _read_identity(path)
     if found is None:
-        _refuse_rocksdb(path)
-        _refuse_lone_log(path)
+        _reject_rocksdb(path)
+        _reject_orphaned_log(path)
         if not _is_empty(path):
-            why = f"it holds files but no {NODE_NAME}; a node never starts over them"
+            why = f"it holds files but no {NODE_NAME}; use an empty directory"
             raise _unreadable(path, why)
     return found
 
 
-def _refuse_rocksdb(path: Path) -> None:
+def _reject_rocksdb(path: Path) -> None:
     if is_rocksdb(path):
         raise _unreadable(
             path,
@@ -371,8 +380,8 @@ def _refuse_rocksdb(path: Path) -> None:
         )
 
 
-def _refuse_lone_log(path: Path) -> None:
-    """Refuses a log of ours without its ``node.json``: beside it, too, a start would be an empty one."""
+def _reject_orphaned_log(path: Path) -> None:
+    """Reject a log without ``node.json``: using a subdirectory would silently start empty."""
     for name in (DATA_NAME, JOURNAL_NAME):
         if (path / FOLDER_NAME / name).exists():
             raise _unreadable(
@@ -385,7 +394,7 @@ def _refuse_lone_log(path: Path) -> None:
 def _lock(path: Path) -> int:
     handle = os.open(path / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
-        _take(handle, path, fcntl.LOCK_EX)
+        _flock(handle, path, fcntl.LOCK_EX)
         os.ftruncate(handle, 0)
         os.pwrite(handle, f"{os.getpid()}\n".encode(), 0)
     except BaseException:
@@ -394,23 +403,23 @@ def _lock(path: Path) -> int:
     return handle
 
 
-def _take(handle: int, path: Path, kind: int) -> None:
-    """Locks an open ``LOCK``; StartError names who has it."""
+def _flock(handle: int, path: Path, kind: int) -> None:
+    """Lock an open ``LOCK`` file. If it is held, raise StartError with the owner's pid."""
     try:
         fcntl.flock(handle, kind | fcntl.LOCK_NB)
     except OSError as error:
         if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
             raise
-        holder = os.pread(handle, 32, 0).strip().decode("ascii", "replace")
+        owner_pid = os.pread(handle, 32, 0).strip().decode("ascii", "replace")
         raise StartError(
-            f"data directory {path} is in use by process {holder or 'unknown'}; "
+            f"data directory {path} is in use by process {owner_pid or 'unknown'}; "
             "choose another with -diskStoragePath",
             code="directory_locked",
         ) from error
 
 
 def _read_identity(path: Path) -> Identity | None:
-    """What ``node.json`` says, None when there is none; StartError when it cannot be understood."""
+    """Parse ``node.json``. Return None if it is missing and raise StartError if it is invalid."""
     file = path / NODE_NAME
     try:
         with file.open("rb") as stream:
@@ -420,44 +429,44 @@ def _read_identity(path: Path) -> Identity | None:
     if len(data) > NODE_FILE_BYTES_MAX:
         raise _unreadable(file, f"more than node_file_bytes_max {NODE_FILE_BYTES_MAX}")
     try:
-        members = json.loads(data)
+        fields = json.loads(data)
     except ValueError as error:
         raise _unreadable(file, f"not JSON: {error}") from error
-    if not isinstance(members, dict) or type(members.get("format")) is not int:
+    if not isinstance(fields, dict) or type(fields.get("format")) is not int:
         raise _unreadable(file, "no format number")
-    if members["format"] != FORMAT:
-        raise _unreadable(file, f"format {members['format']}, this version reads {FORMAT}")
-    check = members.pop("check", None)
-    if check != _check_of(members):
-        raise _unreadable(file, "its checksum does not hold")
-    return _identity_of(file, members)
+    if fields["format"] != FORMAT:
+        raise _unreadable(file, f"format {fields['format']}, this version reads {FORMAT}")
+    check = fields.pop("check", None)
+    if check != _checksum(fields):
+        raise _unreadable(file, "checksum mismatch")
+    return _identity_of(file, fields)
 
 
-def _identity_of(file: Path, members: dict[str, object]) -> Identity:
-    node_id, version = members.get("node_id"), members.get("version")
-    bind_port, boot_counter = members.get("bind_port"), members.get("boot_counter")
+def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
+    node_id, version = fields.get("node_id"), fields.get("version")
+    bind_port, boot_counter = fields.get("bind_port"), fields.get("boot_counter")
     if not isinstance(node_id, str) or not 0 < len(node_id) <= NODE_ID_BYTES_MAX:
-        raise _unreadable(file, "node_id is not a text of 1 to 128 characters")
+        raise _unreadable(file, "node_id is not a string of 1 to 128 characters")
     if not isinstance(version, str):
-        raise _unreadable(file, "version is not a text")
+        raise _unreadable(file, "version is not a string")
     if type(bind_port) is not int or not 0 < bind_port < 65_536:
         raise _unreadable(file, "bind_port is not a port")
     if type(boot_counter) is not int or boot_counter < 1:
-        raise _unreadable(file, "boot_counter is not a count")
-    clean, log_start = members.get("clean"), members.get("log_start")
-    if not {"clean", "log_start"} <= members.keys():
+        raise _unreadable(file, "boot_counter is not a positive integer")
+    clean, log_start = fields.get("clean"), fields.get("log_start")
+    if not {"clean", "log_start"} <= fields.keys():
         raise _unreadable(file, "clean or log_start is missing")
     if not isinstance(clean, bool):
         raise _unreadable(file, "clean is not true or false")
     if type(log_start) is not int or not 0 <= log_start <= boot_counter:
-        raise _unreadable(file, "log_start is not a start up to boot_counter")
-    # A directory from before there were clusters gets its id at the next start.
-    cluster_id = members.get("cluster_id", "")
+        raise _unreadable(file, "log_start is not between 0 and boot_counter")
+    # A directory that predates clustering gets its cluster id on the next boot.
+    cluster_id = fields.get("cluster_id", "")
     if not isinstance(cluster_id, str) or not _CLUSTER_ID.fullmatch(cluster_id):
         raise _unreadable(file, "cluster_id is not 32 hex digits")
-    told = members.get("told_starts", [])
-    if not isinstance(told, list) or not all(type(start) is int for start in told):
-        raise _unreadable(file, "told_starts are not counts")
+    announced = fields.get("told_starts", [])
+    if not isinstance(announced, list) or not all(type(start) is int for start in announced):
+        raise _unreadable(file, "told_starts is not a list of integers")
     return Identity(
         FORMAT,
         node_id,
@@ -467,8 +476,8 @@ def _identity_of(file: Path, members: dict[str, object]) -> Identity:
         clean,
         log_start,
         cluster_id,
-        told_starts=tuple(told),
-        resync=_resync_of(file, members.get("resync")),
+        told_starts=tuple(announced),
+        resync=_resync_of(file, fields.get("resync")),
     )
 
 
@@ -476,19 +485,19 @@ def _resync_of(file: Path, member: object) -> Resync | None:
     try:
         return msgspec.convert(member, Resync | None)
     except msgspec.ValidationError as error:
-        raise _unreadable(file, f"resync is not understood: {error}") from error
+        raise _unreadable(file, f"invalid resync field: {error}") from error
 
 
-def _aside(path: Path, number: int) -> Path:
+def _archive_path(path: Path, number: int) -> Path:
     return path / f"old.{number}"
 
 
-def _set_aside(path: Path, aside: Path, found: Identity) -> None:
-    """Makes a data directory of its own of what is here, from wherever a crash left that; synced on return."""
+def _archive_data(path: Path, aside: Path, found: Identity) -> None:
+    """Durably move the node's data into the data directory ``aside``. Resumes after a crash."""
     aside.mkdir(mode=0o700, exist_ok=True)
     _write_identity(aside, replace(found, resync=None))
     sync_folder(path)
-    for name in _OLD_NAMES:
+    for name in _ARCHIVED_NAMES:
         if os.path.lexists(path / name):
             (path / name).rename(aside / name)
     sync_folder(aside)
@@ -496,7 +505,7 @@ def _set_aside(path: Path, aside: Path, found: Identity) -> None:
 
 
 def _successor(old: Identity, resync: Resync) -> Identity:
-    """The same node with a new directory, which has no start in common with those before, whatever the clock says."""
+    """Return a fresh identity for the node, numbered above all its boots whatever the clock."""
     latest = max(old.boot_counter, resync.start)
     number = max(first_start(SystemClock().now_ns()), first_start_after(latest))
     return replace(
@@ -549,7 +558,7 @@ def _differences(path: Path, found: Identity | None, identity: Identity) -> list
         return []
     warnings = []
     if found.node_id != identity.node_id:
-        warnings.append(f"{path} was node {found.node_id}'s and is node {identity.node_id}'s now")
+        warnings.append(f"node id of {path} changed from {found.node_id} to {identity.node_id}")
     if found.bind_port != identity.bind_port:
         warnings.append(
             f"{path} was used with bindPort {found.bind_port}, now with {identity.bind_port}"
@@ -558,11 +567,11 @@ def _differences(path: Path, found: Identity | None, identity: Identity) -> list
 
 
 def _write_identity(path: Path, identity: Identity) -> None:
-    """Replaces ``node.json`` whole: after a crash there is the old one or the new one."""
+    """Replace ``node.json`` atomically and durably."""
     fresh = path / _FRESH_NAME
     with fresh.open("w", encoding="utf-8") as stream:
-        members = {name: value for name, value in asdict(identity).items() if value is not None}
-        json.dump(members | {"check": _check_of(members)}, stream, separators=(",", ":"))
+        fields = {name: value for name, value in asdict(identity).items() if value is not None}
+        json.dump(fields | {"check": _checksum(fields)}, stream, separators=(",", ":"))
         stream.write("\n")
         stream.flush()
         portable.fsync(stream.fileno())
@@ -570,14 +579,14 @@ def _write_identity(path: Path, identity: Identity) -> None:
     sync_folder(path)
 
 
-def _check_of(members: dict[str, object]) -> int:
-    """CRC32 of the members: a flipped bit must not make the directory another node's."""
-    return zlib.crc32(json.dumps(members, sort_keys=True, separators=(",", ":")).encode())
+def _checksum(fields: dict[str, object]) -> int:
+    """Return the CRC32 of the fields, so that a bit flip cannot change the node's identity."""
+    return zlib.crc32(json.dumps(fields, sort_keys=True, separators=(",", ":")).encode())
 
 
 def _unusable(path: str, error: OSError) -> StartError:
     at_fault = error.filename or path
-    # Making a folder that is there is no error.
+    # mkdir(exist_ok=True) raises FileExistsError only if the path is not a directory.
     is_file = isinstance(error, FileExistsError)
     why = "it is a file" if is_file else error.strerror or str(error)
     return _unreadable(Path(os.fsdecode(at_fault)), why)

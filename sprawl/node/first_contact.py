@@ -22,7 +22,7 @@ from sprawl.log.catalogue import Claim, claim_of
 from sprawl.log.cloud.history import check_before_start
 from sprawl.log.cloud.place import StorePlace
 from sprawl.log.cloud.remote import WORK_MODULE, RemoteStore
-from sprawl.node.directory import looked_at
+from sprawl.node.directory import inspect_directory
 from sprawl.node.object_store import object_store
 from sprawl.node.tasks import Tasks
 from sprawl.settings import Settings
@@ -70,7 +70,7 @@ class FirstContact:
 
     async def _check(self) -> None:
         settings = self._settings
-        with looked_at(settings.directory, settings.bind_port) as (path, cluster_id):
+        with inspect_directory(settings.directory, settings.bind_port) as (path, cluster_id):
             claim = claim_of(path) if cluster_id else Claim("", has_segments=False)
         place = object_store(settings)
         store = RemoteStore(

@@ -18,7 +18,7 @@ from sprawl.clock import SystemClock
 from sprawl.log.filesystem import file_system_warning
 from sprawl.model import node_id_of
 from sprawl.node import logs
-from sprawl.node.directory import Directory, looked_at, open_directory
+from sprawl.node.directory import Directory, inspect_directory, open_directory
 from sprawl.node.heap import use_single_arena
 from sprawl.node.object_store import object_store
 from sprawl.node.peers import secret_warnings
@@ -59,7 +59,7 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
             from sprawl.log.catalogue import require_usable
 
             # Check the directory first, because the store check may create a bucket.
-            with looked_at(settings.directory, settings.bind_port) as (path, _):
+            with inspect_directory(settings.directory, settings.bind_port) as (path, _):
                 require_usable(path, has_cloud=settings.has_cloud)
         contact = None
         if settings.has_cloud:

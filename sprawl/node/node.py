@@ -100,7 +100,7 @@ class Node:
             _log.log(logging.WARNING if is_asked else logging.DEBUG, shortage)
         rooms = self._rooms = self._build(settings, view, self.tasks, self._directory)
         # The log has already recorded this boot, so a crash here leaves it ahead of node.json.
-        self._directory.sign_start(with_log=settings.has_disk)
+        self._directory.record_start(with_log=settings.has_disk)
         view.load = SystemLoad(
             self._clock,
             view.disk_path,
@@ -235,7 +235,7 @@ class Node:
 
     def _record_clean_stop(self) -> None:
         try:
-            self._directory.sign_clean()
+            self._directory.record_clean_stop()
         except SprawlError as error:
             # The next boot will run crash recovery.
             _log.warning("cannot record the clean shutdown: %s", error.detail)

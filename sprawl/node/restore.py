@@ -47,12 +47,12 @@ def restore_directory(
     with directory:
         try:
             # From here on, startup fails until the complete log is in place.
-            directory.sign_start(with_log=True)
+            directory.record_start(with_log=True)
             found = _restore_log(bucket, directory, clock, fault)
         except BaseException:
             remove_partial_restore(directory.path, is_made=is_made)
             raise
-        directory.sign_clean()
+        directory.record_clean_stop()
     return found
 
 

@@ -11,12 +11,12 @@ from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.node import directory
 
 STEPS: Final[dict[str, tuple[object, str]]] = {
-    "noted": (directory.Directory, "note_old"),
+    "noted": (directory.Directory, "schedule_resync"),
     "half set aside": (Path, "rename"),
-    "set aside": (directory, "_set_aside"),
-    "signed anew": (directory.Directory, "sign_start"),
+    "set aside": (directory, "_archive_data"),
+    "signed anew": (directory.Directory, "record_start"),
     "introduced": (RaftGroup, "save_join_response"),
-    "taken in": (directory.Directory, "note_taken_in"),
+    "taken in": (directory.Directory, "finish_resync"),
 }
 
 

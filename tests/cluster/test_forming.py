@@ -172,7 +172,7 @@ def test_of_two_that_come_at_once_with_one_id_one_is_left(nodes: Nodes, apart_ms
         with open_directory(str(node.directory), node.bind_port, "two", "0", str) as made:
             number = first_start(made_ms * 1_000_000)
             made.identity = replace(made.identity, boot_counter=number, told_starts=(number,))
-            made.sign_clean()
+            made.record_clean_stop()
     # So both are taken in before either is heard of.
     first.signal(signal.SIGSTOP)
     for node in twins:

@@ -257,7 +257,7 @@ class Cluster:
         is_new = not node.raft_directory.exists() or bool(node.boots.replaces)
         if is_new:
             # The cluster that this node creates or joins will know it by this boot.
-            node.boots.tell_start()
+            node.boots.record_announcement()
         else:
             await raft.open()
             is_new = await raft.discard_if_renamed()

@@ -172,7 +172,7 @@ class Discovery:
         """
         # An open group can only be a single-node cluster without user data.
         await self._raft.close()
-        self._node.boots.tell_start()
+        self._node.boots.record_announcement()
         request = JoinRequest(
             VERSION,
             self._node.member,
@@ -188,7 +188,7 @@ class Discovery:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
         await asyncio.to_thread(self._raft.save_join_response, response)
-        self._node.boots.note_taken_in()
+        self._node.boots.finish_resync()
         await self._raft.open()
         _log.info("Admitted to cluster %s by %s", response.cluster_id, seed)
         return True

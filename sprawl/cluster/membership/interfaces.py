@@ -48,14 +48,14 @@ class Log(HeldLog, PrunedLog, Protocol):
 class BootHistory(Protocol):
     """The data directory's record of the boot counters that it announced to a cluster."""
 
-    def may_have_told(self, start: int) -> bool:
+    def may_have_announced(self, start: int) -> bool:
         """Return True if boot ``start`` may have been announced from this directory."""
 
     @property
-    def told_start(self) -> int:
+    def last_announced_boot(self) -> int:
         """The latest boot counter that a cluster may know."""
 
-    def tell_start(self, known: int | None = None) -> None:
+    def record_announcement(self, known: int | None = None) -> None:
         """Persist that this boot is about to be announced; ``known`` is the last registered one."""
 
     def has_missed(self, start: int) -> bool:
@@ -65,11 +65,11 @@ class BootHistory(Protocol):
     def replaces(self) -> int:
         """The boot counter of the member to replace after a stale disk was set aside, or 0."""
 
-    def note_old(self, start: int, seeds: Sequence[str]) -> Path:
+    def schedule_resync(self, start: int, seeds: Sequence[str]) -> Path:
         """Mark the directory stale and return the path that the next boot moves its data to.
 
         That boot asks ``seeds`` to admit it in place of boot ``start``.
         """
 
-    def note_taken_in(self) -> None:
+    def finish_resync(self) -> None:
         """Persist that the node has joined, which clears ``replaces``."""

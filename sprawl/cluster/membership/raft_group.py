@@ -119,7 +119,7 @@ class RaftGroup:
             return False
         await self.close()
         await asyncio.to_thread(forget_cluster, self._node.directory)
-        self._node.boots.tell_start()
+        self._node.boots.record_announcement()
         return True
 
     def save_join_response(self, response: JoinResponse) -> None:
@@ -149,7 +149,7 @@ class RaftGroup:
         key = SigningKey(1, os.urandom(SECRET_BYTES))
         # An earlier boot may have created the Raft directory and died before it bootstrapped.
         # Use that boot's counter; this boot then registers as its successor.
-        member = structs.replace(self._node.member, boot_count=self._node.boots.told_start)
+        member = structs.replace(self._node.member, boot_count=self._node.boots.last_announced_boot)
         return Found(self._node.cluster_id, member, key, await self._adopt_log())
 
     async def _adopt_log(self) -> int:

@@ -154,12 +154,12 @@ class Registration:
                 await raft.propose(Look())
                 known = raft.state.members.get(self._node.node_id)
                 if known is not None:
-                    if not boots.may_have_told(known.boot_count):
+                    if not boots.may_have_announced(known.boot_count):
                         if self._is_new:
                             raise _id_taken_error(known)
                         self._on_stale(known.boot_count, ())
                         return False
-                    boots.tell_start(known.boot_count)
+                    boots.record_announcement(known.boot_count)
                 self._is_directory_verified, self._boot_check = True, None
             outcome = await raft.propose(Boot(self._node.member))
             if outcome.is_ok:

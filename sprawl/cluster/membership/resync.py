@@ -157,7 +157,7 @@ class Resync:
         known = response.boot_count_of(node.node_id)
         if known is None:
             raise removed_error(node.directory)
-        if known != self._boot_count and node.boots.may_have_told(known):
+        if known != self._boot_count and node.boots.may_have_announced(known):
             self._restart("the peer that reported a stale data directory was itself out of date")
         elif known != self._boot_count:
             self._boot_count = known
@@ -167,7 +167,7 @@ class Resync:
             others = [
                 format_address(m.host, m.port) for m in response.members if m.node_id in voters
             ]
-            backup = node.boots.note_old(self._boot_count, (seed, *others))
+            backup = node.boots.schedule_resync(self._boot_count, (seed, *others))
             self._restart(f"to resync the log; the old one is moved to {backup}")
         else:
             return "it did not permit a resync"

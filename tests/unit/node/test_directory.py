@@ -1,4 +1,4 @@
-"""The data directory: the three rules, the lock, and what is refused."""
+"""Selection, locking and validation of the data directory."""
 
 import dataclasses
 import json
@@ -17,7 +17,7 @@ import pytest
 
 from sprawl.errors import StartError
 from sprawl.model import start_of
-from sprawl.node.directory import Directory, looked_at, open_directory
+from sprawl.node.directory import Directory, inspect_directory, open_directory
 
 
 def opened(path: Path, bind_port: int = 7946, node_id: str = "") -> Directory:
@@ -25,24 +25,24 @@ def opened(path: Path, bind_port: int = 7946, node_id: str = "") -> Directory:
 
 
 def identity(path: Path) -> dict[str, object]:
-    members: dict[str, object] = json.loads((path / "node.json").read_text())
-    return members
+    fields: dict[str, object] = json.loads((path / "node.json").read_text())
+    return fields
 
 
 def started(directory: Directory) -> tuple[int, int]:
-    """Which start this is, and which had the log last."""
+    """Return the ordinals of this boot and of the last boot that used the log."""
     identity = directory.identity
     return start_of(identity.boot_counter), start_of(identity.log_start)
 
 
-def refusal(path: Path, bind_port: int = 7946) -> StartError:
+def open_error(path: Path, bind_port: int = 7946) -> StartError:
     with pytest.raises(StartError) as caught:
         opened(path, bind_port)
     assert "\n" not in caught.value.detail
     return caught.value
 
 
-def test_a_fresh_directory_gets_an_identity_that_stays(tmp_path: Path) -> None:
+def test_new_directory_gets_a_persistent_identity(tmp_path: Path) -> None:
     path = tmp_path / "a/b"
     with opened(path) as first:
         assert (first.path, first.warnings) == (path, ())
@@ -68,53 +68,51 @@ def test_a_fresh_directory_gets_an_identity_that_stays(tmp_path: Path) -> None:
     assert not (path / "node.json.new").exists()
 
 
-def test_a_copy_does_not_know_what_others_were_told_behind_it(tmp_path: Path) -> None:
+def test_stale_copy_does_not_recognize_later_boots(tmp_path: Path) -> None:
     path, copy = tmp_path / "node", tmp_path / "copy"
     with opened(path) as new:
         first = new.identity.boot_counter
     shutil.copytree(path, copy)
     with opened(path) as second:
-        second.sign_start(with_log=True)
-        assert second.may_have_told(first)
-        second.tell_start(known=first)
+        second.record_start(with_log=True)
+        assert second.may_have_announced(first)
+        second.record_announcement(known=first)
     with opened(path) as third:
-        # Whether the second start was agreed on, it does not know.
-        assert [third.may_have_told(first + more) for more in range(3)] == [True, True, False]
+        # The directory cannot know whether the cluster committed the second boot.
+        assert [third.may_have_announced(first + more) for more in range(3)] == [True, True, False]
     for _ in range(3):
         with opened(copy) as old:
-            old.sign_start(with_log=True)
-            assert not old.may_have_told(first + 1)
+            old.record_start(with_log=True)
+            assert not old.may_have_announced(first + 1)
 
 
-def test_a_directory_of_an_older_version_says_nothing_of_what_others_were_told(
+def test_directory_without_boot_tracking_accepts_any_boot(
     tmp_path: Path,
 ) -> None:
     opened(tmp_path).release()
-    members = {
+    fields = {
         name: value
         for name, value in identity(tmp_path).items()
         if name not in {"check", "told_starts"}
     }
-    data = json.dumps(members, sort_keys=True, separators=(",", ":")).encode()
-    (tmp_path / "node.json").write_text(json.dumps(members | {"check": zlib.crc32(data)}))
+    data = json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
+    (tmp_path / "node.json").write_text(json.dumps(fields | {"check": zlib.crc32(data)}))
     with opened(tmp_path) as directory:
-        assert directory.may_have_told(7)
-        directory.tell_start()
-        assert directory.may_have_told(7)
-        directory.tell_start(known=7)
-        assert not directory.may_have_told(6)
+        assert directory.may_have_announced(7)
+        directory.record_announcement()
+        assert directory.may_have_announced(7)
+        directory.record_announcement(known=7)
+        assert not directory.may_have_announced(6)
 
 
 @pytest.mark.parametrize("name", ["LOCK", "lost+found", "node.json.new"])
-def test_what_a_volume_or_an_interrupted_start_leaves_counts_as_empty(
-    tmp_path: Path, name: str
-) -> None:
+def test_volume_and_startup_leftovers_count_as_empty(tmp_path: Path, name: str) -> None:
     (tmp_path / name).touch()
     with opened(tmp_path) as directory:
         assert directory.path == tmp_path
 
 
-def test_a_folder_named_by_the_port_goes_first(tmp_path: Path) -> None:
+def test_per_port_subdirectory_takes_precedence(tmp_path: Path) -> None:
     (tmp_path / "7950").mkdir()
     with opened(tmp_path, 7950) as directory:
         assert directory.path == tmp_path / "7950"
@@ -131,7 +129,7 @@ def test_a_second_node_with_the_same_path_gets_its_own_folder(tmp_path: Path) ->
         assert (start_of(again.identity.boot_counter), again.warnings) == (2, ())
 
 
-def test_nodes_that_start_at_once_with_one_fresh_path_choose_one_by_one(tmp_path: Path) -> None:
+def test_concurrent_starts_select_distinct_directories(tmp_path: Path) -> None:
     path = tmp_path / "shared"
     with ThreadPoolExecutor(8) as pool:
         directories = list(pool.map(lambda port: opened(path, port), range(7946, 7954)))
@@ -142,23 +140,21 @@ def test_nodes_that_start_at_once_with_one_fresh_path_choose_one_by_one(tmp_path
         directory.release()
 
 
-def test_a_path_that_holds_nothing_of_a_node_is_refused_and_left_alone(tmp_path: Path) -> None:
+def test_foreign_directory_is_rejected_and_unchanged(tmp_path: Path) -> None:
     for name in ("notes.txt", "thesis.txt", "lost+found", "LOCK"):
         (tmp_path / name).write_text("x")
     before = sorted(tmp_path.rglob("*"))
-    error = refusal(tmp_path)
+    error = open_error(tmp_path)
     assert error.code == "directory_unreadable"
     assert error.detail == (
-        f"cannot use data directory {tmp_path}: it holds notes.txt and 1 more and nothing of a node; "
-        "name an empty or a new directory with -diskStoragePath"
+        f"cannot use data directory {tmp_path}: it holds notes.txt and 1 more and no node "
+        "data; name an empty or a new directory with -diskStoragePath"
     )
     assert sorted(tmp_path.rglob("*")) == before
 
 
 @pytest.mark.parametrize("is_started", [True, False], ids=["started", "made for one"])
-def test_a_path_with_directories_of_other_nodes_takes_one_more(
-    tmp_path: Path, is_started: bool
-) -> None:
+def test_base_path_of_other_nodes_gets_a_new_subdirectory(tmp_path: Path, is_started: bool) -> None:
     (tmp_path / "notes.txt").touch()
     (tmp_path / "7950").mkdir()
     if is_started:
@@ -168,27 +164,30 @@ def test_a_path_with_directories_of_other_nodes_takes_one_more(
         assert "holds directories of other nodes" in directory.warnings[0]
 
 
-def test_who_only_looks_changes_nothing_and_sees_what_a_start_would(tmp_path: Path) -> None:
-    with looked_at(str(tmp_path / "new"), 7946) as found:
+def test_inspection_matches_open_and_changes_nothing(tmp_path: Path) -> None:
+    with inspect_directory(str(tmp_path / "new"), 7946) as found:
         assert found == (tmp_path / "new", "")
     assert not (tmp_path / "new").exists()
     with opened(tmp_path, 7946) as first:
-        first.sign_start(with_log=False)
-        with pytest.raises(StartError, match="in use by process"), looked_at(str(tmp_path), 7946):
+        first.record_start(with_log=False)
+        with (
+            pytest.raises(StartError, match="in use by process"),
+            inspect_directory(str(tmp_path), 7946),
+        ):
             pytest.fail("it is held")
     before = {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in tmp_path.iterdir()}
-    with looked_at(str(tmp_path), 7946) as found:
+    with inspect_directory(str(tmp_path), 7946) as found:
         assert found == (tmp_path, first.identity.cluster_id)
-        assert refusal(tmp_path).code == "directory_locked"
-    with looked_at(str(tmp_path), 7947) as found:
+        assert open_error(tmp_path).code == "directory_locked"
+    with inspect_directory(str(tmp_path), 7947) as found:
         assert found == (tmp_path / "7947", "")
     after = {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in tmp_path.iterdir()}
     assert after == before
 
 
-def test_a_held_lock_names_its_holder(tmp_path: Path) -> None:
+def test_lock_conflict_names_the_owning_process(tmp_path: Path) -> None:
     with opened(tmp_path):
-        error = refusal(tmp_path)
+        error = open_error(tmp_path)
     assert error.code == "directory_locked"
     assert f"in use by process {os.getpid()};" in error.detail
     opened(tmp_path).release()
@@ -205,10 +204,10 @@ def test_the_lock_ends_with_its_process(tmp_path: Path) -> None:
         assert start_of(directory.identity.boot_counter) == 2
 
 
-def test_a_refused_second_start_leaves_the_first_ones_identity(tmp_path: Path) -> None:
+def test_rejected_second_start_leaves_the_identity_unchanged(tmp_path: Path) -> None:
     with opened(tmp_path):
         before = (tmp_path / "node.json").read_bytes()
-        refusal(tmp_path)
+        open_error(tmp_path)
         assert (tmp_path / "node.json").read_bytes() == before
 
 
@@ -216,10 +215,10 @@ OLD = {"format": 1, "node_id": "n", "bind_port": 7946, "boot_counter": 1, "versi
 GOOD = OLD | {"format": 2, "clean": True, "log_start": 1}
 
 
-def signed(members: dict[str, object]) -> bytes:
-    """``node.json`` with these members and a checksum that holds."""
-    text = json.dumps(members, sort_keys=True, separators=(",", ":"))
-    return json.dumps(members | {"check": zlib.crc32(text.encode())}).encode()
+def with_checksum(fields: dict[str, object]) -> bytes:
+    """Encode ``node.json`` with a valid checksum."""
+    text = json.dumps(fields, sort_keys=True, separators=(",", ":"))
+    return json.dumps(fields | {"check": zlib.crc32(text.encode())}).encode()
 
 
 @pytest.mark.parametrize(
@@ -230,71 +229,71 @@ def signed(members: dict[str, object]) -> bytes:
         (b"\xff\xfe", "not JSON"),
         (b"[]", "no format number"),
         (b"{}", "no format number"),
-        (signed(GOOD | {"format": 3}), "format 3, this version reads 2"),
-        (signed(OLD), "format 1, this version reads 2"),
-        (signed(OLD | {"format": 2}), "clean or log_start is missing"),
-        (signed(GOOD | {"clean": 1}), "clean is not true or false"),
-        (signed(GOOD | {"log_start": None}), "log_start is not a start"),
-        (signed(GOOD | {"log_start": 2}), "log_start is not a start"),
-        (signed(GOOD | {"format": True}), "no format number"),
-        (signed(GOOD | {"node_id": ""}), "node_id is not"),
-        (signed(GOOD | {"bind_port": "7946"}), "bind_port is not"),
-        (signed(GOOD | {"boot_counter": 0}), "boot_counter is not"),
-        (signed(GOOD | {"version": 1}), "version is not"),
-        (json.dumps(GOOD).encode(), "its checksum does not hold"),
-        (signed(GOOD).replace(b"7946", b"7942"), "its checksum does not hold"),
+        (with_checksum(GOOD | {"format": 3}), "format 3, this version reads 2"),
+        (with_checksum(OLD), "format 1, this version reads 2"),
+        (with_checksum(OLD | {"format": 2}), "clean or log_start is missing"),
+        (with_checksum(GOOD | {"clean": 1}), "clean is not true or false"),
+        (with_checksum(GOOD | {"log_start": None}), "log_start is not between 0 and boot_counter"),
+        (with_checksum(GOOD | {"log_start": 2}), "log_start is not between 0 and boot_counter"),
+        (with_checksum(GOOD | {"format": True}), "no format number"),
+        (with_checksum(GOOD | {"node_id": ""}), "node_id is not"),
+        (with_checksum(GOOD | {"bind_port": "7946"}), "bind_port is not"),
+        (with_checksum(GOOD | {"boot_counter": 0}), "boot_counter is not"),
+        (with_checksum(GOOD | {"version": 1}), "version is not"),
+        (json.dumps(GOOD).encode(), "checksum mismatch"),
+        (with_checksum(GOOD).replace(b"7946", b"7942"), "checksum mismatch"),
         (b" " * 70_000, "more than node_file_bytes_max 65536"),
     ],
 )
-def test_a_node_never_starts_over_an_identity_it_cannot_read(
+def test_invalid_identity_is_rejected_and_unchanged(
     tmp_path: Path, content: bytes, why: str
 ) -> None:
     (tmp_path / "node.json").write_bytes(content)
-    error = refusal(tmp_path)
+    error = open_error(tmp_path)
     assert error.code == "directory_unreadable"
     assert f"{tmp_path}/node.json: {why}" in error.detail
     assert (tmp_path / "node.json").read_bytes() == content
 
 
-def test_a_node_is_clean_only_between_an_orderly_end_and_the_next_start(tmp_path: Path) -> None:
+def test_clean_flag_is_set_only_between_graceful_stop_and_next_start(tmp_path: Path) -> None:
     with opened(tmp_path) as first:
         assert first.was_clean
         assert identity(tmp_path)["clean"] is False
     with opened(tmp_path) as second:
         assert not second.was_clean
-        second.sign_start(with_log=False)
-        second.sign_clean()
+        second.record_start(with_log=False)
+        second.record_clean_stop()
         assert identity(tmp_path)["clean"] is True
     with opened(tmp_path) as third:
         assert third.was_clean
-        assert identity(tmp_path)["clean"] is True, "nothing is noted before the start is signed"
-        third.sign_start(with_log=False)
+        assert identity(tmp_path)["clean"] is True, "nothing is written before record_start"
+        third.record_start(with_log=False)
         assert identity(tmp_path)["clean"] is False
         assert start_of(third.identity.boot_counter) == 3
 
 
-def test_the_last_start_that_had_the_log_stays_noted(tmp_path: Path) -> None:
+def test_last_boot_with_a_log_is_persisted(tmp_path: Path) -> None:
     with opened(tmp_path) as first:
         assert first.identity.log_start == 0
-        first.sign_start(with_log=True)
-        noted = json.loads(json.dumps(dataclasses.asdict(first.identity)))
-        assert noted.pop("resync") is None
-        assert identity(tmp_path) == {"check": ANY, **noted}
-        first.sign_clean()
+        first.record_start(with_log=True)
+        recorded = json.loads(json.dumps(dataclasses.asdict(first.identity)))
+        assert recorded.pop("resync") is None
+        assert identity(tmp_path) == {"check": ANY, **recorded}
+        first.record_clean_stop()
     with opened(tmp_path) as second:
         assert started(second) == (2, 1)
         assert second.was_clean
-        second.sign_start(with_log=False)
+        second.record_start(with_log=False)
     with opened(tmp_path) as third:
-        third.sign_start(with_log=True)
+        third.record_start(with_log=True)
         assert started(third) == (3, 3)
 
 
-def test_an_end_that_cannot_be_noted_is_told(tmp_path: Path) -> None:
+def test_failure_to_record_a_clean_stop_raises(tmp_path: Path) -> None:
     with opened(tmp_path) as directory:
         (tmp_path / "node.json.new").mkdir()
         with pytest.raises(StartError, match="Is a directory"):
-            directory.sign_clean()
+            directory.record_clean_stop()
         assert not directory.identity.clean
 
 
@@ -308,38 +307,38 @@ def test_a_rocksdb_database_is_named_and_left_alone(
     for name in ("CURRENT", "LOCK", "000007.sst", beside):
         (path / name).touch()
     before = sorted(tmp_path.rglob("*"))
-    error = refusal(tmp_path)
+    error = open_error(tmp_path)
     assert error.code == "directory_unreadable"
     assert f"{path}: it is a RocksDB database" in error.detail
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_refused_folder_is_not_touched(tmp_path: Path) -> None:
+def test_rejected_subdirectory_is_unchanged(tmp_path: Path) -> None:
     own = tmp_path / "7946"
     own.mkdir()
     (own / "thesis.txt").touch()
-    assert "it holds files but no node.json" in refusal(tmp_path).detail
+    assert "it holds files but no node.json" in open_error(tmp_path).detail
     assert [entry.name for entry in own.iterdir()] == ["thesis.txt"]
 
 
-def test_one_directory_by_two_names_is_one_directory(tmp_path: Path) -> None:
+def test_lock_applies_through_a_symlink(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "alias").symlink_to("real")
     with opened(tmp_path / "real"):
-        error = refusal(tmp_path / "alias")
+        error = open_error(tmp_path / "alias")
     assert error.code == "directory_locked"
     assert f"in use by process {os.getpid()};" in error.detail
 
 
 @pytest.fixture
 def closed_path() -> Iterator[Path]:
-    """A folder that others may enter and nobody but root may write."""
+    """Yield a directory that everyone can read and only root can write."""
     with tempfile.TemporaryDirectory(prefix="sprawl-closed-") as name:
         Path(name).chmod(0o555)
         yield Path(name)
 
 
-def test_a_directory_that_may_not_be_written_is_refused(closed_path: Path) -> None:
+def test_read_only_directory_is_rejected(closed_path: Path) -> None:
     code = (
         "import os, sys\n"
         "from sprawl.errors import StartError\n"
@@ -356,27 +355,25 @@ def test_a_directory_that_may_not_be_written_is_refused(closed_path: Path) -> No
     assert list(closed_path.iterdir()) == []
 
 
-def test_a_folder_of_ours_that_lost_its_identity_is_refused(tmp_path: Path) -> None:
+def test_subdirectory_without_identity_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "7946/log").mkdir(parents=True)
-    assert "it holds files but no node.json" in refusal(tmp_path).detail
+    assert "it holds files but no node.json" in open_error(tmp_path).detail
 
 
 @pytest.mark.parametrize("file", ["log/data.mdb", "log/journal"])
 @pytest.mark.parametrize("folder", ["", "7946"])
-def test_a_log_that_lost_its_identity_is_never_started_beside(
-    tmp_path: Path, folder: str, file: str
-) -> None:
+def test_log_without_identity_is_rejected(tmp_path: Path, folder: str, file: str) -> None:
     path = tmp_path / folder
     (path / "log").mkdir(parents=True)
     (path / file).write_bytes(b"messages")
     before = sorted(tmp_path.rglob("*"))
-    error = refusal(tmp_path)
+    error = open_error(tmp_path)
     assert error.code == "directory_unreadable"
     assert f"{path}: it holds a log ({file}) but no node.json; put node.json back" in error.detail
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_log_beside_the_identity_of_another_node_is_that_nodes(tmp_path: Path) -> None:
+def test_log_of_another_node_does_not_block_startup(tmp_path: Path) -> None:
     with opened(tmp_path, 7946):
         (tmp_path / "log").mkdir()
         (tmp_path / "log/data.mdb").touch()
@@ -386,37 +383,39 @@ def test_a_log_beside_the_identity_of_another_node_is_that_nodes(tmp_path: Path)
 
 def test_a_file_in_the_way_is_named(tmp_path: Path) -> None:
     (tmp_path / "f").touch()
-    assert f"cannot use data directory {tmp_path}/f: it is a file" in refusal(tmp_path / "f").detail
-    assert f"{tmp_path}/f/x: Not a directory" in refusal(tmp_path / "f/x").detail
+    assert (
+        f"cannot use data directory {tmp_path}/f: it is a file" in open_error(tmp_path / "f").detail
+    )
+    assert f"{tmp_path}/f/x: Not a directory" in open_error(tmp_path / "f/x").detail
 
 
-def test_a_directory_that_cannot_be_made_is_refused() -> None:
-    error = refusal(Path("/proc/sprawl/data"))
+def test_uncreatable_directory_is_rejected() -> None:
+    error = open_error(Path("/proc/sprawl/data"))
     assert error.code == "directory_unreadable"
     assert error.detail.startswith("cannot use data directory /proc/")
 
 
-def test_an_id_that_is_given_is_kept_and_a_changed_one_is_told(tmp_path: Path) -> None:
+def test_node_id_is_persisted_and_a_change_warns(tmp_path: Path) -> None:
     with opened(tmp_path, node_id="node1") as first:
         assert (first.identity.node_id, first.warnings) == ("node1", ())
     with opened(tmp_path) as kept:
         assert kept.identity.node_id == "node1"
     with opened(tmp_path, node_id="node2") as changed:
-        assert changed.warnings == (f"{tmp_path} was node node1's and is node node2's now",)
+        assert changed.warnings == (f"node id of {tmp_path} changed from node1 to node2",)
 
 
-def test_what_is_noted_as_old_is_set_aside_by_the_next_start_and_nothing_else(
+def test_resync_archives_only_log_and_raft_state(
     tmp_path: Path,
 ) -> None:
-    # Of a directory that was made when the clock was far ahead.
+    # A boot of a directory created while the clock was far ahead.
     later = 4_000_000_000_000_000_002
     with opened(tmp_path) as old:
         for name in ("log", "raft", "old.1", "7947"):
             (tmp_path / name).mkdir()
         assert old.has_missed(later)
         assert not old.has_missed(old.identity.boot_counter - 1)
-        assert old.note_old(later, ["a:1"]) == tmp_path / "old.2"
-    with looked_at(str(tmp_path), 7946) as (_, cluster_id):
+        assert old.schedule_resync(later, ["a:1"]) == tmp_path / "old.2"
+    with inspect_directory(str(tmp_path), 7946) as (_, cluster_id):
         assert cluster_id == ""
     with opened(tmp_path) as new:
         assert {path.name for path in tmp_path.iterdir()} == {
@@ -430,7 +429,7 @@ def test_what_is_noted_as_old_is_set_aside_by_the_next_start_and_nothing_else(
         assert new.identity.boot_counter > later
     with opened(tmp_path) as again:
         assert (again.replaces, again.seeds(["b:1", "a:1"])) == (later, ("a:1", "b:1"))
-        again.note_taken_in()
+        again.finish_resync()
         assert (again.replaces, again.seeds([])) == (0, ())
     assert "resync" not in identity(tmp_path)
     with opened(tmp_path / "old.2") as kept:
