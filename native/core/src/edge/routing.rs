@@ -135,8 +135,8 @@ impl Edge {
             },
             Place::Member(_) if connection.hops >= FORWARD_HOPS_MAX => Err(self.misrouted()),
             Place::Member(member) => Ok(Destination::Member(member)),
-            Place::Nobody if self.serves_without_leader(head, fast_route, slot) => Ok(Destination::Here),
-            Place::Nobody => Err(self
+            Place::NoLeader if self.serves_without_leader(head, fast_route, slot) => Ok(Destination::Here),
+            Place::NoLeader => Err(self
                 .missing_quorum(self.shows_committed)
                 .unwrap_or_else(|| no_leader(&format!("slot {slot} has no leader at the moment")))),
         }

@@ -348,7 +348,7 @@ impl Log {
     #[must_use]
     pub fn place(&self, slot: u16) -> Place {
         match self.slots.leader(slot) {
-            NO_LEADER => Place::Nobody,
+            NO_LEADER => Place::NoLeader,
             leader if leader == self.here => Place::Here,
             leader => Place::Member(leader),
         }
@@ -825,7 +825,7 @@ pub enum Place {
     /// Another node, by its index in the slot table.
     Member(u16),
     /// It has no leader.
-    Nobody,
+    NoLeader,
 }
 
 /// This node's index when the slot table does not list it. Distinct from every member and from

@@ -261,7 +261,7 @@ impl Manifest {
         if length != bytes.len() || sum != xxh3_64(head.0) {
             let found = bytes.len();
             return Err(SegmentError::new(format!(
-                "manifest of {length} bytes does not hold in {found} bytes"
+                "manifest length or checksum mismatch (declared {length} bytes, found {found})"
             )));
         }
         let mut body = head;

@@ -80,7 +80,7 @@ Damage = Callable[[FolderBucket, Path, Path], None]
             lambda _, data, __: data.write_bytes(data.read_bytes() + b"x"),
             " bytes, its manifest says ",
         ),
-        (lambda _, __, copy: flip(copy, 30), "does not hold in"),
+        (lambda _, __, copy: flip(copy, 30), "length or checksum mismatch"),
         (lambda _, __, copy: copy.write_bytes(b""), "ends early"),
         (lambda _, __, copy: copy.rename(copy.with_name(Path(RENAMED).name)), "it describes data/"),
         (lambda made, *_: (made.top / "_sprawl/history").unlink(), "no object "),
