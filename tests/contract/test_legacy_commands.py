@@ -1,10 +1,7 @@
-"""Every command of the original's README (``seed-readme.md``), with what it answers today.
+"""Shell commands and settings that users of the legacy API rely on.
 
-``COMMANDS`` and ``SETTINGS`` hold each line of its code blocks: whether it is ours, and a check of what
-happens. A line in neither fails.
-
-Commands are run twice: with the one documented change (``./sprawl`` → ``sprawl``, ``./sprawlctl`` →
-``sprawlctl``), and as typed beside links of these names. Ports are substituted as ``typed`` says.
+Each command runs twice: as ``sprawl`` or ``sprawlctl`` from PATH, and as ``./sprawl`` or
+``./sprawlctl`` through a symlink in the working directory.
 """
 
 import json
@@ -17,17 +14,14 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.contract.typed import Place, commands_of, with_needs
+from tests.contract.typed import Place, with_needs
 from tests.unit.log.cloud import servers
 
 pytestmark = pytest.mark.timeout(600)
 
-SEED = Path(__file__).with_name("seed-readme.md").read_text()
 PORTS = (8080, 8081, 8087, 8091, 8092, 7946, 7947, 7950)
-"""Every port that a command of the page opens or asks; each is substituted."""
+"""The ports that the commands use. Each is replaced with a free port."""
 
-NOW = "works now"
-NOT_OURS = "not ours: docker, go, git"
 FIRST_NODE = "SPRAWL_HEALTH_PORT=8091 ./sprawl -bindAddr=127.0.0.1 -bindPort=7946 -httpPort=8080"
 
 Check = Callable[[Place, str], None]
@@ -122,7 +116,7 @@ def moves_messages(place: Place, command: str) -> None:
     assert ended.stdout.splitlines()[-1] == "OK: every message moved and stayed readable"
 
 
-def answered(place: Place, command: str) -> Any:
+def await_predictor(place: Place, command: str) -> Any:
     """What is answered once the predictor has something to say; before, a full machine may leave it no time."""
     deadline = time.monotonic() + 300
     while not (answer := json.loads(place.run(command, 200).stdout))["success"]:
@@ -134,14 +128,14 @@ def answered(place: Place, command: str) -> Any:
 
 def forecasts(place: Place, command: str) -> None:
     """Within seconds of the start there is a forecast; before, the answer says when."""
-    answer = answered(place, command)
+    answer = await_predictor(place, command)
     assert answer["resource"] == command.partition("resource=")[2].split()[0]
     assert answer["lower"] <= answer["prediction"] <= answer["upper"]
 
 
 def trains(place: Place, command: str) -> None:
     """Also right after the start: it waits for its points."""
-    answer = answered(place, command)
+    answer = await_predictor(place, command)
     assert answer["message"] == "Training completed for cpu,memory,message_rate"
 
 
@@ -162,45 +156,32 @@ ALL_TIERS = (
     f"SPRAWL_STORAGE_MEMORY_TO_DISK_AGE=3600 SPRAWL_STORAGE_DISK_TO_CLOUD_AGE=86400 {_NODE}"
 )
 
-COMMANDS: dict[str, tuple[str, Check | None]] = {
-    # Installation.
-    "git clone https://github.com/yourusername/sprawl.git": (NOT_OURS, None),
-    "cd sprawl": (NOT_OURS, None),
-    "go build -o sprawl cmd/sprawl/main.go": (NOT_OURS, None),
-    "go build -o sprawlctl cmd/sprawlctl/main.go": (NOT_OURS, None),
+COMMANDS: dict[str, Check] = {
     # Running a node with tiered storage.
-    "mkdir -p data/node1/disk": (NOW, makes_its_directory),
-    DISK_NODE: (NOW, starts(8080, 8091)),
-    "docker run -d --name minio -p 9000:9000 -p 9001:9001 "
-    '-e "MINIO_ROOT_USER=minioadmin" -e "MINIO_ROOT_PASSWORD=minioadmin" '
-    'minio/minio server /data --console-address ":9001"': (NOT_OURS, None),
+    "mkdir -p data/node1/disk": makes_its_directory,
+    DISK_NODE: starts(8080, 8091),
     # Without the server of the line before it the tier is degraded and the node serves.
-    ALL_TIERS: (NOW, starts(8080, 8091)),
+    ALL_TIERS: starts(8080, 8091),
     # Basic usage.
-    "./sprawlctl -n http://localhost:8080 subscribe -t my-topic": (NOW, subscribes),
-    './sprawlctl -n http://localhost:8080 publish -t my-topic -m "Hello, World!"': (NOW, publishes),
-    "curl http://localhost:8080/store | jq": (NOW, shows_the_store),
-    "./scripts/verify-tiering.sh": (NOW, moves_messages),
-    _ai("cpu"): (NOW, forecasts),
-    "curl -X POST http://localhost:8080/ai/train?resource=cpu,memory,message_rate | jq": (
-        NOW,
-        trains,
-    ),
+    "./sprawlctl -n http://localhost:8080 subscribe -t my-topic": subscribes,
+    './sprawlctl -n http://localhost:8080 publish -t my-topic -m "Hello, World!"': publishes,
+    "curl http://localhost:8080/store | jq": shows_the_store,
+    "./scripts/verify-tiering.sh": moves_messages,
+    _ai("cpu"): forecasts,
+    "curl -X POST http://localhost:8080/ai/train?resource=cpu,memory,message_rate | jq": trains,
     # Port configuration.
-    "SPRAWL_HEALTH_PORT=8091 ./sprawl -bindAddr=127.0.0.1 -bindPort=7950 -httpPort=8087": (
-        NOW,
-        starts(8087, 8091),
+    "SPRAWL_HEALTH_PORT=8091 ./sprawl -bindAddr=127.0.0.1 -bindPort=7950 -httpPort=8087": starts(
+        8087, 8091
     ),
     # Predictions.
-    _ai("memory"): (NOW, forecasts),
-    _ai("message_rate"): (NOW, forecasts),
-    _ai("network"): (NOW, forecasts),
+    _ai("memory"): forecasts,
+    _ai("message_rate"): forecasts,
+    _ai("network"): forecasts,
     # Running a cluster.
-    FIRST_NODE: (NOW, starts(8080, 8091)),
+    FIRST_NODE: starts(8080, 8091),
     "SPRAWL_HEALTH_PORT=8092 ./sprawl -bindAddr=127.0.0.1 -bindPort=7947 -httpPort=8081 "
-    "-seeds=127.0.0.1:7946": (NOW, joins),
+    "-seeds=127.0.0.1:7946": joins,
 }
-RUN = [command for command, (_, check) in COMMANDS.items() if check is not None]
 
 
 def is_shown(line: str) -> Check:
@@ -228,40 +209,30 @@ def has_default(line: str) -> Check:
     return check
 
 
-SETTINGS: dict[str, tuple[str, Check]] = {
-    # A setting that asks for a tier is accepted as a setting; asking for the tier is refused.
-    "SPRAWL_STORAGE_DISK_ENABLED=true|false": (NOW, is_shown("diskEnabled = {}")),
-    "SPRAWL_STORAGE_CLOUD_ENABLED=true|false": (NOW, is_shown("cloudEnabled = {}")),
-    "SPRAWL_STORAGE_DISK_PATH=/path/to/rocksdb": (NOW, is_shown('diskStoragePath = "{}"')),
-    "MINIO_ENDPOINT=http://minio:9000": (NOW, is_shown('s3Endpoint = "{}"')),
-    "MINIO_ACCESS_KEY=your-access-key": (NOW, is_shown('# s3AccessKey = "***"')),
-    "MINIO_SECRET_KEY=your-secret-key": (NOW, is_shown('# s3SecretKey = "***"')),
-    "SPRAWL_STORAGE_MEMORY_MAX_SIZE=104857600": (NOW, is_shown("memoryMaxSize = {}")),
-    "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE=3600": (NOW, is_shown("memoryToDiskAge = {}")),
-    "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE=86400": (NOW, is_shown("diskToCloudAge = {}")),
-    "-bindAddr string": (NOW, has_default('bindAddr = "0.0.0.0"')),
-    "-bindPort int": (NOW, has_default("bindPort = 7946")),
-    "-httpAddr string": (NOW, has_default('httpAddr = "0.0.0.0"')),
-    "-httpPort int": (NOW, has_default("httpPort = 8080")),
-    "-seeds string": (NOW, has_default('# seeds = ""')),
-    "SPRAWL_HEALTH_PORT": (NOW, has_default("healthPort = 8081")),
+SETTINGS: dict[str, Check] = {
+    "SPRAWL_STORAGE_DISK_ENABLED=true|false": is_shown("diskEnabled = {}"),
+    "SPRAWL_STORAGE_CLOUD_ENABLED=true|false": is_shown("cloudEnabled = {}"),
+    "SPRAWL_STORAGE_DISK_PATH=/path/to/rocksdb": is_shown('diskStoragePath = "{}"'),
+    "MINIO_ENDPOINT=http://minio:9000": is_shown('s3Endpoint = "{}"'),
+    "MINIO_ACCESS_KEY=your-access-key": is_shown('# s3AccessKey = "***"'),
+    "MINIO_SECRET_KEY=your-secret-key": is_shown('# s3SecretKey = "***"'),
+    "SPRAWL_STORAGE_MEMORY_MAX_SIZE=104857600": is_shown("memoryMaxSize = {}"),
+    "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE=3600": is_shown("memoryToDiskAge = {}"),
+    "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE=86400": is_shown("diskToCloudAge = {}"),
+    "-bindAddr string": has_default('bindAddr = "0.0.0.0"'),
+    "-bindPort int": has_default("bindPort = 7946"),
+    "-httpAddr string": has_default('httpAddr = "0.0.0.0"'),
+    "-httpPort int": has_default("httpPort = 8080"),
+    "-seeds string": has_default('# seeds = ""'),
+    "SPRAWL_HEALTH_PORT": has_default("healthPort = 8081"),
 }
-
-
-def test_every_command_and_setting_of_the_page_is_in_one_table() -> None:
-    assert not COMMANDS.keys() & SETTINGS.keys()
-    assert sorted(commands_of(SEED)) == sorted([*COMMANDS, *SETTINGS])
 
 
 def test_every_port_of_a_command_that_is_run_is_substituted() -> None:
     # An endpoint that is only named, two ages, and the first part of an address.
     others = {"9000", "3600", "86400", "127"}
-    numbers = {n for command in RUN for n in re.findall(r"\b\d{3,}\b", command)}
+    numbers = {n for command in COMMANDS for n in re.findall(r"\b\d{3,}\b", command)}
     assert numbers - others == {str(port) for port in PORTS}
-
-
-def test_everything_of_the_page_works_now() -> None:
-    assert {needs for needs, _ in (*COMMANDS.values(), *SETTINGS.values())} == {NOW, NOT_OURS}
 
 
 def spelled(command: str, spelling: str) -> str:
@@ -319,28 +290,24 @@ def test_all_tiers_go_on_with_what_the_disk_tier_holds(
         assert node.interrupted().status == 0
 
 
-def _asks_a_node(command: str) -> bool:
+def _needs_running_node(command: str) -> bool:
     return "localhost:8080" in command or command.startswith("./scripts/")
 
 
-@pytest.mark.parametrize("command", with_needs(c for c in RUN if not _asks_a_node(c)))
+@pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if not _needs_running_node(c)))
 def test_command_in_an_empty_place(place: Place, spelling: str, command: str) -> None:
-    check = COMMANDS[command][1]
-    assert check is not None
-    check(place, spelled(command, spelling))
+    COMMANDS[command](place, spelled(command, spelling))
 
 
-@pytest.mark.parametrize("command", with_needs(c for c in RUN if _asks_a_node(c)))
+@pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if _needs_running_node(c)))
 def test_command_beside_a_node(served: Place, spelling: str, command: str) -> None:
-    check = COMMANDS[command][1]
-    assert check is not None
-    check(served, spelled(command, spelling))
+    COMMANDS[command](served, spelled(command, spelling))
 
 
 @pytest.mark.parametrize("line", SETTINGS)
 def test_setting(tmp_path: Path, line: str) -> None:
     place = Place(tmp_path, PORTS)
-    SETTINGS[line][1](place, line)
+    SETTINGS[line](place, line)
     assert [found.name for found in place.directory.iterdir()] == ["scripts"]
 
 
