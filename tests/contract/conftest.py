@@ -1,4 +1,4 @@
-"""A real node: its own process, free ports, a fresh directory."""
+"""Fixtures that run a node process with free ports and a fresh data directory."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ START_TIMEOUT_S = 60
 
 @dataclass(frozen=True)
 class RunningNode:
-    """A node that is ready; ``log`` is the file of its standard error."""
+    """A ready node. ``log`` is the file that captures its standard error."""
 
     url: str
     health_url: str
@@ -38,7 +38,7 @@ def _until_ready(url: str, process: subprocess.Popen[bytes], log: Path) -> None:
             if httpx.get(f"{url}/ready", timeout=10).status_code == 200:
                 return
         except httpx.TransportError:
-            # Not listening yet; the process is watched, so this ends.
+            # Not listening yet. The loop also ends if the process exits.
             time.sleep(0.02)
     pytest.fail(f"the node is not ready: {log.read_text()}")
 
@@ -80,7 +80,7 @@ def http(node: RunningNode) -> Iterator[httpx.Client]:
 
 @pytest.fixture
 def own_http(tmp_path: Path, nursery: Nursery) -> Iterator[httpx.Client]:
-    """To a node that nobody else uses: of what it counts nothing expires, moves or comes but by the test."""
+    """Yield a client for a dedicated node, so that only this test affects its counters."""
     with NodeProcess(tmp_path / "own", tmp_path / "own.log") as node:
         node.nursery = nursery
         node.start()
@@ -90,7 +90,7 @@ def own_http(tmp_path: Path, nursery: Nursery) -> Iterator[httpx.Client]:
 
 @pytest.fixture
 def start(tmp_path: Path, nursery: Nursery) -> Iterator[Start]:
-    """Starts a node with settings; it is gone after the test."""
+    """Yield a function that starts a node with the given settings for this test."""
     nodes: list[NodeProcess] = []
 
     def begin(**settings: str) -> NodeProcess:

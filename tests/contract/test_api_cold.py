@@ -1,4 +1,4 @@
-"""``docs/api.md`` on a real node, where it is not hot: topics, messages, refusals, WebSocket."""
+"""Slow-path routes on a real node: topics, message lookup, errors and WebSocket."""
 
 import json
 import socket
@@ -20,9 +20,7 @@ def topic() -> str:
     return f"t-{uuid.uuid4().hex}"
 
 
-def test_topic_is_made_shown_listed_deleted_and_brought_back(
-    http: httpx.Client, topic: str
-) -> None:
+def test_topic_create_get_list_delete_and_undelete(http: httpx.Client, topic: str) -> None:
     made = http.put(f"/v1/topics/{topic}", json={"partitions": 2, "retention": {"age_s": 60}})
     assert made.status_code == 201
     assert made.json()["config"]["retention"]["age_s"] == 60
@@ -45,9 +43,7 @@ def test_message_is_found_by_both_ids(http: httpx.Client, topic: str) -> None:
     assert http.get(f"/v1/messages/key-{topic}").json() == found
 
 
-def test_a_node_alone_says_what_it_has_to_do_and_shares_it_with_nobody(
-    http: httpx.Client, topic: str
-) -> None:
+def test_single_node_reports_its_load_and_no_rebalancing(http: httpx.Client, topic: str) -> None:
     http.post(f"/v1/topics/{topic}/messages", content=b"hi").raise_for_status()
     (member,) = http.get("/v1/cluster?load=true").json()["members"]
     assert member["load"]["appended_per_s"] >= 0
@@ -59,7 +55,7 @@ def test_a_node_alone_says_what_it_has_to_do_and_shares_it_with_nobody(
     assert http.post("/v1/cluster:rebalance?dry_run=perhaps").json()["code"] == "invalid_parameter"
 
 
-def test_hot_and_cold_answers_keep_their_order_on_one_connection(node: RunningNode) -> None:
+def test_fast_and_slow_path_responses_keep_order_on_one_connection(node: RunningNode) -> None:
     requests = [b"GET /v1/node HTTP/1.1", b"GET /nothing HTTP/1.1", b"GET /status HTTP/1.1"]
     with socket.create_connection(("127.0.0.1", node.port), timeout=60) as client:
         last = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -80,14 +76,14 @@ def test_hot_and_cold_answers_keep_their_order_on_one_connection(node: RunningNo
     [e for e in ENDPOINTS if e.implementation == "none"],
     ids=lambda e: f"{e.method} {e.path}",
 )
-def test_what_is_not_in_this_version_is_501(http: httpx.Client, endpoint: object) -> None:
+def test_unimplemented_routes_return_501(http: httpx.Client, endpoint: object) -> None:
     path = str(getattr(endpoint, "path", ""))
     filled = path.replace("{", "").replace("}", "")
     answer = http.request(str(getattr(endpoint, "method", "")), filled)
     assert (answer.status_code, answer.json()["code"]) == (501, "not_available")
 
 
-def test_foreign_page_may_not_change_anything(http: httpx.Client, topic: str) -> None:
+def test_cross_origin_writes_are_rejected(http: httpx.Client, topic: str) -> None:
     headers = {"Origin": "http://evil.example"}
     for path in (f"/v1/topics/{topic}/messages", "/publish", "/subscribe"):
         body = {"topic": topic, "payload": "x"}
@@ -95,20 +91,20 @@ def test_foreign_page_may_not_change_anything(http: httpx.Client, topic: str) ->
     assert http.get(f"/v1/topics/{topic}").status_code == 404
 
 
-def test_openapi_names_every_endpoint(http: httpx.Client) -> None:
+def test_openapi_lists_every_endpoint(http: httpx.Client) -> None:
     document = http.get("/openapi.json").json()
     for endpoint in ENDPOINTS:
         assert endpoint.method.lower() in document["paths"][endpoint.path]
 
 
-def test_metrics_are_in_the_form_that_is_asked_for(
+def test_metrics_use_the_requested_format(
     http: httpx.Client, node: RunningNode, topic: str
 ) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
     assert "router" in http.get("/metrics").json()
     accept = {"Accept": "application/openmetrics-text"}
     read = {f.name: f for f in parse_open(http.get("/metrics", headers=accept).text)}
-    # Those of a tier that is off are not there.
+    # Metrics of a disabled tier are omitted.
     here = {name for name in COUNTERS if not name.startswith("cloud_")}
     assert {f"sprawl_{name}" for name in here} <= set(read)
     assert read["sprawl_messages_received"].samples[0].value >= 1
@@ -141,9 +137,7 @@ def test_websocket_delivers_by_credit_and_publishes(
         assert json.loads(socket_.recv(10))["problem"]["code"] == "not_available"
 
 
-def test_websocket_in_binary_form_and_with_a_limit(
-    http: httpx.Client, node: RunningNode, topic: str
-) -> None:
+def test_binary_websocket_with_limit(http: httpx.Client, node: RunningNode, topic: str) -> None:
     http.post(f"/v1/topics/{topic}/messages", content=b"\xff\x00")
     url = ws_url(node, topic, "?limit=1")
     with connect(url, subprotocols=["sprawl.binary"]) as socket_:  # type: ignore[list-item]
@@ -164,7 +158,7 @@ def test_websocket_in_binary_form_and_with_a_limit(
         ("x", "", "http://evil.example", 403),
     ],
 )
-def test_websocket_that_cannot_be_opened_says_why(
+def test_rejected_websocket_handshake_gives_reason(
     node: RunningNode, name: str, query: str, origin: str | None, status: int
 ) -> None:
     url = ws_url(node, name.replace(" ", "%20"), query)

@@ -1,7 +1,7 @@
-"""The API of ``/v1`` where it is hot: every form, header and parameter of publish and read, on a real node.
+"""Fast-path ``/v1`` routes: every publish and read format, header and parameter.
 
-Topics, single messages and WebSocket are in ``test_api_cold``; malformed HTTP in ``outside``. 408,
-431 and the budgets of memory are there, too.
+See ``test_api_cold`` for topics, message lookup and WebSocket, and ``outside`` for malformed HTTP,
+408, 431 and memory limits.
 """
 
 import json
@@ -70,7 +70,7 @@ def payloads(http: httpx.Client, topic: str, query: str = "") -> list[str]:
 
 
 def assert_problem(answer: httpx.Response, status: int, code: str) -> dict[str, Any]:
-    """RFC 9457, and every member of ours."""
+    """Check the RFC 9457 fields and Sprawl's extension fields."""
     assert (answer.status_code, answer.headers["content-type"]) == (status, PROBLEM), answer.text
     problem: dict[str, Any] = answer.json()
     members = ["type", "title", "status", "detail", "instance", "code", "retryable", "outcome"]
@@ -86,7 +86,7 @@ def assert_problem(answer: httpx.Response, status: int, code: str) -> dict[str, 
 # --- publish (raw) ---
 
 
-def test_a_raw_publish_answers_exactly_so(http: httpx.Client, topic: str) -> None:
+def test_raw_publish_response_format(http: httpx.Client, topic: str) -> None:
     answer = publish(http, topic, b"hello")
     assert (answer.status_code, answer.headers["sprawl-durability"]) == (201, "disk")
     assert answer.headers["content-type"] == "application/json"
@@ -97,7 +97,7 @@ def test_a_raw_publish_answers_exactly_so(http: httpx.Client, topic: str) -> Non
     )
 
 
-def test_a_publish_at_level_memory_says_so(http: httpx.Client, topic: str) -> None:
+def test_receipt_reports_memory_durability(http: httpx.Client, topic: str) -> None:
     answer = publish(http, topic, b"hello", Sprawl_Durability="memory")
     assert (answer.status_code, answer.headers["sprawl-durability"]) == (201, "memory")
     promise = {"asked": "memory", "reached": "memory", "replicas": 1, "fsynced": 0}
@@ -117,7 +117,7 @@ def test_the_content_type_of_a_raw_publish_is_kept(
 
 
 @pytest.mark.parametrize("body", [b"", b"\x00", b"\xff\xfe", "Grüße".encode(), b"a\r\nb\n"])
-def test_any_bytes_are_a_message(http: httpx.Client, topic: str, body: bytes) -> None:
+def test_arbitrary_bytes_round_trip(http: httpx.Client, topic: str, body: bytes) -> None:
     assert publish(http, topic, body).status_code == 201
     (message,) = read(http, topic)
     shown = message["payload"].encode() if "payload" in message else b64decode(message["base64"])
@@ -174,7 +174,7 @@ def test_every_header_of_a_record_is_kept(http: httpx.Client, topic: str) -> Non
         ("Content-Type", "a/" + "b" * 254, 400, "invalid_header"),
     ],
 )
-def test_a_header_outside_its_bounds_is_refused(
+def test_invalid_header_is_rejected(
     http: httpx.Client, topic: str, name: str, value: str, status: int, code: str
 ) -> None:
     assert publish(http, topic, b"before").status_code == 201
@@ -195,7 +195,7 @@ def test_headers_of_a_record_are_bounded(http: httpx.Client, topic: str) -> None
     assert len(read(http, topic)) == 1
 
 
-def test_a_lifetime_ends(http: httpx.Client, topic: str) -> None:
+def test_message_expires_after_ttl(http: httpx.Client, topic: str) -> None:
     publish(http, topic, b"short", Sprawl_TTL="5")
     publish(http, topic, b"long", Sprawl_TTL="3600")
     assert payloads(http, topic) == ["short", "long"]
@@ -208,7 +208,7 @@ def test_a_lifetime_ends(http: httpx.Client, topic: str) -> None:
         time.sleep(0.05)
 
 
-def test_an_idempotency_key_answers_the_first_receipt(http: httpx.Client, topic: str) -> None:
+def test_repeated_idempotency_key_returns_first_receipt(http: httpx.Client, topic: str) -> None:
     first = publish(http, topic, b"x", Idempotency_Key="k")
     again = publish(http, topic, b"x", Idempotency_Key="k")
     assert (first.status_code, again.status_code) == (201, 200)
@@ -220,7 +220,7 @@ def test_an_idempotency_key_answers_the_first_receipt(http: httpx.Client, topic:
     assert payloads(http, topic) == ["x", "x"]
 
 
-def test_the_sequence_of_a_producer_is_kept(http: httpx.Client, topic: str) -> None:
+def test_producer_sequence_is_enforced(http: httpx.Client, topic: str) -> None:
     def send(epoch: int, sequence: int) -> httpx.Response:
         numbers = {"Producer-Id": "7", "Producer-Epoch": str(epoch), "Producer-Seq": str(sequence)}
         return http.post(stream_of(topic), content=b"%d" % sequence, headers=numbers)
@@ -236,7 +236,7 @@ def test_the_sequence_of_a_producer_is_kept(http: httpx.Client, topic: str) -> N
     assert len(read(http, topic)) == 9
 
 
-def test_if_match_appends_only_behind_this_offset(http: httpx.Client, topic: str) -> None:
+def test_if_match_appends_only_at_expected_offset(http: httpx.Client, topic: str) -> None:
     assert publish(http, topic, b"0", If_None_Match="*").status_code == 201
     refused = publish(http, topic, b"1", If_None_Match="*")
     assert_problem(refused, 412, "expectation_failed")
@@ -246,7 +246,7 @@ def test_if_match_appends_only_behind_this_offset(http: httpx.Client, topic: str
     assert payloads(http, topic) == ["0", "1"]
 
 
-def test_the_level_the_partition_and_not_to_wait(http: httpx.Client, topic: str) -> None:
+def test_durability_partition_and_async_options(http: httpx.Client, topic: str) -> None:
     http.put(f"/v1/topics/{topic}", json={"partitions": 3})
     for level in ("memory", "default"):
         assert publish(http, topic, Sprawl_Durability=level).status_code == 201
@@ -259,7 +259,7 @@ def test_the_level_the_partition_and_not_to_wait(http: httpx.Client, topic: str)
 # --- publish (JSON) ---
 
 
-def test_every_member_of_a_json_message_is_kept(http: httpx.Client, topic: str) -> None:
+def test_every_json_message_field_is_stored(http: httpx.Client, topic: str) -> None:
     answer = publish_all(
         http,
         topic,
@@ -298,7 +298,7 @@ def test_every_member_of_a_json_message_is_kept(http: httpx.Client, topic: str) 
     ],
 )
 @pytest.mark.parametrize("is_atomic", [False, True])
-def test_one_bad_message_of_a_json_batch(
+def test_invalid_message_in_json_batch(
     http: httpx.Client,
     topic: str,
     message: dict[str, Any],
@@ -319,7 +319,7 @@ def test_one_bad_message_of_a_json_batch(
         assert problem.get("location", "") == location
 
 
-def test_an_atomic_batch_lies_together(http: httpx.Client, topic: str) -> None:
+def test_atomic_batch_is_contiguous(http: httpx.Client, topic: str) -> None:
     http.put(f"/v1/topics/{topic}", json={"partitions": 4})
     messages = [{"payload": str(n)} for n in range(10)]
     results = publish_all(http, topic, *messages, query="?atomic=true").json()["results"]
@@ -330,9 +330,7 @@ def test_an_atomic_batch_lies_together(http: httpx.Client, topic: str) -> None:
 @pytest.mark.parametrize(
     "query", ["?atomic=maybe", "?unknown=1", "?partition=x", "?durability=quorum"]
 )
-def test_an_unknown_parameter_of_a_publish_is_refused(
-    http: httpx.Client, topic: str, query: str
-) -> None:
+def test_unknown_publish_parameter_is_rejected(http: httpx.Client, topic: str, query: str) -> None:
     answer = publish_all(http, topic, {"payload": "x"}, query=query)
     assert answer.status_code == (422 if "durability" in query else 400)
     assert answer.headers["content-type"] == PROBLEM
@@ -342,7 +340,9 @@ def test_an_unknown_parameter_of_a_publish_is_refused(
 # --- publish (NDJSON) ---
 
 
-def test_lines_are_answered_as_they_come(wire: Wire, http: httpx.Client, topic: str) -> None:
+def test_ndjson_lines_are_acknowledged_incrementally(
+    wire: Wire, http: httpx.Client, topic: str
+) -> None:
     head = request("POST", stream_of(topic), Content_Type=NDJSON, Transfer_Encoding="chunked")
     wire.send(head)
     started = wire.until(b"\r\n\r\n")
@@ -353,14 +353,14 @@ def test_lines_are_answered_as_they_come(wire: Wire, http: httpx.Client, topic: 
         wire.send(b"%x\r\n%s\r\n" % (len(line), line))
         size = int(wire.until(b"\r\n"), 16)
         assert json.loads(wire.exactly(size + 2))["offset"] == number
-        # It is stored while the request goes on.
+        # The message is stored while the request is still open.
         assert len(read(http, topic)) == number + 1
     wire.send(b"0\r\n\r\n")
     assert wire.until(b"\r\n\r\n") == b"0\r\n\r\n"
     assert exchange(wire, request("GET", "/v1/node")).status == 200
 
 
-def test_a_bad_line_concerns_itself_alone(http: httpx.Client, topic: str) -> None:
+def test_invalid_line_does_not_affect_other_lines(http: httpx.Client, topic: str) -> None:
     lines = [
         b'{"payload":"a"}',
         b"",
@@ -380,7 +380,7 @@ def test_a_bad_line_concerns_itself_alone(http: httpx.Client, topic: str) -> Non
     assert payloads(http, topic) == ["a", "[1]", "last"]
 
 
-def test_a_stream_whose_framing_is_lost_says_why_and_ends(
+def test_ndjson_framing_error_is_reported_and_ends_stream(
     wire: Wire, http: httpx.Client, topic: str
 ) -> None:
     wire.send(request("POST", stream_of(topic), Content_Type=NDJSON, Transfer_Encoding="chunked"))
@@ -417,7 +417,7 @@ def test_batches_of_every_codec_are_stored(http: httpx.Client, topic: str, codec
     assert accepted.status_code == 202
 
 
-def test_the_numbers_of_a_batchs_producer_are_kept(http: httpx.Client, topic: str) -> None:
+def test_batch_producer_sequence_is_enforced(http: httpx.Client, topic: str) -> None:
     def send(sequence: int) -> httpx.Response:
         records = [(None, b"x", None, NOW_MS)] * 3
         batch = encode_batch(records, 0, (9, 0, sequence))
@@ -432,16 +432,16 @@ def test_the_numbers_of_a_batchs_producer_are_kept(http: httpx.Client, topic: st
     assert len(read(http, topic)) == 6
 
 
-# --- publish (bad input. Nothing is stored; the connection stays unless framing is lost.) ---
+# --- invalid publishes (nothing is stored; only framing errors close the connection) ---
 
 
 def sealed(batch: bytes) -> bytes:
-    """The batch with the checksum that belongs to its bytes."""
+    """Return the batch with its checksum recomputed."""
     return batch[:17] + crc32c(batch[CHECKED_FROM:]).to_bytes(4, "big") + batch[CHECKED_FROM:]
 
 
 def patched(at: int, replacement: bytes) -> bytes:
-    """A sound batch of one record with other bytes at one place, and the checksum of those."""
+    """Return a one-record batch with some bytes overwritten and a matching checksum."""
     sound = encode([Record(NOW_MS, b"key", b"value")])
     return sealed(sound[:at] + replacement + sound[at + len(replacement) :])
 
@@ -509,7 +509,7 @@ BAD_INPUT = [
 
 
 @pytest.mark.parametrize(("content_type", "body", "status", "code"), BAD_INPUT)
-def test_bad_input_is_refused_whole_and_the_connection_goes_on(
+def test_invalid_request_is_rejected_and_connection_stays_open(
     wire: Wire, topic: str, content_type: str, body: bytes, status: int, code: str
 ) -> None:
     before = exchange(wire, request("POST", stream_of(topic), b"before"))
@@ -539,20 +539,18 @@ def read_on(wire: Wire, topic: str) -> list[str]:
 
 
 @pytest.mark.parametrize("body", [NESTED, b'{"messages":[{"payload":"\\ud800"}]}'])
-def test_one_value_that_is_none_is_that_messages_problem(
-    http: httpx.Client, topic: str, body: bytes
-) -> None:
+def test_invalid_value_fails_only_its_message(http: httpx.Client, topic: str, body: bytes) -> None:
     headers = {"Content-Type": MESSAGES_JSON}
     answer = http.post(stream_of(topic), content=body, headers=headers)
     (result,) = answer.json()["results"]
     assert (answer.status_code, result["outcome"]) == (200, "none")
     assert result["code"] in ("invalid_member", "bad_json")
-    # Nothing was stored, so nothing was made.
+    # Nothing was stored, so the topic was not created.
     assert http.get(stream_of(topic)).status_code == 404
 
 
 @pytest.mark.parametrize("content_type", ["a/b", MESSAGES_JSON, BATCH])
-def test_a_body_above_every_bound_is_refused_before_it_comes(
+def test_oversized_body_is_rejected_before_upload(
     wire: Wire, topic: str, content_type: str
 ) -> None:
     size = str(17 * 1024 * 1024)
@@ -564,7 +562,9 @@ def test_a_body_above_every_bound_is_refused_before_it_comes(
 
 
 @pytest.mark.parametrize("bad", [b"x\r\n", b"-1\r\n", b"\r\n", b"ffffffffffffffffff\r\n"])
-def test_lost_framing_is_told_and_ends_the_connection(wire: Wire, topic: str, bad: bytes) -> None:
+def test_framing_error_is_reported_and_closes_connection(
+    wire: Wire, topic: str, bad: bytes
+) -> None:
     wire.send(request("POST", stream_of(topic), b"1\r\na\r\n" + bad, Transfer_Encoding="chunked"))
     answer = next_answer(wire)
     assert answer.status in (400, 413)
@@ -574,7 +574,7 @@ def test_lost_framing_is_told_and_ends_the_connection(wire: Wire, topic: str, ba
 
 @pytest.mark.parametrize("content_type", ["a/b", MESSAGES_JSON, NDJSON, BATCH])
 @pytest.mark.parametrize("name", ["a%20b", "a..b", ".a", "%24sys.x", "*", "x" * 250, "%C3%A4"])
-def test_a_name_outside_the_grammar_is_refused_in_every_form(
+def test_invalid_topic_name_is_rejected_in_every_format(
     http: httpx.Client, content_type: str, name: str
 ) -> None:
     bodies = {MESSAGES_JSON: b'{"messages":[{"payload":"x"}]}', BATCH: SOUND}
@@ -585,23 +585,23 @@ def test_a_name_outside_the_grammar_is_refused_in_every_form(
 
 
 @pytest.mark.parametrize("name", ["a%20b", "a..b", "a.", "x" * 250, "a.>.b", "a*"])
-def test_a_read_of_a_name_outside_the_grammar_is_refused(http: httpx.Client, name: str) -> None:
+def test_read_rejects_invalid_topic_name(http: httpx.Client, name: str) -> None:
     assert_problem(http.get(f"/v1/topics/{name}/messages"), 400, "invalid_topic")
 
 
-def test_another_method_is_405_and_names_those_there_are(http: httpx.Client, topic: str) -> None:
+def test_unsupported_method_returns_405_with_allow(http: httpx.Client, topic: str) -> None:
     for method in ("PUT", "DELETE", "PATCH"):
         answer = http.request(method, stream_of(topic))
         assert_problem(answer, 405, "method_not_allowed")
         assert answer.headers["allow"] == "GET, HEAD, POST"
 
 
-# --- read (where it begins) ---
+# --- read (start position) ---
 
 
 @pytest.fixture(scope="module")
 def ten(node: RunningNode) -> str:
-    """A topic of ten messages ``0`` to ``9``."""
+    """Create a topic with the ten messages ``0`` to ``9``."""
     topic = f"ten-{uuid.uuid4().hex}"
     with httpx.Client(base_url=node.url, verify=False) as http:
         for n in range(10):
@@ -642,7 +642,7 @@ ALL = [str(n) for n in range(10)]
         ("?value=json", None),
     ],
 )
-def test_a_read_gives_what_was_asked_for(
+def test_read_returns_requested_range(
     http: httpx.Client, ten: str, query: str, wanted: list[str] | None
 ) -> None:
     if wanted is None:
@@ -651,7 +651,7 @@ def test_a_read_gives_what_was_asked_for(
         assert payloads(http, ten, query) == wanted
 
 
-def test_a_message_has_every_member_in_its_place(http: httpx.Client, ten: str) -> None:
+def test_message_fields_and_order(http: httpx.Client, ten: str) -> None:
     answer = http.get(f"{stream_of(ten)}?limit=1")
     assert re.fullmatch(
         rf'\{{"messages":\[\{{"id":"{ID}","partition":0,"offset":0,"timestamp":"{TIME}",'
@@ -664,7 +664,7 @@ def test_a_message_has_every_member_in_its_place(http: httpx.Client, ten: str) -
     assert answer.headers["sprawl-up-to-date"] == "false"
 
 
-def test_a_cursor_goes_on_where_it_stopped(http: httpx.Client, ten: str) -> None:
+def test_cursor_resumes_read(http: httpx.Client, ten: str) -> None:
     seen: list[str] = []
     query = "?limit=4"
     while True:
@@ -706,13 +706,13 @@ def test_a_cursor_goes_on_where_it_stopped(http: httpx.Client, ten: str) -> None
         ("?from=%FF", 400, "invalid_parameter"),
     ],
 )
-def test_a_parameter_outside_its_bounds_is_refused(
+def test_invalid_read_parameter_is_rejected(
     http: httpx.Client, ten: str, query: str, status: int, code: str
 ) -> None:
     assert_problem(http.get(stream_of(ten) + query), status, code)
 
 
-def test_the_cursor_of_another_topic_is_refused(http: httpx.Client, ten: str, topic: str) -> None:
+def test_cursor_of_another_topic_is_rejected(http: httpx.Client, ten: str, topic: str) -> None:
     publish(http, topic)
     cursor = http.get(stream_of(topic)).json()["cursor"]
     for query in (f"?from=cursor:{cursor}", f"?last_event_id={cursor}"):
@@ -723,12 +723,14 @@ def test_the_cursor_of_another_topic_is_refused(http: httpx.Client, ten: str, to
     assert_problem(answer, 400, "invalid_cursor")
 
 
-def test_a_topic_that_nobody_made_is_404(http: httpx.Client, topic: str) -> None:
+def test_unknown_topic_returns_404(http: httpx.Client, topic: str) -> None:
     problem = assert_problem(http.get(stream_of(topic)), 404, "topic_not_found")
     assert topic in problem["detail"]
 
 
-def test_below_retention_is_410_with_a_cursor_that_goes_on(http: httpx.Client, topic: str) -> None:
+def test_read_before_log_start_returns_410_with_resume_cursor(
+    http: httpx.Client, topic: str
+) -> None:
     http.put(f"/v1/topics/{topic}", json={"retention": {"count": 2}})
     for n in range(5):
         publish(http, topic, b"%d" % n)
@@ -770,7 +772,7 @@ def test_a_filtered_read_waits_for_its_match(http: httpx.Client, wire: Wire, top
     assert answer["up_to_date"] is True
 
 
-def test_a_filtered_wait_that_ends_moves_its_cursor(http: httpx.Client, topic: str) -> None:
+def test_filtered_long_poll_advances_cursor_on_timeout(http: httpx.Client, topic: str) -> None:
     publish(http, topic, b"other", Sprawl_Key="other")
     answer = http.get(stream_of(topic) + "?key=k&wait=0.2").json()
     assert (answer["messages"], answer["up_to_date"]) == ([], True)
@@ -779,7 +781,7 @@ def test_a_filtered_wait_that_ends_moves_its_cursor(http: httpx.Client, topic: s
     assert [message["payload"] for message in behind["messages"]] == ["behind"]
 
 
-def test_a_match_behind_much_else_is_found_in_every_form(http: httpx.Client, topic: str) -> None:
+def test_filter_finds_distant_match_in_every_format(http: httpx.Client, topic: str) -> None:
     other = {"payload": "x" * 1000, "key": "other"}
     for _ in range(5):
         assert publish_all(http, topic, *[other] * 1000).status_code == 200
@@ -792,19 +794,19 @@ def test_a_match_behind_much_else_is_found_in_every_form(http: httpx.Client, top
         assert b"wanted" in text, form
 
 
-def test_follow_is_refused_where_it_means_nothing(http: httpx.Client, ten: str) -> None:
+def test_follow_is_rejected_where_unsupported(http: httpx.Client, ten: str) -> None:
     answer = http.get(f"{stream_of(ten)}?follow=true")
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid_parameter")
 
 
-def test_a_wait_that_ends_says_that_there_is_nothing(http: httpx.Client, ten: str) -> None:
+def test_long_poll_timeout_returns_no_messages(http: httpx.Client, ten: str) -> None:
     before = time.monotonic()
     page = http.get(f"{stream_of(ten)}?from=latest&wait=0.2").json()
     assert time.monotonic() - before > 0.1
     assert (page["messages"], page["up_to_date"]) == ([], True)
 
 
-def test_a_pattern_reads_its_topics_together(http: httpx.Client, topic: str) -> None:
+def test_pattern_reads_all_matching_topics(http: httpx.Client, topic: str) -> None:
     for name in ("a", "b", "a.c"):
         publish(http, f"{topic}.{name}", name.encode())
     assert sorted(payloads(http, f"{topic}.*")) == ["a", "b"]
@@ -827,14 +829,14 @@ def test_a_pattern_over_too_many_partitions_names_the_limit(http: httpx.Client, 
         http.delete(f"/v1/topics/{topic}.{name}")
 
 
-# --- read (forms) ---
+# --- read (formats) ---
 
 
 Event = dict[str, Any]
 
 
 def events_of(stream: httpx.Response) -> Iterator[Event]:
-    """The events of an open stream; comments are left out."""
+    """Parse the events of an open stream, skipping comments."""
     event: Event = {}
     for line in stream.iter_lines():
         if line == "":
@@ -846,9 +848,7 @@ def events_of(stream: httpx.Response) -> Iterator[Event]:
             event[name] = json.loads(value) if name == "data" else value
 
 
-def test_an_event_stream_gives_id_event_and_data_and_goes_on(
-    http: httpx.Client, topic: str
-) -> None:
+def test_event_stream_sends_id_event_and_data_and_resumes(http: httpx.Client, topic: str) -> None:
     publish(http, topic, b"a\nb")
     with http.stream("GET", stream_of(topic), headers={"Accept": SSE}) as stream:
         assert stream.headers["content-type"] == SSE
@@ -867,7 +867,7 @@ def test_an_event_stream_gives_id_event_and_data_and_goes_on(
             assert [event["data"]["payload"] for event in events_of(stream)] == ["live"]
 
 
-def test_a_stream_that_retention_overtook_says_so(http: httpx.Client, topic: str) -> None:
+def test_stream_reports_retention_gap(http: httpx.Client, topic: str) -> None:
     publish(http, topic, b"0")
     with http.stream("GET", f"{stream_of(topic)}?limit=1", headers={"Accept": SSE}) as stream:
         (first,) = events_of(stream)
@@ -884,7 +884,7 @@ def test_a_stream_that_retention_overtook_says_so(http: httpx.Client, topic: str
     assert (gap["event"], message["data"]["payload"]) == ("gap", "4")
 
 
-def test_lines_come_without_end(http: httpx.Client, topic: str) -> None:
+def test_ndjson_stream_follows_topic(http: httpx.Client, topic: str) -> None:
     publish(http, topic, b"first")
     with http.stream("GET", stream_of(topic), headers={"Accept": NDJSON}) as stream:
         assert stream.headers["content-type"] == NDJSON
@@ -912,7 +912,7 @@ def test_batches_are_read_as_they_are_stored(http: httpx.Client, topic: str) -> 
     assert (rest.content, rest.headers["sprawl-up-to-date"]) == (b"", "true")
 
 
-def test_a_form_that_we_do_not_have_is_answered_in_json(http: httpx.Client, ten: str) -> None:
+def test_unsupported_format_falls_back_to_json(http: httpx.Client, ten: str) -> None:
     for accept in ("*/*", "text/html", "application/json;q=0.5", "text/html, application/json"):
         answer = http.get(f"{stream_of(ten)}?limit=1", headers={"Accept": accept})
         assert answer.headers["content-type"] == "application/json"
@@ -945,7 +945,7 @@ def test_head_of_a_read_has_no_body(wire: Wire, ten: str) -> None:
         ({"max_message_bytes": PAYLOAD_BYTES_MAX + 1}, 400, "invalid_member", "/max_message_bytes"),
     ],
 )
-def test_a_configuration_outside_its_bounds_is_refused(
+def test_invalid_topic_config_is_rejected(
     http: httpx.Client, topic: str, config: dict[str, Any], status: int, code: str, location: str
 ) -> None:
     problem = assert_problem(http.put(f"/v1/topics/{topic}", json=config), status, code)
@@ -953,7 +953,7 @@ def test_a_configuration_outside_its_bounds_is_refused(
     assert http.get(f"/v1/topics/{topic}").status_code == 404
 
 
-def test_every_member_of_a_configuration_is_kept_and_counts(http: httpx.Client, topic: str) -> None:
+def test_every_topic_config_field_is_stored_and_applied(http: httpx.Client, topic: str) -> None:
     config = {
         "partitions": 2,
         "replicas": 1,
@@ -978,7 +978,7 @@ def test_every_member_of_a_configuration_is_kept_and_counts(http: httpx.Client, 
     assert shown["messages"] == second["tiers"]["memory"]["messages"] == 3
 
 
-def test_a_topic_says_how_many_replicas_it_has(http: httpx.Client, topic: str) -> None:
+def test_topic_reports_replica_count(http: httpx.Client, topic: str) -> None:
     for asked, status in ((3, 201), (1, 200), (2, 200)):
         made = http.put(f"/v1/topics/{topic}", json={"replicas": asked})
         assert (made.status_code, made.json()["config"]["replicas"]) == (status, 1)
@@ -1002,7 +1002,7 @@ def test_topics_are_listed_in_stable_pages(http: httpx.Client, topic: str) -> No
         assert_problem(http.get(f"/v1/topics?{bad}"), 400, "invalid_parameter")
 
 
-def test_what_a_problem_says_is_always_the_same_shape(http: httpx.Client, topic: str) -> None:
+def test_problem_responses_have_consistent_shape(http: httpx.Client, topic: str) -> None:
     answers: list[tuple[Callable[[], Any], int, str]] = [
         (lambda: http.get("/v1/nothing"), 404, "not_found"),
         (lambda: http.get("/v1/messages/nobody"), 404, "message_not_found"),

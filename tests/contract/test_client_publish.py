@@ -1,4 +1,4 @@
-"""The Python client publishes to a real node that dies under it."""
+"""The Python client publishes while its node is killed and restarted."""
 
 import asyncio
 import gc
@@ -11,7 +11,7 @@ from tests.contract.tier_calls import WAIT_S, Start
 DEATHS: Final = 3
 
 
-async def test_what_is_published_while_the_node_is_killed_is_there_once_and_in_order(
+async def test_messages_are_stored_once_and_in_order_across_crashes(
     start: Start,
 ) -> None:
     node = await asyncio.to_thread(start)
@@ -20,7 +20,7 @@ async def test_what_is_published_while_the_node_is_killed_is_there_once_and_in_o
     deliveries: list[Delivery] = []
     is_over = asyncio.Event()
     async with Client(node.url) as client:
-        # Small batches, so that many are on their way at each death.
+        # Use small batches so that many are in flight at each crash.
         async with client.producer(max_batch_bytes=1_000, max_in_flight=2_000) as producer:
 
             async def publish() -> None:

@@ -1,4 +1,4 @@
-"""The Python client consumes subscriptions of a real node, also of one that dies under it."""
+"""The Python client consumes subscriptions from a real node, including across crashes."""
 
 import asyncio
 from collections import defaultdict
@@ -12,7 +12,7 @@ KEYS = 10
 MANY = 300
 
 
-async def test_every_message_is_handled_though_the_node_is_killed(start: Start) -> None:
+async def test_every_message_is_handled_across_a_crash(start: Start) -> None:
     node = await asyncio.to_thread(start)
     handled: defaultdict[str, list[int]] = defaultdict(list)
     news = asyncio.Condition()
@@ -50,10 +50,10 @@ async def test_every_message_is_handled_though_the_node_is_killed(start: Start) 
         assert first == list(range(int(key), MANY, KEYS)), "in order, however often"
 
 
-async def test_what_a_consumer_leaves_is_given_to_the_next_at_once(start: Start) -> None:
+async def test_released_messages_are_redelivered_immediately(start: Start) -> None:
     node = await asyncio.to_thread(start)
     async with Client(node.url) as client:
-        # Nothing comes again by a lease in this test.
+        # No lease expires during this test.
         asked = client.subscription("work", topics=["jobs"], order="none", lease_s=3_600)
         async with asked as jobs:
             await asyncio.to_thread(publish_lines, node, "jobs", [{"payload": "x"}] * 50)
@@ -69,7 +69,7 @@ async def test_what_a_consumer_leaves_is_given_to_the_next_at_once(start: Start)
             assert tried == [begun.offset], "what nobody had begun is at its first attempt"
 
 
-async def test_a_lease_that_was_made_shorter_takes_no_message_from_who_has_it(
+async def test_shortened_lease_does_not_revoke_held_message(
     start: Start,
 ) -> None:
     node = await asyncio.to_thread(start)
@@ -85,7 +85,7 @@ async def test_a_lease_that_was_made_shorter_takes_no_message_from_who_has_it(
         assert await message.ack()
 
 
-def test_a_consumer_knows_of_messages_that_it_will_not_have(start: Start) -> None:
+def test_consumer_is_notified_of_dropped_messages(start: Start) -> None:
     node = start()
     with threads.Client(node.url) as client:
         asked = client.subscription("work", topics=["jobs"], max_in_flight=1, on_full="drop_oldest")
@@ -97,7 +97,7 @@ def test_a_consumer_knows_of_messages_that_it_will_not_have(start: Start) -> Non
         assert (found.dropped, found.disconnected, found.lost) == (2, 0, 0)
 
 
-def test_what_cannot_be_handled_is_a_dead_letter(start: Start) -> None:
+def test_failing_message_is_dead_lettered(start: Start) -> None:
     node = start()
     with threads.Client(node.url) as client:
         with client.subscription("work", topics=["jobs"], retry=[0], max_attempts=2) as jobs:
@@ -128,7 +128,7 @@ def test_what_cannot_be_handled_is_a_dead_letter(start: Start) -> None:
         assert list(client.subscriptions().list()) == []
 
 
-def test_threads_handle_every_message_though_the_node_is_killed(start: Start) -> None:
+def test_threads_handle_every_message_across_a_crash(start: Start) -> None:
     node = start()
     handled: set[int] = set()
 

@@ -1,6 +1,6 @@
-"""The cloud tier as a client sees it: messages move, stay readable, count once, and outlive crashes.
+"""Cloud tier: uploaded messages stay readable, are counted once and survive crashes.
 
-Real nodes over a directory, over MinIO and over another S3 server; each test has a node and a bucket of its own.
+Each test has its own node and bucket, backed by a directory, MinIO or a second S3 server.
 """
 
 import base64
@@ -75,7 +75,7 @@ def s3s_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StorePlace]:
 
 @pytest.fixture
 def cloud(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, str]:
-    """Settings of a cloud tier with a bucket of its own."""
+    """Provide cloud tier settings with a dedicated bucket."""
     bucket = servers.new_bucket()
     if kind == "folder":
         return settings_of(f"file://{tmp_path}/objects", bucket)
@@ -94,7 +94,7 @@ def settings_of(endpoint: str, bucket: str, access: str = "", secret: str = "") 
 
 
 def to_cloud(node: NodeProcess, topic: str) -> None:
-    """Moves all that the topic holds to the cloud, and waits until it is read from there."""
+    """Move the topic to the cloud tier and wait until reads are served from there."""
     answer = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
     assert answer.json() == {"status": "success", "tier": "cloud", "topic": topic}
 
@@ -103,12 +103,13 @@ def to_cloud(node: NodeProcess, topic: str) -> None:
         return not any(h["memory"]["messages"] or h["disk"]["messages"] for h in held)
 
     until(f"{topic} lies in the cloud", is_there)
-    # Messages count as the cloud's some commits before their window goes, which is read until then.
+    # Messages count as cloud messages a few commits before their local window is deleted. Until
+    # then, reads use the window.
     until("the last window has gone", lambda: not tiers(node)["disk"]["bytes"])
 
 
 def require_refused_move(node: NodeProcess, topic: str, why: str = "") -> None:
-    """A move to the cloud is refused with the reason of the tier, and nothing of it is done."""
+    """Check that a move to the cloud fails with the tier's error and has no effect."""
     before = counts(node)
     answer = post(node, "/store/tiers", {"topic": topic, "tier": "cloud"})
     assert (answer.status_code, answer.json()["code"]) == (503, "unavailable"), answer.text
@@ -119,7 +120,7 @@ def require_refused_move(node: NodeProcess, topic: str, why: str = "") -> None:
 
 
 def everything(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
-    """All messages of a topic, page after page."""
+    """Read every page of a topic."""
     found: list[dict[str, Any]] = []
     url = f"{node.url}/v1/topics/{topic}/messages?from=earliest&limit=1000"
     while True:
@@ -133,7 +134,7 @@ def everything(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
 
 
 def half_clean(directory: Path, topic_id: int, low: int) -> None:
-    """Leaves the log of a node that is down as a crash does that ends the cleaning of its largest window."""
+    """Edit a stopped node's log to simulate a crash while cleaning its largest window."""
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         store.state_put(low_states([(topic_id, 0, low)]))
         headers = [window_header(value) for key, value in store.index_iter() if key[8] == 0]
@@ -150,7 +151,7 @@ def half_clean(directory: Path, topic_id: int, low: int) -> None:
         )
         assert 0 < len(kept) < len(entries) / 2
         steps = store.clean_window(plan_cleaning(store, Sparse(window, kept))[0])
-        # The states, and the first part of the log; the index still names what is gone.
+        # Apply only the states and the first part of the log. The index still lists removed data.
         next(steps)
         next(steps)
         steps.close()
@@ -161,9 +162,7 @@ def counts(node: NodeProcess) -> tuple[int, int, int]:
     return tuple(shown[tier]["messages"] for tier in ("memory", "disk", "cloud"))
 
 
-def test_a_window_that_was_half_cleaned_moves_with_what_it_has(
-    start: Start, tmp_path: Path
-) -> None:
+def test_partly_cleaned_window_uploads_remaining_messages(start: Start, tmp_path: Path) -> None:
     node = start()
     for _ in range(30):
         publish(node, "busy", 10, size=2_000)
@@ -184,9 +183,7 @@ def test_a_window_that_was_half_cleaned_moves_with_what_it_has(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_messages_move_and_stay_what_and_where_they_were(
-    start: Start, cloud: dict[str, str]
-) -> None:
+def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str]) -> None:
     node = start(**cloud)
     put(node, "a", partitions=3)
     sent = {"topic": "a", "payload": "häß", "key": "k", "id": "mine", "ttl": 3600}
@@ -227,10 +224,10 @@ def test_messages_move_and_stay_what_and_where_they_were(
 
 
 @pytest.mark.parametrize("tier", ["disk", "cloud"])
-def test_a_move_that_was_asked_for_ends_while_publishes_go_on(
+def test_requested_move_completes_during_publishing(
     start: Start, tmp_path: Path, tier: str
 ) -> None:
-    # Memory lets go by its age after an hour.
+    # Age-based eviction from memory would take an hour.
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-busy"))
     publish(node, "a", 100)
     with busy(node, "b"):
@@ -244,7 +241,7 @@ def test_a_move_that_was_asked_for_ends_while_publishes_go_on(
     assert offsets(node, "a") == list(range(100))
 
 
-def test_a_window_with_a_damaged_index_moves_whole(start: Start, tmp_path: Path) -> None:
+def test_window_with_corrupt_index_is_fully_uploaded(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-index"))
     for topic in ("a", "b"):
         publish(node, topic, 200)
@@ -257,7 +254,7 @@ def test_a_window_with_a_damaged_index_moves_whole(start: Start, tmp_path: Path)
     assert node.stop() == 0
 
 
-def test_ages_alone_move_a_message_through_all_tiers(start: Start, tmp_path: Path) -> None:
+def test_age_thresholds_move_message_through_all_tiers(start: Start, tmp_path: Path) -> None:
     node = start(
         **settings_of(f"file://{tmp_path}/objects", "sprawl-ages"),
         SPRAWL_STORAGE_MEMORY_TO_DISK_AGE="1",
@@ -273,17 +270,17 @@ def test_ages_alone_move_a_message_through_all_tiers(start: Start, tmp_path: Pat
         sent += 1
         return counts(node)[2] >= 7
 
-    # What comes behind them, message after message, keeps the first ones nowhere.
+    # Continuous publishing must not keep older messages from moving.
     until("the first lie in the cloud", moves_on)
     until("all lie in the cloud", lambda: counts(node) == (0, 0, sent))
     assert offsets(node, "a") == list(range(sent))
-    # A node at rest comes to rest: what it wrote down of the move goes nowhere itself.
+    # An idle node stops uploading: records of a move do not trigger another move.
     segments = tiers(node)["cloud"]["segments"]
     until("the windows are gone", lambda: tiers(node)["disk"]["windows"] == 0)
     assert tiers(node)["cloud"]["segments"] == segments
 
 
-def test_a_full_disk_tier_sends_its_oldest_ahead_of_their_age(start: Start, tmp_path: Path) -> None:
+def test_full_disk_tier_uploads_oldest_messages_early(start: Start, tmp_path: Path) -> None:
     node = start(
         **settings_of(f"file://{tmp_path}/objects", "sprawl-size"),
         SPRAWL_STORAGE_DISK_MAX_SIZE=str(4 * 1024 * 1024),
@@ -291,7 +288,7 @@ def test_a_full_disk_tier_sends_its_oldest_ahead_of_their_age(start: Start, tmp_
 
     def is_taken() -> bool:
         answer = post(node, "/publish", {"topic": "a", "payload": "x" * 262_144})
-        # 507: the bound, until the oldest have moved.
+        # The size limit causes 507 until the oldest messages have moved.
         assert answer.status_code in (200, 507), answer.text
         return answer.status_code == 200
 
@@ -301,7 +298,7 @@ def test_a_full_disk_tier_sends_its_oldest_ahead_of_their_age(start: Start, tmp_
     assert sum(counts(node)) == 24 == len(everything(node, "a"))
 
 
-def test_streams_and_times_reach_into_the_cloud(start: Start, tmp_path: Path) -> None:
+def test_streams_and_time_seeks_read_cloud_tier(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-times"))
     publish(node, "a", 100)
     to_cloud(node, "a")
@@ -326,7 +323,7 @@ def test_streams_and_times_reach_into_the_cloud(start: Start, tmp_path: Path) ->
     assert ids == list(range(151))
 
 
-def test_retention_and_time_to_live_reach_into_the_cloud(start: Start, tmp_path: Path) -> None:
+def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-retention"))
     for _ in range(4):
         publish(node, "a", 5)
@@ -349,7 +346,7 @@ def test_retention_and_time_to_live_reach_into_the_cloud(start: Start, tmp_path:
 
 
 @pytest.mark.long
-def test_a_message_in_the_cloud_is_found_by_its_publishers_id(start: Start, tmp_path: Path) -> None:
+def test_cloud_message_is_found_by_publisher_id(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-ids"))
     put(node, "a", dedup_window_s=1)
     post(node, "/publish", {"topic": "a", "payload": "one", "id": "mine"})
@@ -369,9 +366,7 @@ def test_a_message_in_the_cloud_is_found_by_its_publishers_id(start: Start, tmp_
         node.start()
 
 
-def test_the_oldest_time_in_the_cloud_is_that_of_a_message_that_can_be_read(
-    start: Start, tmp_path: Path
-) -> None:
+def test_oldest_cloud_timestamp_belongs_to_readable_message(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-oldest"))
     since = publish_apart(node, "a", [1, 1, 3600, 3600, 3600, 3600])
     to_cloud(node, "a")
@@ -389,7 +384,7 @@ def test_the_oldest_time_in_the_cloud_is_that_of_a_message_that_can_be_read(
 
 
 @pytest.mark.parametrize("is_orderly", [True, False])
-def test_messages_with_lifetimes_of_their_own_count_alike_before_and_after_a_start(
+def test_counts_with_per_message_ttl_survive_restart(
     start: Start, tmp_path: Path, is_orderly: bool
 ) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-mixed"))
@@ -406,7 +401,7 @@ def test_messages_with_lifetimes_of_their_own_count_alike_before_and_after_a_sta
     until("it counts no more", lambda: counts(node) == (0, 0, 20))
     assert partition(node, "a")["tiers"]["cloud"] == held
     assert offsets(node, "a") == live
-    # The newest that can be read stay: none goes because a younger one is over.
+    # The newest readable messages are retained. Expired ones do not count toward the limit.
     put(node, "a", retention={"count": 7})
     until("the oldest go", lambda: offsets(node, "a") == live[-7:])
     assert counts(node) == (0, 0, 7)
@@ -414,7 +409,7 @@ def test_messages_with_lifetimes_of_their_own_count_alike_before_and_after_a_sta
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.long
-def test_a_kill_at_any_time_of_a_move_loses_nothing(start: Start, cloud: dict[str, str]) -> None:
+def test_crash_during_upload_loses_nothing(start: Start, cloud: dict[str, str]) -> None:
     node = start(**cloud)
     total = 0
     for round_ in range(6):
@@ -430,13 +425,13 @@ def test_a_kill_at_any_time_of_a_move_loses_nothing(start: Start, cloud: dict[st
     assert offsets(node, "a") == list(range(total))
 
 
-def test_a_worker_that_is_killed_is_replaced(start: Start, tmp_path: Path) -> None:
+def test_killed_worker_is_replaced(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-worker"))
     publish(node, "a", 1000)
     to_cloud(node, "a")
     (worker,) = psutil.Process(node.pid).children()
     worker.kill()
-    # What it is asked as it dies is refused, and may be asked again; it is gone once the node has seen that.
+    # Requests fail with a retryable error until the node detects that the worker has exited.
     worker.wait(10)
     assert len(offsets(node, "a")) == 1000
     publish(node, "a", 10)
@@ -444,7 +439,7 @@ def test_a_worker_that_is_killed_is_replaced(start: Start, tmp_path: Path) -> No
     assert len(offsets(node, "a")) == 1010
 
 
-def test_a_store_that_is_away_degrades_the_tier_and_stops_nothing(start: Start) -> None:
+def test_store_outage_degrades_tier_while_node_serves(start: Start) -> None:
     node = start(**settings_of("http://127.0.0.1:9", "sprawl-away", "access", "secret-of-the-test"))
     publish(node, "a", 10)
     require_refused_move(node, "a")
@@ -461,12 +456,12 @@ def test_a_store_that_is_away_degrades_the_tier_and_stops_nothing(start: Start) 
 
 @pytest.fixture
 def silent() -> Iterator[str]:
-    """The endpoint of a store that takes connections and says nothing."""
+    """Yield an endpoint that accepts connections and never responds."""
     with socket.create_server(("127.0.0.1", 0), backlog=100) as listener:
         yield f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
-def test_a_node_answers_and_stops_while_its_store_says_nothing(silent: str, tmp_path: Path) -> None:
+def test_node_serves_and_stops_with_unresponsive_store(silent: str, tmp_path: Path) -> None:
     settings = START | settings_of(silent, "sprawl-silent", "access", "secret")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "patient") as node:
         node.start("/health")
@@ -480,7 +475,7 @@ def test_a_node_answers_and_stops_while_its_store_says_nothing(silent: str, tmp_
         assert offsets(node, "a") == list(range(10))
 
 
-def test_a_store_that_says_nothing_degrades_the_tier(silent: str, tmp_path: Path) -> None:
+def test_unresponsive_store_degrades_tier(silent: str, tmp_path: Path) -> None:
     settings = START | settings_of(silent, "sprawl-silent", "access", "secret")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "hasty") as node:
         node.start()
@@ -490,7 +485,7 @@ def test_a_store_that_says_nothing_degrades_the_tier(silent: str, tmp_path: Path
 
 
 @pytest.mark.needs("minio")
-def test_what_was_published_before_the_store_refused_the_node_is_kept(
+def test_messages_published_before_store_denies_access_are_kept(
     minio_place: StorePlace, tmp_path: Path
 ) -> None:
     host, port = minio_place.host.split(":")
@@ -511,16 +506,14 @@ def test_what_was_published_before_the_store_refused_the_node_is_kept(
             node.settings |= right
             node.start()
             assert offsets(node, "a") == list(range(10))
-            # As after an orderly stop: nothing is taken for lost.
+            # As after a clean shutdown, no loss is reported.
             publish(node, "quick", 1)
             assert offsets(node, "quick") == [0, 1, 2, 3]
             assert "lost_tail" not in read(node, "quick").text
 
 
 @pytest.mark.needs("minio")
-def test_a_store_that_is_away_for_a_while_is_taken_up_again(
-    start: Start, minio_place: StorePlace
-) -> None:
+def test_tier_recovers_after_store_outage(start: Start, minio_place: StorePlace) -> None:
     host, port = minio_place.host.split(":")
     with S3Proxy(host, int(port)) as proxy:
         place = servers.through(minio_place, proxy.endpoint)
@@ -544,7 +537,7 @@ def test_a_store_that_is_away_for_a_while_is_taken_up_again(
 
 @pytest.mark.long
 @pytest.mark.needs("minio")
-def test_keys_that_are_wrong_later_leave_the_directory_as_it_was(
+def test_wrong_credentials_on_restart_leave_directory_unchanged(
     start: Start, minio_place: StorePlace, tmp_path: Path
 ) -> None:
     place = replace(minio_place, bucket=servers.new_bucket())
@@ -560,7 +553,9 @@ def test_keys_that_are_wrong_later_leave_the_directory_as_it_was(
 
 
 @pytest.mark.needs("minio")
-def test_wrong_keys_are_one_line_at_the_start(minio_place: StorePlace, tmp_path: Path) -> None:
+def test_wrong_credentials_fail_startup_with_one_line(
+    minio_place: StorePlace, tmp_path: Path
+) -> None:
     settings = settings_of(
         minio_place.shown, servers.new_bucket(), minio_place.access_key, "not-the-secret"
     )
@@ -577,7 +572,7 @@ def test_wrong_keys_are_one_line_at_the_start(minio_place: StorePlace, tmp_path:
     assert not (tmp_path / "data").exists()
 
 
-def test_a_bucket_that_cannot_be_made_is_one_line_at_the_start(tmp_path: Path) -> None:
+def test_bucket_creation_failure_fails_startup_with_one_line(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     settings = settings_of(f"file://{tmp_path}/file/objects", "sprawl-never")
     with (
@@ -590,7 +585,7 @@ def test_a_bucket_that_cannot_be_made_is_one_line_at_the_start(tmp_path: Path) -
     assert (failed.value.status, (tmp_path / "data").exists()) == (1, False)
 
 
-def test_objects_may_lie_below_a_data_directory_that_is_new(tmp_path: Path) -> None:
+def test_object_directory_can_be_inside_new_data_directory(tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/data/objects", "sprawl-inside")
     with NodeProcess(tmp_path / "data", tmp_path / "log", START | settings, "asking") as node:
         node.start()
@@ -603,7 +598,7 @@ def test_objects_may_lie_below_a_data_directory_that_is_new(tmp_path: Path) -> N
 
 @pytest.mark.needs("minio")
 @pytest.mark.parametrize("why", ["log format", "Not a directory"])
-def test_no_bucket_is_made_for_a_start_that_its_directory_refuses(
+def test_no_bucket_is_created_if_data_directory_is_rejected(
     minio_place: StorePlace, tmp_path: Path, why: str
 ) -> None:
     place = replace(minio_place, bucket=servers.new_bucket())
@@ -626,7 +621,7 @@ def test_no_bucket_is_made_for_a_start_that_its_directory_refuses(
 
 
 @pytest.mark.long
-def test_objects_of_another_log_are_left_alone(start: Start, tmp_path: Path) -> None:
+def test_objects_of_another_log_are_not_modified(start: Start, tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/objects", "sprawl-foreign")
     node = start(**settings)
     publish(node, "a", 10)
@@ -644,7 +639,7 @@ def test_objects_of_another_log_are_left_alone(start: Start, tmp_path: Path) -> 
 
 
 @pytest.mark.long
-def test_a_bucket_without_the_messages_of_the_log_is_refused_and_nothing_is_touched(
+def test_bucket_missing_uploaded_messages_is_rejected_without_changes(
     start: Start, tmp_path: Path
 ) -> None:
     right = settings_of(f"file://{tmp_path}/objects", "sprawl-right")
@@ -666,7 +661,7 @@ def test_a_bucket_without_the_messages_of_the_log_is_refused_and_nothing_is_touc
     assert [path.name for path in (tmp_path / "objects").iterdir()] == ["sprawl-right"]
     node.settings |= right
     node.start()
-    # As after an orderly stop: nothing is taken for lost.
+    # As after a clean shutdown, no loss is reported.
     publish(node, "quick", 1)
     answer = read(node, "quick")
     assert [message["offset"] for message in answer.json()["messages"]] == [0, 1, 2, 3]
@@ -675,7 +670,7 @@ def test_a_bucket_without_the_messages_of_the_log_is_refused_and_nothing_is_touc
 
 
 @pytest.mark.parametrize("is_emptied", [False, True], ids=["gone", "emptied"])
-def test_a_bucket_that_vanishes_is_waited_for_and_not_made_anew(
+def test_missing_bucket_is_awaited_and_not_recreated(
     start: Start, tmp_path: Path, is_emptied: bool
 ) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-vanishes"))
@@ -694,7 +689,7 @@ def test_a_bucket_that_vanishes_is_waited_for_and_not_made_anew(
     require_refused_move(node, "b", "does not belong to this log")
     assert bucket.exists() == is_emptied
     if is_emptied:
-        # Fails when anything was put there.
+        # This fails if anything was written there.
         bucket.rmdir()
     (tmp_path / "kept").rename(bucket)
     until("it works again", lambda: tiers(node)["cloud"]["state"] == "ok")
@@ -705,7 +700,7 @@ def test_a_bucket_that_vanishes_is_waited_for_and_not_made_anew(
 
 @pytest.mark.long
 @pytest.mark.needs("minio")
-def test_objects_of_another_log_that_are_met_late_degrade_the_tier(
+def test_foreign_objects_found_after_startup_degrade_tier(
     start: Start, minio_place: StorePlace
 ) -> None:
     host, port = minio_place.host.split(":")
@@ -729,7 +724,7 @@ def test_objects_of_another_log_that_are_met_late_degrade_the_tier(
         assert node.stop() == 0
 
 
-def test_what_the_bucket_of_another_log_has_is_no_damage(start: Start, tmp_path: Path) -> None:
+def test_foreign_bucket_is_not_reported_as_corruption(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-other"))
     publish(node, "a", 10)
     to_cloud(node, "a")
@@ -747,9 +742,7 @@ def test_what_the_bucket_of_another_log_has_is_no_damage(start: Start, tmp_path:
     assert offsets(node, "a") == list(range(10))
 
 
-def test_a_segment_that_is_gone_or_changed_is_a_gap_with_a_reason(
-    start: Start, tmp_path: Path
-) -> None:
+def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-damage"))
     publish(node, "a", 10)
     to_cloud(node, "a")
@@ -770,7 +763,7 @@ def test_a_segment_that_is_gone_or_changed_is_a_gap_with_a_reason(
         one = httpx.get(f"{node.url}/messages/{topic_id}-0-15", timeout=60)
         assert one.status_code == 410
         assert "offset 15 is damaged in the cloud" in one.text
-        # Each is one, however many reads meet it, and none of them is the disk's.
+        # Each corrupt range counts once regardless of reads, and none counts against the disk tier.
         shown = tiers(node)
         assert [(d["from"], d["to"]) for d in shown["cloud"]["damaged"]] == [(0, 10), (10, 20)]
         assert {d["topic_id"] for d in shown["cloud"]["damaged"]} == {topic_id}
@@ -779,9 +772,7 @@ def test_a_segment_that_is_gone_or_changed_is_a_gap_with_a_reason(
     assert "corrupt segment" in node.log.read_text()
 
 
-def test_the_tier_cannot_be_turned_off_while_messages_lie_there(
-    start: Start, tmp_path: Path
-) -> None:
+def test_nonempty_cloud_tier_cannot_be_disabled(start: Start, tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/objects", "sprawl-off")
     node = start(**settings)
     publish(node, "a", 1)
@@ -799,7 +790,7 @@ def test_the_tier_cannot_be_turned_off_while_messages_lie_there(
     assert content(tmp_path / "data") == before
 
 
-def test_a_cold_read_of_one_partition_takes_few_requests(start: Start, tmp_path: Path) -> None:
+def test_cloud_read_of_one_partition_needs_few_requests(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-requests"))
     for topic in range(20):
         publish(node, f"t{topic}", 1000, size=100)
@@ -811,9 +802,7 @@ def test_a_cold_read_of_one_partition_takes_few_requests(start: Start, tmp_path:
 
 
 @pytest.mark.long
-def test_each_tier_tells_its_times_however_many_topics_there_are(
-    start: Start, tmp_path: Path
-) -> None:
+def test_each_tier_reports_timestamps_with_many_topics(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", servers.new_bucket()))
     paths = [f"/v1/topics/empty-{number}" for number in range(1_000)]
     with httpx.Client(base_url=node.url, timeout=60) as http, ThreadPoolExecutor(16) as clients:
@@ -837,14 +826,14 @@ def test_each_tier_tells_its_times_however_many_topics_there_are(
     (third,) = publish_apart(node, "c", [3600])
     shown = times()
     assert shown["cloud"] == (first, first)
-    # What the log itself wrote beside a message counts as well.
+    # The log's internal records count too.
     oldest, newest = shown["disk"]
     assert oldest and newest and first <= oldest <= second <= newest <= third
     oldest, newest = shown["memory"]
     assert oldest and second <= oldest <= third == newest
 
 
-def test_binary_values_and_headers_come_back(start: Start, tmp_path: Path) -> None:
+def test_binary_values_and_headers_round_trip(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-bytes"))
     value = bytes(range(256)) * 40
     url = f"{node.url}/v1/topics/a/messages"
@@ -857,7 +846,7 @@ def test_binary_values_and_headers_come_back(start: Start, tmp_path: Path) -> No
     assert base64.b64decode(found["base64"]) == value
 
 
-def test_segments_that_nobody_can_read_any_more_are_removed(tmp_path: Path) -> None:
+def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
     settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-dead")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "brisk") as node:
         node.start()
@@ -869,7 +858,7 @@ def test_segments_that_nobody_can_read_any_more_are_removed(tmp_path: Path) -> N
         publish(node, "a", 2)
 
         def is_removed() -> bool:
-            # A segment loses its name first, then its objects.
+            # A segment is removed from the manifest before its objects are deleted.
             kept = list((tmp_path / "objects").rglob("*.parquet"))
             return tiers(node)["cloud"]["segments"] == len(kept) == 1
 
@@ -886,7 +875,7 @@ def test_segments_that_nobody_can_read_any_more_are_removed(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-def test_records_without_their_states_are_found_at_the_next_start(tmp_path: Path) -> None:
+def test_records_missing_from_checkpoint_are_recovered_at_startup(tmp_path: Path) -> None:
     settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-half")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "half-recorded") as node:
         node.start()
@@ -898,12 +887,12 @@ def test_records_without_their_states_are_found_at_the_next_start(tmp_path: Path
         node.program = "sprawl"
         node.start()
         until("it is known to be there", lambda: counts(node) == (0, 0, 110))
-        # Nothing was put again: what the log says of the bucket is believed.
+        # Nothing was uploaded again, because the log's record of the bucket is trusted.
         assert metric(node, "sprawl_cloud_uploaded_bytes_total") == 0
         assert tiers(node)["cloud"]["segments"] == 1
         assert len(everything(node, "a")) == 100
         assert offsets(node, "b") == list(range(10))
-        # What was found need not be written yet: it is found again then.
+        # If the recovered state is not yet persisted, the next startup recovers it again.
         node.kill()
         node.start()
         until("it is known again", lambda: counts(node) == (0, 0, 110))

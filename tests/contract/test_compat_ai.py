@@ -1,4 +1,4 @@
-"""The original's predictor routes on a real node: true figures of models that were trained on its own load."""
+"""Legacy predictor routes, with models trained on a real node's load."""
 
 import json
 import subprocess
@@ -24,7 +24,7 @@ PATIENCE_S = 200
 
 
 def answered(ask: Callable[[], httpx.Response]) -> Any:
-    """The answer, asked for again as clients do: models get the time that others leave, and there may be none."""
+    """Retry until the predictor responds. It runs on spare CPU time, which may be scarce."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
@@ -40,7 +40,7 @@ def answered(ask: Callable[[], httpx.Response]) -> Any:
         time.sleep(0.1)
 
 
-def test_the_overview_names_the_endpoints_and_the_load_now(http: httpx.Client) -> None:
+def test_overview_lists_endpoints_and_current_load(http: httpx.Client) -> None:
     shown = http.get("/ai").json()
     assert list(shown)[:3] == ["endpoints", "status", "current_metrics"]
     assert shown["endpoints"] == [
@@ -83,7 +83,7 @@ def test_every_resource_is_forecast_for_an_hour(
     assert (shown["resource"], shown["success"], shown["horizon_seconds"]) == (resource, True, 3600)
     assert 0 <= shown["lower"] <= shown["prediction"] <= shown["upper"]
     assert 0 < shown["confidence"] < 0.5
-    # Which one it is depends on how long the node has run by now.
+    # The choice depends on the node's uptime.
     assert shown["model"]
     assert len(shown["steps"]) == 60
     assert shown["points"] >= 3
@@ -92,7 +92,7 @@ def test_every_resource_is_forecast_for_an_hour(
     assert http.get("/ai/status").json()["models"][resource] is True
 
 
-def test_training_names_what_it_learnt_from(http: httpx.Client) -> None:
+def test_training_reports_its_input(http: httpx.Client) -> None:
     shown = answered(lambda: http.post("/ai/train?resource=cpu,memory,message_rate"))
     assert list(shown) == ["success", "message", "results"]
     assert shown["message"] == "Training completed for cpu,memory,message_rate"
@@ -109,7 +109,7 @@ def test_training_names_what_it_learnt_from(http: httpx.Client) -> None:
         ("/ai/train", '{"resources":["network"]}', ["network"]),
     ],
 )
-def test_training_takes_names_from_query_and_body(
+def test_training_accepts_resources_in_query_and_body(
     http: httpx.Client, path: str, body: str, names: list[str]
 ) -> None:
     shown = answered(lambda: http.post(path, content=body))
@@ -128,7 +128,7 @@ def test_training_takes_names_from_query_and_body(
         ("POST", "/ai/train", '{"node_id":"N9"}', (404, "this is node")),
     ],
 )
-def test_what_cannot_be_answered_has_the_shape_of_the_original(
+def test_errors_use_legacy_format(
     http: httpx.Client, method: str, path: str, body: str, told: tuple[int, str]
 ) -> None:
     answer = http.request(method, path, content=body)
@@ -138,7 +138,7 @@ def test_what_cannot_be_answered_has_the_shape_of_the_original(
     assert shown["error"].startswith(told[1])
 
 
-def test_recommendations_say_why(http: httpx.Client) -> None:
+def test_recommendations_include_reason(http: httpx.Client) -> None:
     answered(lambda: http.get("/ai/predictions?resource=cpu"))
     shown = answered(lambda: http.get("/ai/recommendations"))
     assert list(shown)[:3] == ["node_id", "recommendations", "timestamp"]
@@ -158,18 +158,18 @@ def test_recommendations_say_why(http: httpx.Client) -> None:
             "timestamp",
             "reason",
         ]
-        # Seconds of history are no ground to scale on.
+        # A few seconds of history do not justify scaling.
         assert row["recommendation"] == "maintain"
         assert "confidence" in row["reason"]
 
 
 def test_anomalies_are_a_list(own_http: httpx.Client) -> None:
-    # Of a node that others use as well there may be some after half an hour.
+    # A shared node may report anomalies after half an hour.
     for method in ("GET", "POST"):
         assert own_http.request(method, "/ai/anomalies").json()["anomalies"] == []
 
 
-def test_the_command_draws_the_next_hour(http: httpx.Client, node: RunningNode) -> None:
+def test_cli_plots_next_hour(http: httpx.Client, node: RunningNode) -> None:
     answered(lambda: http.get("/ai/predictions?resource=cpu"))
 
     deadline = time.monotonic() + PATIENCE_S
@@ -179,7 +179,7 @@ def test_the_command_draws_the_next_hour(http: httpx.Client, node: RunningNode) 
         while (
             ended := subprocess.run(command, check=False, capture_output=True, text=True)
         ).returncode:
-            # As in ``answered``; whoever types it does so again.
+            # Retry, because the predictor may be short of CPU time.
             assert time.monotonic() < deadline, ended.stderr
         return ended.stdout.split("\n")
 
@@ -193,7 +193,7 @@ def test_the_command_draws_the_next_hour(http: httpx.Client, node: RunningNode) 
     assert len(ctl("advice")) == 6
 
 
-def test_thresholds_are_changed_in_part_and_shown_in_both_casings(own_http: httpx.Client) -> None:
+def test_thresholds_allow_partial_update_and_use_both_casings(own_http: httpx.Client) -> None:
     shown = own_http.get("/ai/thresholds")
     assert shown.text.startswith('{"CPUScaleUpThreshold":80.0,"cpu_scale_up_threshold":80.0,')
     for path, method, body in (
@@ -216,7 +216,7 @@ def test_thresholds_are_changed_in_part_and_shown_in_both_casings(own_http: http
     assert own_http.post("/ai/thresholds/reload").status_code == 404
 
 
-def test_the_thresholds_file_goes_before_the_environment(start: Start, tmp_path: Path) -> None:
+def test_thresholds_file_overrides_environment(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "thresholds.json"
     file.write_text('{"CPUScaleUpThreshold":77,"mem_scale_up_threshold":91,"nonsense":1}')
     node = start(SPRAWL_AI_CONFIG_FILE=str(file), SPRAWL_CPU_SCALE_UP_THRESHOLD="66")
@@ -235,7 +235,7 @@ def test_the_thresholds_file_goes_before_the_environment(start: Start, tmp_path:
         assert http.get("/api/v1/ai/thresholds").json()["cpu_scale_up_threshold"] == 77
 
 
-# A node whose predictor is off
+# Predictor disabled
 
 
 @pytest.fixture(scope="module")
@@ -246,7 +246,7 @@ def off(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield node
 
 
-def test_off_is_said_and_nothing_is_invented(off: NodeProcess) -> None:
+def test_disabled_predictor_is_reported_without_fake_values(off: NodeProcess) -> None:
     with httpx.Client(base_url=off.url, timeout=WAIT_S) as http:
         assert http.get("/ai/status").text == (
             '{"enabled":false,"models":{"cpu":false,"memory":false,"disk":false,"network":false,'
@@ -278,7 +278,7 @@ def test_off_is_said_and_nothing_is_invented(off: NodeProcess) -> None:
         ("GET", "/ai/thresholds/reload", "POST"),
     ],
 )
-def test_another_method_is_405_and_names_those_there_are(
+def test_unsupported_method_returns_405_with_allow(
     http: httpx.Client, method: str, path: str, allow: str
 ) -> None:
     answer = http.request(method, path)

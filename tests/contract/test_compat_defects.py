@@ -1,7 +1,4 @@
-"""What was broken in the original and must not come back: each defect, as a user would meet it.
-
-A defect that needs what this version does not have stands as a comment that names the feature.
-"""
+"""Regression tests for user-visible bugs in the legacy implementation."""
 
 import json
 import os
@@ -35,7 +32,7 @@ def topic() -> str:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[StartNode]:
-    """Starts nodes in one directory; ended with the test."""
+    """Yield a function that starts nodes in one directory for this test."""
     running: list[RunningNode] = []
 
     def start(*flags: str, **environment: str) -> RunningNode:
@@ -75,7 +72,7 @@ def test_a_subscriber_is_registered_once_and_can_be_removed(http: httpx.Client, 
     assert http.get(f"/topics/{topic}").json()["subscriber_count"] == 0
 
 
-def test_what_the_leader_calls_published_is_stored(http: httpx.Client, topic: str) -> None:
+def test_acknowledged_publish_is_stored(http: httpx.Client, topic: str) -> None:
     receipt = publish(http, topic)
     assert http.get("/status").json()["is_leader"] is True
     assert http.get(f"/messages/{receipt['id']}").json()["payload"] == "x"
@@ -87,16 +84,14 @@ def test_the_same_id_twice_is_stored_once(http: httpx.Client, topic: str) -> Non
     assert http.get(f"/topics/{topic}").json()["message_count"] == 1
 
 
-# A hop that ran out of hops and answered `dropped`; forward failures that made 500 although the
-# message was stored: with the cluster, where a publish is forwarded.
+# Forwarding bugs need a cluster and are not covered here: `dropped` after the hop limit, and a 500
+# for a stored message.
 
 
-# Lifetime
+# TTL
 
 
-def test_a_message_without_a_ttl_outlives_three_seconds_and_one_with_does_not(
-    http: httpx.Client, topic: str
-) -> None:
+def test_only_messages_with_ttl_expire(http: httpx.Client, topic: str) -> None:
     kept = [publish(http, topic)["id"], publish(http, topic, ttl=0)["id"]]
     short = publish(http, topic, ttl=4)["id"]
     deadline = time.monotonic() + 60
@@ -109,16 +104,16 @@ def test_a_message_without_a_ttl_outlives_three_seconds_and_one_with_does_not(
 # Cluster
 
 
-def test_a_single_node_leads_itself(http: httpx.Client) -> None:
+def test_single_node_is_leader(http: httpx.Client) -> None:
     status = http.get("/status").json()
     assert status["leader"] == status["node_id"] == status["cluster_members"][0]
 
 
-def test_an_identity_outlives_a_restart(start: StartNode) -> None:
+def test_node_id_survives_restart(start: StartNode) -> None:
     first = start("-diskStoragePath=data")
     node_id = first.get("/status")["node_id"]
     assert first.stop(15) == 0
-    # The directory belongs to a cluster port; the same one again is the same node.
+    # The data directory is derived from the cluster port, so the same port means the same node.
     again = start("-diskStoragePath=data", f"-bindPort={first.bind_port}")
     assert again.get("/status")["node_id"] == node_id
 
@@ -130,8 +125,8 @@ def test_raft_is_not_on_the_http_port(http: httpx.Client, method: str, path: str
     assert http.request(method, path, content=body).status_code == 404
 
 
-# A second node that dead-locked the first; replication to unresolvable addresses; peers frozen at
-# join; term, vote and log that were not persisted: with the cluster.
+# Not covered here because they need a cluster: deadlock on join, replication to unresolvable
+# addresses, stale peer lists, and an unpersisted Raft term, vote or log.
 
 
 # Tiers
@@ -151,7 +146,7 @@ def test_the_memory_tier_is_bounded_and_keeps_the_newest(start: StartNode) -> No
     assert [message["payload"].split(" ")[0] for message in newest] == [str(count - 1)]
 
 
-def test_a_node_keeps_what_it_says_on_disk(start: StartNode) -> None:
+def test_reported_disk_storage_is_used(start: StartNode) -> None:
     node = start()
     shown = node.get("/store")
     assert (shown["storage_type"], shown["storage_type_effective"]) == ("memory", "disk")
@@ -165,7 +160,7 @@ def test_a_node_keeps_what_it_says_on_disk(start: StartNode) -> None:
     }
 
 
-def test_nobody_falls_back_to_memory_in_silence(start: StartNode) -> None:
+def test_no_silent_fallback_to_memory(start: StartNode) -> None:
     node = start("-storageType=memory")
     assert node.get("/store")["storage_type_effective"] == "memory"
     assert node.get("/store")["disk"]["enabled"] is False
@@ -180,7 +175,7 @@ def test_nobody_falls_back_to_memory_in_silence(start: StartNode) -> None:
     }
 
 
-def test_what_was_acknowledged_at_disk_is_read_after_a_kill(start: StartNode) -> None:
+def test_disk_acknowledged_messages_survive_crash(start: StartNode) -> None:
     first = start("-diskStoragePath=data")
     receipt = first.post("/publish", b'{"topic":"t","payload":"x"}')
     first.kill()
@@ -189,12 +184,12 @@ def test_what_was_acknowledged_at_disk_is_read_after_a_kill(start: StartNode) ->
     assert again.get(f"/messages/{receipt['id']}")["payload"] == "x"
     (message,) = again.get("/v1/topics/t/messages")["messages"]
     assert (message["id"], message["payload"]) == (receipt["id"], "x")
-    # The next one follows: an offset is never given twice.
+    # Offsets continue after the restart and are never reused.
     assert again.post("/publish", b'{"topic":"t","payload":"y"}')["offset"] == 1
 
 
 def keep(node: RunningNode, body: bytes) -> str:
-    """The id of a stored message; while the disk is behind the node asks to come again."""
+    """Publish a message and return its id, retrying on disk backpressure."""
     while True:
         try:
             return str(node.post("/v1/topics/t/messages", body)["id"])
@@ -204,7 +199,7 @@ def keep(node: RunningNode, body: bytes) -> str:
                     raise
 
 
-def test_a_message_that_memory_let_go_of_is_found_on_disk(start: StartNode) -> None:
+def test_evicted_message_is_read_from_disk(start: StartNode) -> None:
     node = start(f"-memoryMaxSize={MEMORY_BYTES_MIN}")
     piece = b"x" * 1024 * 1024
     count = 3 * MEMORY_BYTES_MIN // len(piece)
@@ -213,7 +208,7 @@ def test_a_message_that_memory_let_go_of_is_found_on_disk(start: StartNode) -> N
     assert (found["storage_tier"], found["payload"][:2]) == ("disk", "0 ")
     assert node.get(f"/v1/messages/{sent[1]}")["payload"][:2] == "1 "
     assert node.get(f"/messages/{sent[-1]}")["storage_tier"] == "memory"
-    # Over a WebSocket, too: whole, in order, across the border of the tiers.
+    # A WebSocket also reads everything in order across the tier boundary.
     url = f"ws://127.0.0.1:{node.port}/v1/topics/t/messages"
     with connect(url, max_size=None) as socket:
         socket.send(json.dumps({"credit": {"messages": count}}))
@@ -230,13 +225,13 @@ def test_a_message_that_memory_let_go_of_is_found_on_disk(start: StartNode) -> N
     assert [message["id"] for message in first] == sent[:1]
 
 
-def test_topics_and_store_answer_after_a_restart_and_tell_the_truth(start: StartNode) -> None:
+def test_topics_and_store_are_accurate_after_restart(start: StartNode) -> None:
     first = start("-diskStoragePath=data", "-storageType=memory")
     first.post("/publish", b'{"topic":"t","payload":"x"}')
     assert first.get("/topics")["count"] == first.get("/store")["memory"]["messages"] == 1
     first.kill()
     again = start("-diskStoragePath=data", "-storageType=memory", f"-bindPort={first.bind_port}")
-    # Held in memory only: gone, and shown as gone.
+    # Memory-only messages are lost and no longer reported.
     assert again.get("/topics") == {"count": 0, "topics": []}
     assert again.get("/store")["memory"]["messages"] == 0
 
@@ -248,31 +243,31 @@ def test_a_message_is_counted_once(own_http: httpx.Client, topic: str) -> None:
     assert own_http.get(f"/topics/{topic}").json()["message_count"] == 5
 
 
-# Copies instead of tiers; the disk copy deleted before the upload; one upload per message: with the
-# disk and cloud tiers. All ids of a topic rewritten per publish: measured in `bench`.
+# The tier tests cover duplicate copies, deletion before upload, and one upload per message. `bench`
+# would detect rewriting all of a topic's ids on each publish.
 
 
 # Predictor
 
 
-def test_the_predictor_shows_the_load_that_there_is(http: httpx.Client) -> None:
+def test_predictor_reports_actual_load(http: httpx.Client) -> None:
     shown = http.get("/ai").json()
     metrics = shown["current_metrics"]
     load = http.get("/health?detailed=true").json()["system_health"]
-    # Percent on the one page, a ratio on the other.
+    # One route reports a percentage, the other a ratio.
     assert metrics["memory"] == pytest.approx(load["memory_usage"] * 100, abs=10)
     assert metrics["disk"] == pytest.approx(load["disk_usage"], abs=5)
     assert 0 <= metrics["cpu"] <= 100
 
 
-def test_a_prediction_that_cannot_be_made_is_no_200(own_http: httpx.Client) -> None:
+def test_unavailable_prediction_does_not_return_200(own_http: httpx.Client) -> None:
     assert own_http.get("/ai/predictions").status_code == 400
-    # One sample is no ground for a forecast; once there are three, the README's call trains.
+    # One sample is too few for a forecast. Training needs three.
     early = own_http.get("/ai/predictions?resource=cpu", timeout=200)
     if early.status_code != 200:
         shown = early.json()
         assert early.status_code == 503
-        # Else there are enough, and no processor had time for them.
+        # Otherwise there are enough samples, but no CPU time was available.
         if "no answer" not in shown["error"]:
             assert (shown["points"] < 3, shown["needed"]) == (True, 3)
     answered(lambda: own_http.post("/ai/train?resource=cpu,memory,message_rate"))
@@ -304,7 +299,7 @@ def test_the_health_port_is_open(node: SharedNode) -> None:
         ("GET", "/messages/nobody", 404),
     ],
 )
-def test_an_error_is_json_and_says_so(
+def test_errors_have_json_body_and_content_type(
     http: httpx.Client, method: str, path: str, status: int
 ) -> None:
     answer = http.request(method, path)
@@ -338,7 +333,7 @@ def test_p99_is_not_the_maximum(start: StartNode) -> None:
     assert router["p99_latency_ms"] < router["max_latency_ms"]
 
 
-def test_counters_move(own_http: httpx.Client, topic: str) -> None:
+def test_counters_increase(own_http: httpx.Client, topic: str) -> None:
     before = own_http.get("/metrics").json()
     publish(own_http, topic)
     own_http.get(f"/v1/topics/{topic}/messages")
@@ -354,20 +349,20 @@ def test_counters_move(own_http: httpx.Client, topic: str) -> None:
         assert after[part][name] == before[part][name] + 1
 
 
-def test_a_publish_leaves_neither_headers_nor_body_in_the_log(
+def test_publish_does_not_log_headers_or_body(
     http: httpx.Client, node: SharedNode, topic: str
 ) -> None:
     secret = uuid.uuid4().hex
     body = {"topic": topic, "payload": f"payload-{secret}"}
     http.post("/publish", json=body, headers={"Authorization": f"Bearer {secret}"})
-    # A line that comes after it: the log has caught up.
+    # Wait for a later line to be sure that the log is flushed.
     http.post("/subscribe", json={"topic": topic})
     sent = publish(http, topic)["id"]
     until(lambda: sent in node.log.read_text(), "line of the delivery")
     assert secret not in node.log.read_text()
 
 
-def test_the_http_address_counts(tmp_path: Path) -> None:
+def test_http_address_setting_is_applied(tmp_path: Path) -> None:
     (bind, http) = free_ports(2)
     argv = [f"-bindPort={bind}", f"-httpPort={http}", "-bindAddr=127.0.0.1", "-healthPort=0"]
     node = subprocess.Popen(
@@ -392,6 +387,5 @@ def _answers(url: str) -> bool:
         return False
 
 
-# Command line (`subscribe` and `test` against the node, exit statuses, `-m`, ids, suffixes): in the
-# tests of `sprawlctl`. Scripts (base64 in lines): in the tests of the seed's commands. Deployment
-# (an image that builds, no side process): `scripts/image.sh`.
+# Command-line bugs are covered in `test_sprawlctl`, script bugs in `test_legacy_commands`, and
+# container image bugs by `scripts/image.sh`.

@@ -1,8 +1,8 @@
-"""The command line and environment of the original, on the real command.
+"""Legacy flags and environment variables on the real command.
 
-``-printConfig`` is run in this process; starts and refusals to start are processes. Spellings and
-refusals one by one are in ``tests/unit/settings``; ports, directories and signals in
-``tests/unit/node`` and ``tests/unit/cli``; a plain start and its log lines in ``test_start``.
+``-printConfig`` runs in this process and nodes run as subprocesses. See ``tests/unit/settings`` for
+parsing, ``tests/unit/node`` and ``tests/unit/cli`` for ports, directories and signals, and
+``test_start`` for normal startup.
 """
 
 import os
@@ -32,7 +32,7 @@ FOREIGN = ("SPRAWL_", "MINIO_", "BIND_ADDR", "HTTP_ADDR", "SEEDS", "AI_DEBUG", "
 def sprawl(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> Iterator[Run]:
-    """Runs the command in this process: (exit status, stdout, stderr)."""
+    """Provide a function that runs the command in process and returns (status, stdout, stderr)."""
     held = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     monkeypatch.chdir(tmp_path)
 
@@ -50,7 +50,7 @@ def sprawl(
         signal.signal(number, handler)
 
 
-# flag, value, line of -printConfig without its origin, and the variables of the same setting
+# Flag, value, -printConfig line without its source, and equivalent environment variables.
 ROWS = [
     ("bindAddr", "10.0.0.1", 'bindAddr = "10.0.0.1"', "SPRAWL_BIND_ADDR BIND_ADDR"),
     ("bindPort", "7950", "bindPort = 7950", "SPRAWL_BIND_PORT"),
@@ -114,9 +114,7 @@ def kebab(flag: str) -> str:
 @pytest.mark.parametrize(
     ("flag", "value", "line"), [(f, value, line) for f, value, line, _ in ROWS if f]
 )
-def test_every_flag_is_taken_in_every_spelling(
-    sprawl: Run, flag: str, value: str, line: str
-) -> None:
+def test_every_flag_spelling_is_accepted(sprawl: Run, flag: str, value: str, line: str) -> None:
     spellings = [[f"-{flag}={value}"], [f"-{flag}", value], [f"--{flag}={value}"]]
     spellings += [[f"--{flag}", value], [f"--{kebab(flag)}={value}"], [f"--{kebab(flag)}", value]]
     for argv in spellings:
@@ -130,11 +128,11 @@ def test_every_flag_is_taken_in_every_spelling(
     ("variable", "value", "line"),
     [(name, value, line) for _, value, line, names in ROWS for name in names.split()],
 )
-def test_every_variable_is_taken(sprawl: Run, variable: str, value: str, line: str) -> None:
+def test_every_variable_is_accepted(sprawl: Run, variable: str, value: str, line: str) -> None:
     status, out, err = sprawl("-printConfig", **{variable: value})
     assert (status, err) == (0, "")
     assert f"{line}  # environment {variable}" in out.splitlines()
-    # An empty one is not given.
+    # An empty variable is treated as unset.
     _, out, _ = sprawl("-printConfig", **{variable: ""})
     assert f"# environment {variable}" not in out
 
@@ -149,7 +147,7 @@ BAD_THRESHOLD_DETECTION=false BAD_THRESHOLD_ADJUSTMENT_FACTOR=0.4
 
 
 @pytest.mark.parametrize("row", THRESHOLDS.split())
-def test_every_threshold_is_taken_from_its_variable(sprawl: Run, row: str) -> None:
+def test_every_threshold_is_read_from_environment(sprawl: Run, row: str) -> None:
     name, _, value = row.partition("=")
     _, out, _ = sprawl("-printConfig", **{f"SPRAWL_{name}": value})
     assert re.search(
@@ -157,9 +155,7 @@ def test_every_threshold_is_taken_from_its_variable(sprawl: Run, row: str) -> No
     )
 
 
-def test_flag_goes_before_environment_before_file_before_default(
-    sprawl: Run, tmp_path: Path
-) -> None:
+def test_precedence_is_flag_environment_file_default(sprawl: Run, tmp_path: Path) -> None:
     (tmp_path / "s.toml").write_text("bindPort = 3\nhttpPort = 3\ns3Bucket = 'file'\n")
     _, out, _ = sprawl(
         "-printConfig",
@@ -196,7 +192,7 @@ def test_flag_goes_before_environment_before_file_before_default(
         ),
     ],
 )
-def test_a_bad_setting_is_one_line_and_the_usage_with_2(
+def test_invalid_setting_prints_error_and_usage_and_exits_2(
     sprawl: Run, argv: list[str], environment: dict[str, str], line: str
 ) -> None:
     status, out, err = sprawl(*argv, **environment)
@@ -228,7 +224,7 @@ def test_a_bad_setting_is_one_line_and_the_usage_with_2(
         ),
     ],
 )
-def test_a_cloud_tier_without_a_place_is_one_line_with_2(
+def test_cloud_tier_without_endpoint_exits_2(
     sprawl: Run, tmp_path: Path, argv: list[str], environment: dict[str, str], line: str
 ) -> None:
     status, out, err = sprawl(*argv, **environment)
@@ -239,11 +235,11 @@ def test_a_cloud_tier_without_a_place_is_one_line_with_2(
     assert list(tmp_path.iterdir()) == []
 
 
-# Starts
+# Startup
 
 
 def ended(directory: Path, *argv: str, **environment: str) -> tuple[int, str]:
-    """A start that is to be refused: exit status and stderr."""
+    """Run a node that should fail to start, and return its exit status and stderr."""
     kept = {k: v for k, v in os.environ.items() if not k.startswith(FOREIGN)}
     path = os.pathsep.join(p for p in sys.path if p)
     done = subprocess.run(
@@ -261,7 +257,7 @@ def ended(directory: Path, *argv: str, **environment: str) -> tuple[int, str]:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Callable[..., RunningNode]]:
-    """Starts nodes in one directory; ended with the test."""
+    """Yield a function that starts nodes in one directory for this test."""
     running: list[RunningNode] = []
 
     def start(*flags: str, **environment: str) -> RunningNode:
@@ -274,7 +270,7 @@ def node(tmp_path: Path) -> Iterator[Callable[..., RunningNode]]:
         each.close()
 
 
-def test_a_port_of_something_else_is_named(tmp_path: Path) -> None:
+def test_port_conflict_is_reported(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as holder:
         port = holder.getsockname()[1]
         status, err = ended(tmp_path, f"-httpPort={port}")
@@ -283,7 +279,7 @@ def test_a_port_of_something_else_is_named(tmp_path: Path) -> None:
     assert err.count("\n") == 1
 
 
-def test_a_health_port_that_was_given_and_is_taken_ends_with_1(
+def test_explicit_health_port_in_use_exits_1(
     tmp_path: Path, node: Callable[..., RunningNode]
 ) -> None:
     first = node()
@@ -299,10 +295,10 @@ def test_a_health_port_that_was_given_and_is_taken_ends_with_1(
     )
 
 
-def test_a_health_port_that_nobody_gave_and_is_taken_is_given_up(
+def test_default_health_port_in_use_is_skipped(
     node: Callable[..., RunningNode],
 ) -> None:
-    # Taken by this test, or already by somebody else on this machine.
+    # The port is bound either by this test or by another process.
     holder = socket.socket()
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     with holder:
@@ -318,7 +314,7 @@ def test_a_health_port_that_nobody_gave_and_is_taken_is_given_up(
         assert "running without a health port" in running.log
 
 
-def test_nodes_that_are_given_one_path_get_folders_of_their_own(
+def test_nodes_sharing_a_path_get_separate_directories(
     tmp_path: Path, node: Callable[..., RunningNode]
 ) -> None:
     first = node("-diskStoragePath=shared")
@@ -331,7 +327,7 @@ def test_nodes_that_are_given_one_path_get_folders_of_their_own(
     assert f"the node with bindPort {second.bind_port} uses shared/{second.bind_port}" in second.log
 
 
-def test_a_directory_that_cannot_be_had_is_one_line_with_1(tmp_path: Path) -> None:
+def test_unusable_directory_exits_1(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     (bind,) = free_ports(1)
     argv = (f"-bindPort={bind}", "-httpPort=0", "-healthPort=0", "-diskStoragePath=file/data")
@@ -340,7 +336,7 @@ def test_a_directory_that_cannot_be_had_is_one_line_with_1(tmp_path: Path) -> No
     assert err.startswith("cannot use data directory file/data")
 
 
-def test_an_identity_that_is_given_is_answered_as_written(
+def test_configured_node_id_is_returned_verbatim(
     node: Callable[..., RunningNode],
 ) -> None:
     running = node(SPRAWL_NODE_ID="node1", SPRAWL_DATA_DIR="base")
@@ -349,7 +345,7 @@ def test_an_identity_that_is_given_is_answered_as_written(
     assert "[Node node1] Became leader for term " in running.log
 
 
-def test_what_has_no_effect_and_what_is_unknown_is_told_once(
+def test_ignored_and_unknown_settings_are_logged_once(
     node: Callable[..., RunningNode],
 ) -> None:
     running = node(
@@ -369,13 +365,13 @@ def test_what_has_no_effect_and_what_is_unknown_is_told_once(
     assert "SPRAWL_PORT_8080_TCP" not in log
 
 
-def test_the_own_address_as_seed_is_harmless(node: Callable[..., RunningNode]) -> None:
+def test_own_address_as_seed_is_harmless(node: Callable[..., RunningNode]) -> None:
     (bind,) = free_ports(1)
     running = node(f"-bindPort={bind}", f"-seeds=127.0.0.1:{bind}")
     assert running.get("/health")["cluster_size"] == 1
 
 
-def test_topics_are_not_made_by_publishing_when_that_is_off(
+def test_topic_auto_creation_can_be_disabled(
     node: Callable[..., RunningNode],
 ) -> None:
     running = node("-autoCreateTopics=false")
@@ -386,7 +382,7 @@ def test_topics_are_not_made_by_publishing_when_that_is_off(
         assert answer.code == 404
 
 
-def test_payloads_are_in_the_log_only_when_asked_for(node: Callable[..., RunningNode]) -> None:
+def test_payloads_are_logged_only_when_enabled(node: Callable[..., RunningNode]) -> None:
     running = node(SPRAWL_LOG_PAYLOADS="true")
     running.post("/subscribe", b'{"topic":"t"}')
     running.post("/publish", b'{"topic":"t","payload":"a\\u001b[31m"}')

@@ -1,4 +1,4 @@
-"""Consumer groups and offsets of the original, on a real node and over its kills."""
+"""Legacy consumer groups and offsets on a real node, including across crashes."""
 
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -14,7 +14,7 @@ def _call(node: NodeProcess, method: str, path: str, body: object = None) -> tup
     return answer.status_code, answer.json()
 
 
-def test_a_put_is_answered_with_what_it_made_whatever_others_do_meanwhile(start: Start) -> None:
+def test_put_returns_its_own_result_under_concurrent_updates(start: Start) -> None:
     node = start()
     with httpx.Client(base_url=node.url, timeout=WAIT_S) as http, ThreadPoolExecutor(8) as threads:
 
@@ -52,7 +52,7 @@ def test_members_of_a_group_divide_the_partitions(start: Start) -> None:
             "outcome": "none",
         },
     )
-    # What no path can name could never be deleted.
+    # A name that cannot appear in a URL path could never be deleted.
     for path, body in (
         ("/consumer-groups", {"topic": "t"}),
         ("/offsets", {"topic": "t", "offset": 1}),
@@ -61,7 +61,7 @@ def test_members_of_a_group_divide_the_partitions(start: Start) -> None:
         assert (status, refused["code"]) == (400, "invalid_member")
 
 
-def test_more_partitions_are_a_new_generation(start: Start) -> None:
+def test_adding_partitions_starts_new_generation(start: Start) -> None:
     node = start()
     group = {"group_id": "g", "topic": "jobs", "members": ["a", "b"]}
     assert _call(node, "POST", "/consumer-groups", group)[1]["generation"] == 1
@@ -76,7 +76,7 @@ def test_more_partitions_are_a_new_generation(start: Start) -> None:
     assert (told["generation"], len(told["assignments"]["a"])) == (2, 2)
 
 
-def test_consumers_of_a_group_share_its_messages_from_what_it_committed(start: Start) -> None:
+def test_group_consumers_share_messages_from_committed_offset(start: Start) -> None:
     node = start()
     publish(node, "jobs", 4)
     ours = {"topic": "jobs", "group_id": "my group"}
@@ -91,10 +91,10 @@ def test_consumers_of_a_group_share_its_messages_from_what_it_committed(start: S
         return [message["offset"] for message in messages]
 
     assert pull(2) == [1, 2]
-    # Who goes takes nothing from the others.
+    # A departing member does not affect the others.
     assert _call(node, "POST", "/unsubscribe", {"id": subscribed[0]["id"]})[0] == 200
     assert pull(1) == [3]
-    # A reset moves its consumers; beyond the end they wait for what comes.
+    # A reset seeks the group's consumers. Past the log end, they wait for new messages.
     assert _call(node, "POST", "/offsets", ours | {"offset": 0})[0] == 200
     assert pull(1) == [0]
     assert _call(node, "POST", "/offsets", ours | {"offset": 9})[0] == 200
@@ -103,7 +103,7 @@ def test_consumers_of_a_group_share_its_messages_from_what_it_committed(start: S
     assert pull(9) == [4]
 
 
-def test_a_commit_never_goes_back_and_never_ahead_and_a_reset_may(start: Start) -> None:
+def test_only_reset_can_move_offset_backward_or_past_log_end(start: Start) -> None:
     node = start()
     publish(node, "jobs", 10)
     _call(node, "POST", "/consumer-groups", {"group_id": "g", "topic": "jobs", "members": ["a"]})
@@ -123,12 +123,12 @@ def test_a_commit_never_goes_back_and_never_ahead_and_a_reset_may(start: Start) 
     assert _call(node, "GET", "/offsets/jobs/g")[1]["committed_offset"] == 7
     assert commit(100) == (200, 100) and commit(2) == (200, 2)
     assert commit(-1) == (400, "invalid_member")
-    # Also for what does not exist yet.
+    # This also applies to a target that does not exist yet.
     status, answer = _call(node, "PUT", "/offsets/later/new", {"offset": 3, "partition": 2})
     assert (status, answer["partition"], answer["committed_offset"]) == (200, 2, 3)
 
 
-def test_what_was_committed_does_not_count_in_a_later_topic_of_the_name(start: Start) -> None:
+def test_committed_offsets_do_not_apply_to_recreated_topic(start: Start) -> None:
     node = start()
     publish(node, "jobs", 5)
     group = {"group_id": "g", "topic": "jobs", "members": ["a"]}
@@ -141,10 +141,10 @@ def test_what_was_committed_does_not_count_in_a_later_topic_of_the_name(start: S
     node.kill()
     node.start()
     assert _call(node, "GET", "/offsets/jobs/g")[0] == 404
-    # Else it would seem to come late.
+    # Otherwise the commit would look stale.
     status, found = _call(node, "POST", "/offsets", committed | {"offset": 2})
     assert (status, found["committed_offset"]) == (200, 2)
-    # Also what no group is there for can go.
+    # Offsets without a group can be deleted too.
     alone = {"group_id": "alone", "topic": "jobs", "offset": 1}
     assert _call(node, "POST", "/offsets", alone)[0] == 200
     assert _call(node, "DELETE", "/consumer-groups/alone")[0] == 200

@@ -1,7 +1,6 @@
-"""``docs/reference`` and the original's routes of messages, row by row, on a real node.
+"""Legacy message routes on a real node, as documented in ``docs/reference``.
 
-Not reachable on a node that stands alone with free memory, so not here: 429 (no quotas yet), 500,
-504 (a publish to memory never waits). 503 ``draining`` is in ``test_start``.
+These tests do not produce 429, 500 or 504. ``test_start`` covers 503 ``draining``.
 """
 
 import re
@@ -40,7 +39,7 @@ def receipt_pattern(topic: str, shown_id: str = ID, status: str = "published") -
 
 
 def assert_refused(answer: httpx.Response, status: int, error: str, code: str) -> None:
-    """The original's shape of a refusal, to the letter."""
+    """Check that the response has exactly the legacy error format."""
     assert answer.text == (
         f'{{"error":"{error}","code":"{code}","status":{status},'
         '"retryable":false,"outcome":"none"}\n'
@@ -50,7 +49,7 @@ def assert_refused(answer: httpx.Response, status: int, error: str, code: str) -
 
 
 def eventually(is_so: Callable[[], bool], what: str) -> None:
-    """Returns once ``is_so``; at most 60 s later it fails."""
+    """Wait up to 60 s for ``is_so`` to return true."""
     deadline = time.monotonic() + 60
     while not is_so():
         assert time.monotonic() < deadline, what
@@ -60,7 +59,7 @@ def eventually(is_so: Callable[[], bool], what: str) -> None:
 # POST /publish, 200
 
 
-def test_publish_answers_exactly_so(http: httpx.Client, topic: str) -> None:
+def test_publish_response_format(http: httpx.Client, topic: str) -> None:
     body = f'{{"topic":"{topic}","payload":"hello"}}'
     answer = http.post("/publish", content=body, headers=FORM)
     assert re.fullmatch(receipt_pattern(topic), answer.text)
@@ -70,9 +69,7 @@ def test_publish_answers_exactly_so(http: httpx.Client, topic: str) -> None:
 
 
 @pytest.mark.parametrize("content_type", ["text/plain", "application/json", "image/png", ""])
-def test_the_content_type_of_a_publish_plays_no_part(
-    http: httpx.Client, topic: str, content_type: str
-) -> None:
+def test_publish_ignores_content_type(http: httpx.Client, topic: str, content_type: str) -> None:
     body = f'{{"topic":"{topic}","payload":"x"}}'
     answer = http.post("/publish", content=body, headers={"Content-Type": content_type})
     assert re.fullmatch(receipt_pattern(topic), answer.text)
@@ -89,7 +86,7 @@ def test_the_content_type_of_a_publish_plays_no_part(
         ({"payload": "zwölf \u0000 \U0001f600"}, "zwölf \u0000 \U0001f600"),
     ],
 )
-def test_payload_goes_before_message_and_the_rest_is_ignored(
+def test_payload_overrides_message_and_unknown_fields_are_ignored(
     http: httpx.Client, topic: str, members: dict[str, object], payload: str
 ) -> None:
     published = http.post("/publish", json={"topic": topic} | members)
@@ -97,20 +94,18 @@ def test_payload_goes_before_message_and_the_rest_is_ignored(
     assert http.get(f"/messages/{published.json()['id']}").json()["payload"] == payload
 
 
-def test_a_payload_of_the_largest_size_is_taken(http: httpx.Client, topic: str) -> None:
+def test_maximum_size_payload_is_accepted(http: httpx.Client, topic: str) -> None:
     payload = "x" * PAYLOAD_BYTES_MAX
     assert http.post("/publish", json={"topic": topic, "payload": payload}).status_code == 200
 
 
-def test_a_given_id_is_answered_and_ours_beside_it(http: httpx.Client, topic: str) -> None:
+def test_response_includes_client_and_server_ids(http: httpx.Client, topic: str) -> None:
     given = f'id "{topic}"'
     answer = http.post("/publish", json={"topic": topic, "payload": "x", "id": given})
     assert re.fullmatch(receipt_pattern(topic, rf'id \\"{topic}\\"'), answer.text)
 
 
-def test_the_same_id_and_body_again_answers_the_first_receipt(
-    http: httpx.Client, topic: str
-) -> None:
+def test_repeated_id_and_body_return_first_receipt(http: httpx.Client, topic: str) -> None:
     body = {"topic": topic, "payload": "x", "id": topic}
     first = http.post("/publish", json=body)
     again = http.post("/publish", json=body)
@@ -120,18 +115,16 @@ def test_the_same_id_and_body_again_answers_the_first_receipt(
     assert http.get(f"/topics/{topic}").json()["message_count"] == 1
 
 
-def test_key_headers_and_level_are_kept(http: httpx.Client, topic: str) -> None:
+def test_key_headers_and_durability_are_preserved(http: httpx.Client, topic: str) -> None:
     members = {"key": "k", "headers": {"a": "b", "Ü": "ß"}, "durability": "memory"}
     assert http.post("/publish", json={"topic": topic, "payload": "x"} | members).is_success
-    # Readers see it once it has reached the topic's level.
+    # The message becomes visible once it reaches the topic's durability level.
     (message,) = http.get(f"/v1/topics/{topic}/messages?wait=5").json()["messages"]
     assert (message["key"], message["headers"]) == ("k", {"a": "b", "Ü": "ß"})
 
 
 @pytest.mark.parametrize("value", ["node-2", "", "a, b"])
-def test_the_header_of_the_originals_hops_plays_no_part(
-    http: httpx.Client, topic: str, value: str
-) -> None:
+def test_legacy_hop_header_is_ignored(http: httpx.Client, topic: str, value: str) -> None:
     body = {"topic": topic, "payload": "x"}
     answer = http.post("/publish", json=body, headers={"X-Forwarded-By": value})
     assert re.fullmatch(receipt_pattern(topic), answer.text)
@@ -141,13 +134,13 @@ def test_the_header_of_the_originals_hops_plays_no_part(
 
 
 @pytest.mark.parametrize("path", ["/publish", "/publish/", "/publish?x=1"])
-def test_publish_takes_a_trailing_slash_and_a_query(
+def test_publish_accepts_trailing_slash_and_query(
     http: httpx.Client, topic: str, path: str
 ) -> None:
     assert http.post(path, json={"topic": topic, "payload": "x"}).status_code == 200
 
 
-def test_publish_takes_a_chunked_body(node: RunningNode, topic: str) -> None:
+def test_publish_accepts_chunked_body(node: RunningNode, topic: str) -> None:
     body = chunked(b'{"topic":"%s",' % topic.encode(), b'"payl', b'oad":"x"}')
     with Wire(node.port) as wire:
         answer = exchange(wire, request("POST", "/publish", body, Transfer_Encoding="chunked"))
@@ -156,7 +149,7 @@ def test_publish_takes_a_chunked_body(node: RunningNode, topic: str) -> None:
     assert (answer.status, again.status) == (200, 400)
 
 
-def test_a_client_that_waits_for_100_is_told_to_go_on(node: RunningNode, topic: str) -> None:
+def test_expect_header_gets_100_continue(node: RunningNode, topic: str) -> None:
     body = b'{"topic":"%s","payload":"x"}' % topic.encode()
     whole = request("POST", "/publish", body, Expect="100-continue")
     with Wire(node.port) as wire:
@@ -164,13 +157,11 @@ def test_a_client_that_waits_for_100_is_told_to_go_on(node: RunningNode, topic: 
         assert wire.until(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
         wire.send(body)
         assert next_answer(wire).status == 200
-        # A body that is here already needs no word in between.
+        # No interim response is needed if the body has already arrived.
         assert exchange(wire, whole).status == 200
 
 
-def test_several_publishes_of_one_piece_are_answered_in_order(
-    node: RunningNode, topic: str
-) -> None:
+def test_pipelined_publish_responses_keep_order(node: RunningNode, topic: str) -> None:
     body = b'{"topic":"%s","payload":"%d"}'
     sent = [request("POST", "/publish", body % (topic.encode(), n)) for n in range(20)]
     with Wire(node.port) as wire:
@@ -181,11 +172,11 @@ def test_several_publishes_of_one_piece_are_answered_in_order(
 # POST /publish, other statuses
 
 
-def test_who_asks_not_to_wait_is_answered_202(http: httpx.Client, topic: str) -> None:
+def test_async_publish_returns_202(http: httpx.Client, topic: str) -> None:
     body = {"topic": topic, "payload": "x"}
     answer = http.post("/publish", json=body, headers={"Prefer": "respond-async"})
     assert answer.status_code == 202
-    # What is true when it leaves: the message is on its way to the disk.
+    # When the response is sent, the disk write is still pending.
     promise = r'\{"asked":"disk","reached":"memory","replicas":1,"fsynced":0\}'
     pattern = receipt_pattern(topic, status="accepted").replace(DURABILITY, promise)
     assert re.fullmatch(pattern, answer.text)
@@ -222,7 +213,7 @@ EMPTY = ("message payload cannot be empty", "invalid_member")
         (b'{"topic":"T","payload":"","message":""}', EMPTY),
     ],
 )
-def test_a_bad_body_is_refused_in_the_originals_words(
+def test_invalid_body_returns_legacy_error_text(
     http: httpx.Client, topic: str, body: bytes, refusal: tuple[str, str]
 ) -> None:
     answer = http.post("/publish", content=body.replace(b'"T"', b'"%s"' % topic.encode()))
@@ -233,14 +224,14 @@ def test_a_bad_body_is_refused_in_the_originals_words(
 @pytest.mark.parametrize(
     "name", ["a b", "a..b", ".a", "a.", "ä", "a/b", "*", "a.>", "$sys.x", "x" * 250, "a\n"]
 )
-def test_a_topic_outside_the_grammar_is_refused(http: httpx.Client, name: str) -> None:
+def test_invalid_topic_name_is_rejected(http: httpx.Client, name: str) -> None:
     answer = http.post("/publish", json={"topic": name, "payload": "x"})
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid_topic")
     assert list(answer.json()) == ["error", "code", "status", "retryable", "outcome"]
 
 
 @pytest.mark.parametrize("ttl", [-1, -9_000_000_000, 1.5, "3", 1e30, [], True])
-def test_a_ttl_that_is_no_lifetime_is_refused(http: httpx.Client, topic: str, ttl: object) -> None:
+def test_invalid_ttl_is_rejected(http: httpx.Client, topic: str, ttl: object) -> None:
     answer = http.post("/publish", json={"topic": topic, "payload": "x", "ttl": ttl})
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid_member")
     assert answer.json()["error"].startswith("ttl ")
@@ -260,7 +251,7 @@ def test_a_ttl_is_honoured_with_and_without_an_id(http: httpx.Client, topic: str
 
 
 @pytest.mark.parametrize("members", [{"ttl": 0}, {}, {"ttl": None}, {"ttl": 3600}])
-def test_without_a_ttl_the_topic_decides(
+def test_ttl_defaults_to_topic_setting(
     http: httpx.Client, topic: str, members: dict[str, Any]
 ) -> None:
     published = http.post("/publish", json={"topic": topic, "payload": "x"} | members).json()
@@ -276,7 +267,7 @@ def assert_refused_as(answer: httpx.Response, status: int, code: str) -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
-def test_another_method_than_post_is_405_and_names_it(node: RunningNode, method: str) -> None:
+def test_non_post_method_returns_405_with_allow(node: RunningNode, method: str) -> None:
     with Wire(node.port) as wire:
         answer = exchange(wire, request(method, "/publish"))
         assert (answer.status, answer.headers["allow"]) == (405, "POST")
@@ -292,14 +283,14 @@ def test_the_same_id_with_another_body_is_409(http: httpx.Client, topic: str, ch
     assert http.post("/publish", json=body).status_code == 200
     answer = http.post("/publish", json=body | {changed: f"{topic}-other"})
     if changed == "topic":
-        # An id is a topic's own: elsewhere it is another message.
+        # Ids are scoped to a topic.
         assert answer.status_code == 200
         return
     assert_refused_as(answer, 409, "idempotency_conflict")
     assert http.get(f"/topics/{topic}").json()["message_count"] == 1
 
 
-def test_a_payload_above_its_bound_is_413(http: httpx.Client, topic: str) -> None:
+def test_oversized_payload_returns_413(http: httpx.Client, topic: str) -> None:
     answer = http.post("/publish", json={"topic": topic, "payload": "x" * (PAYLOAD_BYTES_MAX + 1)})
     assert_refused_as(answer, 413, "too_large")
     assert str(PAYLOAD_BYTES_MAX) in answer.json()["error"]
@@ -308,7 +299,7 @@ def test_a_payload_above_its_bound_is_413(http: httpx.Client, topic: str) -> Non
 
 @pytest.mark.parametrize("path", ["/publish", "/publish/", "/subscribe"])
 @pytest.mark.parametrize("framing", ["length", "chunks"])
-def test_a_body_above_its_bound_is_413_before_it_is_taken(
+def test_oversized_body_returns_413_before_upload(
     node: RunningNode, path: str, framing: str
 ) -> None:
     size = 17 * 1024 * 1024
@@ -325,14 +316,16 @@ def test_a_body_above_its_bound_is_413_before_it_is_taken(
 
 
 @pytest.mark.parametrize("level", ["cloud", "quorum", "quorum-disk"])
-def test_a_level_that_this_node_lacks_is_422(http: httpx.Client, topic: str, level: str) -> None:
+def test_unavailable_durability_level_returns_422(
+    http: httpx.Client, topic: str, level: str
+) -> None:
     body = {"topic": topic, "payload": "x", "durability": level}
     assert_refused_as(http.post("/publish", json=body), 422, "durability_unavailable")
     assert http.get(f"/topics/{topic}").status_code == 404
 
 
-def test_a_full_topic_that_keeps_the_old_is_507(tmp_path: Path, topic: str) -> None:
-    """In memory alone; with a disk tier the oldest go there."""
+def test_full_topic_that_rejects_new_messages_returns_507(tmp_path: Path, topic: str) -> None:
+    """The node is memory-only. With a disk tier, the oldest messages would move there."""
     node = NodeOfItsOwn(tmp_path, "-storageType=memory")
     body = {"topic": topic, "payload": "x" * PAYLOAD_BYTES_MAX}
     try:
@@ -353,7 +346,7 @@ def test_a_full_topic_that_keeps_the_old_is_507(tmp_path: Path, topic: str) -> N
 # --- the subscribe routes ---
 
 
-def test_subscribe_answers_exactly_so(http: httpx.Client, node: RunningNode, topic: str) -> None:
+def test_subscribe_response_format(http: httpx.Client, node: RunningNode, topic: str) -> None:
     node_id = http.get("/status").json()["node_id"]
     body = f'{{"topics":["{topic}"],"group_id":"g","unknown":1}}'
     answer = http.post("/subscribe", content=body, headers=FORM)
@@ -367,7 +360,7 @@ def test_subscribe_answers_exactly_so(http: httpx.Client, node: RunningNode, top
     assert held.status_code == 404 or held.json()["subscriber_count"] == 1
 
 
-def test_the_same_id_again_is_the_same_subscription(http: httpx.Client, topic: str) -> None:
+def test_subscribe_with_same_id_is_idempotent(http: httpx.Client, topic: str) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
     body = {"topic": topic, "id": topic}
     first = http.post("/subscribe/", json=body)
@@ -382,9 +375,7 @@ def test_the_same_id_again_is_the_same_subscription(http: httpx.Client, topic: s
 
 @pytest.mark.parametrize("path", ["/subscribe", "/unsubscribe"])
 @pytest.mark.parametrize("body", [b"", b"nonsense", b"[]", b"\xff", b'{"id":1}', b'{"topics":"t"}'])
-def test_a_subscription_from_a_bad_body_is_refused(
-    http: httpx.Client, path: str, body: bytes
-) -> None:
+def test_subscribe_rejects_invalid_body(http: httpx.Client, path: str, body: bytes) -> None:
     answer = http.post(path, content=body)
     if path == "/unsubscribe" and body == b'{"topics":"t"}':
         assert_refused(answer, 400, "Missing required field: id", "missing_field")
@@ -393,12 +384,12 @@ def test_a_subscription_from_a_bad_body_is_refused(
 
 
 @pytest.mark.parametrize("body", ["{}", '{"topics":[]}', '{"topic":""}', '{"topics":[""]}'])
-def test_a_subscription_to_nothing_is_refused(http: httpx.Client, body: str) -> None:
+def test_subscribe_without_topics_is_rejected(http: httpx.Client, body: str) -> None:
     answer = http.post("/subscribe", content=body)
     assert_refused(answer, 400, "At least one topic is required", "missing_field")
 
 
-def test_a_chunked_body_reaches_a_cold_route(node: RunningNode, topic: str) -> None:
+def test_slow_path_accepts_chunked_body(node: RunningNode, topic: str) -> None:
     body = chunked(b'{"topi', b'c":"%s"}' % topic.encode())
     with Wire(node.port) as wire:
         answer = exchange(wire, request("POST", "/subscribe", body, Transfer_Encoding="chunked"))
@@ -411,7 +402,7 @@ def test_a_chunked_body_reaches_a_cold_route(node: RunningNode, topic: str) -> N
 
 
 @pytest.mark.parametrize("way", ["body", "path"])
-def test_a_subscription_ends_once(http: httpx.Client, topic: str, way: str) -> None:
+def test_unsubscribe_succeeds_only_once(http: httpx.Client, topic: str, way: str) -> None:
     http.post("/subscribe", json={"topic": topic, "id": topic})
 
     def end() -> httpx.Response:
@@ -433,7 +424,7 @@ def test_get_of_a_subscription_route_is_405(http: httpx.Client, path: str, allow
     assert answer.headers["allow"] == allow
 
 
-def test_a_delivery_is_one_line_of_the_log_without_the_payload(
+def test_delivery_logs_one_line_without_payload(
     http: httpx.Client, node: RunningNode, topic: str
 ) -> None:
     http.post("/subscribe", json={"topic": topic})
@@ -451,7 +442,7 @@ def _text(file: Path) -> str:
 # --- one message ---
 
 
-def test_a_message_is_exactly_so_by_both_ids(http: httpx.Client, topic: str) -> None:
+def test_message_response_format_by_either_id(http: httpx.Client, topic: str) -> None:
     sent = {"topic": topic, "payload": "Test message", "id": f"given-{topic}"}
     ours = http.post("/publish", json=sent).json()["message_id"]
     for asked in (ours, f"given-{topic}"):
@@ -463,7 +454,7 @@ def test_a_message_is_exactly_so_by_both_ids(http: httpx.Client, topic: str) -> 
     assert http.get(f"/messages/{ours}/").status_code == 200
 
 
-def test_bytes_that_are_not_text_come_as_base64(http: httpx.Client, topic: str) -> None:
+def test_binary_payload_is_returned_as_base64(http: httpx.Client, topic: str) -> None:
     ours = http.post(f"/v1/topics/{topic}/messages", content=b"\xff\x00").json()["id"]
     shown = http.get(f"/messages/{ours}").json()
     assert list(shown)[:3] == ["id", "topic", "base64"]
@@ -471,7 +462,7 @@ def test_bytes_that_are_not_text_come_as_base64(http: httpx.Client, topic: str) 
 
 
 @pytest.mark.parametrize("unknown", [UNKNOWN_ID, "nobody", "a%20b", "%FF", "x" * 300])
-def test_a_message_that_nobody_published_is_404(http: httpx.Client, unknown: str) -> None:
+def test_unknown_message_returns_404(http: httpx.Client, unknown: str) -> None:
     assert_refused_as(http.get(f"/messages/{unknown}"), 404, "message_not_found")
 
 
@@ -493,7 +484,7 @@ def test_a_message_that_retention_dropped_is_410(http: httpx.Client, topic: str)
 # --- topics ---
 
 
-def test_a_topic_is_exactly_so(http: httpx.Client, topic: str) -> None:
+def test_topic_response_format(http: httpx.Client, topic: str) -> None:
     node_id = http.get("/status").json()["node_id"]
     http.post("/publish", json={"topic": topic, "payload": "x"})
     answer = http.get(f"/topics/{topic}")
@@ -535,5 +526,5 @@ def test_all_topics_are_listed_and_paged(http: httpx.Client, topic: str) -> None
 
 
 @pytest.mark.parametrize("query", ["limit=0", "limit=10001", "limit=x", "limit=-1"])
-def test_a_page_of_no_size_is_refused(http: httpx.Client, query: str) -> None:
+def test_invalid_page_size_is_rejected(http: httpx.Client, query: str) -> None:
     assert_refused_as(http.get(f"/topics?{query}"), 400, "invalid_parameter")

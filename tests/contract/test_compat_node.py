@@ -1,7 +1,6 @@
-"""The original's routes of the node and its storage, row by row, on a real node.
+"""Legacy node and storage routes on a real node.
 
-Not reachable on a node that stands alone and keeps messages in memory, so not here: 503 of
-``/health`` (half of the members lost, disk failed), 409 and 200 of ``POST /store/compact``.
+A 503 from ``/health`` needs lost members or a failed disk and is not covered here.
 """
 
 import re
@@ -43,8 +42,8 @@ def node_id(node: RunningNode) -> str:
 
 
 @pytest.mark.parametrize("path", GET_ROUTES.split())
-def test_get_routes_take_head_and_a_trailing_slash(node: RunningNode, path: str) -> None:
-    # Advice takes a forecast, for which a full machine may have no time; it then holds for a minute.
+def test_get_routes_accept_head_and_trailing_slash(node: RunningNode, path: str) -> None:
+    # Recommendations need a forecast, which a busy machine may delay. It is cached for a minute.
     answered(lambda: httpx.get(f"{node.url}{path}", timeout=60))
     with Wire(node.port) as wire:
         shown = exchange(wire, request("GET", path))
@@ -57,14 +56,14 @@ def test_get_routes_take_head_and_a_trailing_slash(node: RunningNode, path: str)
         head = exchange(wire, request("HEAD", path))
         assert (head.status, head.headers["content-type"]) == (200, "application/json")
         assert int(head.headers["content-length"]) > 0
-        # The next answer is read at its place: HEAD sent no body.
+        # The next response parses correctly only if HEAD sent no body.
         refused = exchange(wire, request("DELETE", path))
         assert refused.status == 405
         assert {"GET", "HEAD"} <= set(refused.headers["allow"].split(", "))
         assert list(json_of(refused)) == ["error", "code", "status", "retryable", "outcome"]
 
 
-def test_an_unknown_path_is_404_in_the_same_shape(http: httpx.Client) -> None:
+def test_unknown_path_returns_legacy_404(http: httpx.Client) -> None:
     answer = http.get("/raft/vote")
     assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
     assert list(answer.json()) == ["error", "code", "status", "retryable", "outcome"]
@@ -75,7 +74,7 @@ def test_an_unknown_path_is_404_in_the_same_shape(http: httpx.Client) -> None:
 
 @pytest.mark.parametrize("port", ["http", "health"])
 @pytest.mark.parametrize("path", ["/health", "/healthz"])
-def test_health_is_exactly_so_on_both_ports(
+def test_health_response_format_on_both_ports(
     node: RunningNode, node_id: str, port: str, path: str
 ) -> None:
     answer = httpx.get((node.url if port == "http" else node.health_url) + path, timeout=60)
@@ -90,7 +89,7 @@ def test_health_is_exactly_so_on_both_ports(
 
 
 @pytest.mark.parametrize("query", ["detailed=true", "detailed=1"])
-def test_detailed_health_adds_three_parts(node: RunningNode, query: str) -> None:
+def test_detailed_health_adds_three_sections(node: RunningNode, query: str) -> None:
     for url in (node.url, node.health_url):
         body = httpx.get(f"{url}/health?{query}", timeout=60).json()
         assert list(body)[-3:] == ["system_health", "cluster_state", "features"]
@@ -114,13 +113,13 @@ def test_detailed_health_adds_three_parts(node: RunningNode, query: str) -> None
         assert list(body["features"]) == ["metrics", "failure_detection", "health_monitoring"]
 
 
-def test_without_detailed_there_are_no_details(http: httpx.Client) -> None:
+def test_health_omits_details_by_default(http: httpx.Client) -> None:
     assert http.get("/health?detailed=false").json().keys() == http.get("/health").json().keys()
 
 
-def test_the_uptime_grows_and_both_forms_are_the_same(http: httpx.Client) -> None:
+def test_uptime_increases_and_both_formats_agree(http: httpx.Client) -> None:
     first = http.get("/health").json()
-    # Below a second Go writes milliseconds, so a young node is waited for.
+    # Go formats durations under a second as milliseconds, so wait for a longer uptime.
     older_s = max(first["uptime_seconds"], 1)
     deadline = time.monotonic() + 60
     while (second := http.get("/health").json())["uptime_seconds"] <= older_s:
@@ -137,7 +136,7 @@ def test_ready_is_200_on_both_ports(node: RunningNode) -> None:
     assert httpx.get(f"{node.health_url}/ready/", timeout=60).json()["status"] == "ready"
 
 
-def test_the_health_port_has_nothing_else(node: RunningNode) -> None:
+def test_health_port_serves_no_other_routes(node: RunningNode) -> None:
     for path in ("/publish", "/status", "/store", "/v1/topics/t/messages"):
         assert httpx.get(node.health_url + path, timeout=60).status_code == 404
     published = httpx.post(
@@ -149,7 +148,7 @@ def test_the_health_port_has_nothing_else(node: RunningNode) -> None:
 # GET /status
 
 
-def test_status_is_exactly_so(http: httpx.Client, node: RunningNode, node_id: str) -> None:
+def test_status_response_format(http: httpx.Client, node: RunningNode, node_id: str) -> None:
     health_port = httpx.URL(node.health_url).port
     assert re.fullmatch(
         rf'\{{"address":"127\.0\.0\.1","cluster_members":\["{node_id}"\],"http_port":{node.port},'
@@ -187,7 +186,7 @@ PROMISED = (
 )
 
 
-def test_metrics_have_every_member_in_its_place(http: httpx.Client, topic: str) -> None:
+def test_metrics_fields_and_order(http: httpx.Client, topic: str) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
     shown = http.get("/metrics").json()
     assert list(shown) == ["cluster", "node_id", *METRICS]
@@ -196,7 +195,7 @@ def test_metrics_have_every_member_in_its_place(http: httpx.Client, topic: str) 
         assert members == names.split()
 
 
-def test_the_figures_of_metrics_are_live(own_http: httpx.Client, topic: str) -> None:
+def test_metrics_reflect_activity(own_http: httpx.Client, topic: str) -> None:
     own_http.post("/publish", json={"topic": f"{topic}.first", "payload": "x"})
     before = own_http.get("/metrics").json()
     for number in range(5):
@@ -241,7 +240,7 @@ JSON, TEXT, OPEN = "application/json", "text/plain", "application/openmetrics-te
         (f"{JSON};q=0,{TEXT}", TEXT),
     ],
 )
-def test_accept_decides_the_form_of_metrics_on_both_ports(
+def test_accept_selects_metrics_format_on_both_ports(
     node: RunningNode, port: str, accept: str | None, form: str | None
 ) -> None:
     url = node.url if port == "http" else node.health_url
@@ -260,7 +259,7 @@ def test_accept_decides_the_form_of_metrics_on_both_ports(
     families = list(parse(answer.text))
     assert all(family.name.startswith("sprawl_") for family in families)
     for name in PROMISED:
-        # Declared; without a predictor there is nothing to count, and no figure is made up.
+        # Without a predictor the metric is declared but has no samples.
         shown = name if wanted == TEXT else name.removesuffix("_total")
         assert f"# TYPE {shown} " in answer.text
 
@@ -270,7 +269,7 @@ def test_accept_decides_the_form_of_metrics_on_both_ports(
 HELD = "messages message_count bytes_used used_bytes capacity_bytes topics oldest_message newest_message"
 
 
-def test_store_has_every_member_in_its_place(http: httpx.Client, topic: str) -> None:
+def test_store_fields_and_order(http: httpx.Client, topic: str) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
     shown = http.get("/store").json()
     assert list(shown)[:4] == ["storage_type", "memory", "disk", "cloud"]
@@ -285,9 +284,7 @@ def test_store_has_every_member_in_its_place(http: httpx.Client, topic: str) -> 
     assert cloud == ["enabled", "endpoint", "bucket", "degraded", *without_bound, *stored]
 
 
-def test_store_counts_what_is_held_and_shows_tiers_that_are_off(
-    own_http: httpx.Client, topic: str
-) -> None:
+def test_store_counts_messages_and_lists_disabled_tiers(own_http: httpx.Client, topic: str) -> None:
     before = own_http.get("/store").json()["memory"]
     for number in range(3):
         own_http.post("/publish", json={"topic": topic, "payload": f"payload {number}"})
@@ -302,7 +299,7 @@ def test_store_counts_what_is_held_and_shows_tiers_that_are_off(
     assert topic in memory["topics"] or memory["topics_truncated"]
     assert memory["oldest_message"] <= memory["newest_message"]
     disk, cloud = shown["disk"], shown["cloud"]
-    # A message at level disk lies there at once, and counts in memory while that serves it.
+    # A message with disk durability is written at once but counts as in memory until evicted.
     assert disk["enabled"] is True and topic not in disk["topics"]
     assert disk["stored_messages"] == memory["messages"] + disk["messages"]
     assert disk["capacity_bytes"] == 1073741824
@@ -311,13 +308,13 @@ def test_store_counts_what_is_held_and_shows_tiers_that_are_off(
     assert Path(shown["disk"]["path"], "node.json").is_file()
 
 
-def test_a_text_search_for_an_enabled_tier_is_not_misled(http: httpx.Client) -> None:
+def test_text_search_for_enabled_tier_has_no_false_match(http: httpx.Client) -> None:
     text = http.get("/store").text
     assert re.search(r'"disk".*"enabled":true', text)
     assert re.search(r'"cloud".*"enabled":true', text) is None
 
 
-def test_store_tiers_is_exactly_so(http: httpx.Client) -> None:
+def test_store_tiers_response_format(http: httpx.Client) -> None:
     path = re.escape(http.get("/store").json()["disk"]["path"])
     members = (
         '"memory_to_disk_threshold_bytes":104857600,"memory_to_disk_age_seconds":3600,'
@@ -348,7 +345,7 @@ def test_store_tiers_is_exactly_so(http: httpx.Client) -> None:
         ('{"topic":1,"tier":"disk"}', 400, "bad_json", "Invalid request body"),
     ],
 )
-def test_a_move_to_a_tier_is_refused_in_the_originals_words(
+def test_invalid_move_returns_legacy_error_text(
     http: httpx.Client, topic: str, body: str, status: int, code: str, error: str
 ) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
@@ -360,14 +357,14 @@ def test_a_move_to_a_tier_is_refused_in_the_originals_words(
 
 
 @pytest.mark.parametrize("tier", ["memory", "disk"])
-def test_a_move_answers_what_was_asked_for(http: httpx.Client, topic: str, tier: str) -> None:
+def test_move_response_echoes_request(http: httpx.Client, topic: str, tier: str) -> None:
     http.post("/publish", json={"topic": topic, "payload": "x"})
     content = f'{{"topic":"{topic}","tier":"{tier}","other":1}}'
     answer = http.post("/store/tiers/", content=content, headers={"Content-Type": "text/html"})
     assert answer.text == f'{{"status":"success","tier":"{tier}","topic":"{topic}"}}\n'
 
 
-def test_compaction_is_exactly_so(http: httpx.Client) -> None:
+def test_compaction_response_format(http: httpx.Client) -> None:
     answer = http.post("/store/compact", timeout=90)
     assert answer.status_code == 200
     assert re.fullmatch(
@@ -379,7 +376,7 @@ def test_compaction_is_exactly_so(http: httpx.Client) -> None:
     assert (refused.status_code, refused.headers["allow"]) == (405, "POST")
 
 
-def test_a_cold_route_takes_a_chunked_body(node: RunningNode, topic: str) -> None:
+def test_slow_path_accepts_chunked_body(node: RunningNode, topic: str) -> None:
     body = chunked(b'{"tier":"tape"', b',"topic":"%s"}' % topic.encode())
     with Wire(node.port) as wire:
         answer = exchange(wire, request("POST", "/store/tiers", body, Transfer_Encoding="chunked"))
@@ -389,7 +386,7 @@ def test_a_cold_route_takes_a_chunked_body(node: RunningNode, topic: str) -> Non
 # GET /dht
 
 
-def test_dht_shows_a_cluster_of_one(http: httpx.Client, node: RunningNode, node_id: str) -> None:
+def test_dht_shows_single_node_cluster(http: httpx.Client, node: RunningNode, node_id: str) -> None:
     topic = f"a-{uuid.uuid4().hex}"
     http.post("/publish", json={"topic": topic, "payload": "x"})
     shown = http.get("/dht").json()

@@ -1,4 +1,4 @@
-"""A publish that comes again after a kill of the node, and its message by the id that the client gave."""
+"""Deduplication across crashes, and message lookup by client-supplied id."""
 
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ from tests.unit.log.cloud import servers
 
 
 def send(node: NodeProcess, topic: str, body: bytes, **headers: str) -> httpx.Response:
-    """One message; names of headers with underscores."""
+    """Publish one message. Underscores in header names become hyphens."""
     return httpx.post(
         f"{node.url}/v1/topics/{topic}/messages",
         content=body,
@@ -28,15 +28,13 @@ def numbered(node: NodeProcess, topic: str, sequence: int, epoch: int = 0) -> ht
 
 
 def receipt(answer: httpx.Response) -> dict[str, Any]:
-    """What tells where a message lies."""
+    """Return the receipt fields that locate a message."""
     assert answer.is_success, answer.text
     return {name: answer.json()[name] for name in ("id", "partition", "offset", "timestamp")}
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
-def test_a_killed_node_answers_a_retry_with_the_first_receipt(
-    start: Start, *, is_moved: bool
-) -> None:
+def test_retry_after_crash_returns_first_receipt(start: Start, *, is_moved: bool) -> None:
     node = start()
     first = send(node, "a", b"x", Idempotency_Key="mine")
     batches = [receipt(numbered(node, "n", sequence)) for sequence in range(7)]
@@ -66,7 +64,7 @@ def test_a_killed_node_answers_a_retry_with_the_first_receipt(
 
 
 @pytest.mark.long
-def test_what_went_to_the_cloud_is_known_after_a_kill(start: Start, tmp_path: Path) -> None:
+def test_uploaded_messages_are_deduplicated_after_crash(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", servers.new_bucket()))
     first = receipt(send(node, "a", b"x", Idempotency_Key="mine"))
     batches = [receipt(numbered(node, "a", sequence)) for sequence in range(7)]
@@ -82,7 +80,7 @@ def test_what_went_to_the_cloud_is_known_after_a_kill(start: Start, tmp_path: Pa
     assert receipt(numbered(node, "a", 7))["offset"] == 8
 
 
-def test_a_producer_goes_on_after_a_crash_that_took_its_newest_batches(start: Start) -> None:
+def test_producer_continues_after_crash_loses_its_newest_batches(start: Start) -> None:
     node = start()
     put(node, "m", durability="memory")
     for sequence in range(20):
@@ -93,7 +91,7 @@ def test_a_producer_goes_on_after_a_crash_that_took_its_newest_batches(start: St
     assert numbered(node, "m", 22).json()["code"] == "sequence_gap"
 
 
-def test_a_message_is_found_by_its_clients_id_after_its_window(start: Start) -> None:
+def test_lookup_by_client_id_after_deduplication_window(start: Start) -> None:
     node = start()
     put(node, "a", dedup_window_s=0)
     ids = [f"mine-{number}" for number in range(4)]
@@ -110,7 +108,7 @@ def test_a_message_is_found_by_its_clients_id_after_its_window(start: Start) -> 
         node.start()
 
 
-def test_without_a_disk_a_message_is_found_by_its_clients_id_after_its_window(start: Start) -> None:
+def test_lookup_by_client_id_after_deduplication_window_without_disk(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_ENABLED="false")
     put(node, "a", dedup_window_s=0)
     for name in ("one", "two"):

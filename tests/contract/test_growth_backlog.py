@@ -1,4 +1,4 @@
-"""Key order across partition growth with a backlog that is larger than ``max_in_flight`` and on disk."""
+"""Key order across partition growth with an on-disk backlog larger than ``max_in_flight``."""
 
 import random
 

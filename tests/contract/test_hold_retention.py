@@ -1,4 +1,4 @@
-"""``hold_retention`` on a real node: what is not settled outlives the retention of its topic in every tier, and no longer."""
+"""``hold_retention`` keeps messages past topic retention in every tier until they are settled."""
 
 from pathlib import Path
 from typing import Any
@@ -48,7 +48,7 @@ def _ack(node: NodeProcess, name: str, messages: list[dict[str, Any]]) -> None:
 
 
 def _retained(node: NodeProcess, topic: str) -> None:
-    """Waits until retention, which leaves two of each topic, has looked at one that nobody holds."""
+    """Wait for a retention pass, detected when a topic without a hold is trimmed to two messages."""
     publish(node, topic, 3)
     end = partition(node, topic)["high_offset"]
     until(f"{topic} has two", lambda: offsets(node, topic) == [end - 2, end - 1])
@@ -56,9 +56,7 @@ def _retained(node: NodeProcess, topic: str) -> None:
 
 @pytest.mark.parametrize("tier", ["memory", "disk", "cloud"])
 @pytest.mark.long
-def test_retention_takes_what_is_settled_and_no_more(
-    tier: str, start: Start, tmp_path: Path
-) -> None:
+def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_path: Path) -> None:
     settings = {
         "memory": IN_MEMORY,
         "disk": {},
@@ -88,7 +86,7 @@ def test_retention_takes_what_is_settled_and_no_more(
         node.start()
         _retained(node, "free")
         assert offsets(node, "jobs") == every[2:]
-        # What was in flight is given again, and nothing was lost.
+        # In-flight messages are redelivered and none is lost.
         messages = _pull(node, "work")
         assert [message["offset"] for message in messages] == [2, 4]
         _ack(node, "work", messages)
@@ -98,7 +96,7 @@ def test_retention_takes_what_is_settled_and_no_more(
     assert ask(node, "/v1/subscriptions/work")["lost"] == 0
 
 
-def test_who_is_paused_holds_and_who_is_deleted_or_changed_lets_go(start: Start) -> None:
+def test_hold_survives_pause_and_is_released_by_delete_or_update(start: Start) -> None:
     node = start(**IN_MEMORY)
     put(node, "jobs", retention={"count": 2})
     put(node, "free", retention={"count": 2})
@@ -119,7 +117,7 @@ def test_who_is_paused_holds_and_who_is_deleted_or_changed_lets_go(start: Start)
     until("nobody holds the rest", lambda: offsets(node, "jobs") == every[-2:])
 
 
-def test_a_lifetime_takes_what_is_held_and_an_age_does_not(start: Start) -> None:
+def test_hold_overrides_age_retention_but_not_ttl(start: Start) -> None:
     node = start()
     put(node, "jobs", retention={"age_s": 3600})
     _subscribe(node, "work")
@@ -130,13 +128,13 @@ def test_a_lifetime_takes_what_is_held_and_an_age_does_not(start: Start) -> None
         return ask(node, f"/v1/subscriptions/{name}")["time_to_loss_s"]
 
     assert 0 < time_to_loss_s("other") <= 3600 and time_to_loss_s("work") is None
-    # It counts for what comes after it.
+    # The setting applies to messages published afterward.
     put(node, "jobs", retention={"age_s": 3600}, ttl_s=2)
     publish(node, "jobs", 1)
     until("its time is over", lambda: offsets(node, "jobs") == [0])
 
 
-def test_who_lags_is_told_before_retention_takes_its_messages(start: Start) -> None:
+def test_lagging_subscription_is_flagged_before_retention_removes_messages(start: Start) -> None:
     node = start()
     put(node, "jobs", retention={"count": 100})
     _subscribe(node, "held")

@@ -28,7 +28,7 @@ Check = Callable[[Place, str], None]
 
 
 def starts(http: int, health: int) -> Check:
-    """The node answers on the ports of its command line, publishes, and Ctrl-C ends it."""
+    """Build a check that the node listens on its ports, accepts a publish and stops on Ctrl-C."""
 
     def check(place: Place, command: str) -> None:
         node = place.start_node(command, http)
@@ -52,7 +52,7 @@ def starts(http: int, health: int) -> Check:
 
 
 def joins(place: Place, command: str) -> None:
-    """Beside the page's first node: what is published on one is read from the other."""
+    """Check that the node joins the first node and that both see a published message."""
     first = spelled(FIRST_NODE, "as typed" if "./sprawl" in command else "changed")
     place.start_node(first, 8080)
     second = place.start_node(command, 8081)
@@ -75,7 +75,7 @@ def makes_its_directory(place: Place, command: str) -> None:
 
 
 def subscribes(place: Place, command: str) -> None:
-    """Not on a terminal, the subscription is made and the command ends."""
+    """Check that, without a terminal, the command creates the subscription and exits."""
     ended = place.run(command)
     assert ended.status == 0, ended.stderr
     line = rf"Subscribed to my-topic on {re.escape(place.url(8080))} \(ID: (\S+)\)\n"
@@ -110,14 +110,14 @@ def shows_the_store(place: Place, command: str) -> None:
 
 
 def moves_messages(place: Place, command: str) -> None:
-    """The script sees its messages move and reads them back; the ages of the page are hours, so it asks."""
+    """Check the tiering script. The age thresholds are hours, so it requests the moves."""
     ended = place.run(command, seconds=150, SPRAWL_URL=place.url(8080))
     assert ended.status == 0, ended.stderr
     assert ended.stdout.splitlines()[-1] == "OK: every message moved and stayed readable"
 
 
 def await_predictor(place: Place, command: str) -> Any:
-    """What is answered once the predictor has something to say; before, a full machine may leave it no time."""
+    """Retry until the predictor has enough samples and CPU time, and return its response."""
     deadline = time.monotonic() + 300
     while not (answer := json.loads(place.run(command, 200).stdout))["success"]:
         assert answer["code"] in ("unavailable", "not_enough_points"), answer
@@ -127,14 +127,14 @@ def await_predictor(place: Place, command: str) -> Any:
 
 
 def forecasts(place: Place, command: str) -> None:
-    """Within seconds of the start there is a forecast; before, the answer says when."""
+    """Check that the command returns a forecast for the requested resource."""
     answer = await_predictor(place, command)
     assert answer["resource"] == command.partition("resource=")[2].split()[0]
     assert answer["lower"] <= answer["prediction"] <= answer["upper"]
 
 
 def trains(place: Place, command: str) -> None:
-    """Also right after the start: it waits for its points."""
+    """Check that training succeeds, even just after startup."""
     answer = await_predictor(place, command)
     assert answer["message"] == "Training completed for cpu,memory,message_rate"
 
@@ -160,7 +160,7 @@ COMMANDS: dict[str, Check] = {
     # Running a node with tiered storage.
     "mkdir -p data/node1/disk": makes_its_directory,
     DISK_NODE: starts(8080, 8091),
-    # Without the server of the line before it the tier is degraded and the node serves.
+    # Without MinIO the cloud tier is degraded, but the node still serves requests.
     ALL_TIERS: starts(8080, 8091),
     # Basic usage.
     "./sprawlctl -n http://localhost:8080 subscribe -t my-topic": subscribes,
@@ -185,7 +185,7 @@ COMMANDS: dict[str, Check] = {
 
 
 def is_shown(line: str) -> Check:
-    """``-printConfig`` shows every value that the page gives, with the variable it came from."""
+    """Build a check that ``-printConfig`` shows each value and its source variable."""
 
     def check(place: Place, command: str) -> None:
         name, _, values = command.partition("=")
@@ -199,7 +199,7 @@ def is_shown(line: str) -> Check:
 
 
 def has_default(line: str) -> Check:
-    """Named by ``sprawl -h``, and its default is the page's."""
+    """Build a check that ``sprawl -h`` lists the setting and that its default is ``line``."""
 
     def check(place: Place, command: str) -> None:
         name = command.split(maxsplit=1)[0]
@@ -228,15 +228,15 @@ SETTINGS: dict[str, Check] = {
 }
 
 
-def test_every_port_of_a_command_that_is_run_is_substituted() -> None:
-    # An endpoint that is only named, two ages, and the first part of an address.
+def test_every_port_is_substituted() -> None:
+    # The MinIO port, two ages, and the first octet of an address.
     others = {"9000", "3600", "86400", "127"}
     numbers = {n for command in COMMANDS for n in re.findall(r"\b\d{3,}\b", command)}
     assert numbers - others == {str(port) for port in PORTS}
 
 
 def spelled(command: str, spelling: str) -> str:
-    """The command with the documented change, or as typed."""
+    """Return the command unchanged, or rewritten to find the programs on PATH."""
     if spelling == "as typed":
         return command
     return re.sub(r"(?<!\S)\./(sprawl|sprawlctl)(?!\S)", r"\1", command)
@@ -256,7 +256,7 @@ def place(tmp_path: Path, spelling: str) -> Iterator[Place]:
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory, spelling: str) -> Iterator[Place]:
-    """A place in which the page's first node runs."""
+    """Yield a workspace in which ``FIRST_NODE`` is running."""
     linked_in = None if spelling == "changed" else "."
     place = Place(tmp_path_factory.mktemp("served"), PORTS, linked_in=linked_in)
     try:
@@ -268,10 +268,10 @@ def served(tmp_path_factory: pytest.TempPathFactory, spelling: str) -> Iterator[
 
 @pytest.mark.long
 @pytest.mark.needs("minio", "curl")
-def test_all_tiers_go_on_with_what_the_disk_tier_holds(
+def test_enabling_cloud_tier_keeps_existing_disk_data(
     place: Place, spelling: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The page's two starts in one directory, the first node stopped between them, and its script."""
+    """Restart a disk-only node with all tiers enabled, then run the tiering script."""
     monkeypatch.setenv("MINIO_ROOT_USER", "minioadmin")
     monkeypatch.setenv("MINIO_ROOT_PASSWORD", "minioadmin")
     node = place.start_node(spelled(DISK_NODE, spelling), 8080)
@@ -295,12 +295,12 @@ def _needs_running_node(command: str) -> bool:
 
 
 @pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if not _needs_running_node(c)))
-def test_command_in_an_empty_place(place: Place, spelling: str, command: str) -> None:
+def test_command_in_empty_directory(place: Place, spelling: str, command: str) -> None:
     COMMANDS[command](place, spelled(command, spelling))
 
 
 @pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if _needs_running_node(c)))
-def test_command_beside_a_node(served: Place, spelling: str, command: str) -> None:
+def test_command_against_running_node(served: Place, spelling: str, command: str) -> None:
     COMMANDS[command](served, spelled(command, spelling))
 
 
@@ -314,7 +314,6 @@ def test_setting(tmp_path: Path, line: str) -> None:
 def test_subscriber_on_a_terminal_prints_what_the_publisher_sends(
     served: Place, spelling: str
 ) -> None:
-    """The page's two lines of basic usage, as two people type them in two terminals."""
     subscribe = spelled("./sprawlctl -n http://localhost:8080 subscribe -t two-terminals", spelling)
     publish = spelled("./sprawlctl -n http://localhost:8080 publish -t two-terminals", spelling)
     terminal = served.start_on_terminal(subscribe)

@@ -1,7 +1,7 @@
 """Run the shell commands of the README and the concepts page, and the client snippet.
 
-``COMMANDS`` holds each line of its shell blocks with a check, or with the reason why it is proven
-elsewhere. A line that is not there fails. Ports are substituted as ``typed`` says.
+``COMMANDS`` must list every line of the shell blocks, with a check or a note on where it is tested.
+Ports are replaced with free ones.
 """
 
 import json
@@ -40,7 +40,7 @@ Check = Callable[[Place, str], None]
 
 
 def _defaults(place: Place) -> dict[str, str]:
-    """Variables for the ports that a command leaves at their defaults."""
+    """Return environment variables for the ports that a command leaves at their defaults."""
     http, health, bind = (str(place.ports[port]) for port in PORTS[:3])
     return {
         "SPRAWL_HTTP_PORT": http,
@@ -65,7 +65,7 @@ def reads_from_the_first_message(place: Place, command: str) -> None:
 
 
 def _follows(reader: Running, place: Place) -> None:
-    """What is published from now on is printed, until Ctrl-C."""
+    """Check that the command prints new messages until Ctrl-C."""
     payload = f"while it reads {uuid.uuid4()}"
     _publish(place, payload)
     reader.until(lambda: payload in reader.stdout, "the message")
@@ -140,7 +140,7 @@ def test_every_command_of_the_readme_is_in_the_table() -> None:
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
-    """A place with a node, in which ``.venv/bin`` holds the commands, as in a checkout."""
+    """Yield a workspace with a running node and the programs in ``.venv/bin``."""
     place = Place(tmp_path_factory.mktemp("served"), PORTS)
     place.link_programs(place.directory / ".venv/bin")
     try:
@@ -158,19 +158,19 @@ def place(tmp_path: Path) -> Iterator[Place]:
 
 
 @pytest.mark.parametrize("command", with_needs(command for command in RUN if command != NODE))
-def test_command_beside_a_node(served: Place, command: str) -> None:
+def test_command_against_running_node(served: Place, command: str) -> None:
     check = COMMANDS[command]
     assert not isinstance(check, str)
     check(served, command)
 
 
-def test_node_by_the_installed_command(place: Place) -> None:
+def test_installed_command_starts_node(place: Place) -> None:
     starts(place, NODE)
 
 
 @pytest.fixture
 def two(place: Place) -> tuple[Running, Running]:
-    """The nodes of the README, once both hold every message; each can be asked by the commands there."""
+    """Start the README's two nodes and wait until both store every message."""
     place.link_programs(place.directory / ".venv/bin")
     first = place.start_node(NODE, 8080, **_defaults(place))
     second = place.start_node(SECOND, 8082, SPRAWL_HEALTH_PORT="0")
@@ -185,10 +185,10 @@ def two(place: Place) -> tuple[Running, Running]:
 
 
 @pytest.mark.needs("curl")
-def test_a_second_node_joins_and_answers_everything(
+def test_second_node_joins_and_serves_all_requests(
     place: Place, two: tuple[Running, Running]
 ) -> None:
-    """The block of the README about a second node."""
+    """Run the README's two-node example."""
     first, second = two
     second.until(lambda: place.run(TO_SECOND).stdout.startswith('{"id"') or None, "a receipt")
     (message,) = json.loads(place.run(FROM_FIRST).stdout)["messages"]
@@ -202,10 +202,10 @@ def test_a_second_node_joins_and_answers_everything(
 
 @pytest.mark.long
 @pytest.mark.needs("curl")
-def test_one_of_two_nodes_is_killed_and_the_other_one_says_what_can_be_done(
+def test_survivor_of_two_nodes_suggests_recovery_command(
     place: Place, two: tuple[Running, Running]
 ) -> None:
-    """What the README says of two nodes and crashes; what the refusal says to type is typed."""
+    """Kill one of two nodes, then run the command that the error suggests."""
     first, second = two
     assert place.run(TO_SECOND).stdout.startswith('{"id"')
     from_second = FROM_FIRST.replace("8080", "8082")
@@ -227,7 +227,7 @@ def test_one_of_two_nodes_is_killed_and_the_other_one_says_what_can_be_done(
 @pytest.mark.long
 @pytest.mark.needs("curl")
 def test_a_message_passes_all_three_tiers(place: Place) -> None:
-    """The block of the README with ages of 5 and 10 s, over a folder."""
+    """Run the tiering example with ages of 5 and 10 s and a directory as the bucket."""
     place.link_programs(place.directory / ".venv/bin")
     node = place.start_node(ALL_TIERS, 8080, **_defaults(place))
     followed = place.run(FOLLOW, seconds=120, SPRAWL_URL=place.url(8080))
@@ -239,7 +239,7 @@ def test_a_message_passes_all_three_tiers(place: Place) -> None:
     assert head.startswith("TIER")
     assert [row.split()[0] for row in rows] == ["memory", "disk", "cloud"]
     assert node.interrupted().status == 0
-    # A default node in the same folder has nothing of it.
+    # A node with default settings in the same directory does not see this data.
     starts(place, NODE)
     verified = place.run(VERIFY)
     assert verified.status == 0, verified.stderr
@@ -257,7 +257,7 @@ def test_client_snippet_prints_the_id_of_its_message(served: Place) -> None:
 
 
 def _joins(place: Place, shown: str) -> Running:
-    """A second node by the command that the first one shows, on ports that are surely free."""
+    """Start a second node on free ports with the command that the first one prints."""
     (command,) = re.findall(r"a second node: (.*)", shown)
     http, bind = place.ports[8080] + 2, place.ports[7946] + 1
     assert command.endswith(f" -bindPort={bind} -httpPort={http} -seeds=127.0.0.1:{bind - 1}")
@@ -270,8 +270,8 @@ def _joins(place: Place, shown: str) -> Running:
 
 
 @pytest.mark.needs("make-setup")
-def test_make_run_becomes_a_node_whose_closing_commands_work(place: Place) -> None:
-    """In a terminal; what it says to try is typed in another one, elsewhere."""
+def test_make_run_starts_node_and_suggests_working_commands(place: Place) -> None:
+    """Run make on a terminal and the suggested commands from another directory."""
     terminal = place.start_on_terminal(f"cd {ROOT} && make run", **_defaults(place))
     shown = terminal.until_shown("/v1/topics/my-topic/messages\n")
     subscribe, publish, read = shown.split("  try: ")[1].splitlines()
@@ -283,7 +283,7 @@ def test_make_run_becomes_a_node_whose_closing_commands_work(place: Place) -> No
     joined = _joins(place, shown)
     assert place.run(read.replace(str(place.ports[8080]), str(place.ports[8082]))).status == 0
     assert joined.interrupted().status == 0
-    # make ends by the signal, its node by a drain, and neither complains.
+    # The signal terminates make and the node drains. Neither prints an error.
     assert terminal.interrupted().status in {130, -2}
     ended = terminal.shown()
     assert "node stopped" in ended

@@ -1,4 +1,4 @@
-"""``sprawlctl`` against a real node, as people type it."""
+"""``sprawlctl`` commands against a real node."""
 
 import json
 import os
@@ -21,7 +21,7 @@ from tests.ports import free_port
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A node of its own, on loopback."""
+    """Start a dedicated node on loopback."""
     port = free_port()
     folder = tmp_path_factory.mktemp("node")
     environment = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
@@ -121,7 +121,7 @@ def test_a_following_subscriber_prints_what_is_published(url: str) -> None:
     assert caught.value.code == 404
 
 
-def test_topics_from_their_making_to_their_end(url: str) -> None:
+def test_topic_lifecycle(url: str) -> None:
     assert ctl(url, "topic", "create", "p3", "--partitions", "3").returncode == 0
     shown = json.loads(ctl(url, "topic", "show", "p3", "-o", "json").stdout)
     assert [partition["partition"] for partition in shown["partitions"]] == [0, 1, 2]
@@ -138,7 +138,7 @@ def test_topics_from_their_making_to_their_end(url: str) -> None:
     assert ctl(url, "topic", "show", "p3").returncode == 0
 
 
-def test_pub_keeps_everything_of_a_message(url: str) -> None:
+def test_pub_preserves_all_message_fields(url: str) -> None:
     done = ctl(
         url, "pub", "things", "-", "--key", "Ключ", "-H", "Upper=Grüße", "--content-type",
         "application/json", "-o", "json", stdin='{"a":1}',
@@ -170,7 +170,7 @@ def test_node_health_and_doctor(url: str) -> None:
     assert ctl(url, "doctor").returncode == 0
 
 
-def test_a_node_that_is_down_hides_no_other(url: str) -> None:
+def test_offline_node_does_not_hide_other_nodes(url: str) -> None:
     dead = f"http://127.0.0.1:{free_port()}"
     done = ctl(f"{dead},{url}", "node")
     missing, there = json.loads(done.stdout)
@@ -186,7 +186,7 @@ def test_a_node_that_is_down_hides_no_other(url: str) -> None:
     assert (alone.returncode, alone.stdout) == (1, "")
 
 
-def test_node_clock_is_shown_and_taken_over(url: str) -> None:
+def test_node_clock_is_shown_and_accepted(url: str) -> None:
     for arguments in ((), ("--accept",)):
         done = ctl(url, "node", "clock", *arguments, "-o", "json")
         assert done.returncode == 0, done.stderr
@@ -201,7 +201,7 @@ def _json(done: "subprocess.CompletedProcess[str]") -> Any:
 
 
 @pytest.mark.long
-def test_subscriptions_from_their_making_to_their_end(url: str) -> None:
+def test_subscription_lifecycle(url: str) -> None:
     create = ("subscription", "create", "work", "tasks.>", "--from", "earliest")
     made = _json(ctl(url, *create, "--retry=0", "--retry", "1m", "-H", "kind=x", "-o", "json"))
     assert made["config"]["retry"] == [0, 60]
@@ -220,7 +220,7 @@ def test_subscriptions_from_their_making_to_their_end(url: str) -> None:
     ctl(url, "pub", "tasks.new", "--lines", stdin="a\nb\nc\n")
     given = ctl(url, "pull", "work", "--limit", "2", "--max-wait", "60s", "-o", "raw")
     assert given.stdout == "a\nb\n"
-    # Without --ack they are given again, as if nobody had seen them; with it they are not.
+    # Without --ack the messages are redelivered as if new. With --ack they are not.
     taken = _json(ctl(url, "pull", "work", "--limit", "2", "--ack", "-o", "json"))
     assert sorted(message["payload"] for message in taken) == ["a", "b"]
     assert {message["attempt"] for message in taken} == {1}
@@ -298,7 +298,7 @@ def test_tiers_are_shown_and_topics_moved(url: str) -> None:
     assert refused.stderr.startswith("sprawlctl: ") and refused.stderr.count("\n") == 1
 
 
-def test_bench_works_off_what_was_published_before(url: str) -> None:
+def test_bench_consumes_existing_backlog(url: str) -> None:
     arguments = (
         "--duration",
         "300ms",

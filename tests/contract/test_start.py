@@ -1,7 +1,6 @@
-"""Start and stop of the real node, as a user meets them.
+"""Startup and shutdown of a real node with its compiled components.
 
-Everything around the rooms (refusals, exit statuses, port owners) is in ``tests/unit/cli``; here the
-compiled rooms are in their place.
+``tests/unit/cli`` covers startup errors, exit statuses and port conflicts in isolation.
 """
 
 import json
@@ -26,7 +25,7 @@ START_S_MAX = 60
 
 
 class House:
-    """Starts nodes in one fresh directory and ends them."""
+    """Starts and stops nodes in one fresh directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -77,7 +76,7 @@ def await_health(process: Running, port: int) -> None:
     pytest.fail(f"no /health on port {port}; exit status {process.poll()}")
 
 
-def test_a_node_by_the_readmes_flags_answers_and_stops_with_0(house: House) -> None:
+def test_node_with_readme_flags_serves_and_exits_0(house: House) -> None:
     bind, http, health = free_ports(3)
     node = house.start(
         "-bindAddr=127.0.0.1",
@@ -107,7 +106,7 @@ def test_a_node_by_the_readmes_flags_answers_and_stops_with_0(house: House) -> N
     assert "Became leader for term 1" in err
 
 
-def test_two_nodes_live_beside_each_other_and_a_third_is_told_who_has_its_port(
+def test_two_nodes_coexist_and_third_reports_port_owner(
     house: House,
 ) -> None:
     ports = [free_ports(3) for _ in range(2)]
@@ -131,7 +130,7 @@ def test_two_nodes_live_beside_each_other_and_a_third_is_told_who_has_its_port(
     )
 
 
-def test_an_identity_outlives_a_kill(house: House) -> None:
+def test_node_id_survives_crash(house: House) -> None:
     bind, http = free_ports(2)
     argv = (f"-bindPort={bind}", f"-httpPort={http}", "-healthPort=0", "-httpAddr=127.0.0.1")
     first = house.start(*argv)
@@ -144,7 +143,7 @@ def test_an_identity_outlives_a_kill(house: House) -> None:
     assert get(http, "/status")["node_id"] == node_id
 
 
-def test_a_reader_that_waits_does_not_hold_up_the_stop(house: House) -> None:
+def test_long_poll_does_not_delay_shutdown(house: House) -> None:
     bind, http = free_ports(2)
     node = house.start(
         f"-bindPort={bind}",
@@ -165,7 +164,7 @@ def test_a_reader_that_waits_does_not_hold_up_the_stop(house: House) -> None:
         assert node.wait(START_S_MAX) == 0
 
 
-def test_a_stream_of_lines_is_told_how_far_it_has_come_when_the_node_stops(house: House) -> None:
+def test_ndjson_stream_reports_progress_at_shutdown(house: House) -> None:
     bind, http = free_ports(2)
     process = house.start(f"-bindPort={bind}", f"-httpPort={http}", "-httpAddr=127.0.0.1")
     await_health(process, http)

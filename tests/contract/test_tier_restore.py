@@ -1,4 +1,4 @@
-"""A node is lost, its bucket is not: ``sprawlctl tier restore`` and a start serve what had been moved."""
+"""Recover a lost node's uploaded messages from its bucket with ``sprawlctl tier restore``."""
 
 import json
 import os
@@ -33,7 +33,7 @@ def tier(cloud: dict[str, str], *arguments: str) -> "subprocess.CompletedProcess
 
 
 def sub(node: NodeProcess, topic: str, *options: str) -> "subprocess.CompletedProcess[str]":
-    """Reads a topic from its first message to its end, a line for each."""
+    """Read a whole topic, one line per message."""
     return ctl({}, "sub", topic, "-n", node.url, "--from=earliest", "-e", "-o=ndjson", *options)
 
 
@@ -46,7 +46,7 @@ def restored(cloud: dict[str, str], path: Path, port: int) -> dict[str, Any]:
 
 
 def another(node: NodeProcess, path: Path) -> NodeProcess:
-    """A node with the same settings and another directory."""
+    """Start a node with the same settings and a different directory."""
     other = NodeProcess(path, path.with_suffix(".log"), node.settings)
     other.nursery = node.nursery
     return other
@@ -59,7 +59,7 @@ def messages(node: NodeProcess, topic: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.long
-def test_what_was_moved_is_served_and_the_rest_is_a_gap(
+def test_uploaded_messages_are_restored_and_rest_is_a_gap(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:
     node = start(**cloud)
@@ -70,7 +70,7 @@ def test_what_was_moved_is_served_and_the_rest_is_a_gap(
     to_cloud(node, "a")
     to_cloud(node, "b")
     kept, config = messages(node, "a"), ask(node, "/v1/topics/a")["config"]
-    publish(node, "b", 2)  # acknowledged at disk, and never moved
+    publish(node, "b", 2)  # on disk but never uploaded
     node.kill()
     assert tier(cloud, "verify").returncode == 0
 
@@ -101,7 +101,7 @@ def test_what_was_moved_is_served_and_the_rest_is_a_gap(
 
 
 @pytest.mark.long
-def test_a_restored_node_moves_on_and_can_be_restored_again(
+def test_restored_node_uploads_and_can_be_restored_again(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:
     node = start(**cloud)
@@ -136,7 +136,7 @@ def test_a_restored_node_moves_on_and_can_be_restored_again(
 
 
 @pytest.mark.long
-def test_the_bucket_is_that_of_the_first_restored_node_that_starts(
+def test_first_restored_node_to_start_owns_bucket(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:
     node = start(**cloud)
@@ -146,7 +146,7 @@ def test_the_bucket_is_that_of_the_first_restored_node_that_starts(
     with another(node, tmp_path / "first") as first, another(node, tmp_path / "second") as second:
         for one in (first, second):
             restored(cloud, one.directory, one.bind_port)
-        # A restore alone takes nothing from who has the bucket.
+        # A restore alone does not transfer bucket ownership.
         node.start()
         assert tiers(node)["cloud"]["state"] == "ok"
         assert node.stop() == 0
@@ -163,7 +163,7 @@ def test_the_bucket_is_that_of_the_first_restored_node_that_starts(
 
 
 @pytest.mark.long
-def test_subscriptions_go_on_where_they_were(
+def test_subscription_positions_are_restored(
     start: Start, cloud: dict[str, str], tmp_path: Path
 ) -> None:
     node = start(**cloud)
@@ -184,7 +184,7 @@ def test_subscriptions_go_on_where_they_were(
 
 
 def pulled(node: NodeProcess, count: int) -> list[dict[str, Any]]:
-    """Messages of the subscription ``work``, acknowledged."""
+    """Pull and acknowledge messages from the subscription ``work``."""
     given = post(node, "/v1/subscriptions/work:pull", {"max": count, "wait_s": WAIT_S}).json()
     acked = {"ack_ids": [message["ack_id"] for message in given["messages"]]}
     assert post(node, "/v1/subscriptions/work:ack", acked).status_code == 200

@@ -1,6 +1,6 @@
-"""The disk tier as a client sees it: true figures, retention, cleaning, the bound.
+"""Disk tier statistics, retention, cleaning and the size limit.
 
-Real nodes with small ages and sizes; each test has a node of its own.
+Each test runs its own node with small age and size thresholds.
 """
 
 import os
@@ -39,7 +39,7 @@ from tests.faults.node import NodeProcess, StartFailed
 from tests.ports import free_port
 
 
-def test_a_message_counts_in_one_tier_and_figures_outlive_restarts(start: Start) -> None:
+def test_message_counts_in_one_tier_and_stats_survive_restart(start: Start) -> None:
     node = start()
     publish(node, "a", 5)
     before = ask(node, "/store")
@@ -72,9 +72,7 @@ def test_a_message_counts_in_one_tier_and_figures_outlive_restarts(start: Start)
         node.kill()
 
 
-def test_a_log_of_a_newer_version_is_refused_by_one_line_and_nothing_is_touched(
-    start: Start, tmp_path: Path
-) -> None:
+def test_newer_log_format_is_rejected_without_changes(start: Start, tmp_path: Path) -> None:
     node = start()
     publish(node, "a", 5)
     assert node.stop() == 0
@@ -90,9 +88,9 @@ def test_a_log_of_a_newer_version_is_refused_by_one_line_and_nothing_is_touched(
     assert content(node.directory) == before
 
 
-def test_a_start_warns_of_a_file_system_that_cannot_keep_its_promises(tmp_path: Path) -> None:
-    # In memory on Linux; elsewhere whatever there is.
-    shared = Path("/dev/shm")  # a folder of its own below it
+def test_startup_warns_about_non_durable_file_system(tmp_path: Path) -> None:
+    # Use tmpfs on Linux, and whatever is available elsewhere.
+    shared = Path("/dev/shm")  # the test uses its own subdirectory
     with tempfile.TemporaryDirectory(dir=shared if shared.exists() else None) as folder:
         directory = Path(folder) / "data"
         with NodeProcess(directory, tmp_path / "log") as node:
@@ -119,7 +117,7 @@ def test_a_message_is_found_by_its_id_in_both_tiers(start: Start) -> None:
     assert missing.status_code == 404
 
 
-def test_moves_to_tiers_that_are_off_are_refused(start: Start) -> None:
+def test_moves_to_disabled_tiers_are_rejected(start: Start) -> None:
     node = start()
     publish(node, "a", 1)
     answer = post(node, "/store/tiers", {"topic": "a", "tier": "cloud"})
@@ -131,7 +129,7 @@ def test_moves_to_tiers_that_are_off_are_refused(start: Start) -> None:
     assert (answer.status_code, answer.json()["code"]) == (404, "topic_not_found")
 
 
-def test_without_a_disk_tier_it_shows_as_off_and_what_needs_it_is_refused(start: Start) -> None:
+def test_disabled_disk_tier_is_reported_and_rejects_dependent_requests(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_ENABLED="false")
     publish(node, "a", 2)
     shown = ask(node, "/store")
@@ -152,7 +150,7 @@ def test_without_a_disk_tier_it_shows_as_off_and_what_needs_it_is_refused(start:
     ("retention", "left"),
     [({"count": 7}, list(range(13, 20))), ({"bytes": 1}, list(range(15, 20)))],
 )
-def test_retention_reaches_what_lies_on_disk_and_outlives_a_crash(
+def test_disk_retention_survives_crash(
     start: Start, retention: dict[str, int], left: list[int]
 ) -> None:
     node = start()
@@ -167,7 +165,7 @@ def test_retention_reaches_what_lies_on_disk_and_outlives_a_crash(
     gone = read(node, "a", "offset:2")
     assert gone.status_code == 410
     assert gone.json()["code"] == "offset_expired" and gone.json()["cursor"]
-    # What was given up does not come back with a laxer configuration.
+    # Relaxing retention does not bring back removed messages.
     put(node, "a", retention={"count": 0, "bytes": 0})
     until("the low offset is written", lambda: metric(node, "sprawl_unsynced_bytes") == 0)
     assert node.stop() == 0
@@ -181,7 +179,7 @@ def test_retention_reaches_what_lies_on_disk_and_outlives_a_crash(
     assert offsets(node, "a") == [*left, 20]
 
 
-def test_retention_by_age_empties_the_disk_and_windows_go(start: Start) -> None:
+def test_age_retention_deletes_all_windows(start: Start) -> None:
     node = start()
     put(node, "a", retention={"age_s": 1})
     publish(node, "a", 50)
@@ -189,7 +187,7 @@ def test_retention_by_age_empties_the_disk_and_windows_go(start: Start) -> None:
     publish(node, "keeps", 1)
     to_disk(node, "keeps")
 
-    # Never 410, also where retention takes them while a read waits for the disk.
+    # No 410 is returned, even if retention removes messages during a disk read.
     until("nothing is left", lambda: offsets(node, "a") == [])
     until("its window went", lambda: metric(node, "sprawl_disk_windows_dropped_total") >= 1)
     assert ask(node, "/store")["disk"]["messages"] == 1
@@ -197,7 +195,7 @@ def test_retention_by_age_empties_the_disk_and_windows_go(start: Start) -> None:
     for _ in range(2):
         node.kill()
         node.start()
-        # Ends and configurations live on although their window does not.
+        # End offsets and configurations survive the deletion of their window.
         held = partition(node, "a")
         assert held["high_offset"] == 51
         assert ask(node, "/v1/topics/a")["config"]["retention"]["age_s"] == 1
@@ -221,7 +219,7 @@ def test_a_disk_tier_without_windows_has_no_bytes(start: Start) -> None:
         node.start()
 
 
-def test_windows_of_messages_that_are_over_go(start: Start) -> None:
+def test_windows_of_expired_messages_are_deleted(start: Start) -> None:
     node = start()
     put(node, "a", ttl_s=5)
     publish(node, "a", 20)
@@ -234,11 +232,11 @@ def test_windows_of_messages_that_are_over_go(start: Start) -> None:
     assert offsets(node, "a") == []
     publish(node, "a", 1)
     assert partition(node, "a")["high_offset"] == 21
-    # Their window is gone, so their offsets are.
+    # The offsets were removed with their window.
     assert read(node, "a", "offset:3").status_code == 410
 
 
-def test_the_oldest_time_on_disk_is_that_of_a_message_that_can_be_read(start: Start) -> None:
+def test_oldest_disk_timestamp_belongs_to_readable_message(start: Start) -> None:
     node = start()
     since = publish_apart(node, "a", [1, 1, 3600])
     to_disk(node, "a")
@@ -248,7 +246,7 @@ def test_the_oldest_time_on_disk_is_that_of_a_message_that_can_be_read(start: St
     )
 
 
-def test_a_quiet_message_does_not_keep_what_retention_took(start: Start) -> None:
+def test_idle_topic_does_not_pin_data_removed_by_retention(start: Start) -> None:
     node = start()
     for number in range(2):
         publish(node, "quiet", 1)
@@ -256,7 +254,7 @@ def test_a_quiet_message_does_not_keep_what_retention_took(start: Start) -> None
             publish(node, "busy", 10, size=2_000)
         to_disk(node, "busy")
         assert partition(node, "quiet")["tiers"]["disk"]["messages"] == number + 1
-    # Figures of the disk are a second old at most.
+    # Disk statistics lag by up to a second.
     until("the figures are there", lambda: tiers(node)["disk"]["stored_bytes"] > 1_000_000)
     before = ask(node, "/store")["disk"]
     put(node, "busy", retention={"count": 10})
@@ -278,7 +276,7 @@ def test_a_quiet_message_does_not_keep_what_retention_took(start: Start) -> None
     assert partition(node, "busy")["high_offset"] == 801
 
 
-def test_a_quiet_message_does_not_keep_what_is_over(start: Start) -> None:
+def test_idle_topic_does_not_pin_expired_data(start: Start) -> None:
     node = start()
     put(node, "busy", ttl_s=1)
     publish(node, "quiet", 1)
@@ -301,12 +299,12 @@ def test_a_quiet_message_does_not_keep_what_is_over(start: Start) -> None:
 
 
 def living(*ttls: int) -> list[dict[str, object]]:
-    """Messages with these lifetimes in seconds; 0 is for ever."""
+    """Publish messages with the given TTLs in seconds. Zero means no expiry."""
     return [{"payload": "x", "ttl_s": ttl_s} for ttl_s in ttls]
 
 
 def counts(node: NodeProcess, topic: str) -> set[int]:
-    """How many messages a node with one topic says there are, wherever it says so."""
+    """Return the message count from every route that reports it, for a node with one topic."""
     (listed,) = ask(node, "/topics")["topics"]
     shown = ask(node, "/store")
     return {
@@ -318,12 +316,10 @@ def counts(node: NodeProcess, topic: str) -> set[int]:
 
 
 @pytest.mark.parametrize("is_orderly", [True, False])
-def test_messages_that_are_over_are_counted_no_more_after_a_start(
-    start: Start, is_orderly: bool
-) -> None:
+def test_expired_messages_are_not_counted_after_restart(start: Start, is_orderly: bool) -> None:
     node = start()
     live: list[int] = []
-    # On disk: some are over while no node runs, others when one does, and some are never.
+    # Some messages on disk expire while the node is down, some while it runs, and some never.
     for first in (0, 6):
         publish_lines(node, "a", living(1, 0, 3600, 1, 0, 4))
         over_s = time.time() + 2
@@ -341,9 +337,9 @@ def test_messages_that_are_over_are_counted_no_more_after_a_start(
     assert partition(node, "a")["low_offset"] == 0
 
 
-def test_a_message_lives_as_long_as_its_topic_said_also_after_a_crash(start: Start) -> None:
+def test_topic_ttl_at_publish_time_survives_crash(start: Start) -> None:
     node = start()
-    # Published for ever, for 2 s, and for ever again.
+    # Publish with no TTL, a 2 s TTL, and no TTL again.
     for ttl_s in (0, 2, 0):
         put(node, "a", ttl_s=ttl_s)
         publish(node, "a", 1)
@@ -351,14 +347,14 @@ def test_a_message_lives_as_long_as_its_topic_said_also_after_a_crash(start: Sta
     node.start()
     until("the one in the middle is over", lambda: offsets(node, "a") == [0, 2])
     until("and counts no more", lambda: counts(node, "a") == {2})
-    # A crash later than that brings it back as little.
+    # A later crash does not bring the message back either.
     node.kill()
     node.start()
     assert offsets(node, "a") == [0, 2]
 
 
 @pytest.mark.parametrize("tier", ["memory", "disk"])
-def test_retention_takes_no_older_message_for_one_that_is_over(start: Start, tier: str) -> None:
+def test_expired_messages_do_not_count_toward_retention(start: Start, tier: str) -> None:
     node = start()
     put(node, "a", retention={"count": 7})
     publish_lines(node, "a", living(0, 0, 0, 0, 1, 1, 1))
@@ -369,7 +365,7 @@ def test_retention_takes_no_older_message_for_one_that_is_over(start: Start, tie
         node.kill()
         node.start()
     publish(node, "a", 3)
-    # All that is due is done when this is answered.
+    # All pending maintenance is complete when this returns.
     assert post(node, "/store/compact", {}).status_code == 200
     assert offsets(node, "a") == [0, 1, 2, 3, 7, 8, 9]
     publish(node, "a", 2)
@@ -377,7 +373,7 @@ def test_retention_takes_no_older_message_for_one_that_is_over(start: Start, tie
     assert counts(node, "a") == {7}
 
 
-def test_a_read_of_the_oldest_goes_on_where_retention_has_left_something(start: Start) -> None:
+def test_read_from_earliest_starts_at_first_retained_message(start: Start) -> None:
     node = start()
     put(node, "a", retention={"count": 1})
     publish(node, "a", 1)
@@ -392,7 +388,7 @@ def test_a_read_of_the_oldest_goes_on_where_retention_has_left_something(start: 
     assert [message["offset"] for message in answer.result().json()["messages"]] == [10]
 
 
-def test_a_short_read_passes_a_long_stretch_of_messages_that_are_over(start: Start) -> None:
+def test_small_read_skips_long_run_of_expired_messages(start: Start) -> None:
     node = start()
     publish_lines(node, "a", living(0, *[1] * 2_500, 0))
     to_disk(node, "a")
@@ -405,7 +401,7 @@ def test_a_short_read_passes_a_long_stretch_of_messages_that_are_over(start: Sta
     assert found() == [2_501]
 
 
-def test_a_deleted_topic_gives_its_windows_back(start: Start) -> None:
+def test_deleting_topic_frees_its_windows(start: Start) -> None:
     node = start()
     put(node, "a", retention={"age_s": 1})
     publish(node, "a", 5)
@@ -419,7 +415,7 @@ def test_a_deleted_topic_gives_its_windows_back(start: Start) -> None:
     assert ask(node, "/store")["disk"]["messages"] == 1
 
 
-def test_compaction_does_what_is_due_and_says_so(start: Start) -> None:
+def test_compaction_runs_pending_work_and_reports_it(start: Start) -> None:
     node = start()
     publish(node, "a", 10)
     to_disk(node, "a")
@@ -441,7 +437,7 @@ BOUND = str(8 * 1024 * 1024)
 
 
 def fill(node: NodeProcess, topic: str, count: int) -> int | None:
-    """Publishes 256 KiB messages until one is refused; its status, None when none was."""
+    """Publish 256 KiB messages until one is rejected. Return its status, or None if none was."""
     for _ in range(count):
         answer = post(node, "/publish", {"topic": topic, "payload": "x" * 262_144})
         if answer.status_code != 200:
@@ -449,7 +445,7 @@ def fill(node: NodeProcess, topic: str, count: int) -> int | None:
     return None
 
 
-def test_at_the_bound_a_topic_refuses_and_goes_on_when_there_is_room(start: Start) -> None:
+def test_full_disk_tier_rejects_publishes_until_space_is_freed(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_MAX_SIZE=BOUND)
     put(node, "a", retention={"count": 0})
     until("it refuses", lambda: fill(node, "a", 4) == 507)
@@ -464,7 +460,7 @@ def test_at_the_bound_a_topic_refuses_and_goes_on_when_there_is_room(start: Star
     assert "the disk tier has space again" in node.log.read_text()
 
 
-def test_a_fast_publisher_does_not_pass_the_bound(start: Start) -> None:
+def test_fast_publisher_cannot_exceed_size_limit(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_MAX_SIZE=BOUND)
     states = []
     while fill(node, "a", 1) is None:
@@ -476,32 +472,32 @@ def test_a_fast_publisher_does_not_pass_the_bound(start: Start) -> None:
     def stored() -> float:
         return float(tiers(node)["disk"]["stored_bytes"]) / int(BOUND)
 
-    # Figures of the disk are a second old at most.
+    # Disk statistics lag by up to a second.
     until("the figures are there", lambda: stored() >= 0.95)
     assert stored() < 1
 
 
 @pytest.mark.long
-def test_a_fast_publisher_does_not_pass_the_bound_while_the_oldest_are_dropped(
+def test_fast_publisher_cannot_exceed_size_limit_when_dropping_oldest(
     start: Start,
 ) -> None:
     node = start(SPRAWL_STORAGE_DISK_MAX_SIZE=BOUND)
     put(node, "a", discard="old")
     used = []
     for _ in range(100):
-        # 507: all that may be dropped is in memory yet, as below.
+        # A 507 means that all droppable messages are still in memory.
         assert fill(node, "a", 1) in (None, 503, 507)
         used.append(tiers(node)["disk"]["stored_bytes"])
     assert max(used) <= int(BOUND)
     assert metric(node, "sprawl_disk_windows_dropped_total") > 0
 
 
-def test_at_the_bound_a_topic_may_drop_its_oldest(start: Start) -> None:
+def test_topic_can_drop_oldest_at_size_limit(start: Start) -> None:
     node = start(SPRAWL_STORAGE_DISK_MAX_SIZE=BOUND)
     put(node, "a", discard="old")
 
     def dropped() -> bool:
-        # 503: the disk is behind, so memory can let go of nothing yet.
+        # A 503 means that disk writes are lagging, so nothing can be evicted yet.
         assert fill(node, "a", 8) in (None, 503, 507)
         return metric(node, "sprawl_disk_windows_dropped_total") > 0
 
@@ -518,7 +514,7 @@ SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "verify-tiering.sh"
 
 
 def follow(url: str) -> subprocess.CompletedProcess[str]:
-    """The script against a node."""
+    """Run the tiering verification script against a node."""
     return subprocess.run(
         ["bash", str(SCRIPT)],
         check=False,
@@ -530,12 +526,12 @@ def follow(url: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
-def test_the_script_ends_with_2_where_there_is_no_tier_to_move_to(start: Start) -> None:
+def test_script_exits_2_without_target_tier(start: Start) -> None:
     ran = follow(start(SPRAWL_STORAGE_DISK_ENABLED="false").url)
     assert (ran.returncode, "no tier to move to" in ran.stderr) == (2, True), ran.stderr
 
 
-def test_the_script_ends_with_1_where_no_node_answers() -> None:
+def test_script_exits_1_if_node_is_unreachable() -> None:
     ran = follow(f"http://127.0.0.1:{free_port()}")
     assert (ran.returncode, "no healthy node" in ran.stderr) == (1, True), ran.stderr
 
@@ -549,7 +545,7 @@ def test_the_script_sees_messages_move_to_disk(start: Start, age_s: str) -> None
     assert ("asking for the move" in ran.stdout) == (age_s == "3600")
 
 
-def test_a_read_that_meets_a_damaged_index_builds_it_again_and_goes_on(start: Start) -> None:
+def test_read_rebuilds_corrupt_index_and_continues(start: Start) -> None:
     node = start()
     publish(node, "a", 200)
     to_disk(node, "a")
@@ -563,7 +559,7 @@ def test_a_read_that_meets_a_damaged_index_builds_it_again_and_goes_on(start: St
     assert offsets(node, "a") == list(range(200))
 
 
-def test_damage_that_a_read_meets_is_listed_at_once_and_once(start: Start) -> None:
+def test_corruption_found_by_read_is_listed_immediately_and_once(start: Start) -> None:
     node = start()
     for number in range(5):
         post(node, "/publish", {"topic": "a", "payload": f"message {number}"})
@@ -578,7 +574,7 @@ def test_damage_that_a_read_meets_is_listed_at_once_and_once(start: Start) -> No
 
 
 @pytest.mark.parametrize("lost", [0, 2, 4])
-def test_damage_that_a_start_finds_is_listed_with_its_offsets(start: Start, lost: int) -> None:
+def test_corruption_found_at_startup_is_listed_with_offsets(start: Start, lost: int) -> None:
     node = start()
     for number in range(5):
         post(node, "/publish", {"topic": "a", "payload": f"message {number}"})
@@ -592,7 +588,7 @@ def test_damage_that_a_start_finds_is_listed_with_its_offsets(start: Start, lost
     assert (found["topic_id"], found["from"], found["to"]) == (topic_id, lost, lost + 1)
 
 
-def test_the_tiers_say_the_same_everywhere(start: Start) -> None:
+def test_tier_stats_agree_across_routes(start: Start) -> None:
     node = start()
     put(node, "a")
     held, shown, of_node = ask(node, "/store"), tiers(node), ask(node, "/v1/node")["storage"]
@@ -602,7 +598,7 @@ def test_the_tiers_say_the_same_everywhere(start: Start) -> None:
         assert (held[tier]["messages"], held[tier]["used_bytes"]) == (0, 0)
 
 
-def test_the_newest_deleted_topic_of_a_name_comes_back_after_a_start(start: Start) -> None:
+def test_undelete_after_restart_restores_newest_topic_of_that_name(start: Start) -> None:
     node = start()
     names = [f"again-{number}" for number in range(10)]
     for name in names:

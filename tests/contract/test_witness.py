@@ -1,4 +1,4 @@
-"""The witness of the overload bench, beside a real node: what was acknowledged is looked up, and what is not there is found."""
+"""The overload benchmark's verifier looks up acknowledged messages and detects missing ones."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.long
-def test_each_acknowledged_message_is_looked_up_where_its_receipt_says(
+def test_each_acknowledged_message_is_looked_up_by_receipt(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.syspath_prepend(str(ROOT))

@@ -1,4 +1,4 @@
-"""Calls of tests that watch messages move through the tiers of a real node."""
+"""Helpers for tests that follow messages through a node's storage tiers."""
 
 import json
 import threading
@@ -33,7 +33,7 @@ def publish(node: NodeProcess, topic: str, count: int, size: int = 10) -> None:
 
 
 def publish_lines(node: NodeProcess, topic: str, messages: Sequence[Mapping[str, object]]) -> None:
-    """Publishes all in one request."""
+    """Publish all messages in one request."""
     lines = "".join(json.dumps(message) + "\n" for message in messages)
     kind = {"Content-Type": "application/x-ndjson"}
     url = f"{node.url}/v1/topics/{topic}/messages"
@@ -42,7 +42,7 @@ def publish_lines(node: NodeProcess, topic: str, messages: Sequence[Mapping[str,
 
 
 def publish_apart(node: NodeProcess, topic: str, ttls_s: Sequence[int]) -> list[str]:
-    """Publishes messages that live so long, each in a request of its own; gives when each was appended."""
+    """Publish one message per TTL in separate requests, and return their append times."""
     since = []
     for ttl_s in ttls_s:
         publish_lines(node, topic, [{"payload": "x", "ttl_s": ttl_s}])
@@ -51,14 +51,14 @@ def publish_apart(node: NodeProcess, topic: str, ttls_s: Sequence[int]) -> list[
 
 
 def content(directory: Path) -> dict[Path, tuple[int, bytes]]:
-    """What lies there, and since when it is as it is."""
+    """Snapshot the files and their modification times."""
     files = (path for path in directory.rglob("*") if path.is_file())
     return {path: (path.stat().st_mtime_ns, path.read_bytes()) for path in files}
 
 
 @contextmanager
 def busy(node: NodeProcess, topic: str) -> Iterator[None]:
-    """Publishes one message after another inside the block; the first ones are there already."""
+    """Publish continuously during the block. Some messages are stored before it starts."""
     sent, done = threading.Semaphore(0), threading.Event()
 
     def publish_on() -> None:
@@ -125,7 +125,7 @@ def tiers(node: NodeProcess) -> dict[str, Any]:
 
 
 def flip_in_indexes(node: NodeProcess, section: int) -> None:
-    """Flips the last bit of every index piece of a section, under the running node."""
+    """Flip the last bit of every index fragment in a section while the node is running."""
     path = str(node.directory / "log")
     with lmdb.open(path, max_dbs=3, map_size=64 << 30, create=False) as environment:
         index = environment.open_db(b"index", create=False)
@@ -137,7 +137,7 @@ def flip_in_indexes(node: NodeProcess, section: int) -> None:
 
 
 def flip_in_log(node: NodeProcess, text: bytes) -> None:
-    """Flips a bit of a text that lies in the log, whether the node runs or not."""
+    """Flip one bit of the given text in the log. The node may be running or stopped."""
     path = str(node.directory / "log")
     with lmdb.open(path, max_dbs=3, map_size=64 << 30, create=False) as environment:
         log = environment.open_db(b"log", create=False)

@@ -1,14 +1,11 @@
-"""Commands as people type them: found in the code blocks of a page, run by bash in a directory.
+"""Extract shell commands from Markdown and run them with bash in a temporary directory.
 
-In: Markdown; commands. Out: results. A command is run as it stands, after substitutions that keep
-tests of one machine out of each other's way and need nothing beyond bash and curl:
+Commands run unchanged except for three substitutions. Each declared port is replaced with a free
+one. A ``sprawlctl`` command that contacts a node without ``-n`` gets ``-n http://localhost:8080``,
+so that the port can be replaced. If jq is not installed, ``| jq`` becomes ``| python3 -m
+json.tool``.
 
-- every port number that the page names (``Place.ports``) becomes a port that was free;
-- a ``sprawlctl`` that asks a node and has no ``-n`` is given its default, ``-n http://localhost:8080``, so that there
-  is a port to substitute;
-- where jq is not installed, ``| jq`` is ``| python3 -m json.tool``.
-
-Programs without an address on their command line are told it by variables (``environment``).
+Programs that take no address argument get it from ``environment``.
 """
 
 import contextlib
@@ -50,7 +47,7 @@ _CTL_WITHOUT_NODE = re.compile(
 
 
 def blocks_of(markdown: str, language: str) -> list[str]:
-    """The code blocks of one language; raises ValueError for a block that names none."""
+    """Return the code blocks in one language. Raise ValueError for an unlabelled block."""
     blocks = _FENCE.findall(markdown)
     if any(not named for named, _ in blocks):
         raise ValueError("a code block names no language, so nobody knows what runs it")
@@ -58,14 +55,14 @@ def blocks_of(markdown: str, language: str) -> list[str]:
 
 
 def commands_of(markdown: str) -> list[str]:
-    """Each command once, in order: comments off, continued lines joined, blanks made single."""
+    """Return unique commands in order, without comments, continuations or extra whitespace."""
     lines = "\n".join(blocks_of(markdown, "bash")).replace("\\\n", " ").splitlines()
     commands = (" ".join(_COMMENT.sub("", line).split()) for line in lines)
     return list(dict.fromkeys(command for command in commands if command))
 
 
 def with_needs(commands: Iterable[str]) -> list[ParameterSet]:
-    """Parameters of a test, each command that calls curl with its need."""
+    """Return test parameters, marking the commands that need curl."""
     needs_curl = pytest.mark.needs("curl")
     return [
         pytest.param(command, id=command, marks=[needs_curl] if _CURL.search(command) else [])
@@ -75,7 +72,7 @@ def with_needs(commands: Iterable[str]) -> list[ParameterSet]:
 
 @dataclass(frozen=True)
 class Result:
-    """How a command ended."""
+    """The exit status and output of a command."""
 
     status: int
     stdout: str
@@ -83,7 +80,7 @@ class Result:
 
 
 class Running:
-    """A command that runs, in a process group of its own, its output in two files."""
+    """A command running in its own process group, with its output captured in two files."""
 
     def __init__(self, command: str, place: "Place", environment: Mapping[str, str]) -> None:
         self.command = command
@@ -109,7 +106,7 @@ class Running:
         return self._files[1].read_text()
 
     def shown(self) -> str:
-        """All that it has written, to whichever stream."""
+        """Return stdout and stderr so far."""
         return self.stdout + self.stderr
 
     @property
@@ -117,11 +114,11 @@ class Running:
         return self._process.poll() is not None
 
     def until_shown(self, text: str) -> str:
-        """Waits until the text has been written; all that was written by then."""
+        """Wait for the text to appear and return the output so far."""
         return self.until(lambda: self.shown() if text in self.shown() else None, repr(text))
 
     def until(self, found: Callable[[], T | None], what: str) -> T:
-        """What ``found`` returns once that is true; fails when it ends or time is up."""
+        """Return the first truthy result of ``found``. Fail on process exit or timeout."""
         deadline = time.monotonic() + DEADLINE_S
         while True:
             is_over = self.has_ended or time.monotonic() > deadline
@@ -132,7 +129,7 @@ class Running:
             time.sleep(0.02)
 
     def ended(self, seconds: float = DEADLINE_S) -> Result:
-        """Waits for the end."""
+        """Wait for the command to exit."""
         try:
             status = self._process.wait(seconds)
         except subprocess.TimeoutExpired:
@@ -142,12 +139,12 @@ class Running:
         return Result(status, self.stdout, self.stderr)
 
     def interrupted(self) -> Result:
-        """Ctrl-C: SIGINT to all of its processes, and the end."""
+        """Send SIGINT to the process group and wait for it to exit."""
         os.killpg(self._process.pid, signal.SIGINT)
         return self.ended()
 
     def close(self) -> None:
-        """Ends what still runs."""
+        """Terminate any remaining processes."""
         if not self.has_ended:
             os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()
@@ -164,7 +161,7 @@ class Terminal(Running):
         super().__init__(f"{command} >{os.ttyname(self._writer)} 2>&1", place, environment)
 
     def shown(self) -> str:
-        """All that it has written, with the line ends of a file."""
+        """Return the output so far with normalized line endings."""
         with contextlib.suppress(BlockingIOError):
             self._read += os.read(self._reader, 65_536)
         return self._read.decode(errors="replace").replace("\r\n", "\n")
@@ -178,10 +175,10 @@ class Terminal(Running):
 
 
 class Place:
-    """A fresh directory that holds ``scripts``, with ``sprawl`` and ``sprawlctl`` where asked."""
+    """A fresh working directory with ``scripts`` and links to ``sprawl`` and ``sprawlctl``."""
 
     def __init__(self, folder: Path, ports: Iterable[int], *, linked_in: str | None = None) -> None:
-        """``linked_in``: the folder that holds the two programs, on PATH when not given."""
+        """Link the programs into ``linked_in``, or put them on PATH if it is omitted."""
         self.directory = folder / "here"
         self.outputs = folder / "outputs"
         tools = folder / "tools"
@@ -197,7 +194,7 @@ class Place:
 
     @staticmethod
     def link_programs(folder: Path) -> None:
-        """Makes links named ``sprawl`` and ``sprawlctl`` to the installed commands."""
+        """Create symlinks to the installed ``sprawl`` and ``sprawlctl``."""
         folder.mkdir(parents=True, exist_ok=True)
         for name in ("sprawl", "sprawlctl"):
             program = Path(sysconfig.get_path("scripts")) / name
@@ -205,7 +202,7 @@ class Place:
             (folder / name).symlink_to(program)
 
     def substituted(self, command: str) -> str:
-        """The command with this place's ports; see the module."""
+        """Apply the substitutions described in the module docstring."""
         if shutil.which("jq") is None:
             command = command.replace("| jq", "| python3 -m json.tool")
         spelled = _CTL_WITHOUT_NODE.sub("sprawlctl -n http://localhost:8080", command)
@@ -215,23 +212,23 @@ class Place:
         )
 
     def start(self, command: str, **environment: str) -> Running:
-        """Starts a command and returns at once."""
+        """Start a command in the background."""
         running = Running(self.substituted(command), self, environment)
         self._running.append(running)
         return running
 
     def start_on_terminal(self, command: str, **environment: str) -> Terminal:
-        """Starts a command as ``start`` does, its output on a terminal."""
+        """Start a command in the background with its output on a terminal."""
         running = Terminal(self.substituted(command), self, environment)
         self._running.append(running)
         return running
 
     def run(self, command: str, seconds: float = DEADLINE_S, **environment: str) -> Result:
-        """Runs a command to its end."""
+        """Run a command to completion."""
         return self.start(command, **environment).ended(seconds)
 
     def start_node(self, command: str, http: int, **environment: str) -> Running:
-        """Starts a node and returns when ``/health`` of the port ``http`` answers 200."""
+        """Start a node and wait for a 200 from ``/health`` on the port ``http``."""
         node = self.start(command, **environment)
 
         def is_healthy() -> bool:
@@ -244,10 +241,10 @@ class Place:
         return node
 
     def url(self, port: int) -> str:
-        """Of the port that stands for the page's ``port``."""
+        """Return the URL of the free port that replaces ``port``."""
         return f"http://localhost:{self.ports[port]}"
 
     def close(self) -> None:
-        """Ends everything that was started here."""
+        """Terminate every command started here."""
         for running in self._running:
             running.close()

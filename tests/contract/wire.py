@@ -1,7 +1,4 @@
-"""Requests and answers byte for byte, for what a client library would hide: framing, order, closing.
-
-In: a ``Wire`` and the bytes of requests. Out: whole answers.
-"""
+"""Raw HTTP helpers for testing framing, response order and connection closing."""
 
 import json
 from typing import Any
@@ -12,7 +9,7 @@ __all__ = ["Answer", "Wire", "chunked", "exchange", "json_of", "next_answer", "r
 
 
 def request(method: str, target: str, body: bytes = b"", **headers: str) -> bytes:
-    """The bytes of one request; ``_`` in a header's name stands for ``-``."""
+    """Encode a request. Underscores in header names become hyphens."""
     lines = [f"{method} {target} HTTP/1.1", "Host: localhost"]
     if body and not {"Transfer_Encoding", "Content_Length"} & set(headers):
         lines.append(f"Content-Length: {len(body)}")
@@ -21,23 +18,23 @@ def request(method: str, target: str, body: bytes = b"", **headers: str) -> byte
 
 
 def chunked(*pieces: bytes) -> bytes:
-    """A body in these chunks, ended."""
+    """Encode a chunked body, including the terminating chunk."""
     return b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in pieces) + b"0\r\n\r\n"
 
 
 def json_of(answer: Answer) -> Any:
-    """The body of an answer as JSON."""
+    """Decode a response body as JSON."""
     return json.loads(answer.body)
 
 
 def next_answer(wire: Wire, *, has_body: bool = True) -> Answer:
-    """The next answer; an AssertionError when the node closed instead."""
+    """Return the next response. Fail if the node closed the connection."""
     answer = wire.answer(has_body=has_body)
     assert answer is not None, "the node closed without an answer"
     return answer
 
 
 def exchange(wire: Wire, data: bytes) -> Answer:
-    """Sends one request and takes its answer."""
+    """Send one request and return its response."""
     assert wire.send(data), "the node closed before it took the request"
     return next_answer(wire, has_body=not data.startswith(b"HEAD "))

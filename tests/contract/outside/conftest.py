@@ -1,4 +1,4 @@
-"""Real nodes for the contract tests: one that a module shares, and a maker of more."""
+"""Node fixtures: one shared per module, and a factory for dedicated nodes."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -12,7 +12,7 @@ StartNode = Callable[..., RunningNode]
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
-    """One node for all tests of a module; after them it must still be alive and without a defect."""
+    """Yield a shared node, then check that it is alive and logged no internal error."""
     running = RunningNode(tmp_path_factory.mktemp("node")).start()
     yield running
     alive = running.process.poll() is None
@@ -23,7 +23,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
 
 @pytest.fixture
 def start_node(tmp_path: Path) -> Iterator[StartNode]:
-    """Starts nodes with flags and variables of their own; ended with the test."""
+    """Yield a function that starts nodes with custom flags and environment for this test."""
     running: list[RunningNode] = []
 
     def start(*flags: str, **environment: str) -> RunningNode:

@@ -1,4 +1,4 @@
-"""A way to the node that can be broken: bytes in both directions, until ``drop``."""
+"""A TCP relay to the node whose connections a test can drop."""
 
 import socket
 import threading
@@ -6,7 +6,7 @@ from typing import Self
 
 
 class Relay:
-    """Listens on ``port``; every connection goes on to the node's."""
+    """Listens on ``port`` and forwards each connection to the node."""
 
     def __init__(self, node_port: int) -> None:
         self._node_port = node_port
@@ -30,7 +30,7 @@ class Relay:
             each.join(60)
 
     def drop(self) -> None:
-        """Breaks every connection there is; new ones are taken."""
+        """Drop all open connections and keep accepting new ones."""
         with self._lock:
             broken, self._open = self._open, set()
         for each in broken:
@@ -61,12 +61,12 @@ class Relay:
 
 
 def _carry(source: socket.socket, target: socket.socket) -> None:
-    """Until either side ends or is broken by ``drop``; both are shut then."""
+    """Copy bytes until either side closes or is dropped, then shut down both sockets."""
     try:
         while data := source.recv(65536):
             target.sendall(data)
     except OSError:
-        pass  # broken: the same as ended, here
+        pass  # treat a reset as a normal close
     _shut(source)
     _shut(target)
 
@@ -75,4 +75,4 @@ def _shut(each: socket.socket) -> None:
     try:
         each.shutdown(socket.SHUT_RDWR)
     except OSError:
-        return  # the other side was first
+        return  # the peer closed first

@@ -1,8 +1,7 @@
-"""A real ``sprawl`` process with ports of its own, as the contract tests start and measure it.
+"""Start, inspect and stop a ``sprawl`` process on dedicated ports.
 
-In: flags and variables. Out: a node that answers, its ports, its memory, its end. Invariants: return
-from ``start`` means that ``/health`` was answered; ``close`` leaves no process behind; waiting is for
-a condition, bounded by a deadline.
+``start`` returns once ``/health`` responds, and ``close`` leaves no process running. Every wait
+polls a condition and has a deadline.
 """
 
 import json
@@ -23,7 +22,7 @@ START_S_MAX: Final = 60
 
 
 def until(holds: Callable[[], object], what: str, timeout_s: float = 60) -> None:
-    """Returns once ``holds()`` is true; an AssertionError naming ``what`` after ``timeout_s``."""
+    """Wait for ``holds()``, raising an AssertionError that names ``what`` after ``timeout_s``."""
     deadline = time.monotonic() + timeout_s
     while not holds():
         assert time.monotonic() < deadline, f"not within {timeout_s} s: {what}"
@@ -31,7 +30,7 @@ def until(holds: Callable[[], object], what: str, timeout_s: float = 60) -> None
 
 
 class RunningNode:
-    """One process; its directory may be given to the next one."""
+    """A node process. Its data directory can be reused by a later node."""
 
     def __init__(self, directory: Path, *flags: str, **environment: str) -> None:
         self.directory = directory
@@ -40,7 +39,7 @@ class RunningNode:
         self.log_path = directory / "node.log"
 
     def start(self) -> "RunningNode":
-        """Starts the process on fresh ports and returns once it answers."""
+        """Start the process on free ports and wait until it responds."""
         self.bind_port, self.port, self.health_port = free_ports(3)
         kept = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
         path = os.pathsep.join(p for p in sys.path if p)
@@ -79,17 +78,17 @@ class RunningNode:
 
     @property
     def log(self) -> str:
-        """Everything the node wrote to stderr."""
+        """Return the node's standard error so far."""
         return self.log_path.read_text(errors="replace")
 
     @property
     def url(self) -> str:
-        """The origin of the HTTP port."""
+        """Return the base URL of the HTTP port."""
         return f"http://127.0.0.1:{self.port}"
 
     @property
     def rss_bytes(self) -> int:
-        """Resident memory of the process now, its own: pages of mapped files are the kernel's to take back."""
+        """Return resident memory, excluding file-backed pages that the kernel can reclaim."""
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         own = [
             line.split()
@@ -100,18 +99,18 @@ class RunningNode:
         return sum(int(fields[1]) for fields in own) * 1024
 
     def get(self, path: str) -> Any:
-        """The JSON answer of one GET on the HTTP port."""
+        """Send a GET to the HTTP port and return the JSON response."""
         with urlopen(self.url + path, timeout=60) as answer:
             return json.load(answer)
 
     def post(self, path: str, body: bytes, content_type: str = "text/plain") -> Any:
-        """The JSON answer of one POST on the HTTP port."""
+        """Send a POST to the HTTP port and return the JSON response."""
         request = Request(self.url + path, body, {"Content-Type": content_type})
         with urlopen(request, timeout=60) as answer:
             return json.load(answer)
 
     def fill(self, topic: str, count: int, payload: str = "x") -> None:
-        """Publishes ``count`` messages whose payloads are ``payload`` and their number."""
+        """Publish ``count`` messages, each containing ``payload`` and its index."""
         for first in range(0, count, 5_000):
             numbers = range(first, min(first + 5_000, count))
             messages = [{"payload": f"{payload}{n}"} for n in numbers]
@@ -123,22 +122,22 @@ class RunningNode:
             assert not refused, refused[0]
 
     def stored(self) -> int:
-        """Messages that the node has stored since its start."""
+        """Return the number of messages stored since startup."""
         stored: int = self.get("/metrics")["store"]["messages_stored"]
         return stored
 
     def stop(self, timeout_s: float = 60) -> int:
-        """SIGTERM; the exit status, an AssertionError when it takes longer than ``timeout_s``."""
+        """Send SIGTERM and return the exit status. Fail after ``timeout_s``."""
         self.process.send_signal(signal.SIGTERM)
         until(lambda: self.process.poll() is not None, "end after SIGTERM", timeout_s)
         return self.process.wait()
 
     def kill(self) -> None:
-        """Kill -9; returns when the process is gone."""
+        """Send SIGKILL and wait for the process to exit."""
         self.process.kill()
         self.process.wait()
 
     def close(self) -> None:
-        """Leaves no process behind."""
+        """Terminate the process if it is still running."""
         if self.process.poll() is None:
             self.kill()

@@ -1,4 +1,4 @@
-"""The node's WebSocket before the suite that other implementations are judged by."""
+"""WebSocket conformance, checked with the Autobahn test suite."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from tests.contract.outside.autobahn.suite import GATE_GROUPS, failed, run, tabl
 @pytest.mark.needs("python2.7")
 @pytest.mark.timeout(900)
 @pytest.mark.long
-def test_no_case_of_framing_text_closing_and_fragments_fails(tmp_path: Path) -> None:
+def test_framing_text_close_and_fragmentation_cases_pass(tmp_path: Path) -> None:
     cases = run(GATE_GROUPS, tmp_path, timeout_s=800)
     assert set(table(cases)) == set(GATE_GROUPS)
     assert failed(cases) == []

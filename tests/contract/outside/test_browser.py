@@ -1,6 +1,6 @@
-"""The streams before a real browser: its own EventSource and WebSocket, on the node's own origin.
+"""EventSource and WebSocket in a real browser.
 
-The page is the node's ``/openapi.json``; what runs on it is written here. One browser for the module.
+The scripts run on the node's ``/openapi.json`` page to share its origin. All tests use one browser.
 """
 
 import json
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 pytestmark = [
     pytest.mark.needs("chromium", "chromedriver", "selenium"),
     pytest.mark.timeout(600),
-    # Selenium leaves sockets to its driver unclosed; they are collected at any time.
+    # Selenium leaves driver sockets unclosed, and they may be garbage collected at any time.
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
@@ -71,8 +71,8 @@ socket.onclose = event => done({seen, ...log, code: event.code, wasClean: event.
 socket.onerror = () => done({error: true, seen, ...log});
 """
 
-# Both pages below tell of what came in ``given`` and what the node answered in ``told``, and settle the first ``mayAck``
-# messages. A page of a WebSocket must connect again itself; an EventSource does.
+# Both scripts record deliveries in ``given`` and responses in ``told``, and acknowledge the first
+# ``mayAck`` messages. EventSource reconnects automatically; WebSocket does not.
 CONSUME_SOCKET = """
 window.given = []; window.told = []; window.opened = 0; window.mayAck = arguments[1];
 const address = `ws://${location.host}/v1/subscriptions/${arguments[0]}:pull`;
@@ -151,8 +151,8 @@ def test_event_source_reads_a_topic_from_its_beginning(
     assert len({last_id for last_id, _ in seen}) == 500
 
 
-def test_event_source_comes_back_where_it_was(browser: "Chrome", node: RunningNode) -> None:
-    """The way to the node breaks; the browser returns with Last-Event-ID and misses nothing."""
+def test_event_source_resumes_after_disconnect(browser: "Chrome", node: RunningNode) -> None:
+    """The browser reconnects with Last-Event-ID and misses no message."""
     node.fill("again", 20)
     with Relay(node.port) as relay:
         browser.get(f"http://127.0.0.1:{relay.port}/openapi.json")
@@ -188,10 +188,8 @@ def test_web_socket_publishes_and_reads_with_credit(browser: "Chrome", node: Run
     assert (result["code"], result["wasClean"]) == (1000, True)
 
 
-def test_a_page_of_another_site_changes_and_reads_nothing(
-    browser: "Chrome", node: RunningNode
-) -> None:
-    """The page comes from ``localhost``, the node is asked as ``127.0.0.1``: another origin."""
+def test_cross_origin_page_cannot_read_or_write(browser: "Chrome", node: RunningNode) -> None:
+    """The page is loaded from ``localhost`` and calls ``127.0.0.1``, a different origin."""
     node.fill("own", 3)
     browser.get(f"http://localhost:{node.port}/openapi.json")
     assert browser.execute_async_script(FOREIGN, node.url) == "refused"
@@ -202,16 +200,16 @@ def test_a_page_of_another_site_changes_and_reads_nothing(
     ("page", "count"),
     [
         pytest.param(CONSUME_SOCKET, 20, id="socket"),
-        # The credit of a stream is for what is unsettled: 10 acks make room for 10 more.
+        # Stream credit limits unacknowledged messages, so 10 acks allow 10 more deliveries.
         pytest.param(CONSUME_EVENTS, 30, id="events"),
     ],
 )
 def test_a_page_consumes_a_subscription_across_a_crash_of_its_node(
     browser: "Chrome", start: Start, page: str, count: int
 ) -> None:
-    """What it acknowledged before the crash never comes again, all else does."""
+    """Only messages that were unacknowledged at the crash are redelivered."""
     node = start()
-    # Nothing comes again by a lease in this test.
+    # No lease expires during this test.
     made = {"topics": ["jobs"], "lease_s": 3_600}
     assert httpx.put(f"{node.url}/v1/subscriptions/work", json=made).status_code == 201
     publish_lines(node, "jobs", [{"payload": f"{n}"} for n in range(30)])
@@ -234,7 +232,7 @@ def of_page(browser: "Chrome", name: str) -> Any:
     return browser.execute_script(f"return window.{name}")
 
 
-def test_a_page_of_another_site_takes_no_message_of_a_subscription(
+def test_cross_origin_page_cannot_consume_a_subscription(
     browser: "Chrome", node: RunningNode
 ) -> None:
     made = {"topics": ["queue"], "ack": "none"}

@@ -1,4 +1,4 @@
-"""Clients that go away at the worst moment, and nodes that are stopped or killed with work open."""
+"""Client disconnects, and node shutdowns or crashes with requests in flight."""
 
 import contextlib
 import random
@@ -25,7 +25,7 @@ HALF_BODY = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: n\r\nContent-Length: 
 
 
 def connections(node: RunningNode) -> int:
-    """Open connections of the node, that of the question included."""
+    """Return the node's open connection count, including this request's connection."""
     with Wire(node.port) as wire:
         wire.send(b"GET /metrics HTTP/1.1\r\nHost: n\r\nAccept: text/plain\r\n\r\n")
         answer = wire.answer()
@@ -39,10 +39,8 @@ def connections(node: RunningNode) -> int:
 
 
 @pytest.mark.parametrize("reset", [False, True], ids=["closed", "reset"])
-def test_clients_that_go_at_any_byte_leave_no_connection_behind(
-    node: RunningNode, reset: bool
-) -> None:
-    """Half of them before the answer, half somewhere in it; closed or reset."""
+def test_disconnect_at_any_byte_leaks_no_connection(node: RunningNode, reset: bool) -> None:
+    """Clients close or reset: half before the response, and half during it."""
     node.fill("t", 2_000, "x" * 200)
     choice = random.Random(7)
     requests = [STREAM, WAIT, COLD * 3, BODY + b"{}", PUBLISH * 5 + STREAM, SOCKET, WAIT + COLD]
@@ -51,7 +49,7 @@ def test_clients_that_go_at_any_byte_leave_no_connection_behind(
         with Wire(node.port) as wire:
             wire.send(data[: choice.randint(1, 2 * len(data))])
             if reset:
-                # Linger of 0: the kernel sends a reset in place of an end.
+                # A zero linger time makes the kernel send RST instead of FIN.
                 wire.socket.setsockopt(1, 13, b"\x01\x00\x00\x00\x00\x00\x00\x00")
             if choice.random() < 0.5:
                 wire.socket.settimeout(0.02)
@@ -61,7 +59,7 @@ def test_clients_that_go_at_any_byte_leave_no_connection_behind(
     assert node.get("/v1/topics/t/messages?limit=1")["messages"]
 
 
-def test_a_long_poll_ends_with_its_client(node: RunningNode) -> None:
+def test_long_poll_ends_on_disconnect(node: RunningNode) -> None:
     node.fill("t", 1)
     wires = [Wire(node.port) for _ in range(50)]
     for wire in wires:
@@ -72,7 +70,7 @@ def test_a_long_poll_ends_with_its_client(node: RunningNode) -> None:
     until(lambda: connections(node) <= 1, "end of the polls, before their 30 s", 25)
 
 
-def test_a_long_poll_whose_client_ends_its_side_is_answered_at_once(node: RunningNode) -> None:
+def test_long_poll_returns_immediately_on_half_close(node: RunningNode) -> None:
     node.fill("t", 1)
     with Wire(node.port) as wire:
         wire.send(WAIT)
@@ -105,7 +103,7 @@ def open_everything(node: RunningNode, stack: contextlib.ExitStack) -> dict[str,
     return wires
 
 
-def test_a_stop_answers_what_is_open_and_takes_what_is_half_within_its_time(
+def test_shutdown_completes_pending_and_partial_requests_within_drain_timeout(
     start_node: StartNode,
 ) -> None:
     node = start_node("-drainTimeout=2s")
@@ -118,20 +116,20 @@ def test_a_stop_answers_what_is_open_and_takes_what_is_half_within_its_time(
         poll = wires["wait"].answer()
         assert poll is not None and poll.status == 200
         assert wires["wait"].rest() == b""
-        # A publish that was half here is taken or refused, never left without an answer.
+        # A partially received publish is accepted or rejected, but always gets a response.
         wires["half body"].send(b"body!")
         late = wires["half body"].answer()
         assert late is not None and late.status in (201, 503)
         assert wires["half body"].rest() == b""
-        # The two half heads hold it for its drain time and no longer.
+        # The two requests with incomplete headers delay shutdown only until the drain timeout.
         until(lambda: node.process.poll() is not None, "end after the drain time")
-        # Their own deadline, which is later, would have answered 408.
+        # The request timeout, which expires later, would have produced a 408.
         assert wires["half head"].rest() == wires["half behind whole"].rest() == b""
     assert node.process.returncode == 0
     assert " ERROR " not in node.log, node.log
 
 
-def test_a_stop_with_nothing_half_does_not_wait_for_its_drain_time(start_node: StartNode) -> None:
+def test_shutdown_without_partial_requests_skips_drain_timeout(start_node: StartNode) -> None:
     node = start_node("-drainTimeout=300s")
     node.fill("t", 10)
     with contextlib.ExitStack() as stack:
@@ -148,7 +146,7 @@ def test_a_stop_with_nothing_half_does_not_wait_for_its_drain_time(start_node: S
     assert node.process.returncode == 0
 
 
-def test_a_node_that_stops_says_so_to_websockets(start_node: StartNode) -> None:
+def test_shutdown_sends_websocket_close_frame(start_node: StartNode) -> None:
     node = start_node("-drainTimeout=5s")
     node.fill("t", 1)
     with Wire(node.port) as wire:
@@ -166,8 +164,8 @@ def test_a_node_that_stops_says_so_to_websockets(start_node: StartNode) -> None:
     assert node.process.returncode == 0
 
 
-def test_publishers_that_are_cut_by_a_stop_know_what_was_stored(start_node: StartNode) -> None:
-    """Every 201 before the stop counts; a refusal while stopping is 503 and certainly not stored."""
+def test_publish_outcomes_are_definite_during_shutdown(start_node: StartNode) -> None:
+    """A 201 means that the message is stored, and a 503 during shutdown that it is not."""
     node = start_node("-drainTimeout=2s")
     with Wire(node.port) as wire:
         statuses: list[int] = []
@@ -187,8 +185,8 @@ def test_publishers_that_are_cut_by_a_stop_know_what_was_stored(start_node: Star
     assert node.process.returncode == 0
 
 
-def test_what_kill_9_takes_was_promised_by_nobody(start_node: StartNode) -> None:
-    """Level memory: the receipt says so, the next start says so, and the messages are gone."""
+def test_sigkill_loses_messages_published_with_memory_durability(start_node: StartNode) -> None:
+    """The receipt states the durability level, and the next startup reports the loss."""
     node = start_node("-storageType=memory")
     receipt = node.post("/v1/topics/t/messages", b"x")
     assert receipt["durability"]["reached"] == "memory"

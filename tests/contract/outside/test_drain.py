@@ -1,4 +1,4 @@
-"""A node that stops: what its clients and whoever watches it see until the end."""
+"""Graceful shutdown as seen by clients and health probes."""
 
 import errno
 import signal
@@ -16,7 +16,7 @@ ALIAS_BODY = b'{"topic":"t","payload":"x"}'
 
 
 def health(node: RunningNode, path: str) -> int:
-    """The status of a GET on a new connection to the health port."""
+    """Return the status of a GET on a new connection to the health port."""
     connection = HTTPConnection("127.0.0.1", node.health_port, timeout=60)
     try:
         connection.request("GET", path)
@@ -26,7 +26,7 @@ def health(node: RunningNode, path: str) -> int:
 
 
 def is_closed(port: int) -> bool:
-    """Whether a new connection is refused."""
+    """Return True if a new connection is refused."""
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == errno.ECONNREFUSED
 
@@ -40,7 +40,7 @@ def test_a_publish_that_completes_while_the_node_drains_is_503(
     node = start_node()
     whole = request("POST", target, body)
     with Wire(node.port) as wire:
-        # The request has begun, so its connection is not an idle one.
+        # The request has started, so its connection is not idle.
         assert wire.send(whole[:-3])
         until(lambda: node.get("/metrics"), "the begun request lies in the node")
         node.process.send_signal(signal.SIGTERM)
@@ -55,7 +55,7 @@ def test_a_publish_that_completes_while_the_node_drains_is_503(
     assert node.process.returncode == 0
 
 
-def test_the_health_port_answers_until_the_end(start_node: StartNode) -> None:
+def test_health_port_responds_until_exit(start_node: StartNode) -> None:
     node = start_node()
     assert health(node, "/ready") == 200
     with Wire(node.port) as wire:
@@ -72,7 +72,7 @@ def test_the_health_port_answers_until_the_end(start_node: StartNode) -> None:
         health(node, "/health")
 
 
-def test_an_open_connection_to_the_health_port_does_not_hold_the_end(start_node: StartNode) -> None:
+def test_open_health_connection_does_not_delay_exit(start_node: StartNode) -> None:
     node = start_node()
     with Wire(node.health_port) as wire:
         assert wire.send(b"GET /health HTTP/1.1\r\nHost: node\r\n\r\n")

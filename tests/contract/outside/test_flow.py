@@ -1,7 +1,7 @@
-"""What clients that do not read, do not end or are too many cost the node: a bounded piece each.
+"""Flow control: stalled, unfinished or excess clients use bounded memory.
 
-Memory is the process's own (RssAnon, RssShmem), against what it was when the log already held the data. A client
-is stalled once its socket takes no more: then the node holds for it what it ever will.
+Memory is RssAnon plus RssShmem, relative to a baseline taken after the data was published. A client
+is stalled once its socket is full, at which point the node's buffers for it are at their peak.
 """
 
 import contextlib
@@ -36,7 +36,7 @@ def get(target: str, *fields: str) -> bytes:
 
 
 def send_until_stalled(wire: Wire, data: bytes, quiet_s: float = 0.5) -> int:
-    """Sends what the socket takes, until it took nothing for ``quiet_s``; how much it took."""
+    """Send until the socket blocks for ``quiet_s``, and return the number of bytes sent."""
     wire.socket.setblocking(False)
     sent = 0
     while sent < len(data) and select.select([], [wire.socket], [], quiet_s)[1]:
@@ -47,7 +47,7 @@ def send_until_stalled(wire: Wire, data: bytes, quiet_s: float = 0.5) -> int:
 
 
 def settle(node: RunningNode) -> None:
-    """Returns when the node has done what it was given: its answer comes at once, twice."""
+    """Wait until the node is idle, as shown by two prompt responses."""
     for _ in range(2):
         node.get("/health")
 
@@ -61,13 +61,13 @@ def check_growth(node: RunningNode, before: int, bytes_max: int) -> None:
 
 @pytest.fixture(scope="module")
 def topic(node: RunningNode) -> str:
-    """About 20 MiB of messages of 1 KiB."""
+    """Create a topic with about 20 MiB of 1 KiB messages."""
     node.fill("full", 20_000, "x" * 1000)
     return "full"
 
 
 def read_all(node: RunningNode, topic: str, count: int) -> None:
-    """A reader that is well: it gets everything while the others stall."""
+    """Read every message as a healthy client while the others stall."""
     with Wire(node.port) as wire:
         wire.send(get(f"/v1/topics/{topic}/messages?from=earliest", "Accept: text/event-stream"))
         seen = 0
@@ -76,7 +76,7 @@ def read_all(node: RunningNode, topic: str, count: int) -> None:
             seen += event.count(b"event: message")
 
 
-def test_stalled_event_streams_cost_at_most_their_budget(node: RunningNode, topic: str) -> None:
+def test_stalled_event_streams_use_bounded_memory(node: RunningNode, topic: str) -> None:
     read_all(node, topic, 20_000)
     before = node.rss_bytes
     with contextlib.ExitStack() as stack:
@@ -102,7 +102,7 @@ def test_stalled_event_streams_cost_at_most_their_budget(node: RunningNode, topi
         ),
     ],
 )
-def test_ten_thousand_requests_whose_answers_nobody_reads_cost_a_budget(
+def test_ten_thousand_unread_responses_use_bounded_memory(
     node: RunningNode, topic: str, name: str, request_: bytes
 ) -> None:
     before = node.rss_bytes
@@ -112,12 +112,12 @@ def test_ten_thousand_requests_whose_answers_nobody_reads_cost_a_budget(
         for wire in wires:
             send_until_stalled(wire, request_ * 10_000, quiet_s=0.3)
         check_growth(node, before, clients * STALLED_BYTES_MAX)
-        # Whoever begins to read gets every answer of what was taken.
+        # Once the client reads, it gets a response to every accepted request.
         first = wires[0].answer()
         assert first is not None and first.status in (200, 201, 404)
 
 
-def test_large_answers_that_nobody_reads_share_one_budget(node: RunningNode, topic: str) -> None:
+def test_large_unread_responses_share_one_budget(node: RunningNode, topic: str) -> None:
     before = node.rss_bytes
     large = get(f"/v1/topics/{topic}/messages?max_bytes={FETCH_BYTES_MAX}&limit=10000")
     small = f"/v1/topics/{topic}/messages?limit=1"
@@ -125,7 +125,7 @@ def test_large_answers_that_nobody_reads_share_one_budget(node: RunningNode, top
         wires = [stack.enter_context(Wire(node.port, receive_bytes=TINY)) for _ in range(200)]
         for wire in wires:
             assert wire.send(large)
-        # One answer may begin just below the bound; its scratch and its bytes are there at once.
+        # One response may start just below the limit and needs both a scratch and an output buffer.
         check_growth(node, before, UNSENT_BYTES_MAX + 3 * FETCH_BYTES_MAX)
         with Wire(node.port) as other:
             other.send(get(small))
@@ -137,7 +137,7 @@ def test_large_answers_that_nobody_reads_share_one_budget(node: RunningNode, top
             )
             published = other.answer()
             assert published is not None and published.status == 201
-        # Who takes nothing is dropped, and then there is room again.
+        # Clients that read nothing are disconnected, which frees the budget.
         until(lambda: _is_read(node, small), "room for answers")
 
 
@@ -148,7 +148,7 @@ def _is_read(node: RunningNode, target: str) -> bool:
         return answer is not None and answer.status == 200
 
 
-def test_a_stalled_client_reads_on_and_gets_every_answer(node: RunningNode, topic: str) -> None:
+def test_stalled_client_resumes_and_gets_every_response(node: RunningNode, topic: str) -> None:
     count = 3_000
     data = get(f"/v1/topics/{topic}/messages?limit=5") * count
     with Wire(node.port, receive_bytes=TINY) as wire:
@@ -163,7 +163,7 @@ def test_a_stalled_client_reads_on_and_gets_every_answer(node: RunningNode, topi
         rest.join()
 
 
-def test_bytes_behind_an_open_wait_are_bounded(node: RunningNode) -> None:
+def test_input_pipelined_behind_a_long_poll_is_bounded(node: RunningNode) -> None:
     node.fill("quiet", 1)
     before = node.rss_bytes
     with Wire(node.port) as wire:
@@ -179,7 +179,7 @@ def test_bytes_behind_an_open_wait_are_bounded(node: RunningNode) -> None:
         assert answer is not None and answer.status == 200
 
 
-def test_a_stream_of_bad_lines_whose_answers_nobody_reads_costs_a_budget(
+def test_unread_ndjson_errors_use_bounded_memory(
     node: RunningNode,
 ) -> None:
     before = node.rss_bytes
@@ -195,8 +195,8 @@ def test_a_stream_of_bad_lines_whose_answers_nobody_reads_costs_a_budget(
 
 
 @pytest.mark.parametrize("kind", ["length", "chunked", "lines"])
-def test_bodies_that_do_not_end_share_one_budget(node: RunningNode, kind: str) -> None:
-    """12 bodies of 10 MiB are promised and begun; above 64 MiB in flight they are refused."""
+def test_incomplete_bodies_share_one_budget(node: RunningNode, kind: str) -> None:
+    """Start 12 bodies of 10 MiB. Those that exceed 64 MiB in flight are rejected."""
     clients, body_bytes = 12, 10 * MIB
     fields = {
         "length": b"Content-Length: 10485761\r\n\r\n",
@@ -213,18 +213,18 @@ def test_bodies_that_do_not_end_share_one_budget(node: RunningNode, kind: str) -
             for wire in wires:
                 wire.send(piece)
         settle(node)
-        # A growing body may need its place twice while it is moved to a larger one.
+        # A growing body may briefly need twice its size during reallocation.
         assert node.rss_bytes - before < (2 * 64 + 16) * MIB
         refused = sum(_was_refused(wire) for wire in wires)
         assert refused >= 5
-        # The others still have their place: their last byte makes a whole request.
+        # The other requests keep their reservations and complete with their last byte.
         assert refused < clients
-    # Nothing is left of the budget's use: a full payload is taken again.
+    # The budget is fully released, so a maximum-size payload is accepted again.
     until(lambda: _takes_a_large_payload(node), "room for a payload of 10 MiB")
 
 
 def _was_refused(wire: Wire) -> bool:
-    """Whether the node has ended this connection, and if it said why, then for want of room."""
+    """Return True if the node closed the connection. Any error must be for lack of capacity."""
     wire.socket.settimeout(0.2)
     said = bytearray()
     try:
@@ -233,12 +233,12 @@ def _was_refused(wire: Wire) -> bool:
     except TimeoutError:
         return False
     except ConnectionResetError:
-        return True  # what was sent after the refusal reset the connection
+        return True  # data sent after the rejection reset the connection
     assert b'"code":"too_many_requests"' in said
     return True
 
 
-def test_a_line_of_one_mebibyte_that_comes_in_pieces_is_stored(node: RunningNode) -> None:
+def test_fragmented_one_mebibyte_line_is_stored(node: RunningNode) -> None:
     line = b'{"payload":"' + b"l" * MIB + b'"}\n'
     with Wire(node.port) as wire:
         wire.send(
@@ -263,7 +263,7 @@ def _takes_a_large_payload(node: RunningNode) -> bool:
         return answer is not None and answer.status == 201
 
 
-def test_one_address_gets_two_thousand_connections_and_no_more(node: RunningNode) -> None:
+def test_connections_per_address_are_limited_to_two_thousand(node: RunningNode) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(8192, hard), hard))
     try:
@@ -306,7 +306,7 @@ def event_offsets(node: RunningNode, topic: str, count: int) -> Iterator[int]:
 def test_fifty_thousand_messages_reach_an_event_stream_and_a_binary_socket_in_order(
     node: RunningNode,
 ) -> None:
-    """Published while both read; the socket grants its credit as it goes."""
+    """Both clients read during publishing, and the WebSocket grants credit incrementally."""
     count = 50_000
     node.fill("many", 1)
     publisher = threading.Thread(target=node.fill, args=("many", count - 1))
@@ -339,7 +339,7 @@ def test_fifty_thousand_messages_reach_an_event_stream_and_a_binary_socket_in_or
     assert offsets == list(range(count))
 
 
-def test_no_credit_no_message(node: RunningNode, topic: str) -> None:
+def test_nothing_is_delivered_without_credit(node: RunningNode, topic: str) -> None:
     url = f"ws://127.0.0.1:{node.port}/v1/topics/{topic}/messages?from=earliest"
     before = node.rss_bytes
     with contextlib.ExitStack() as stack:
@@ -354,9 +354,7 @@ def test_no_credit_no_message(node: RunningNode, topic: str) -> None:
         check_growth(node, before, 10 * STALLED_BYTES_MAX)
 
 
-def test_sockets_that_take_credit_and_do_not_read_cost_a_budget(
-    node: RunningNode, topic: str
-) -> None:
+def test_stalled_websockets_with_credit_use_bounded_memory(node: RunningNode, topic: str) -> None:
     before = node.rss_bytes
     handshake = get(
         f"/v1/topics/{topic}/messages?from=earliest",
@@ -380,21 +378,21 @@ def test_sockets_that_take_credit_and_do_not_read_cost_a_budget(
 
 
 @pytest.mark.long
-def test_a_client_that_takes_no_farewell_is_dropped(node: RunningNode, topic: str) -> None:
-    """Connection: close with answers that nobody reads: the node does not wait for ever."""
+def test_closing_connection_is_dropped_if_client_never_reads(node: RunningNode, topic: str) -> None:
+    """With ``Connection: close``, the node does not wait forever to flush its responses."""
     with Wire(node.port, receive_bytes=TINY) as wire:
         target = f"/v1/topics/{topic}/messages?limit=10000&max_bytes=16777216"
         wire.send(get(target, "Connection: close"))
         assert wire.exactly(4) == b"HTTP"
         local = wire.socket.getsockname()
-        # More than the kernel takes: the connection is not closed yet.
+        # The responses exceed the kernel buffers, so the connection is still open.
         settle(node)
         assert _is_established(node.port, local)
         until(lambda: not _is_established(node.port, local), "end of the connection")
 
 
 def _is_established(port: int, client: tuple[str, int]) -> bool:
-    """Whether the node's side of the connection is there, from the kernel's table."""
+    """Return True if the kernel lists the node's side of the connection as established."""
     wanted = (f":{port:04X}", f":{client[1]:04X}")
     with open("/proc/net/tcp", encoding="ascii") as table:  # noqa: PTH123 - not a file
         rows = [line.split() for line in table.readlines()[1:]]
@@ -403,10 +401,10 @@ def _is_established(port: int, client: tuple[str, int]) -> bool:
     )
 
 
-def test_an_event_stream_that_stalled_until_retention_overtook_it_is_told_of_the_gap(
+def test_stalled_event_stream_reports_retention_gap(
     start_node: StartNode,
 ) -> None:
-    """Never a silent skip: what is missing lies between two offsets of a ``gap`` event."""
+    """A ``gap`` event gives the offset range of the missing messages."""
     node = start_node("-memoryMaxSize=16777216", "-storageType=memory")
     node.fill("ring", 2_000, "x" * 1000)
     with Wire(node.port, receive_bytes=TINY) as wire:

@@ -1,4 +1,4 @@
-"""A node with all the connections that it may have: a probe is answered, and nobody else."""
+"""At its connection limit, a node serves only health probes."""
 
 import socket
 from collections.abc import Iterator
@@ -28,7 +28,7 @@ def answer_to(wire: Wire, request: bytes) -> Answer:
 
 @pytest.fixture(params=["SPRAWL_CONNECTIONS_MAX", "SPRAWL_CONNECTIONS_PER_ADDRESS_MAX"])
 def full(request: pytest.FixtureRequest, start_node: StartNode) -> Iterator[Full]:
-    """A node, and the one connection that it admits."""
+    """Yield a node and the single connection that it allows."""
     node = start_node(**{request.param: "1"})
     with ExitStack() as stack:
         tried: list[Wire] = []
@@ -42,7 +42,7 @@ def full(request: pytest.FixtureRequest, start_node: StartNode) -> Iterator[Full
     assert " ERROR " not in node.log, node.log
 
 
-def test_a_probe_gets_the_status_and_nothing_more(full: Full) -> None:
+def test_probe_gets_only_the_status(full: Full) -> None:
     node, admitted = full
     with Wire(node.port) as probe:
         answer = answer_to(probe, PROBE + PUBLISH)
@@ -51,7 +51,7 @@ def test_a_probe_gets_the_status_and_nothing_more(full: Full) -> None:
     assert answer_to(admitted, READ).status == 404
 
 
-def test_all_else_is_refused(full: Full) -> None:
+def test_other_requests_are_rejected(full: Full) -> None:
     node, _ = full
     endless = PROBE[:-4].ljust(HEAD_BYTES_MAX, b"x")
     for request in (PUBLISH, READ, PROBE.replace(b"status", b"statuses"), endless, PROBE[:-1], b""):
@@ -60,13 +60,13 @@ def test_all_else_is_refused(full: Full) -> None:
             assert wire.rest() == BUSY_RESPONSE
 
 
-def test_silent_connections_do_not_keep_a_probe_out(full: Full) -> None:
+def test_idle_connections_do_not_block_probes(full: Full) -> None:
     node, _ = full
     with ExitStack() as stack:
         silent = [stack.enter_context(Wire(node.port)) for _ in range(3 * RESERVE_CONNECTIONS_MAX)]
         probe = stack.enter_context(Wire(node.port))
         assert answer_to(probe, PROBE).status == 200
-        # The oldest made room, and did not wait for their time to end.
+        # The oldest connections were evicted before their timeout.
         for wire in silent[:-RESERVE_CONNECTIONS_MAX]:
             wire.socket.setblocking(False)
             assert wire.socket.recv(len(BUSY_RESPONSE)) == BUSY_RESPONSE
@@ -74,7 +74,7 @@ def test_silent_connections_do_not_keep_a_probe_out(full: Full) -> None:
         assert silent[-1].rest() == BUSY_RESPONSE
 
 
-def test_clients_that_come_again_and_again_push_out_no_probe_from_elsewhere(full: Full) -> None:
+def test_reconnecting_clients_do_not_evict_probes_from_other_addresses(full: Full) -> None:
     node, _ = full
     with ExitStack() as stack:
         place = "127.0.0.1", node.port

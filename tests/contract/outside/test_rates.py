@@ -1,6 +1,6 @@
-"""A node with a rate per address: who is above it is told when to come back, on every way to publish.
+"""Per-address rate limits apply to every publish format and report a retry delay.
 
-A batch takes the bucket a thousand seconds below empty, so no slow machine fills it again within a test.
+One batch overdraws the token bucket by 1,000 seconds, so it cannot refill during a slow test.
 """
 
 import http.client
@@ -40,7 +40,7 @@ def post(
         connection.close()
 
 
-def test_a_client_above_its_rate_is_refused_on_every_way(limited: RunningNode) -> None:
+def test_rate_limit_applies_to_every_publish_format(limited: RunningNode) -> None:
     for path, body in (
         ("/v1/topics/other/messages", "x"),
         ("/publish", '{"topic":"other","payload":"x"}'),
@@ -59,7 +59,7 @@ def test_a_client_above_its_rate_is_refused_on_every_way(limited: RunningNode) -
     assert 0 < int(problem["retry_after"]) <= DEBT_S
 
 
-def test_another_client_is_not_held_up(limited: RunningNode) -> None:
+def test_other_clients_are_not_throttled(limited: RunningNode) -> None:
     assert post(limited, "/v1/topics/t/messages", "x")[0] == 429
     assert post(limited, "/v1/topics/t/messages", "x", source="127.0.0.2")[0] == 201
     assert limited.get("/v1/topics/t")["partitions"][0]["high_offset"] == RATE * DEBT_S + 1

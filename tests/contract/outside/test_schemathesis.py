@@ -1,7 +1,7 @@
-"""Requests made from the node's own OpenAPI document, sound and broken ones, by schemathesis.
+"""Valid and invalid requests that Schemathesis generates from the OpenAPI document.
 
-The node may refuse what it likes; it may not fail, and what it answers is what its document says:
-status, media type, headers, schema. ``scripts/fuzz-api.sh`` runs the same for longer.
+The node may reject any request but must not fail internally. Status, media type, headers and schema
+must match the document. ``scripts/fuzz-api.sh`` runs this for longer.
 """
 
 import os
@@ -31,16 +31,16 @@ ROOT: Final = Path(__file__).parents[3]
 @pytest.mark.needs("schemathesis")
 @pytest.mark.timeout(SECONDS_MAX + 30)
 @pytest.mark.long
-def test_every_answer_is_one_that_the_document_has(node: RunningNode, tmp_path: Path) -> None:
+def test_responses_match_the_openapi_document(node: RunningNode, tmp_path: Path) -> None:
     forecast = f"{node.url}/ai/predictions?resource=message_rate"
-    # A node a few seconds old has too few points for a forecast, and rightly says 503.
+    # A new node has too few samples for a forecast and correctly returns 503.
     until(lambda: httpx.get(forecast, timeout=60).is_success, "a first forecast")
     run = subprocess.run(
         [
             *(Path(sys.executable).with_name("st"), "run", f"{node.url}/openapi.json"),
             *("--phases", "examples,coverage,fuzzing", "--checks", ",".join(CHECKS)),
             *("--max-examples", EXAMPLES, "--seed", SEED, "--mode", "all"),
-            # How long a draw took says how busy the machine was.
+            # Generation time depends on machine load.
             *("--suppress-health-check", "too_slow"),
             *("--request-timeout", "60", "--workers", "1", "--no-color", "--continue-on-failure"),
         ],

@@ -1,6 +1,6 @@
-"""Clients that send or read by drops: they are closed in time, and nobody else notices.
+"""Slow clients time out without affecting other clients.
 
-200 of them here; ``SPRAWL_TEST_SLOW_CLIENTS=2000`` is the number of the guarantee.
+The default is 200 clients. Set ``SPRAWL_TEST_SLOW_CLIENTS=2000`` to test the guaranteed number.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ READ = (
 
 
 class Slow:
-    """One client: sends a byte, or reads one, now and then; what it can see of its end."""
+    """A client that sends or reads one byte at a time and records how it was disconnected."""
 
     def __init__(self, wire: Wire, first: bytes, drops: bytes) -> None:
         self.socket = wire.socket
@@ -41,7 +41,7 @@ class Slow:
         assert wire.send(first)
 
     def drop(self) -> None:
-        """One byte more."""
+        """Transfer one more byte."""
         try:
             if not self.sends:
                 self.socket.recv(1)
@@ -51,7 +51,7 @@ class Slow:
             self.is_open = False
 
     def look(self) -> None:
-        """Takes the last answer, or the end."""
+        """Check for a final response or EOF."""
         try:
             self.is_open = bool(self.socket.recv(4096))
         except ConnectionResetError:
@@ -59,13 +59,13 @@ class Slow:
 
 
 def connections(node: RunningNode) -> int:
-    """Open connections as the node counts them, this question's own among them."""
+    """Return the node's open connection count, including this request's connection."""
     with urlopen(f"http://127.0.0.1:{node.health_port}/metrics", timeout=60) as answer:
         return int(answer.read().split(b"\nsprawl_connections ")[1].split()[0])
 
 
 def publish_s(wire: Wire) -> float:
-    """Seconds that a well client waits for its receipt."""
+    """Return a healthy client's publish latency in seconds."""
     started = time.perf_counter()
     wire.send(b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\nContent-Length: 1\r\n\r\nx")
     answer = wire.answer()
@@ -73,7 +73,7 @@ def publish_s(wire: Wire) -> float:
     return time.perf_counter() - started
 
 
-def test_slow_clients_are_closed_and_others_do_not_notice(start_node: StartNode) -> None:
+def test_slow_clients_time_out_without_affecting_others(start_node: StartNode) -> None:
     needed = CLIENTS + 200
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft < needed:
@@ -91,7 +91,7 @@ def test_slow_clients_are_closed_and_others_do_not_notice(start_node: StartNode)
             slow.append(Slow(wire, first, drops))
         deadline = time.monotonic() + CLOSED_S_MAX
         waits, next_drop, last_s = [], 0.0, 0.0
-        # What lies in a reader's own buffer hides the end from it, so the node is asked, too.
+        # Buffered data hides EOF from a slow reader, so also check the node's count.
         while (open_ := [each for each in slow if each.is_open]) or connections(node) > 2:
             assert time.monotonic() < deadline, f"{connections(node)} clients are still there"
             waits.append(publish_s(well))
@@ -110,18 +110,18 @@ def test_slow_clients_are_closed_and_others_do_not_notice(start_node: StartNode)
         assert max(waits) < HEAD_TIMEOUT_S, "who is well waits for none of them"
 
 
-def test_a_body_that_begins_behind_another_has_time_of_its_own(start_node: StartNode) -> None:
+def test_pipelined_body_gets_its_own_timeout(start_node: StartNode) -> None:
     head = b"POST /v1/topics/t/messages HTTP/1.1\r\nHost: node\r\nContent-Length: %d\r\n\r\n"
     node = start_node()
     with Wire(node.port) as wire, Wire(node.port) as other:
         assert wire.send(head % 30_000 + b"x" * 20_000)
-        # What came before these answers was read before the rest comes.
+        # These responses show that the node has read everything sent so far.
         publish_s(other)
         publish_s(other)
         assert wire.send(b"x" * 10_000 + head % 2 + b"x")
         first = wire.answer()
         assert first is not None and first.status == 201
-        # A read that waits is answered by the same tick that ends slow requests.
+        # Long polls and slow requests time out on the same tick.
         other.send(b"GET /v1/topics/t/messages?from=latest&wait=1 HTTP/1.1\r\nHost: node\r\n\r\n")
         waited = other.answer()
         assert waited is not None and waited.status == 200

@@ -1,8 +1,8 @@
-"""Requests that two servers could read differently, and floods of bytes that end in no request.
+"""Requests with ambiguous framing, and oversized or incomplete requests.
 
-Each is sent to the real node followed by a whole publish, as an attacker would: the answer must be a
-refusal, the connection must end with it, and nothing may be stored. Sources: RFC 9112 (framing),
-RFC 9110 (fields), and the published lists of request smuggling.
+Each ambiguous request is followed by a valid publish. The node must reject the request, close the
+connection and store nothing. Sources: RFC 9112 (framing), RFC 9110 (fields), and published lists of
+request smuggling cases.
 """
 
 import json
@@ -154,9 +154,7 @@ SMUGGLING = {
 
 
 @pytest.mark.parametrize("name", SMUGGLING)
-def test_an_ambiguous_request_is_refused_and_the_connection_ends(
-    node: RunningNode, name: str
-) -> None:
+def test_ambiguous_request_is_rejected_and_connection_closed(node: RunningNode, name: str) -> None:
     stored = node.stored()
     with Wire(node.port) as wire:
         wire.send(SMUGGLING[name] + PUBLISH)
@@ -169,8 +167,8 @@ def test_an_ambiguous_request_is_refused_and_the_connection_ends(
     assert node.stored() == stored
 
 
-def test_the_sound_form_of_these_requests_is_stored(node: RunningNode) -> None:
-    """What the list must not refuse: else a parser that refuses everything would pass it."""
+def test_valid_equivalents_are_stored(node: RunningNode) -> None:
+    """Control cases: a parser that rejects everything must not pass."""
     sound = [
         PUBLISH,
         post(b"Content-Length:5", b"hello"),
@@ -207,7 +205,7 @@ def grows_at_most(node: RunningNode, before: int, bytes_max: int) -> None:
         pytest.param(b"X-%d: a\r\n", 100_000, id="100,000"),
     ],
 )
-def test_a_flood_of_headers_is_431_and_takes_no_memory(
+def test_header_flood_returns_431_with_bounded_memory(
     node: RunningNode, piece: bytes, count: int
 ) -> None:
     before = node.rss_bytes
@@ -227,8 +225,8 @@ def test_a_flood_of_headers_is_431_and_takes_no_memory(
 
 
 @pytest.mark.long
-def test_ten_thousand_pipelined_requests_are_answered_in_order(node: RunningNode) -> None:
-    """Publishes, reads and requests of the application in turn: their answers keep their places."""
+def test_ten_thousand_pipelined_responses_keep_order(node: RunningNode) -> None:
+    """Interleave publishes, reads and slow-path requests."""
     kinds = (
         b"POST /v1/topics/piped/messages HTTP/1.1\r\nHost: node\r\nContent-Length: 1\r\n\r\nx",
         b"GET /v1/topics/piped/messages?limit=1 HTTP/1.1\r\nHost: node\r\n\r\n",
@@ -266,7 +264,7 @@ def test_ten_thousand_pipelined_requests_are_answered_in_order(node: RunningNode
     assert node.stored() == stored + count // 4
 
 
-def test_a_client_that_ends_early_stores_nothing_and_leaves_nothing(node: RunningNode) -> None:
+def test_truncated_request_stores_and_leaks_nothing(node: RunningNode) -> None:
     stored = node.stored()
     for cut in range(1, len(PUBLISH), 7):
         with Wire(node.port) as wire:
@@ -283,9 +281,7 @@ def test_a_client_that_ends_early_stores_nothing_and_leaves_nothing(node: Runnin
 
 
 @pytest.mark.parametrize("path", ["/health", "/v1/topics/smuggled/messages"])
-def test_a_client_that_ends_its_side_gets_its_answers_and_then_the_end(
-    node: RunningNode, path: str
-) -> None:
+def test_half_closed_client_gets_responses_then_eof(node: RunningNode, path: str) -> None:
     node.fill("smuggled", 1)
     with Wire(node.port) as wire:
         wire.send((f"GET {path} HTTP/1.1\r\nHost: node\r\n\r\n" * 3).encode())
@@ -293,8 +289,8 @@ def test_a_client_that_ends_its_side_gets_its_answers_and_then_the_end(
         assert wire.rest().count(b"HTTP/1.1 200 OK\r\n") == 3
 
 
-def test_requests_that_do_not_come_in_time_are_408_and_closed(node: RunningNode) -> None:
-    """All at once, so that the deadline of 10 s is waited for once; a body may stand for 15 s."""
+def test_request_timeout_returns_408_and_closes(node: RunningNode) -> None:
+    """The cases run concurrently to share the 10 s timeout (15 s for a stalled body)."""
     head = b"POST /v1/topics/smuggled/messages HTTP/1.1\r\nHost: node\r\n"
     slow = {
         "one byte": b"G",

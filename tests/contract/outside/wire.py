@@ -1,4 +1,4 @@
-"""A client of nothing but a socket: sends what no HTTP library would, reads answers by the letter."""
+"""A raw socket client that can send malformed HTTP and parses responses strictly."""
 
 import errno
 import socket
@@ -8,7 +8,7 @@ from typing import Self
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One HTTP answer."""
+    """An HTTP response."""
 
     status: int
     headers: dict[str, str]
@@ -16,7 +16,7 @@ class Answer:
 
 
 class Wire:
-    """One connection; everything on it has the deadline ``timeout_s``."""
+    """A connection whose operations time out after ``timeout_s``."""
 
     def __init__(
         self,
@@ -43,11 +43,11 @@ class Wire:
         self.close()
 
     def close(self) -> None:
-        """Closes; what was not read makes the kernel reset the connection."""
+        """Close the socket. Unread data makes the kernel reset the connection."""
         self.socket.close()
 
     def send(self, data: bytes) -> bool:
-        """Sends all; False when the node closed before it took everything."""
+        """Send all bytes. Return False if the node closed the connection first."""
         try:
             self.socket.sendall(data)
         except (BrokenPipeError, ConnectionResetError):
@@ -55,7 +55,7 @@ class Wire:
         return True
 
     def end_of_sending(self) -> None:
-        """Tells the node that nothing more will come."""
+        """Half-close the connection."""
         try:
             self.socket.shutdown(socket.SHUT_WR)
         except OSError as error:
@@ -71,14 +71,14 @@ class Wire:
         return bool(data)
 
     def until(self, mark: bytes) -> bytes:
-        """Reads up to and with ``mark``; what came, when the connection ends before."""
+        """Read through ``mark``, or to EOF if that comes first."""
         while mark not in self._held and self._more():
             pass
         at = self._held.find(mark)
         return self._take(len(self._held) if at < 0 else at + len(mark))
 
     def rest(self) -> bytes:
-        """Everything until the node closes; TimeoutError when it does not."""
+        """Read to EOF. Raise TimeoutError if the node keeps the connection open."""
         while self._more():
             pass
         return self._take(len(self._held))
@@ -89,7 +89,7 @@ class Wire:
         return taken
 
     def answer(self, *, has_body: bool = True) -> Answer | None:
-        """The next answer; None when the connection ended before one began."""
+        """Return the next response, or None if the connection closed before it started."""
         head = self.until(b"\r\n\r\n")
         if not head:
             return None
@@ -117,7 +117,7 @@ class Wire:
         return body
 
     def exactly(self, count: int) -> bytes:
-        """The next ``count`` bytes."""
+        """Read exactly ``count`` bytes."""
         while len(self._held) < count:
             assert self._more(), f"cut body: {len(self._held)} of {count} bytes"
         return self._take(count)

@@ -1,7 +1,6 @@
-"""The node's WebSocket on the node's protocol, with an application that sends back what it gets.
+"""A WebSocket echo server on the node's protocol stack, for conformance suites.
 
-In: a port. Out: a server for conformance suites, which need an echo; everything below the
-application is the node's own. Run: ``python echo_server.py PORT``; it prints one line when it listens.
+Run ``python echo_server.py PORT``. It prints one line once it is listening.
 """
 
 import asyncio
@@ -22,36 +21,36 @@ PATH = "/v1/topics/echo/messages"
 
 
 class Echo:
-    """Sends every message back as it came."""
+    """Echoes every message unchanged."""
 
     def opened(self, socket: WebSocket) -> None:
-        """Takes the connection."""
+        """Store the connection."""
         self.socket = socket
 
     def text(self, message: bytes) -> None:
-        """Text as text."""
+        """Echo a text message."""
         self.socket.send_text(message)
 
     def binary(self, message: bytes) -> None:
-        """Binary as binary."""
+        """Echo a binary message."""
         self.socket.send_binary(message)
 
     def writable(self) -> None:
-        """Nothing waits: the protocol does not read a client that does not read."""
+        """Do nothing: the protocol applies backpressure, so no output is queued here."""
 
     def ended(self) -> None:
-        """Nothing is held."""
+        """Do nothing: there is no state to release."""
 
 
 class EchoHost:
-    """Answers handshakes; there is nothing else here."""
+    """Accepts only WebSocket handshakes."""
 
     def request(self, protocol: Connection, request: ColdRequest) -> None:
-        """Ends the connection."""
+        """Close the connection."""
         protocol.finish(True)
 
     def upgrade(self, protocol: Connection, request: ColdRequest) -> None:
-        """Opens an echo."""
+        """Start an echo session."""
         socket = WebSocket(protocol, Echo())
         response = socket.handshake(request)
         if response.status_code == 101:
@@ -60,14 +59,14 @@ class EchoHost:
             protocol.finish(True)
 
     def disconnected(self, protocol: Connection) -> None:
-        """Nothing runs for a client."""
+        """Do nothing: there are no per-client tasks."""
 
     def ended(self, protocol: Connection) -> None:
-        """Nothing waits."""
+        """Do nothing: there are no pending requests."""
 
 
 async def serve(port: int) -> None:
-    """Serves until the process is ended."""
+    """Serve until the process is terminated."""
     loop = asyncio.get_running_loop()
     engine = Engine(
         memory_bytes_max=limits.MEMORY_BYTES_MIN,

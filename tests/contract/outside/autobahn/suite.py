@@ -1,8 +1,8 @@
-"""Runs the Autobahn test suite's fuzzing client against the echo server and reads its verdicts.
+"""Run the Autobahn fuzzing client against the echo server and read its results.
 
-In: groups of cases and a Python 2.7. Out: a verdict per case, for the message and for the closing
-handshake. The suite is installed into ``build/autobahn`` on first use. Run as a program it writes the
-table of all groups to ``perf/results/autobahn-<date>.json``.
+The suite needs Python 2.7 and is installed into ``build/autobahn`` on first use. Each case has a
+result for the message and one for the closing handshake. Run as a script, this module writes a
+summary to ``perf/results/autobahn-<date>.json``.
 """
 
 import datetime
@@ -36,7 +36,7 @@ _COMMAND = "from autobahntestsuite.wstest import run; run()"
 
 
 def install(python: str) -> None:
-    """Puts the suite into ``build/autobahn``; harmless when it is there."""
+    """Install the suite into ``build/autobahn`` if it is missing."""
     if (SUITE / "installed").exists():
         return
     subprocess.run(
@@ -52,7 +52,7 @@ def install(python: str) -> None:
 
 
 def run(groups: Sequence[str], directory: Path, timeout_s: float) -> dict[str, dict[str, Any]]:
-    """Case → its entry of the suite's index (``behavior``, ``behaviorClose``, ``duration`` in ms)."""
+    """Return each case's report entry: ``behavior``, ``behaviorClose`` and ``duration`` in ms."""
     python = python27()
     assert python is not None
     install(python)
@@ -92,7 +92,7 @@ def run(groups: Sequence[str], directory: Path, timeout_s: float) -> dict[str, d
 
 
 def failed(cases: dict[str, dict[str, Any]]) -> list[str]:
-    """The cases that failed and could have passed, each with its verdicts."""
+    """Return the results of the cases that failed unexpectedly."""
     return [
         f"{case}: {entry['behavior']}, close {entry['behaviorClose']}"
         for case, entry in cases.items()
@@ -102,13 +102,13 @@ def failed(cases: dict[str, dict[str, Any]]) -> list[str]:
 
 
 def not_ok(cases: dict[str, dict[str, Any]]) -> dict[str, list[str]]:
-    """Case → its two verdicts, where not both are OK."""
+    """Return both results of each case for which either is not OK."""
     verdicts = {case: [entry["behavior"], entry["behaviorClose"]] for case, entry in cases.items()}
     return {case: both for case, both in verdicts.items() if both != ["OK", "OK"]}
 
 
 def table(cases: dict[str, dict[str, Any]]) -> dict[str, dict[str, int]]:
-    """Group → how many cases got which verdict."""
+    """Count the cases in each group by result."""
     counts: dict[str, Counter[str]] = {}
     for case, entry in cases.items():
         counts.setdefault(case.partition(".")[0], Counter())[entry["behavior"]] += 1
@@ -116,7 +116,7 @@ def table(cases: dict[str, dict[str, Any]]) -> dict[str, dict[str, int]]:
 
 
 def main() -> None:
-    """Runs all groups and writes the table."""
+    """Run all groups and write the summary."""
     groups = tuple(sys.argv[1:]) or ALL_GROUPS
     directory = ROOT / "build" / "autobahn-run"
     directory.mkdir(parents=True, exist_ok=True)
@@ -130,7 +130,7 @@ def main() -> None:
     cases = run(groups, directory, timeout_s=3600)
     path = ROOT / "perf" / "results" / f"autobahn-{now:%Y-%m-%d}.json"
     result = json.loads(path.read_text()) if path.exists() else {"suite": REQUIREMENT}
-    # Groups that were not run now keep what they had: the long ones are run more seldom.
+    # Keep earlier results for groups that were not run. The slow ones run less often.
     for name, found in (("groups", table(cases)), ("not_ok", not_ok(cases))):
         kept = {k: v for k, v in result.get(name, {}).items() if k.partition(".")[0] not in groups}
         result[name] = dict(sorted((kept | found).items(), key=lambda item: _order(item[0])))
