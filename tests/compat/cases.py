@@ -1,0 +1,98 @@
+"""The frozen deployments, and the requests that the generator and the tests share."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import httpx
+
+from tests.cluster.conftest import unrefused
+from tests.faults.bucket import settings_of
+
+FROZEN = Path(__file__).with_name("frozen")
+
+
+@dataclass(frozen=True)
+class Case:
+    """One deployment. The generator verifies ``log_format`` and the feature ``level``."""
+
+    name: str
+    nodes: int
+    log_format: int
+    level: int = 1
+    killed: bool = False
+    cloud: bool = False
+    diskless: bool = False
+    hook: str = ""
+
+    @property
+    def archive(self):
+        return FROZEN / f"{self.name}.tar.xz"
+
+    def settings(self, folder):
+        settings = {"SPRAWL_ENABLE_AI": "false", "SPRAWL_ADVERTISE_ADDR": "127.0.0.1"}
+        # A diskless node discards its log after a reboot, so all runs report the same boot id.
+        settings["COMPAT_BOOT_ID"] = "frozen"
+        if self.diskless:
+            settings["SPRAWL_STORAGE_DISK_ENABLED"] = "false"
+        return settings | (settings_of(folder / "objects") if self.cloud else {})
+
+
+CASES = (
+    Case("1-clean", 1, 5),
+    Case("1-killed", 1, 5, killed=True),
+    Case("1-killed-format-2", 1, 2, killed=True, hook="unslotted"),
+    Case("1-clean-format-3", 1, 3, hook="unslotted"),
+    Case("1-cloud", 1, 5, cloud=True),
+    Case("1-mid-upload", 1, 5, killed=True, cloud=True, hook="mid-upload"),
+    Case("2-clean", 2, 5),
+    Case("2-killed-format-4", 2, 4, killed=True, hook="unsharded"),
+    Case("3-cloud", 3, 5, cloud=True),
+    Case("3-killed-quorum", 3, 5, level=3, killed=True),
+    Case("3-mid-upload", 3, 5, killed=True, cloud=True, hook="mid-upload"),
+    Case("5-diskless", 5, 5, level=2, diskless=True),
+    Case("5-pruned", 5, 5, level=7),
+    Case("5-mid-prune", 5, 5, level=7, killed=True, hook="mid-prune"),
+)
+
+
+def call(node, method, path, body=None, **options):
+    """Send a request, retrying on 503, and return the JSON body of the successful response."""
+    response = unrefused(
+        lambda: httpx.request(method, node.url + path, json=body, timeout=60, **options)
+    )
+    assert response.is_success, f"{method} {path}: {response.text}"
+    return response.json() if response.content else None
+
+
+def is_formed(node, count):
+    """Return whether all ``count`` members vote and every slot has all its replicas."""
+    # A joining node restarts itself after it has copied the log.
+    with suppress(httpx.TransportError):
+        members = call(node, "GET", "/v1/cluster")["members"]
+        is_complete = sum(member["replicas"] for member in members) == 4096 * min(count, 3)
+        return is_complete and sum(member["voter"] for member in members) == count
+    return False
+
+
+def read(node, topic, start="earliest", *, allow_gaps=False):
+    """Read a topic to its end. Return its messages in partition order and the last cursor."""
+    messages = []
+    while True:
+        page = call(node, "GET", f"/v1/topics/{topic}/messages", params={"from": start})
+        assert allow_gaps or not page.get("gaps"), page["gaps"]
+        messages += page["messages"]
+        start = f"cursor:{page['cursor']}"
+        if page["up_to_date"]:
+            return sorted(messages, key=lambda message: message["partition"]), start
+
+
+def pull(node, count):
+    """Lease exactly ``count`` messages from the subscription ``work``."""
+    messages = []
+    while len(messages) < count:
+        body = {"max": count - len(messages), "wait_s": 30}
+        batch = call(node, "POST", "/v1/subscriptions/work:pull", body)["messages"]
+        assert batch, f"only {len(messages)} of {count} messages were delivered"
+        messages += batch
+    return messages

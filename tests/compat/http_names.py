@@ -1,0 +1,70 @@
+"""List the routes, parameters, JSON fields and metrics that a running node exposes."""
+
+import httpx
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.compat.cases import call
+
+# The OpenAPI document does not describe every field, so real responses are sampled too.
+_REQUESTS = (
+    ("PUT", "/v1/topics/t", {}),
+    ("PUT", "/v1/subscriptions/s", {"topics": ["t"]}),
+    ("POST", "/v1/topics/t/messages", "text"),
+    ("POST", "/publish", {"topic": "t", "payload": "text"}),
+    ("POST", "/v1/subscriptions/s:pull", {"max": 1, "wait_s": 30}),
+    ("POST", "/subscribe", {"topic": "t", "id": "legacy"}),
+    ("POST", "/consumer-groups", {"group_id": "g", "topic": "t", "members": ["a"]}),
+    ("POST", "/offsets", {"group_id": "g", "topic": "t", "offset": 1}),
+)
+_READS = (
+    "/v1/topics /v1/topics/t /v1/topics/t/messages /v1/subscriptions /v1/subscriptions/s /v1/node "
+    "/v1/cluster /v1/slots /v1/tiers /topics /topics/t /consumer-groups /offsets/t/g /health "
+    "/ready /status /metrics /store /store/tiers /dht /ai/thresholds"
+)
+
+
+def _fields(value, path):
+    if isinstance(value, dict):
+        for key, child in value.items():
+            yield f"{path}.{key}"
+            yield from _fields(child, f"{path}.{key}")
+    elif isinstance(value, list):
+        for child in value:
+            yield from _fields(child, f"{path}[]")
+
+
+def _properties(schemas, schema, path):
+    if "$ref" in schema:
+        yield from _properties(schemas, schemas[schema["$ref"].rpartition("/")[2]], path)
+    for name, child in schema.get("properties", {}).items():
+        yield f"{path}.{name}"
+        yield from _properties(schemas, child, f"{path}.{name}")
+    for value in schema.get("enum", ()):
+        yield f"{path} = {value}"
+    for keyword in ("anyOf", "oneOf", "allOf"):
+        for child in schema.get(keyword, ()):
+            yield from _properties(schemas, child, path)
+    if "items" in schema:
+        yield from _properties(schemas, schema["items"], f"{path}[]")
+
+
+def http_names(node):
+    """Yield one line per name. The node must be empty."""
+    document = call(node, "GET", "/openapi.json")
+    for path, operations in document["paths"].items():
+        for method, operation in operations.items():
+            route = f"route {method.upper()} {path}"
+            yield route
+            for parameter in operation.get("parameters", ()):
+                yield f"{route} {parameter['in']} {parameter['name']}"
+    schemas = document["components"]["schemas"]
+    for name, schema in schemas.items():
+        yield from _properties(schemas, schema, f"schema {name}")
+    for method, path, body in (*_REQUESTS, *(("GET", path, None) for path in _READS.split())):
+        response = call(node, method, path, body, headers={"Accept": "application/json"})
+        yield from _fields(response, f"field {method} {path} ")
+    metrics = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}, timeout=60)
+    for family in text_string_to_metric_families(metrics.text):
+        yield f"metric {family.name} {family.type}"
+        for sample in family.samples:
+            yield from (f"metric {family.name} label {label}" for label in sample.labels)

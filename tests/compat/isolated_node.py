@@ -1,0 +1,40 @@
+"""Run a node that contacts only its seeds.
+
+Frozen directories record the ports of their peers, which any process may own by now. Those
+addresses are treated as unreachable, so the nodes have to find each other through their seeds.
+"""
+
+import os
+import sys
+from unittest.mock import patch
+
+from sprawl.cli.node import main
+from sprawl.cluster.gossip import Gossip
+from sprawl.cluster.links.links import Links
+from sprawl.errors import ConnectionFailed
+
+_open, _write = Links._open, Gossip._write
+
+
+def _is_seed(address):
+    return f"{address[0]}:{address[1]}" in os.environ.get("SPRAWL_CLUSTER_SEEDS", "").split(",")
+
+
+async def _open_to_seed(self, address, **options):
+    if not _is_seed(address):
+        raise ConnectionFailed(f"{address} does not belong to this test")
+    return await _open(self, address, **options)
+
+
+def _write_to_seed(self, data, address):
+    if _is_seed(address):
+        _write(self, data, address)
+
+
+if __name__ == "__main__":
+    with (
+        patch.object(Links, "_open", _open_to_seed),
+        patch.object(Gossip, "_write", _write_to_seed),
+        patch("sprawl.portable.boot_id", return_value=os.environ["COMPAT_BOOT_ID"]),
+    ):
+        sys.exit(main())

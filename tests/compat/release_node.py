@@ -1,0 +1,63 @@
+"""Run a node of the release for the generator. The private names below are those of 7a31de9f.
+
+``COMPAT_HOOK`` selects a state that is hard to reach by timing. No hook changes an encoding.
+"""
+
+import asyncio
+import os
+import sys
+from importlib import import_module
+from pathlib import Path
+from types import SimpleNamespace
+
+from sprawl import limits
+
+
+def _suspend_after(module, class_name, method):
+    """Make a coroutine method hang after it has done its work, and tell the generator."""
+    owner = getattr(import_module(module), class_name)
+    original = getattr(owner, method)
+
+    async def suspended(*args, **kwargs):
+        await original(*args, **kwargs)
+        sys.stderr.write("suspended by hook\n")
+        await asyncio.Event().wait()
+
+    setattr(owner, method, suspended)
+
+
+def _defer_subscription_upgrade(check):
+    """Keep an earlier log format. The first subscription would normally raise it to 5."""
+    owner = import_module("sprawl.node.succession").Succession
+    setattr(owner, check, property(lambda _: lambda: ["older"], lambda *_: None))
+
+
+def _report_feature_level():
+    """Log each change of the cluster's feature level, which no endpoint shows."""
+    owner = import_module("sprawl.cluster.control.machine").Machine
+    original = owner._set_feature_level
+
+    def reported(self, level):
+        outcome = original(self, level)
+        sys.stderr.write(f"feature level is {self.state.feature_level}\n")
+        return outcome
+
+    owner._set_feature_level = reported
+
+
+if __name__ == "__main__":
+    assert Path(limits.__file__).is_relative_to(Path.cwd()), "the release was not imported"
+    limits.REPLICA_STEP_TICKS = 1
+    _report_feature_level()
+    boot_id = SimpleNamespace(read_text=lambda: os.environ["COMPAT_BOOT_ID"])
+    import_module("sprawl.log.volatile")._RUN = boot_id
+    match os.environ["COMPAT_HOOK"]:
+        case "mid-upload":
+            _suspend_after("sprawl.log.cloud.recorder", "Recorder", "_append")
+        case "mid-prune":
+            _suspend_after("sprawl.log.shedding", "Shedding", "_rewrite")
+        case "unslotted":
+            _defer_subscription_upgrade("older")
+        case "unsharded":
+            _defer_subscription_upgrade("older_than_parts")
+    sys.exit(import_module("sprawl.cli.node").main())
