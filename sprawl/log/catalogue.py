@@ -354,14 +354,14 @@ class Catalogue:
         """Return the hex history id that marks this log's objects, or "" if not yet assigned."""
         return _id_of(HISTORY_STATE, self._store.state_get(HISTORY_STATE))
 
-    def pledge(self) -> str:
+    def bucket_binding(self) -> str:
         """Return the bucket binding agreed by replicas that enabled the cloud tier later.
 
         The result is the cluster id and history id as 64 hex digits, or "" if there is no binding.
         """
         return (self._store.state_get(BINDING_STATE) or b"").hex()
 
-    def heir(self) -> tuple[str, Held]:
+    def pending_takeover(self) -> tuple[str, Held]:
         """Return the previous history id and slot positions of a pending bucket takeover, if any."""
         value = self._store.state_get(TAKEOVER_STATE) or b""
         held = _HELD.iter_unpack(value[_ID_BYTES:])
@@ -406,7 +406,7 @@ class Claim(Struct, frozen=True):
     """The bucket identity stored in a log.
 
     ``history`` is the log's history id, or empty if unassigned. ``cluster_id`` is the object
-    prefix, or empty to use the directory's own id. ``heir_of`` is the history id from which a
+    prefix, or empty to use the directory's own id. ``takeover_from`` is the history id from which a
     restored log has yet to take over its segments. ``is_waiting`` marks a replica that is not yet
     bound to a bucket.
     """
@@ -414,21 +414,21 @@ class Claim(Struct, frozen=True):
     history: str
     has_segments: bool
     cluster_id: str = ""
-    heir_of: str = ""
+    takeover_from: str = ""
     is_waiting: bool = False
 
 
 def claim_of(directory: Path) -> Claim:
     """Read the bucket identity of a closed log without modifying it."""
     names = [HISTORY_STATE, COLD_STATE, CLUSTER_STATE, TAKEOVER_STATE, REPLICA_STATE, OWNER_KEY]
-    history, segment, cluster, heir, replica, owner = first_states(directory, names)
+    history, segment, cluster, pending_takeover, replica, owner = first_states(directory, names)
     history_id = _id_of(HISTORY_STATE, history and history[1])
     fork_id = decode_owner(owner and owner[1]).for_history(history_id).fork_id
     return Claim(
         history_id,
         has_segments=segment is not None,
         cluster_id=fork_id or _id_of(CLUSTER_STATE, cluster and cluster[1]),
-        heir_of=_id_of(TAKEOVER_STATE, heir and heir[1][:_ID_BYTES]),
+        takeover_from=_id_of(TAKEOVER_STATE, pending_takeover and pending_takeover[1][:_ID_BYTES]),
         is_waiting=replica is not None and cluster is None,
     )
 

@@ -205,7 +205,7 @@ class LogMaintenance:
         """
         async with self._round_lock:
             dropped = self.dropped_windows
-            await self.write_lows()
+            await self.save_start_offsets()
             await self._delete_purged_topics()
             await self._expire_dedup_states()
             await self._apply_retention()
@@ -270,7 +270,7 @@ class LogMaintenance:
         )
         await done
 
-    async def write_lows(self) -> None:
+    async def save_start_offsets(self) -> None:
         """Persist the log start offsets and, if topics were purged, the node time.
 
         The time makes recovery purge those topics again. Otherwise a topic could be undeleted after
@@ -325,7 +325,7 @@ class LogMaintenance:
             else:
                 async with self._repairing_index():
                     await self._retire_stored(due)
-        await self.write_lows()
+        await self.save_start_offsets()
 
     async def _retire_cold(
         self, find: Callable[[int, int, int], Sequence[ColdSpan]], due: Overdue
@@ -378,7 +378,7 @@ class LogMaintenance:
             for at in range(0, len(spans), RETIRE_RANGES_MAX):
                 self._engine.pass_over_cold(spans[at : at + RETIRE_RANGES_MAX])
                 await asyncio.sleep(0)
-        await self.write_lows()
+        await self.save_start_offsets()
         parts = await self._run(
             lambda: list(states_of_window(self._store, window, self._engine.is_known))
         )
@@ -408,7 +408,7 @@ class LogMaintenance:
                     # Batches that have since fallen below the log start offset were not backfilled.
                     sparse = await self._run(partial(self._sparse.refresh, sparse))
                     # Those offsets must survive a crash.
-                    await self.write_lows()
+                    await self.save_start_offsets()
                     if not await self._clean_unless_changed(sparse):
                         return
             except IndexDamaged:

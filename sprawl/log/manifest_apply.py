@@ -97,7 +97,7 @@ class ManifestApplier:
                 # The leader removes only unreadable data, so advance the log start offset past it.
                 self._skip_spans(manifest.spans(topic_id, partition))
             await asyncio.sleep(0)
-        await self._maintenance.write_lows()
+        await self._maintenance.save_start_offsets()
         # Manifest keys sort before coverage keys, so a stored coverage implies its manifests.
         names = sorted(update.states)
         for at in range(0, len(names), STATES_PUT_MAX):

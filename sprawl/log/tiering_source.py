@@ -23,7 +23,7 @@ class TieringSource:
         self._verify_entry = verify_entry
         self.durable: Final = tier.synced.wait
         self.put_states: Final = tier.maintenance.put_states
-        self.write_lows: Final = tier.maintenance.write_lows
+        self.save_start_offsets: Final = tier.maintenance.save_start_offsets
         self.hand_over: Final = tier.maintenance.hand_over
         self.let_go: Final = tier.let_go
         self.seal_until_now: Final = tier.sealer.seal_until_now

@@ -54,7 +54,7 @@ def begin_volatile(directory: Path) -> None:
     """Prepare an empty volatile log that the next start will not treat as lost. Raises OSError."""
     path = directory / _FOLDER_NAME
     path.mkdir(mode=0o700, exist_ok=True)
-    note_volatile(path, 0)
+    record_volatile_start(path, 0)
 
 
 def was_replica(directory: Path, clock: Clock) -> bool:
@@ -74,7 +74,7 @@ def was_replica(directory: Path, clock: Clock) -> bool:
         store.close()
 
 
-def note_volatile(path: Path, start: int) -> None:
+def record_volatile_start(path: Path, start: int) -> None:
     """Record that node start ``start`` has opened and marked the log. Raises OSError."""
     fresh = path / f"{_NOTE_NAME}.new"
     fresh.write_text(f"{portable.boot_id()} {start}\n")

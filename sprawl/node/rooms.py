@@ -192,7 +192,7 @@ def build_rooms(
     from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
     from sprawl.edge.server import EdgeServer
-    from sprawl.log.volatile import VolatileLog, find_volatile, has_volatile, note_volatile
+    from sprawl.log.volatile import VolatileLog, find_volatile, has_volatile, record_volatile_start
 
     new_engine = partial(
         Engine,
@@ -299,7 +299,7 @@ def build_rooms(
         is_lost=place.is_lost,
     )
     if is_volatile:
-        note_volatile(place.path, number)
+        record_volatile_start(place.path, number)
     clock.use_log(disk.add_lapse, engine.lapses, engine.newest_ns)
     cloud = None
     if contact is not None:

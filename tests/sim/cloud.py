@@ -250,7 +250,7 @@ class _Disk:
     ) -> None:
         self._shelf.store.put_commit((), state=states, state_deletes=deletes)
 
-    async def write_lows(self) -> None:
+    async def save_start_offsets(self) -> None:
         while lows := self._host.engine.take_lows(LOWS_TAKEN_MAX):
             await self.put_states(low_states(lows))
 

@@ -58,7 +58,7 @@ class BucketBinding:
         self._peers: Final = peers
         self._place: Final = f"bucket {remote.place.bucket} at {remote.place.shown}"
         self._lock: Final = asyncio.Lock()
-        self.claim = catalogue.pledge()
+        self.claim = catalogue.bucket_binding()
         """The bound claim. Empty if unbound, or if the cloud tier predates replication."""
         self.is_waiting = disk.is_replica and not catalogue.cluster_id()
         """Whether the log is replicated and has not started to use a bucket."""

@@ -29,7 +29,7 @@ async def check_before_start(remote: RemoteStore, cluster_id: str, claim: Claim)
         await remote.prepare(may_create=False)
         # A replica that is not bound yet learns its prefix from the cluster.
         if cluster_id and not claim.is_waiting:
-            await require_history(remote, prefix, claim.history, claim.heir_of)
+            await require_history(remote, prefix, claim.history, claim.takeover_from)
     except ObjectNotFound:
         if claim.has_segments and not claim.is_waiting:
             raise missing_history_error(remote.place, prefix) from None

@@ -94,7 +94,7 @@ class Disk(Protocol):
     async def put_states(self, states: dict[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
         """Write and delete state entries, and fsync."""
 
-    async def write_lows(self) -> None:
+    async def save_start_offsets(self) -> None:
         """Persist the log start offsets."""
 
     async def hand_over(self, window: Window, lost: Lost | None = None) -> None:

@@ -566,7 +566,7 @@ class Recorder:
             await asyncio.sleep(0)
         if found.segments:
             # After the deletion, the log start offset may be the only record of a partition's end.
-            await self._disk.write_lows()
+            await self._disk.save_start_offsets()
         due = await grace.due_segments(self._store, self._disk, found.segments, self._now_ns())
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if due and self.ownership.is_owner:

@@ -87,7 +87,7 @@ class BucketSession:
         self.cluster_id = cluster_id
         self.history = catalogue.history()
         # For a pending takeover: the previous history id, and where each slot ended locally.
-        self._predecessor, self._inherited_ends = catalogue.heir()
+        self._predecessor, self._inherited_ends = catalogue.pending_takeover()
         # Builds in the bucket that contain nothing that this log lacks.
         self._checked_builds: set[str] = set()
         self._must_claim = False

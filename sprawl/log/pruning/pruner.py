@@ -59,7 +59,7 @@ class Maintenance(Protocol):
     ) -> None:
         """Write and delete state records, and wait for the sync."""
 
-    async def write_lows(self) -> None:
+    async def save_start_offsets(self) -> None:
         """Persist the log start offsets."""
 
 
@@ -263,7 +263,7 @@ class Pruner:
             if got.pending:
                 pending, why = pending | slots_of(batch.slot for batch in got.pending), got.why
         # Batches below the log start offset were skipped, so that offset must survive a crash.
-        await self._maintenance.write_lows()
+        await self._maintenance.save_start_offsets()
         left = before.slots & ~wanted | pending
         is_settled = not left or (before.is_settled and not pending)
         await self._save_state(

@@ -43,16 +43,16 @@ _WINDOWS: Final = 3
 _LED: Final = [(slot, 1) for slot in range(SLOTS_COUNT)]
 
 
-def keepers(topic: str, holders: Iterable[str] = NAMES) -> list[str]:
+def retaining_nodes(topic: str, holders: Iterable[str] = NAMES) -> list[str]:
     """Return the nodes that retain a topic."""
     shares = shares_of(frozenset(holders))
     return sorted(name for name, slots in shares.items() if slots >> slot_of(topic, 0) & 1)
 
 
-SHED: Final = tuple(topic for topic in TOPICS if "a" not in keepers(topic))
+PRUNED: Final = tuple(topic for topic in TOPICS if "a" not in retaining_nodes(topic))
 """The topics that ``a`` prunes in a five-node cluster."""
 
-KEPT: Final = tuple(topic for topic in TOPICS if topic not in SHED)
+KEPT: Final = tuple(topic for topic in TOPICS if topic not in PRUNED)
 
 
 def state_of(
@@ -89,7 +89,7 @@ async def make_logs(folder: Path) -> None:
         assert await house.tier.stop()
 
 
-class Holder(House):
+class StorageNode(House):
     """A storage node with its own view of the cluster."""
 
     state: ClusterState
@@ -175,7 +175,7 @@ class Holder(House):
         return all([await self.read(topic) == ([*range(COUNT)], []) for topic in topics])
 
 
-class Holders:
+class StorageCluster:
     """Five members that all start with the full log. Nodes in ``silent`` are unreachable.
 
     ``before`` is called with the caller's and the callee's name before each response.
@@ -186,18 +186,18 @@ class Holders:
         self.before: Callable[[str, str], Awaitable[None]] | None = None
         self.asked_count = 0
         self.epoch = 1
-        self._all: dict[str, Holder] = {}
+        self._all: dict[str, StorageNode] = {}
         for name in NAMES:
             shutil.copytree(logs / ("led" if name == "a" else "followed"), folder / name)
             self.start(name, folder / name, 2)
 
-    def __getitem__(self, name: str) -> Holder:
+    def __getitem__(self, name: str) -> StorageNode:
         return self._all[name]
 
-    def start(self, name: str, directory: Path, number: int) -> Holder:
+    def start(self, name: str, directory: Path, number: int) -> StorageNode:
         """Start a node on a directory, keeping its previous time and cluster state."""
         last = self._all.get(name)
-        holder = self._all[name] = Holder(directory, number, last.now_ns if last else OLD_NS)
+        holder = self._all[name] = StorageNode(directory, number, last.now_ns if last else OLD_NS)
         holder.open()
         # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
@@ -214,7 +214,7 @@ class Holders:
         )
         return holder
 
-    async def restart(self, name: str, directory: Path | None = None) -> Holder:
+    async def restart(self, name: str, directory: Path | None = None) -> StorageNode:
         """Stop a node cleanly and restart it, optionally on another directory."""
         last = self[name]
         assert await last.tier.stop()
@@ -242,7 +242,7 @@ class Holders:
 
 
 class _Links:
-    def __init__(self, holders: Holders, name: str) -> None:
+    def __init__(self, holders: StorageCluster, name: str) -> None:
         self._holders, self._name = holders, name
 
     async def call(self, node_id: str, channel: Channel, body: bytes, timeout_s: float) -> bytes:
@@ -266,11 +266,11 @@ def logs(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 async def holders(
     logs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Holders]:
+) -> AsyncIterator[StorageCluster]:
     """A cluster in which a window takes several transactions and retries have no delay."""
     monkeypatch.setattr("sprawl.log.pruning.state.SHED_STEP_BYTES", 30_000)
     monkeypatch.setattr("sprawl.log.pruning.remote_fetch.BORROW_AGAIN_S", 0)
     monkeypatch.setattr("sprawl.cluster.history_placement.BORROW_AGAIN_S", 0)
-    made = Holders(logs, tmp_path)
+    made = StorageCluster(logs, tmp_path)
     yield made
     await made.stop()

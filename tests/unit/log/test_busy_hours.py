@@ -37,8 +37,8 @@ class Line:
 
     async def work(self, minute: int) -> None:
         (oldest, *_) = self._house.tier.windows.all
-        is_let_go = oldest.end_lsn <= self._house.engine.tail_lsn()
-        if self._is_asked and is_let_go and minute >= self._free_at:
+        is_evicted = oldest.end_lsn <= self._house.engine.tail_lsn()
+        if self._is_asked and is_evicted and minute >= self._free_at:
             await self._house.tier.maintenance.hand_over(oldest)
             self._free_at = minute + (oldest.end_lsn - oldest.first_lsn) / _LINE_BYTES
         self._is_asked = False

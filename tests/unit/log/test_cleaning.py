@@ -168,7 +168,7 @@ class House:
             at = page.end
         return [message for message in found if message[0] >= held["low_offset"]]
 
-    async def require_sound(self) -> None:
+    async def assert_intact(self) -> None:
         """Assert that neither the recovery scan nor the scrubber finds corruption."""
         for window in self.tier.windows.all:
             found = await self.tier.pool.run(
@@ -202,7 +202,7 @@ def directory(tmp_path: Path) -> Path:
     return directory
 
 
-async def _lived_in(directory: Path) -> House:
+async def _populated(directory: Path) -> House:
     """Create a log with a few live messages among many that exceed their retention."""
     house = House(directory, 1)
     house.open()
@@ -220,7 +220,7 @@ async def _lived_in(directory: Path) -> House:
 
 
 async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path) -> None:
-    house = await _lived_in(directory)
+    house = await _populated(directory)
     topics = ("busy", "even", "quiet-0", "quiet-1", "quiet-2")
     used = house.tier.store.used_bytes()
     assert await house.tier.compact(60)
@@ -234,7 +234,7 @@ async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path
         "quiet-1": 2,
         "quiet-2": 2,
     }
-    await house.require_sound()
+    await house.assert_intact()
     cleaned = house.tier.maintenance.cleaned_windows
     assert cleaned >= 3
     # Cleaned windows are not cleaned again.
@@ -272,7 +272,7 @@ async def test_bit_flip_in_a_final_cleaned_marker_does_not_move_the_log_end(
 async def test_a_crash_after_any_transaction_loses_nothing(
     directory: Path, steps: list[Path]
 ) -> None:
-    house = await _lived_in(directory)
+    house = await _populated(directory)
     topics = ("busy", "even", "quiet-0", "quiet-1", "quiet-2")
     assert await house.tier.compact(60)
     expected = await house.messages(*topics)
@@ -285,12 +285,12 @@ async def test_a_crash_after_any_transaction_loses_nothing(
         again.open()
         assert await again.messages(*topics) == expected
         assert {topic: again.held(topic) for topic in topics} == held
-        await again.require_sound()
+        await again.assert_intact()
         # Cleaning resumes after the crash.
         assert await again.tier.compact(60)
         assert again.tier.store.used_bytes() < used * 1.1
         assert await again.messages(*topics) == expected
-        await again.require_sound()
+        await again.assert_intact()
         # Offsets are not reused.
         await again.publish("busy", 1)
         await again.tier.let_go()
@@ -335,7 +335,7 @@ async def test_cleaning_resets_the_deletion_scan(
 async def test_cleaning_on_a_full_disk_does_not_block_commits(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house = await _lived_in(directory)
+    house = await _populated(directory)
     expected = await house.messages("quiet-0", "even")
 
     def refuse(*_: object) -> None:
@@ -451,7 +451,7 @@ async def test_uploaded_window_is_deleted_after_an_index_rebuild(
 async def test_scrubber_discards_a_scan_that_overlapped_an_aborted_cleaning(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house = await _lived_in(directory)
+    house = await _populated(directory)
 
     def refuse(*_: object) -> None:
         raise DiskFull("no room left")

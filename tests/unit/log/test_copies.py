@@ -96,9 +96,9 @@ async def copied(
     """Copy a log, calling ``between`` before each response."""
     copy = LogCopy(directory, start, house.tier._clock, is_strict=is_strict)
 
-    async def ask(question: bytes) -> bytes:
+    async def ask(request: bytes) -> bytes:
         await between()
-        return await snapshot_rpc.handle_request(house.tier.snapshots, who, question)
+        return await snapshot_rpc.handle_request(house.tier.snapshots, who, request)
 
     try:
         await snapshot_rpc.download(copy, ask, in_place)
@@ -162,7 +162,7 @@ def test_copy_matches_the_source_and_continues_replicating(
         assert await twin.messages(*topics) == await house.messages(*topics)
         records = [load_subscriptions(one.tier.store) for one in (twin, house)]
         assert records[0] == records[1]
-        await twin.require_sound()
+        await twin.assert_intact()
         await house.tier.stop()
         await twin.tier.stop()
 
@@ -257,17 +257,17 @@ def test_transfer_fails_if_the_receiver_misses_deleted_windows(tmp_path: Path) -
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
-        lending, keeping = house.tier.snapshots, house.tier.maintenance
+        sender, maintenance = house.tier.snapshots, house.tier.maintenance
         for is_told in (True, False):
-            await lending.begin("b")
-            await lending.seal("b", lambda: False)
-            await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
+            await sender.begin("b")
+            await sender.seal("b", lambda: False)
+            await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
             if is_told:
-                assert await lending.entries("b", "state", b"")
-                await lending.end("b")
+                assert await sender.entries("b", "state", b"")
+                await sender.end("b")
             else:
                 with pytest.raises(Unavailable, match="cleaned or truncated"):
-                    await lending.end("b")
+                    await sender.end("b")
         await house.tier.stop()
 
     asyncio.run(live())
@@ -281,20 +281,20 @@ def test_copy_start_is_frozen_at_the_final_state_pass(
 
     async def live() -> None:
         house = await with_windows(tmp_path, 4)
-        lending, keeping = house.tier.snapshots, house.tier.maintenance
-        await lending.begin("b")
-        await lending.seal("b", lambda: False)
-        await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
+        sender, maintenance = house.tier.snapshots, house.tier.maintenance
+        await sender.begin("b")
+        await sender.seal("b", lambda: False)
+        await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
         (cut,) = house.tier.store.entries("state", b"cu", 1)
         told, after = dict[bytes, bytes](), b""
-        while found := await lending.entries("b", "state", after):
+        while found := await sender.entries("b", "state", after):
             if not told:
-                await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
+                await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
             told.update(found)
             after = found[-1][0]
         assert (cut[0], told[b"cut"]) == (b"cut", cut[1])
         assert house.tier.store.entries("state", b"cu", 1) != [cut]
-        await lending.end("b")
+        await sender.end("b")
         await house.tier.stop()
 
     asyncio.run(live())
@@ -305,15 +305,15 @@ def test_topic_purged_during_a_transfer_is_not_resurrected(tmp_path: Path) -> No
 
     async def live() -> None:
         house = await with_windows(tmp_path, 3)
-        lending, keeping = house.tier.snapshots, house.tier.maintenance
-        await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
+        sender, maintenance = house.tier.snapshots, house.tier.maintenance
+        await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
         (name,) = house.tier.store.state_names(TOPIC_STATE)
-        await lending.begin("b")
-        await lending.seal("b", lambda: False)
-        await keeping.put_states({}, [name])
-        await keeping._drop(house.tier.windows.all[0], house.engine.discard_value)
+        await sender.begin("b")
+        await sender.seal("b", lambda: False)
+        await maintenance.put_states({}, [name])
+        await maintenance._drop(house.tier.windows.all[0], house.engine.discard_value)
         with pytest.raises(Unavailable, match="cleaned or truncated"):
-            await lending.entries("b", "state", b"")
+            await sender.entries("b", "state", b"")
         await house.tier.stop()
 
     asyncio.run(live())
@@ -360,10 +360,10 @@ def test_abandoned_copy_leaves_no_files(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("question", [b"", b"\x91\x05", b"\x93\x02\xa3abc\xc4\x00"])
-def test_malformed_request_breaks_the_link(question: bytes) -> None:
+@pytest.mark.parametrize("body", [b"", b"\x91\x05", b"\x93\x02\xa3abc\xc4\x00"])
+def test_malformed_request_breaks_the_link(body: bytes) -> None:
     with pytest.raises(LinkBroken):
-        asyncio.run(snapshot_rpc.handle_request(None, "b", question))  # type: ignore[arg-type]
+        asyncio.run(snapshot_rpc.handle_request(None, "b", body))  # type: ignore[arg-type]
 
 
 def test_corrupt_replica_stays_empty_until_a_snapshot_arrives(tmp_path: Path) -> None:

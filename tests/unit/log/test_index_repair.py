@@ -11,10 +11,10 @@ from sprawl.log import index_repair
 from sprawl.log.store import counter
 from tests.unit.log.test_cleaning import SECOND, House
 
-Harm = Callable[[bytes], bytes | None]
+Corruptor = Callable[[bytes], bytes | None]
 """Corrupts an index value, or returns None to delete it."""
 
-HARMS: dict[str, Harm] = {
+CORRUPTORS: dict[str, Corruptor] = {
     "flipped": lambda value: value[:-1] + bytes([value[-1] ^ 1]),
     "cut": lambda value: value[:-1],
     "missing": lambda _: None,
@@ -22,7 +22,7 @@ HARMS: dict[str, Harm] = {
 SECTIONS = range(6)
 HOUR = 3_600 * SECOND
 
-harmed = pytest.mark.parametrize("harm", HARMS.values(), ids=HARMS)
+each_corruption = pytest.mark.parametrize("corrupt", CORRUPTORS.values(), ids=CORRUPTORS)
 in_section = pytest.mark.parametrize("section", SECTIONS)
 
 
@@ -45,10 +45,10 @@ def first_value(house: House, section: int) -> tuple[bytes, bytes]:
     return next(house.tier.store.index_iter(window.first_lsn.to_bytes(8, "big") + bytes([section])))
 
 
-async def harm_running(house: House, section: int, harm: Harm) -> None:
+async def corrupt_running(house: House, section: int, corrupt: Corruptor) -> None:
     """Corrupt the oldest window's index while the tier is running."""
     key, value = first_value(house, section)
-    left = harm(value)
+    left = corrupt(value)
     done = asyncio.Event()
     house.tier.committer.submit(
         [] if left is None else [(key, left)], done.set, deletes=[key] if left is None else ()
@@ -56,10 +56,10 @@ async def harm_running(house: House, section: int, harm: Harm) -> None:
     await done.wait()
 
 
-@harmed
+@each_corruption
 @in_section
 async def test_obsolete_window_is_deleted_after_its_index_is_rebuilt(
-    directory: Path, section: int, harm: Harm
+    directory: Path, section: int, corrupt: Corruptor
 ) -> None:
     house = House(directory, 1)
     house.open()
@@ -68,7 +68,7 @@ async def test_obsolete_window_is_deleted_after_its_index_is_rebuilt(
         await house.publish("short", 20)
         await house.tier.let_go()
     oldest = house.tier.windows.all[0]
-    await harm_running(house, section, harm)
+    await corrupt_running(house, section, corrupt)
     house.now_ns += HOUR
     house.engine.sweep(house.now_ns)
     await house.tier.maintain()
@@ -79,10 +79,10 @@ async def test_obsolete_window_is_deleted_after_its_index_is_rebuilt(
     assert await house.tier.stop()
 
 
-@harmed
+@each_corruption
 @in_section
 async def test_batches_hidden_by_a_corrupt_index_are_not_removed(
-    directory: Path, section: int, harm: Harm
+    directory: Path, section: int, corrupt: Corruptor
 ) -> None:
     house = House(directory, 1)
     house.open()
@@ -91,7 +91,7 @@ async def test_batches_hidden_by_a_corrupt_index_are_not_removed(
     await house.publish("short", 200)
     await house.tier.let_go()
     before = await house.messages("kept")
-    await harm_running(house, section, harm)
+    await corrupt_running(house, section, corrupt)
     house.now_ns += HOUR
     house.engine.sweep(house.now_ns)
     for _ in range(3):
@@ -101,8 +101,8 @@ async def test_batches_hidden_by_a_corrupt_index_are_not_removed(
     assert await house.tier.stop()
 
 
-@pytest.mark.parametrize("harm", ["flipped", "cut"])
-async def test_replication_read_rebuilds_a_corrupt_index(directory: Path, harm: str) -> None:
+@pytest.mark.parametrize("corrupt", ["flipped", "cut"])
+async def test_replication_read_rebuilds_a_corrupt_index(directory: Path, corrupt: str) -> None:
     house = House(directory, 1)
     house.open()
     await house.publish("t", 5)
@@ -111,7 +111,7 @@ async def test_replication_read_rebuilds_a_corrupt_index(directory: Path, harm: 
     want = (slot_of("t", 0), 0, 6, 1 << 20)
     before = await house.tier.lookups.read_stream(*want)
     assert before is not None
-    await harm_running(house, 2, HARMS[harm])
+    await corrupt_running(house, 2, CORRUPTORS[corrupt])
     assert await house.tier.lookups.read_stream(*want) == before
     assert house.tier.scrubber.rebuilt_count == 1
     assert await house.tier.stop()
@@ -125,7 +125,7 @@ async def test_manifests_are_applied_after_an_older_index_is_rebuilt(
     await house.tier.replica.become_replica()
     await house.publish("t", 5)
     await house.tier.let_go()
-    await harm_running(house, 2, HARMS["flipped"])
+    await corrupt_running(house, 2, CORRUPTORS["flipped"])
     slot = slot_of("t", 0)
     # The leader reports that the config record and four messages are uploaded.
     cover = [(slot.to_bytes(2, "big"), counter(4))]

@@ -65,14 +65,14 @@ async def test_eviction_is_incremental(tmp_path: Path) -> None:
             house.engine.publish_json("t", b'{"payload":"m","ttl_s":%d}' % ttl_s, house.now_ns)
         house.engine.end_tick(house.now_ns)
     await house.publish("t", 1)
-    letting_go = asyncio.create_task(house.tier.let_go())
+    evicting = asyncio.create_task(house.tier.let_go())
     left = [6_001]
-    while not letting_go.done():
+    while not evicting.done():
         await asyncio.sleep(0)
         tiers = house.held("t")["tiers"]
         assert sum(tier["records"] for tier in tiers.values()) == 6_001
         left.append(tiers["memory"]["records"])
-    await letting_go
+    await evicting
     assert left[-1] == 0
     # Other tasks run between steps.
     assert max(before - after for before, after in pairwise(left)) < 1_000

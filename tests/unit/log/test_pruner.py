@@ -23,34 +23,34 @@ from tests.unit.log.holders import (
     COUNT,
     KEPT,
     NAMES,
-    SHED,
+    PRUNED,
     TOPICS,
-    Holder,
-    Holders,
-    keepers,
+    StorageCluster,
+    StorageNode,
+    retaining_nodes,
     state_of,
 )
 from tests.unit.log.test_cleaning import NOW, SECOND
 from tests.unit.log.test_copies import copied, nothing
 
-SHED_SLOTS = slots_of(slot_of(topic, 0) for topic in SHED)
+PRUNED_SLOTS = slots_of(slot_of(topic, 0) for topic in PRUNED)
 
 
-def shed_of(holder: Holder) -> list[Pruned]:
+def pruned_ranges(holder: StorageNode) -> list[Pruned]:
     """Return the pruned ranges of a node's log."""
     return [part for part in holder.tier.store.iter_log(0) if isinstance(part, Pruned)]
 
 
-def require_counted(holder: Holder) -> None:
+def require_counted(holder: StorageNode) -> None:
     """Assert that the pruning state, in memory and on disk, accounts for all missing data."""
     stored = holder.stored()
     missing = slots_of(b.slot for b in holder.batches() if (b.topic_id, b.base) not in stored)
-    size = sum(part.end_lsn - part.lsn for part in shed_of(holder))
+    size = sum(part.end_lsn - part.lsn for part in pruned_ranges(holder))
     for lacks in (holder.tier.pruned, PrunedWindows(holder.tier.store)):
         assert (missing & ~lacks.slots, lacks.shed_bytes) == (0, size)
 
 
-def crashes_of(holder: Holder, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
+def crashes_of(holder: StorageNode, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     """Collect a copy of the directory after each transaction, to simulate crashes."""
     made: list[Path] = []
 
@@ -69,7 +69,7 @@ def crashes_of(holder: Holder, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     return made
 
 
-def keep_newest(holder: Holder, but: tuple[str, ...]) -> None:
+def keep_newest(holder: StorageNode, but: tuple[str, ...]) -> None:
     """Set retention to one message for all topics except those in ``but``."""
     for topic in TOPICS:
         if topic not in but:
@@ -82,7 +82,7 @@ def keep_newest(holder: Holder, but: tuple[str, ...]) -> None:
 
 
 async def test_pruning_leaves_three_copies_and_backfill_restores_the_same_bytes(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     before = {name: holders[name].log() for name in NAMES}
     used = holders["a"].tier.store.used_bytes()
@@ -94,19 +94,19 @@ async def test_pruning_leaves_three_copies_and_backfill_restores_the_same_bytes(
         assert holders[name].tier.store.state_get(FORMAT_STATE) == counter(FORMAT)
         assert not await holders[name].tier.is_replayable()
         assert await holders[name].reads_all()
-        await holders[name].require_sound()
+        await holders[name].assert_intact()
 
     holders.agree("abc")
-    assert holders["a"].tier.figures().lacking_slots == len(SHED)
+    assert holders["a"].tier.figures().lacking_slots == len(PRUNED)
     await holders.settle()
     for name in "abc":
         assert holders[name].log() == before[name]
         assert list(holders[name].tier.store.state_iter(b"shed:")) == []
         assert holders[name].tier.figures().lacking_slots == 0
-        await holders[name].require_sound()
+        await holders[name].assert_intact()
 
 
-async def test_pruning_survives_a_restart(holders: Holders) -> None:
+async def test_pruning_survives_a_restart(holders: StorageCluster) -> None:
     await holders.settle()
     stored = holders["a"].stored()
     a = await holders.restart("a")
@@ -116,15 +116,15 @@ async def test_pruning_survives_a_restart(holders: Holders) -> None:
     assert not a.tier.windows.has_pruning_run
     assert a.stored() == stored
     require_counted(a)
-    await a.publish(SHED[0], 1)
+    await a.publish(PRUNED[0], 1)
     await a.tier.let_go()
-    assert await a.read(SHED[0]) == ([*range(COUNT + 1)], [])
-    await a.require_sound()
+    assert await a.read(PRUNED[0]) == ([*range(COUNT + 1)], [])
+    await a.assert_intact()
 
 
 @pytest.mark.parametrize("is_refill", [False, True])
 async def test_crash_at_any_transaction_allows_both_pruning_and_backfill(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch, is_refill: bool
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch, is_refill: bool
 ) -> None:
     before = holders["a"].log()
     if is_refill:
@@ -136,7 +136,7 @@ async def test_crash_at_any_transaction_allows_both_pruning_and_backfill(
     for number, directory in enumerate(crashes[:]):
         a = await holders.restart("a", directory)
         require_counted(a)
-        await a.require_sound()
+        await a.assert_intact()
         if number % 2:
             holders.agree(NAMES)
             await a.round()
@@ -147,7 +147,7 @@ async def test_crash_at_any_transaction_allows_both_pruning_and_backfill(
 
 
 async def test_pruning_is_retried_after_a_full_disk(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise DiskFull("no room")
@@ -156,7 +156,7 @@ async def test_pruning_is_retried_after_a_full_disk(
     with monkeypatch.context() as patch:
         patch.setattr(LogStore, "rewrite", refuse)
         await a.round()
-    assert shed_of(a) == []
+    assert pruned_ranges(a) == []
     require_counted(a)
     await a.round()
     assert len(a.stored()) == COUNT * len(KEPT)
@@ -167,9 +167,9 @@ async def test_pruning_is_retried_after_a_full_disk(
 
 @pytest.mark.parametrize("why", ["silent", "unsound", "other table", "has shed", "behind"])
 async def test_pruning_needs_three_confirmations_under_the_same_slot_table(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch, why: str
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
-    a, doubted = holders["a"], keepers(SHED[0])[-1]
+    a, doubted = holders["a"], retaining_nodes(PRUNED[0])[-1]
     other = holders[doubted]
     if why == "silent":
         holders.silent.add(doubted)
@@ -178,19 +178,21 @@ async def test_pruning_needs_three_confirmations_under_the_same_slot_table(
     elif why == "other table":
         holders.agree(NAMES, told=doubted)
     elif why == "has shed":
-        monkeypatch.setattr(other.tier, "pruned", type("PrunedWindows", (), {"slots": SHED_SLOTS}))
+        monkeypatch.setattr(
+            other.tier, "pruned", type("PrunedWindows", (), {"slots": PRUNED_SLOTS})
+        )
     else:
         # The peer has the topic's config record but only part of the first window.
         monkeypatch.setattr(other, "kept_ends", lambda: dict.fromkeys(range(4_096), COUNT // 3))
     await a.round()
-    gone = [topic for topic in SHED if doubted not in keepers(topic)]
+    gone = [topic for topic in PRUNED if doubted not in retaining_nodes(topic)]
     assert gone
     assert a.shed_slots == slots_of(slot_of(topic, 0) for topic in gone)
     assert len(a.stored()) == COUNT * (len(TOPICS) - len(gone))
 
 
 async def test_confirmations_for_an_outdated_slot_table_are_ignored(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     async def change(_asker: str, _asked: str) -> None:
         holders.agree("abc", told="a")
@@ -204,7 +206,9 @@ async def test_confirmations_for_an_outdated_slot_table_are_ignored(
 @pytest.mark.parametrize(
     ("names", "level"), [("abc", 7), ("bcde", 7), (NAMES, FEATURE_HOLDERS)], ids=str
 )
-async def test_ineligible_nodes_do_not_prune(holders: Holders, names: str, level: int) -> None:
+async def test_ineligible_nodes_do_not_prune(
+    holders: StorageCluster, names: str, level: int
+) -> None:
     for name in NAMES:
         holders[name].state = state_of(name, names, 2, level)
     await holders["a"].round()
@@ -212,7 +216,7 @@ async def test_ineligible_nodes_do_not_prune(holders: Holders, names: str, level
 
 
 async def test_recent_data_is_pruned_only_when_space_is_low(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
     a.now_ns = NOW + 600 * SECOND
@@ -220,10 +224,10 @@ async def test_recent_data_is_pruned_only_when_space_is_low(
     assert not a.tier.pruned
     monkeypatch.setattr(LogMaintenance, "state", "warning")
     await a.round()
-    assert a.shed_slots == SHED_SLOTS
+    assert a.shed_slots == PRUNED_SLOTS
 
 
-async def test_window_without_indexed_ttls_is_not_pruned(holders: Holders) -> None:
+async def test_window_without_indexed_ttls_is_not_pruned(holders: StorageCluster) -> None:
     """Retention would otherwise apply the topic's TTL to a message that has its own."""
     a = holders["a"]
     old, *later = a.tier.windows.all
@@ -233,18 +237,18 @@ async def test_window_without_indexed_ttls_is_not_pruned(holders: Holders) -> No
 
 
 async def test_nearly_full_disk_is_not_backfilled(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
     await a.round()
     holders.agree("abc")
     monkeypatch.setattr(LogMaintenance, "state", "refusing")
     await a.round()
-    assert (a.tier.figures().lacking_slots, len(a.stored())) == (len(SHED), COUNT * len(KEPT))
+    assert (a.tier.figures().lacking_slots, len(a.stored())) == (len(PRUNED), COUNT * len(KEPT))
 
 
 async def test_cancelled_round_stops_even_if_a_backfill_is_due(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await holders.settle()
     # With four nodes ``a`` must backfill, and after the restart it first tries to prune.
@@ -269,7 +273,7 @@ async def test_cancelled_round_stops_even_if_a_backfill_is_due(
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 async def test_three_copies_remain_under_delayed_membership_changes(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch, seed: int
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Rounds run concurrently, and tables or reachability may change between any two requests.
 
@@ -317,15 +321,15 @@ async def test_three_copies_remain_under_delayed_membership_changes(
 
 
 async def test_backfill_waits_for_an_unreachable_peer(
-    holders: Holders, caplog: pytest.LogCaptureFixture
+    holders: StorageCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     await holders.settle()
-    a, (*gone, last) = holders["a"], keepers(SHED[0])
+    a, (*gone, last) = holders["a"], retaining_nodes(PRUNED[0])
     left = "".join(name for name in NAMES if name not in gone)
     holders.agree(left, members=left)
     holders.silent = {last}
     await a.round()
-    assert a.tier.pruner.lacking >> slot_of(SHED[0], 0) & 1
+    assert a.tier.pruner.lacking >> slot_of(PRUNED[0], 0) & 1
     assert f"node {last} may have it" in caplog.text
     assert a.tier.corruption.count == 0
     holders.silent = set()
@@ -333,13 +337,13 @@ async def test_backfill_waits_for_an_unreachable_peer(
     assert len(a.stored()) == COUNT * len(TOPICS)
 
 
-async def test_lost_batches_are_reported_and_do_not_block_backfill(holders: Holders) -> None:
+async def test_lost_batches_are_reported_and_do_not_block_backfill(holders: StorageCluster) -> None:
     await holders.settle()
     a = holders["a"]
-    left = "".join(name for name in NAMES if name not in keepers(SHED[0]))
+    left = "".join(name for name in NAMES if name not in retaining_nodes(PRUNED[0]))
     holders.agree(left, members=left)
     await a.round()
-    lost = [topic for topic in SHED if keepers(topic) == keepers(SHED[0])]
+    lost = [topic for topic in PRUNED if retaining_nodes(topic) == retaining_nodes(PRUNED[0])]
     assert (a.tier.pruner.lacking, a.tier.corruption.count) == (0, COUNT * len(lost))
     # A snapshot from another node could not repair this.
     assert a.tier.corruption.own_count == 0
@@ -347,11 +351,11 @@ async def test_lost_batches_are_reported_and_do_not_block_backfill(holders: Hold
 
 
 async def test_slots_are_backfilled_for_an_upload_and_pruned_again(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     a = holders["a"]
     await a.round()
-    first_lsn, slots = a.tier.windows.all[0].first_lsn, [slot_of(SHED[0], 0)]
+    first_lsn, slots = a.tier.windows.all[0].first_lsn, [slot_of(PRUNED[0], 0)]
     holders.silent = set(NAMES)
     with pytest.raises(Unavailable, match="may have it"):
         async with a.tiering.unpruned(first_lsn, slots):
@@ -367,18 +371,20 @@ async def test_slots_are_backfilled_for_an_upload_and_pruned_again(
 # --- Corruption ---
 
 
-def overwrite(holder: Holder, database: Any, key: bytes, value: bytes, byte: int) -> None:
+def overwrite(holder: StorageNode, database: Any, key: bytes, value: bytes, byte: int) -> None:
     flipped = bytearray(value)
     flipped[byte] ^= 0x10
     holder.tier.store.put_entries(database, [(key, bytes(flipped))])
 
 
-def thin_piece(holder: Holder) -> tuple[bytes, bytes]:
+def thin_piece(holder: StorageNode) -> tuple[bytes, bytes]:
     pieces = holder.tier.store.iter_pieces(holder.tier.windows.all[1].first_lsn)
     return next((key, value) for key, value in pieces if value[0] == 3 and len(value) > 2_000)
 
 
-async def test_corruption_in_a_sparse_fragment_affects_only_one_batch(holders: Holders) -> None:
+async def test_corruption_in_a_sparse_fragment_affects_only_one_batch(
+    holders: StorageCluster,
+) -> None:
     a = holders["a"]
     await a.round()
     overwrite(a, "log", *thin_piece(a), -100)
@@ -390,7 +396,7 @@ async def test_corruption_in_a_sparse_fragment_affects_only_one_batch(holders: H
 
 
 async def test_corrupt_run_table_is_not_mistaken_for_pruning(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     a = holders["a"]
     await a.round()
@@ -406,7 +412,7 @@ async def test_corrupt_run_table_is_not_mistaken_for_pruning(
 
 
 async def test_index_of_a_pruned_window_is_not_rebuilt(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     a = holders["a"]
     await a.round()
@@ -416,26 +422,26 @@ async def test_index_of_a_pruned_window_is_not_rebuilt(
     assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.own_count) == (0, 1)
     # A gap would make readers skip data that other nodes still have.
     with pytest.raises(Unavailable):
-        await a.read(SHED[0])
+        await a.read(PRUNED[0])
     crashed = shutil.copytree(a.directory, a.directory.with_name("crashed"))
     with pytest.raises(LogDamaged, match="no index for the pruned batches"):
-        Holder(crashed, 3).open()
+        StorageNode(crashed, 3).open()
 
 
 async def test_index_is_rebuilt_if_slots_are_marked_but_no_bytes_are_pruned(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
     monkeypatch.setattr("sprawl.log.pruning.pruner.plan_step", lambda *_: None)
     await a.round()
-    assert a.shed_slots == SHED_SLOTS
+    assert a.shed_slots == PRUNED_SLOTS
     overwrite(a, "index", *next(a.tier.store.index_iter(bytes(8) + b"\1")), -1)
     await a.tier.scrubber.round(1e12)
     assert (a.tier.scrubber.rebuilt_count, a.tier.corruption.count) == (1, 0)
 
 
 async def test_pruning_during_a_scrub_is_not_reported_as_corruption(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a = holders["a"]
     monkeypatch.setattr("sprawl.log.store.LOG_STRETCH_BYTES", 1)
@@ -449,7 +455,7 @@ async def test_pruning_during_a_scrub_is_not_reported_as_corruption(
         return found
 
     monkeypatch.setattr(a.tier.scrubber, "_run", between)
-    await a.require_sound()
+    await a.assert_intact()
     assert a.tier.pruned
 
 
@@ -457,7 +463,7 @@ async def test_pruning_during_a_scrub_is_not_reported_as_corruption(
 
 
 async def test_retention_deletes_pruned_windows_without_contacting_peers(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     a = holders["a"]
     await a.round()
@@ -469,10 +475,10 @@ async def test_retention_deletes_pruned_windows_without_contacting_peers(
     await a.round()
     assert len(list(a.tier.store.state_iter(b"shed:"))) == 1
     first = COUNT - COUNT // 3
-    assert await a.read(SHED[0]) == ([*range(first, COUNT)], [])
+    assert await a.read(PRUNED[0]) == ([*range(first, COUNT)], [])
 
 
-async def test_indexed_expiry_matches_entry_expiry(holders: Holders) -> None:
+async def test_indexed_expiry_matches_entry_expiry(holders: StorageCluster) -> None:
     a = holders["a"]
     for topic_ttl_s in (0, 60, 10, 600):
         a.engine.topic_put("short", {"ttl_s": topic_ttl_s})
@@ -493,13 +499,13 @@ async def test_indexed_expiry_matches_entry_expiry(holders: Holders) -> None:
 
 
 async def test_pruned_window_is_deleted_when_its_last_message_expires(
-    tmp_path: Path, holders: Holders
+    tmp_path: Path, holders: StorageCluster
 ) -> None:
     (tmp_path / "new").mkdir()
     assert await holders["a"].tier.stop()
     a = holders.start("a", tmp_path / "new", 1)
     for ttl_s in (5_000, 9_000):
-        a.engine.publish_json(SHED[0], b'{"payload":"x","ttl_s":%d}' % ttl_s, a.now_ns)
+        a.engine.publish_json(PRUNED[0], b'{"payload":"x","ttl_s":%d}' % ttl_s, a.now_ns)
         a.engine.end_tick(a.now_ns)
     a.tier.committer.wake()
     await a.tier.let_go()
@@ -514,9 +520,9 @@ async def test_pruned_window_is_deleted_when_its_last_message_expires(
 
 
 async def test_pruning_and_cleaning_combine_across_crashes(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a, quiet = holders["a"], (SHED[0], KEPT[0])
+    a, quiet = holders["a"], (PRUNED[0], KEPT[0])
     await a.round()
     keep_newest(a, but=quiet)
     await a.tier.let_go()
@@ -529,35 +535,35 @@ async def test_pruning_and_cleaning_combine_across_crashes(
         assert await a.tier.compact(60)
         await a.round()
         assert all(window.cleaned_bytes for window in a.tier.windows.all[:2])
-        assert not {(one.topic_id, one.base) for one in a.batches(SHED_SLOTS)} & a.stored().keys()
+        assert not {(one.topic_id, one.base) for one in a.batches(PRUNED_SLOTS)} & a.stored().keys()
         require_counted(a)
-        await a.require_sound()
+        await a.assert_intact()
         assert await a.reads_all(quiet)
 
 
 async def test_cleaning_waits_until_live_batches_can_be_fetched(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     a = holders["a"]
     await a.round()
-    keep_newest(a, but=SHED[:1])
+    keep_newest(a, but=PRUNED[:1])
     holders.silent = set(NAMES)
     assert await a.tier.compact(60)
     assert (a.tier.maintenance.cleaned_windows, a.tier.maintenance.dropped_windows) == (0, 0)
     holders.silent = set()
     assert await a.tier.compact(60)
     assert a.tier.maintenance.cleaned_windows == 2
-    assert await a.reads_all(SHED[:1])
+    assert await a.reads_all(PRUNED[:1])
 
 
 async def test_cleaning_succeeds_when_backfill_advances_the_start_offset(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     await holders.settle()
-    a, quiet = holders["a"], (SHED[0], KEPT[0])
+    a, quiet = holders["a"], (PRUNED[0], KEPT[0])
     keep_newest(a, but=quiet)
-    for name in keepers(SHED[0]):
-        await holders[name].give_up(SHED[0], COUNT - 1)
+    for name in retaining_nodes(PRUNED[0]):
+        await holders[name].give_up(PRUNED[0], COUNT - 1)
     assert await a.tier.compact(60)
     assert a.tier.maintenance.cleaned_windows == 2
     assert await a.reads_all(KEPT[:1])
@@ -567,7 +573,7 @@ async def test_cleaning_succeeds_when_backfill_advances_the_start_offset(
 
 
 async def test_quarantined_log_is_kept_if_its_replacement_is_pruned(
-    holders: Holders, tmp_path: Path
+    holders: StorageCluster, tmp_path: Path
 ) -> None:
     await holders.settle()
     folder = tmp_path / "copy"
@@ -575,16 +581,16 @@ async def test_quarantined_log_is_kept_if_its_replacement_is_pruned(
     (folder / "log.damaged/data.mdb").write_bytes(b"the last copy")
     await copied(holders["a"], folder, nothing, start=2)
     install_copy(folder)
-    await holders.restart(keepers(SHED[0])[0], folder)
+    await holders.restart(retaining_nodes(PRUNED[0])[0], folder)
     assert [file.read_bytes() for file in folder.glob("log.damaged.*/*")] == [b"the last copy"]
 
 
 async def test_pruned_snapshot_is_rebalanced_and_its_source_stays_unchanged(
-    holders: Holders, tmp_path: Path
+    holders: StorageCluster, tmp_path: Path
 ) -> None:
     await holders.settle()
     a, stored = holders["a"], holders["a"].stored()
-    name, folder = keepers(SHED[0])[0], tmp_path / "copy"
+    name, folder = retaining_nodes(PRUNED[0])[0], tmp_path / "copy"
     folder.mkdir()
     own = holders[name].stored()
     await copied(a, folder, nothing, start=2, is_strict=True)
@@ -594,7 +600,7 @@ async def test_pruned_snapshot_is_rebalanced_and_its_source_stays_unchanged(
     require_counted(twin)
     await twin.round()
     assert twin.stored() == own
-    await twin.require_sound()
+    await twin.assert_intact()
 
     holders.agree("abc")
 

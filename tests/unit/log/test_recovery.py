@@ -14,7 +14,13 @@ from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
 from sprawl.log import block as block_module
 from sprawl.log.store import PIECE_HEAD_BYTES
 from tests.unit.log.test_cleaning import House
-from tests.unit.log.test_index_repair import Harm, first_value, harm_running, harmed, in_section
+from tests.unit.log.test_index_repair import (
+    Corruptor,
+    corrupt_running,
+    each_corruption,
+    first_value,
+    in_section,
+)
 
 TOPICS = ("all", "new-0", "new-1", "new-2")
 LOST_OFFSETS = 1 << 24
@@ -42,7 +48,7 @@ def overwrite(
                     txn.put(key, value, db=opened)
 
 
-async def lived_in(directory: Path) -> House:
+async def populated(directory: Path) -> House:
     """Create three windows, each with a new topic that has a TTL."""
     house = House(directory, 1)
     house.open()
@@ -66,18 +72,18 @@ def rebuilt(caplog: pytest.LogCaptureFixture) -> Iterator[str]:
     return (line for line in caplog.messages if "is being rebuilt from the log" in line)
 
 
-@harmed
+@each_corruption
 @in_section
 async def test_recovery_rebuilds_a_corrupt_index(
-    directory: Path, section: int, harm: Harm, caplog: pytest.LogCaptureFixture
+    directory: Path, section: int, corrupt: Corruptor, caplog: pytest.LogCaptureFixture
 ) -> None:
-    house = await lived_in(directory)
+    house = await populated(directory)
     windows = list(map(astuple, house.tier.windows.all))
     index = dict(house.tier.store.index_iter())
     before = await house.messages(*TOPICS)
     key, value = first_value(house, section)
     assert await house.tier.stop()
-    overwrite(directory, b"index", [(key, harm(value))])
+    overwrite(directory, b"index", [(key, corrupt(value))])
     for lines in (1, 0):
         caplog.clear()
         house = await started(house)
@@ -85,7 +91,7 @@ async def test_recovery_rebuilds_a_corrupt_index(
         assert list(map(astuple, house.tier.windows.all)) == windows
         assert dict(house.tier.store.index_iter()) == index
         assert await house.messages(*TOPICS) == before
-        await house.require_sound()
+        await house.assert_intact()
         assert await house.tier.stop()
 
 
@@ -96,7 +102,7 @@ async def test_recovery_rebuilds_a_corrupt_index(
 async def test_adjacent_windows_without_headers_are_merged(
     directory: Path, lost: Sequence[int], left: int, *, is_whole_block: bool
 ) -> None:
-    house = await lived_in(directory)
+    house = await populated(directory)
     before = await house.messages(*TOPICS)
     begins = [house.tier.windows.all[number].first_lsn.to_bytes(8, "big") for number in lost]
     gone = [
@@ -111,7 +117,7 @@ async def test_adjacent_windows_without_headers_are_merged(
     assert len(house.tier.windows.all) == left
     assert house.tier.windows.all[-1].end_lsn == end_lsn
     assert await house.messages(*TOPICS) == before
-    await house.require_sound()
+    await house.assert_intact()
     await house.publish("all", 1)
     assert house.held("all")["high_offset"] == before["all"][-1][0] + 2
     assert await house.tier.stop()
@@ -134,12 +140,12 @@ async def damage_newest(house: House, topic: str) -> House:
 async def test_offsets_of_unindexed_corrupt_batches_are_not_reused(
     directory: Path, *, is_running: bool
 ) -> None:
-    house = await damage_newest(await lived_in(directory), "new-0")
+    house = await damage_newest(await populated(directory), "new-0")
     # While the batch is indexed, the end offset of its partition is known.
     assert house.held("new-0")["high_offset"] == 5
     key, _ = first_value(house, 1)
     if is_running:
-        await harm_running(house, 1, lambda _: None)
+        await corrupt_running(house, 1, lambda _: None)
         await house.tier.scrubber.round(1e12)
         assert house.tier.scrubber.rebuilt_count == 1
     assert await house.tier.stop()
@@ -157,12 +163,12 @@ def flip_length(value: bytes) -> bytes:
     return value[:5] + bytes([value[5] ^ 2]) + value[6:]
 
 
-@pytest.mark.parametrize("harm", [flip_length, lambda _: None], ids=["length", "gone"])
+@pytest.mark.parametrize("corrupt", [flip_length, lambda _: None], ids=["length", "gone"])
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean", "killed"])
 async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
-    directory: Path, harm: Harm, *, is_clean: bool, caplog: pytest.LogCaptureFixture
+    directory: Path, corrupt: Corruptor, *, is_clean: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    house = await lived_in(directory)
+    house = await populated(directory)
     before = await house.messages(*TOPICS)
     # The first message is too large for the journal and goes to the store. The second is journaled.
     await house.publish("new-0", 1, JOURNAL_RECORD_BYTES_MAX)
@@ -176,7 +182,7 @@ async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
         left = directory.with_name("killed")
         shutil.copytree(directory, left)
         assert await house.tier.stop()
-    overwrite(left, b"log", [(key, harm(value))])
+    overwrite(left, b"log", [(key, corrupt(value))])
     after = House(left, 2, now_ns=house.now_ns)
     after.open()
     assert "damaged log: positions" in caplog.text
@@ -193,7 +199,7 @@ async def test_corrupt_last_fragment_is_isolated_and_the_rest_is_served(
 async def test_unrepairable_index_fails_startup_without_changes(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    house = await lived_in(directory)
+    house = await populated(directory)
     before = await house.messages(*TOPICS)
     header = first_value(house, 0)[0]
     assert await house.tier.stop()

@@ -12,33 +12,41 @@ from sprawl.log.catalogue import ColdRange
 from sprawl.log.pruning.state import plan_step
 from sprawl.log.reads import ColdWant
 from sprawl.model import Absence
-from tests.unit.log.holders import COUNT, KEPT, NAMES, SHED, Holder, Holders, keepers
+from tests.unit.log.holders import (
+    COUNT,
+    KEPT,
+    NAMES,
+    PRUNED,
+    StorageCluster,
+    StorageNode,
+    retaining_nodes,
+)
 from tests.unit.log.test_copies import feed
 
-TOPIC = SHED[0]
+TOPIC = PRUNED[0]
 SLOT = slot_of(TOPIC, 0)
-THREE = keepers(TOPIC)
+THREE = retaining_nodes(TOPIC)
 # The topic's config record comes first.
 END = COUNT + 1
 
 
 @pytest.fixture
-async def a(holders: Holders) -> Holder:
+async def a(holders: StorageCluster) -> StorageNode:
     """One node of a fully pruned five-node cluster."""
     await holders.settle()
     return holders["a"]
 
 
 @pytest.fixture
-async def follower(tmp_path: Path) -> AsyncIterator[Holder]:
+async def follower(tmp_path: Path) -> AsyncIterator[StorageNode]:
     (tmp_path / "follower").mkdir()
-    house = Holder(tmp_path / "follower", 1)
+    house = StorageNode(tmp_path / "follower", 1)
     house.open()
     yield house
     await house.tier.stop()
 
 
-def without_three(holders: Holders, *, are_members: bool) -> None:
+def without_three(holders: StorageCluster, *, are_members: bool) -> None:
     left = "".join(name for name in NAMES if name not in THREE)
     holders.agree(left, members=NAMES if are_members else left)
 
@@ -46,7 +54,9 @@ def without_three(holders: Holders, *, are_members: bool) -> None:
 # --- Reads ---
 
 
-async def test_page_needs_one_request_and_no_local_write(holders: Holders, a: Holder) -> None:
+async def test_page_needs_one_request_and_no_local_write(
+    holders: StorageCluster, a: StorageNode
+) -> None:
     asked_count, stored = holders.asked_count, a.stored()
     assert await a.reads_all(KEPT)
     assert holders.asked_count == asked_count
@@ -56,19 +66,23 @@ async def test_page_needs_one_request_and_no_local_write(holders: Holders, a: Ho
 
 
 @pytest.mark.parametrize("last", THREE)
-async def test_any_retaining_node_can_serve_a_read(holders: Holders, a: Holder, last: str) -> None:
+async def test_any_retaining_node_can_serve_a_read(
+    holders: StorageCluster, a: StorageNode, last: str
+) -> None:
     holders.silent = set(NAMES) - {last}
     assert await a.reads_all([TOPIC])
 
 
-async def test_former_storage_node_still_serves_its_data(holders: Holders, a: Holder) -> None:
+async def test_former_storage_node_still_serves_its_data(
+    holders: StorageCluster, a: StorageNode
+) -> None:
     without_three(holders, are_members=True)
     assert await a.reads_all([TOPIC])
 
 
 @pytest.mark.parametrize("are_holders", [True, False])
 async def test_unreachable_peer_causes_an_error_not_a_gap(
-    holders: Holders, a: Holder, caplog: pytest.LogCaptureFixture, are_holders: bool
+    holders: StorageCluster, a: StorageNode, caplog: pytest.LogCaptureFixture, are_holders: bool
 ) -> None:
     if not are_holders:
         without_three(holders, are_members=True)
@@ -81,14 +95,16 @@ async def test_unreachable_peer_causes_an_error_not_a_gap(
     assert await a.reads_all([TOPIC])
 
 
-async def test_unknown_membership_causes_an_error_not_a_gap(a: Holder) -> None:
+async def test_unknown_membership_causes_an_error_not_a_gap(a: StorageNode) -> None:
     a.tier.remote_fetcher.lenders = None
     with pytest.raises(Unavailable):
         await a.read(TOPIC)
     assert await a.reads_all(KEPT)
 
 
-async def test_data_that_no_member_has_is_reported_as_corrupt(holders: Holders, a: Holder) -> None:
+async def test_data_that_no_member_has_is_reported_as_corrupt(
+    holders: StorageCluster, a: StorageNode
+) -> None:
     without_three(holders, are_members=False)
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
     assert [(one.first, one.end) for one in a.tier.corruption.listed] == [
@@ -96,7 +112,9 @@ async def test_data_that_no_member_has_is_reported_as_corrupt(holders: Holders, 
     ]
 
 
-async def test_page_ends_before_the_first_unavailable_batch(holders: Holders, a: Holder) -> None:
+async def test_page_ends_before_the_first_unavailable_batch(
+    holders: StorageCluster, a: StorageNode
+) -> None:
     async with a.tiering.unpruned(0, [SLOT]):
         holders.silent = set(NAMES)
         page = await a.tier.reader.page((a.batches(1 << SLOT)[0].topic_id, 0, 0, 0, COUNT, 0))
@@ -106,7 +124,7 @@ async def test_page_ends_before_the_first_unavailable_batch(holders: Holders, a:
 
 @pytest.mark.parametrize("fault", ["flipped", "another", "short"])
 async def test_invalid_batch_is_fetched_from_another_peer(
-    holders: Holders, a: Holder, monkeypatch: pytest.MonkeyPatch, fault: str
+    holders: StorageCluster, a: StorageNode, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     def muddle(name: str) -> None:
         lend = holders[name].tier.remote_fetcher.lend
@@ -128,7 +146,7 @@ async def test_invalid_batch_is_fetched_from_another_peer(
     assert await a.read(TOPIC) == ([], [(0, COUNT, "damaged")])
 
 
-async def test_peer_serves_unsealed_batches(holders: Holders) -> None:
+async def test_peer_serves_unsealed_batches(holders: StorageCluster) -> None:
     c = holders["c"]
     await c.publish(TOPIC, 2)
     topic_id = c.batches(1 << SLOT)[0].topic_id
@@ -141,7 +159,7 @@ async def test_peer_serves_unsealed_batches(holders: Holders) -> None:
 
 
 async def test_oversized_request_is_rejected(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     c = holders["c"]
     first, *_ = c.batches(1 << SLOT)
@@ -155,7 +173,7 @@ async def test_oversized_request_is_rejected(
 
 
 async def test_start_offset_follows_retaining_nodes_and_readers_see_the_gap(
-    holders: Holders, a: Holder
+    holders: StorageCluster, a: StorageNode
 ) -> None:
     for name, end in zip(THREE, (5, 7, 9), strict=True):
         await holders[name].give_up(TOPIC, end)
@@ -166,7 +184,7 @@ async def test_start_offset_follows_retaining_nodes_and_readers_see_the_gap(
 
 
 async def test_start_offset_waits_for_an_unreachable_retaining_node(
-    holders: Holders, a: Holder
+    holders: StorageCluster, a: StorageNode
 ) -> None:
     await holders[THREE[0]].give_up(TOPIC, 5)
     holders.silent = set(THREE[1:])
@@ -177,7 +195,7 @@ async def test_start_offset_waits_for_an_unreachable_retaining_node(
 
 
 async def test_start_offset_does_not_wait_for_other_unreachable_members(
-    holders: Holders, a: Holder
+    holders: StorageCluster, a: StorageNode
 ) -> None:
     for name in THREE:
         await holders[name].give_up(TOPIC, 5)
@@ -186,7 +204,7 @@ async def test_start_offset_does_not_wait_for_other_unreachable_members(
 
 
 async def test_start_offset_ignores_nodes_that_do_not_retain_the_slot(
-    holders: Holders, a: Holder
+    holders: StorageCluster, a: StorageNode
 ) -> None:
     (other,) = set(NAMES) - {"a", *THREE}
     await holders[other].tier.remote_fetcher._discard(holders[other].batches(1 << SLOT))
@@ -197,7 +215,7 @@ async def test_start_offset_ignores_nodes_that_do_not_retain_the_slot(
 # --- Cloud tier ---
 
 
-def in_cloud(holder: Holder) -> ColdRange:
+def in_cloud(holder: StorageNode) -> ColdRange:
     """Make a node believe that all of ``TOPIC`` is in the cloud."""
     cold, topic_id = (
         ColdRange("key", b"", 0, COUNT - 1, COUNT, 1, 0, 0),
@@ -208,7 +226,7 @@ def in_cloud(holder: Holder) -> ColdRange:
 
 
 async def test_cloud_only_data_is_read_from_the_cloud_and_not_backfilled(
-    holders: Holders, a: Holder
+    holders: StorageCluster, a: StorageNode
 ) -> None:
     for name in THREE:
         there = holders[name]
@@ -241,7 +259,9 @@ async def test_cloud_only_data_is_read_from_the_cloud_and_not_backfilled(
 # --- Followers ---
 
 
-async def test_follower_catches_up_from_a_pruned_leader(holders: Holders, follower: Holder) -> None:
+async def test_follower_catches_up_from_a_pruned_leader(
+    holders: StorageCluster, follower: StorageNode
+) -> None:
     a = holders["a"]
     before = a.stored()
     await holders.settle()
@@ -255,7 +275,7 @@ async def test_follower_catches_up_from_a_pruned_leader(holders: Holders, follow
 
 
 async def test_replication_read_distinguishes_unreachable_from_gone(
-    holders: Holders, a: Holder
+    holders: StorageCluster, a: StorageNode
 ) -> None:
     holders.silent = set(THREE)
     # The read stops at the first pruned entry.
@@ -267,7 +287,7 @@ async def test_replication_read_distinguishes_unreachable_from_gone(
 
 
 async def test_peer_distinguishes_deleted_unreceived_and_unsealed_entries(
-    holders: Holders,
+    holders: StorageCluster,
 ) -> None:
     """Otherwise a lagging follower that retains the slot would be sent a needless snapshot."""
     c = holders["c"]
@@ -283,7 +303,7 @@ async def test_peer_distinguishes_deleted_unreceived_and_unsealed_entries(
 
 
 async def test_entry_pruned_during_a_replication_read_is_still_returned(
-    holders: Holders, monkeypatch: pytest.MonkeyPatch
+    holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tier = holders["a"].tier
     whole, read = await tier.lookups.read_stream(SLOT, 1, END, 1 << 20), tier.store.read_ranges

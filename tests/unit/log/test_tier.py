@@ -65,11 +65,11 @@ async def test_sealing_leaves_no_reference_cycle(
     try:
         before = builds()
         await house.publish("a", 1)
-        letting_go = asyncio.create_task(house.tier.let_go())
+        evicting = asyncio.create_task(house.tier.let_go())
         while not begun.is_set():
             await asyncio.sleep(0)
         goes_on.set()
-        await letting_go
+        await evicting
         assert builds() <= before
     finally:
         gc.enable()

@@ -6,14 +6,14 @@ import pytest
 
 from sprawl.errors import StartError
 from sprawl.log.starts import Starts
-from sprawl.log.volatile import begin_volatile, find_volatile, has_volatile, note_volatile
+from sprawl.log.volatile import begin_volatile, find_volatile, has_volatile, record_volatile_start
 
 
 def test_log_survives_a_process_restart(tmp_path: Path) -> None:
     first = find_volatile(tmp_path, 5, was_clean=True, had_company=False)
     assert (first.starts, first.is_lost) == (Starts(5, 0, was_clean=True), False)
     (first.path / "log").mkdir()
-    note_volatile(first.path, 5)
+    record_volatile_start(first.path, 5)
     again = find_volatile(tmp_path, 6, was_clean=True, had_company=True)
     assert (again.starts, again.is_lost) == (Starts(6, 5, was_clean=True), False)
     # Start 6 ended before it opened the log.

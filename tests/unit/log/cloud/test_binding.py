@@ -164,7 +164,7 @@ async def test_waiting_replica_binds_to_a_claim_that_matches_its_bucket(replica:
 async def test_rebootstrapped_node_takes_over_its_bound_bucket(replica: Replica) -> None:
     await replica.cloud.binding.bind(CLAIM)
     await replica.cloud.session.begin_takeover()
-    assert replica.cloud.catalogue.heir()[0] == HISTORY
+    assert replica.cloud.catalogue.pending_takeover()[0] == HISTORY
     assert replica.cloud.catalogue.cluster_id() == CLUSTER
 
 
