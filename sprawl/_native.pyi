@@ -1325,115 +1325,115 @@ class Reader:
 _Dead: TypeAlias = tuple[int, int, int, int, bool]
 
 @final
-class Standing:
-    """How a subscription stands in one partition; times are ns since the epoch."""
+class PartitionStats:
+    """Backlog and lag of a subscription in one partition. Times are in Unix nanoseconds."""
 
     topic: str
     topic_id: int
     partition: int
     floor: int
-    """Everything below is settled."""
+    """All messages below this offset are settled."""
 
     end: int
-    """Offset after the last message that readers see."""
+    """Offset after the last visible message."""
 
     behind: int
-    """Messages from the floor on, settled or not."""
+    """Number of messages at or above the floor, settled or not."""
 
     backlog: int
-    """Messages that are not settled."""
+    """Number of unsettled messages."""
 
     in_flight: int
-    """Messages that consumers have."""
+    """Number of messages leased to consumers."""
 
     is_counted: bool
-    """False: of those that wait for their key some may be missing in ``backlog``."""
+    """Whether ``backlog`` includes all messages blocked by key order."""
 
     waiting: int
-    """Messages to be given again, now or later."""
+    """Number of messages awaiting redelivery."""
 
     held: int
-    """Messages that wait for their key."""
+    """Number of messages blocked by an earlier message with the same key."""
 
     dead: int
-    """Messages to be stored elsewhere."""
+    """Number of messages waiting to be dead-lettered."""
 
     bytes: int
-    """Bytes of the backlog, if all messages were of one size."""
+    """Backlog size, estimated from the mean message size."""
 
     oldest_ns: int | None
-    """When the oldest message that is not settled was appended; None: there is none."""
+    """Append time of the oldest unsettled message, or None."""
 
     is_dated: bool
-    """False: a colder tier has it, and it is not older than that."""
+    """Whether ``oldest_ns`` is exact. Outside the memory tier it can be a lower bound."""
 
     until_ns: int | None
-    """When that message's time is over; None: no time bounds it."""
+    """When TTL or age-based retention removes that message; None if never."""
 
 @final
 class AckSeal:
-    """Signs ack ids for all subscriptions of a node, and knows them again."""
+    """Signs and verifies ack ids for all subscriptions on a node."""
 
     def __new__(cls, keys: Sequence[tuple[int, bytes]]) -> AckSeal:
-        """Keys as (number, 16 bytes), one at least; the last one signs."""
+        """Take at least one key as (number, 16 bytes). The last one signs."""
 
     def use(self, keys: Sequence[tuple[int, bytes]]) -> None:
-        """Goes on with these; ids of other keys are ``stale`` from now on."""
+        """Replace the keys. Ack ids signed with other keys become ``stale``."""
 
 @final
 class SlotSet:
-    """Some slots, which many subscriptions share."""
+    """An immutable set of slots that many subscriptions can share."""
 
     def __new__(cls, bits: bytes) -> Self:
-        """512 bytes, a bit for each slot, little-endian."""
+        """Create the set from a 512-byte little-endian bitset."""
 
 @final
 class Subscription:
-    """Durable interest in topics: gives each record until it is settled. Times are ns since the epoch."""
+    """Delivers each record of its topics until it is settled. Times are in Unix nanoseconds."""
 
     awaited: list[str]
-    """Names and patterns of its topics."""
+    """The subscribed topic names and patterns."""
 
     slots: list[int]
-    """Those of the partitions that it serves, ascending."""
+    """Slots of the partitions served here, in ascending order."""
 
-    has_elsewhere: bool
+    has_remote: bool
     """Whether other nodes serve some of its partitions."""
 
-    slots_elsewhere: bytes
-    """The slots of these, a bit each, little-endian."""
+    remote_slots: bytes
+    """Slots of the remote partitions, as a little-endian bitset."""
 
     dropped: int
-    """Records that were not settled when newer ones took their place."""
+    """Number of unsettled records displaced by newer ones."""
 
     blocked: int
-    """How often a pull stopped at the bound of a partition that had more, since this was made or taken up."""
+    """Times a pull stopped at a partition's in-flight limit since this object was created."""
 
     due_ns: int
-    """The earliest time at which ``expire`` may have something to do."""
+    """When ``expire`` should next run."""
 
     handles: list[int]
     has_page: bool
-    """Whether it keeps a page that was read from disk."""
+    """Whether a page read from disk is cached."""
 
     in_flight_count: int
-    """Records that consumers have."""
+    """Number of records leased to consumers."""
 
     dead_count: int
-    """Records given up since this was made."""
+    """Total number of dead-lettered records."""
 
     partitions_count: int
     lost: int
-    """Open records that retention or damage took."""
+    """Number of unsettled records lost to retention or corruption."""
 
     messages: int
-    """Messages of the last pull."""
+    """Number of messages returned by the last pull."""
 
     more: bool
-    """Whether a bound ended the last pull."""
+    """Whether the last pull stopped at a limit."""
 
     want: _Want | None
-    """What it needs from disk before the next pull can go on."""
+    """The disk read that the next pull needs, if any."""
 
     def __new__(
         cls,
@@ -1453,44 +1453,44 @@ class Subscription:
         headers: Sequence[tuple[str, str]],
         revision: int = 0,
     ) -> Subscription:
-        """A subscription that begins with the first record of every topic that matches.
+        """Create a subscription positioned at the first record of every matching topic.
 
-        ``slot``: where its records lie; None: with the home, as earlier versions have them.
-        ``revision``: above 0 it is served in parts, has no partition before ``serve``, and writes to the slot of each.
-        ``consumers_settle``: else the node does, and the ends of leases are not written for a later leader.
-        ``dead_letter``: the topic of its dead letters, which only a name matches, no pattern.
-        ``ack_seal``: what signs its ack ids.
-        ``attempts_max`` 0: no bound. ``drops_oldest``: at ``in_flight_max`` a new record takes the place of the
-        oldest that is open.
+        - ``slot``: where its records are stored; None for the legacy layout in slot 0.
+        - ``revision``: if nonzero, it is a shard. It has no partitions until ``serve``, and writes
+          progress to each partition's slot.
+        - ``consumers_settle``: whether to persist leases for the next leader.
+        - ``dead_letter``: the dead-letter topic, which wildcards never match.
+        - ``attempts_max``: 0 means unlimited.
+        - ``drops_oldest``: at ``in_flight_max``, a new record displaces the oldest open one.
         """
 
     def take_gaps(self) -> list[tuple[int, int, int, int, str]]:
-        """Where records lay that are gone and of which nobody was told.
+        """Take the unreported gaps as (topic id, partition, start, exclusive end, reason).
 
-        Topic id, partition, first offset, offset after the last, and why: ``dropped``, ``retention``, ``damaged`` or ``lost_tail``.
+        The reason is ``dropped``, ``retention``, ``damaged`` or ``lost_tail``.
         """
 
     def seek(self, start: str, now_ns: int) -> None:
-        """Goes on from ``start`` (as ``from`` of a read) in all partitions, or in those of a cursor.
+        """Move all partitions, or those in a cursor, to a read's ``from`` position.
 
-        What is open there is settled, and ack ids from before are stale. Raises SprawlError (``invalid_parameter``,
-        ``invalid_cursor``, ``offset_out_of_range``); nothing was changed then.
+        Outstanding ack ids become stale. Raises SprawlError (``invalid_parameter``,
+        ``invalid_cursor``, ``offset_out_of_range``) without changing anything.
         """
 
     def hold(self) -> None:
-        """From now on retention takes nothing that is not settled here; said once, after all was restored.
+        """Stop retention from deleting unsettled records. Call once, after restoring progress.
 
-        Until ``raise_held`` it takes nothing at all of these partitions.
+        The hold covers whole partitions until ``advance_hold``.
         """
 
-    def raise_held(self) -> bool:
-        """Lets retention have what is settled and was written and synced, a bounded part; True when more is to follow."""
+    def advance_hold(self) -> bool:
+        """Raise the retention hold towards durable progress. Returns True if work remains."""
 
-    def let_go(self) -> None:
-        """Retention waits for this subscription no more."""
+    def release_hold(self) -> None:
+        """Remove the retention hold, if any."""
 
     def seek_in(self, offsets: Sequence[tuple[str, int, int]]) -> None:
-        """As ``seek``, in some partitions: topic, partition, and the offset to go on from.
+        """Move each listed (topic, partition) to an offset.
 
         Raises SprawlError (``invalid_member``, ``offset_out_of_range``).
         """
@@ -1498,35 +1498,35 @@ class Subscription:
     def serve(
         self, slots: SlotSet, states: Sequence[tuple[tuple[int, int], bytes, bytes | None]]
     ) -> None:
-        """Serves the partitions of these slots from now on, and no others; what was not written of others is lost.
+        """Restrict a shard to the partitions in ``slots``, dropping unwritten state of others.
 
-        Those that are new go on from ``states``: (topic id, partition), progress, and leases where they stay with their consumers.
-        Raises ValueError for one that it cannot read, and without a revision.
+        New partitions resume from ``states``: (topic id, partition), progress, and leases if they
+        remain valid. Raises ValueError for invalid progress or an unsharded subscription.
         """
 
     def serves(self, place: tuple[int, int]) -> bool:
-        """Whether it serves a partition."""
+        """Return True if the (topic id, partition) is served here."""
 
-    def kept(self) -> list[tuple[int, tuple[int, int], bytes, bytes]]:
-        """Slot, (topic id, partition), progress and leases of each partition that it serves."""
+    def snapshot(self) -> list[tuple[int, tuple[int, int], bytes, bytes]]:
+        """Return the slot, (topic id, partition), progress and leases of each local partition."""
 
     def write_starts(self, revision: int, besides: Subscription | None, now_ns: int) -> None:
-        """Appends to the slot of its name where the parts of a revision begin in the partitions that ``besides`` has not."""
+        """Append start positions to the owner's slot for partitions that ``besides`` lacks."""
 
-    def take_news_elsewhere(self) -> bytes:
-        """Those of ``slots_elsewhere`` that show more, or became such, since the last call."""
+    def take_remote_updates(self) -> bytes:
+        """Return a bitset of slots that became remote or gained records since the last call."""
 
     def slots_of(self, ack_ids: Sequence[str]) -> list[int | None]:
-        """For each id that ``judge`` calls ``elsewhere`` the slot of its partition; None where that is not known."""
+        """Return the slot of each ack id's partition, or None unless it is known and remote."""
 
-    def shares(self) -> list[tuple[int, int, int]]:
-        """Each consumer that has messages, how many, and their bytes."""
+    def in_flight_by_consumer(self) -> list[tuple[int, int, int]]:
+        """Return (consumer, messages, bytes) for each consumer with messages in flight."""
 
-    def sought(self) -> list[tuple[int, tuple[tuple[int, int], int, int]]]:
-        """Slot and position of each partition that a seek has moved since it was written: which, next offset, from what time."""
+    def seek_positions(self) -> list[tuple[int, tuple[tuple[int, int], int, int]]]:
+        """Return the slot and (partition, next offset, start time) of each unwritten seek."""
 
-    def go_to(self, positions: Sequence[tuple[tuple[int, int], int, int]]) -> None:
-        """Seeks to these in the partitions that it serves."""
+    def seek_to(self, positions: Sequence[tuple[tuple[int, int], int, int]]) -> None:
+        """Apply positions from ``seek_positions`` to the local partitions."""
 
     @property
     def fenced_topics(self) -> list[int]:
@@ -1553,43 +1553,43 @@ class Subscription:
         """When the last lease ends; 0 if there is none. Visits every partition."""
 
     def take_freed(self) -> bool:
-        """Whether verdicts since the last call let others be given something."""
+        """Return True if acknowledgements since the last call may have unblocked records."""
 
     def reads(self, topic: str, partition: int) -> bool:
-        """Whether it has a partition, wherever that is served."""
+        """Return True if the subscription includes the partition, on any node."""
 
     def cursor(self, topic: str, partition: int) -> int | None:
-        """Below it everything is settled in a partition; None for one that it does not have."""
+        """Return a partition's first unsettled offset, or None if it is not served here."""
 
     def states(self) -> list[tuple[int, int, bytes]]:
-        """Topic id, partition and progress of all its partitions, as ``restore`` takes them."""
+        """Return (topic id, partition, progress) for every partition, as input for ``restore``."""
 
     def restore(self, topic_id: int, partition: int, state: bytes) -> None:
-        """Takes up what ``write_progress`` wrote, also of a partition that is not known here yet.
+        """Restore a partition's persisted progress, even if its topic is not known here yet.
 
-        Nothing for one that is none of its own. Raises ValueError for bytes that are no progress.
+        Unsubscribed partitions are ignored. Raises ValueError for invalid progress.
         """
 
     def inherit(self, topic_id: int, partition: int, state: bytes, leases: bytes) -> None:
-        """The same where what was in flight stays so; ``leases`` is what was written beside it, or empty."""
+        """Like ``restore``, but keep leases valid. ``leases`` is the lease record, or empty."""
 
     def follow(self, topic_id: int, partition: int, state: bytes) -> None:
-        """As ``restore`` for one that holds retention, which goes on up to there; the state is committed."""
+        """Apply a partition's committed progress and move the retention hold to it."""
 
-    def write_anew(self) -> None:
-        """The next ``write_progress`` writes all of it, also what was written before."""
+    def mark_all_dirty(self) -> None:
+        """Make the next ``write_progress`` write every partition."""
 
     def is_ahead(self, topic_id: int, partition: int, offset: int) -> bool:
-        """Whether the log here does not show this offset yet: another node leads its slot."""
+        """Return True if the offset is not yet visible in this node's replica."""
 
     def adopt(self, topics: list[int]) -> list[int]:
-        """Takes new topics in that match, from their first record on; the handles of their partitions."""
+        """Add matching new topics from their first record, and return their partition handles."""
 
     def feed(self, page: Page) -> None:
-        """Takes the page that was read for ``want``."""
+        """Supply the page that was read for ``want``."""
 
-    def rest(self) -> None:
-        """Lets go of the page that was read; the next pull asks for it again."""
+    def release_page(self) -> None:
+        """Drop the cached page. The next pull requests it again if needed."""
 
     def pull(
         self,
@@ -1600,61 +1600,64 @@ class Subscription:
         consumer: int,
         now_ns: int,
     ) -> bytes | None:
-        """Messages that are the caller's for ``lease_ns``; None when nothing can be given now.
+        """Lease messages for ``lease_ns`` and return them encoded, or None if there are none.
 
-        Forms: ``json`` (elements of an array), ``ndjson``, ``sse``, ``ws-json``.
+        ``form`` is ``json`` (array elements), ``ndjson``, ``sse`` or ``ws-json``.
         """
 
     def credit(self, consumer: int, messages_max: int, bytes_max: int) -> tuple[int, int]:
-        """Messages and bytes that a consumer may be given, who is to have no more than these unsettled."""
+        """Return the messages and bytes that a consumer may still receive under these limits."""
 
     def ack_all(self, consumer: int) -> None:
-        """Settles all that a consumer has."""
+        """Acknowledge every record leased to a consumer."""
 
-    def judge(self, verb: str, ack_ids: Sequence[str], ns: int | None, now_ns: int) -> list[str]:
-        """Does what a consumer says: per id ``ok``, or why it has no effect (``stale``, ``forged``, ``foreign``).
+    def acknowledge(
+        self, verb: str, ack_ids: Sequence[str], ns: int | None, now_ns: int
+    ) -> list[str]:
+        """Apply ``ack``, ``nack``, ``defer``, ``extend`` or ``term`` to each ack id.
 
-        ``ack``; ``nack``, with the time to wait or None for the schedule; ``defer``, a nack with the time to wait whose
-        attempt does not count; ``extend`` with the new lease; ``term``.
+        ``ns`` is the new lease or the redelivery delay; for ``nack``, None uses the retry schedule.
+        Each result is ``ok``, ``stale``, ``forged``, ``foreign`` or ``elsewhere``.
         """
 
     def ack(self, body: bytes, now_ns: int) -> tuple[bytes, bool, bool] | None:
-        """Settles what the body of an ack names.
+        """Apply an ack request body, or return None unless it is a plain list of ack ids.
 
-        The body of its answer, whether anything was settled, and whether others may have something now.
-
-        None for a body that is not just a list of ack ids: then nothing was.
+        Returns the response body, whether anything was settled, and whether records were unblocked.
         """
 
     def expire(self, now_ns: int) -> bool:
-        """Ends leases and waits that are over; whether there is something to give."""
+        """Expire overdue leases and retry delays. Returns True if records became deliverable."""
 
     def take_stalled(self) -> list[int]:
-        """Consumers whose leases ``expire`` ended just now in partitions that were full, once for each."""
+        """Take the consumer id of each lease that the last ``expire`` ended in a full partition."""
 
     def dead(self, count_max: int) -> list[_Dead]:
-        """Records that are to be stored elsewhere."""
+        """Return up to ``count_max`` records that are waiting to be dead-lettered."""
 
-    def bury(self, topic_id: int, partition: int, offset: int) -> None:
-        """A dead record is stored elsewhere now, or cannot be read any more; nothing for one that is not dead."""
+    def settle_dead(self, topic_id: int, partition: int, offset: int) -> None:
+        """Settle a record that was dead-lettered or is unreadable. Ignored unless it is dead."""
 
-    has_early: bool
-    """Whether it knows of progress in topics that are not known here yet."""
+    has_pending_progress: bool
+    """Whether restored progress is waiting for topics that are not known here yet."""
 
-    def forget_early(self) -> None:
-        """Those topics are gone for good: ``write_progress`` says so."""
+    def drop_pending_progress(self) -> None:
+        """Discard progress for unknown topics. ``write_progress`` writes the tombstones."""
 
     def forget(self, now_ns: int) -> None:
-        """Appends that what ``write_progress`` wrote is to be forgotten; nothing without a disk tier."""
+        """Append tombstones for all persisted progress. Does nothing without a disk tier."""
 
-    def standings(self, first: int, count: int) -> list[Standing]:
-        """How it stands in ``count`` of its partitions from the ``first`` on; nothing of deleted topics."""
+    def partition_stats(self, first: int, count: int) -> list[PartitionStats]:
+        """Return stats for ``count`` partitions from index ``first``, skipping deleted topics."""
 
     def backlog(self, first: int, count: int) -> int:
-        """Messages that are not settled in as many partitions."""
+        """Return the number of unsettled messages in ``count`` partitions from index ``first``."""
 
     def take_counts(self) -> list[int]:
-        """Since the last call: messages given, acknowledged, given back, whose lease ended, given up, lost, dropped; pulls that the bound stopped."""
+        """Return the counter increments since the last call.
+
+        The order is delivered, acked, nacked, expired, dead, lost, dropped, blocked pulls.
+        """
 
 @final
 class Page:
@@ -1692,9 +1695,10 @@ _Cover: TypeAlias = tuple[int, int, int, int]
 _PartitionRange: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int]
 
 def write_progress(subscriptions: Sequence[Subscription], all: bool, now_ns: int) -> None:
-    """Appends the changed progress of subscriptions to ``$sys.subscriptions``; nothing without a disk tier.
+    """Append changed progress to ``$sys.subscriptions``. Does nothing without a disk tier.
 
-    Unless ``all``, only of partitions in which something was settled. They are of one engine.
+    Unless ``all`` is set, only partitions with newly settled records are written. All subscriptions
+    must share an engine.
     """
 
 def build_segments(

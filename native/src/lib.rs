@@ -47,7 +47,7 @@ mod _native {
     #[pymodule_export]
     use super::slice::{join_views, Slice};
     #[pymodule_export]
-    use super::subscription::{write_progress, AckSeal, SlotSet, Standing, Subscription};
+    use super::subscription::{write_progress, AckSeal, PartitionStats, SlotSet, Subscription};
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {

@@ -1,4 +1,4 @@
-//! Subscriptions: a batch of messages, or of what consumers say of them, a call.
+//! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
 use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::reader::{want_tuple, Page, WantTuple};
@@ -10,7 +10,7 @@ use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
 use sprawl_core::delivery::acks::ack_ids;
 use sprawl_core::delivery::progress::{Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
-    self as core, Ask, Counts, Given, Ineffective, Kept, KeyReport, Place, Unsaved, Verdict,
+    self as core, AckAction, AckError, Counts, KeyReport, Place, PullRequest, Pulled, RecordKind, Unsaved,
 };
 use sprawl_core::disk::SlotBits;
 use sprawl_core::edge::encode::Form;
@@ -26,18 +26,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 struct State {
     subscription: core::Subscription,
-    given: Given,
-    /// What [`Subscription::take_counts`] gave.
-    told: Counts,
+    delivered: Pulled,
+    /// Counter values at the last [`Subscription::take_counts`].
+    reported: Counts,
 }
 
-/// Signs ack ids, and knows them again.
+/// Signs and verifies ack ids.
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct AckSeal {
     keys: Mutex<AckKeys>,
 }
 
-/// Number and bytes of a key.
+/// Key number and key material.
 type PyAckKey = (u8, [u8; ACK_KEY_LEN]);
 
 fn ack_keys(keys: &[PyAckKey]) -> PyResult<AckKeys> {
@@ -71,17 +71,17 @@ impl AckSeal {
 pub struct Subscription {
     engine: Py<Engine>,
     id: u64,
-    /// Where its records lie; `None`: with the home, as earlier versions have them.
+    /// Slot that stores the records; `None` for the legacy layout, unprefixed in slot 0.
     slot: Option<u16>,
-    /// Above 0 it is served in parts, and the records of each partition lie in the slot of that.
+    /// Nonzero if sharded. Each partition's progress is then stored in that partition's slot.
     revision: u32,
-    /// Whether consumers say themselves what became of a message; else this node does, and no lease outlives it.
+    /// Whether consumers acknowledge explicitly. Otherwise leases do not survive a leader change.
     consumers_settle: bool,
     seal: Py<AckSeal>,
     inner: Mutex<State>,
 }
 
-/// Some slots, which many subscriptions share.
+/// An immutable set of slots that many subscriptions can share.
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct SlotSet {
     bits: Arc<SlotBits>,
@@ -96,7 +96,7 @@ impl SlotSet {
     }
 }
 
-/// A bit for each slot, little-endian, without zeros at the end.
+/// Encodes slots as a little-endian bitset without trailing zero bytes.
 fn slot_bits(py: Python<'_>, slots: impl IntoIterator<Item = u16>) -> Bound<'_, PyBytes> {
     let mut bits = Vec::new();
     for slot in slots {
@@ -108,17 +108,17 @@ fn slot_bits(py: Python<'_>, slots: impl IntoIterator<Item = u16>) -> Bound<'_, 
 }
 
 /// Slot, partition, progress and leases.
-type PyKept<'py> = (u16, Place, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
+type PySnapshot<'py> = (u16, Place, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
-/// Topic id, partition, offset, attempts, whether a consumer gave it up.
+/// Topic id, partition, offset, attempts, and whether a consumer terminated the record.
 type PyDead = (u64, u16, u64, u16, bool);
 
 /// The fields of a [`KeyReport`].
 type PyKeyReport = (u64, Vec<u16>, i64, Vec<(i64, u64)>);
 
-/// How a subscription stands in one partition.
+/// Backlog and lag of a subscription in one partition.
 #[pyclass(frozen, get_all, module = "sprawl._native")]
-pub struct Standing {
+pub struct PartitionStats {
     topic: String,
     topic_id: u64,
     partition: u16,
@@ -138,7 +138,7 @@ pub struct Standing {
 }
 
 impl Subscription {
-    /// The record of `$sys.subscriptions` in a slot that says something of a partition under a revision.
+    /// Builds the `$sys.subscriptions` key and value for a partition's progress or leases.
     fn record(
         &self,
         slot: Option<u16>,
@@ -146,9 +146,9 @@ impl Subscription {
         (kept, topic_id, partition, state): Unsaved,
     ) -> Record {
         let (kind, state) = match kept {
-            Kept::Progress if revision == 0 => (PROGRESS, state),
-            Kept::Progress => (PART, state.map(|state| [&revision.to_le_bytes()[..], &state].concat())),
-            Kept::Leases => (LEASES, state),
+            RecordKind::Progress if revision == 0 => (PROGRESS, state),
+            RecordKind::Progress => (PART, state.map(|state| [&revision.to_le_bytes()[..], &state].concat())),
+            RecordKind::Leases => (LEASES, state),
         };
         let (topic_id, partition) = (topic_id.to_be_bytes(), partition.to_be_bytes());
         let head = slot.map(key_in_slot);
@@ -160,21 +160,22 @@ impl Subscription {
         self.slot.unwrap_or(HOME_SLOT)
     }
 
-    /// Whether another node may have it next.
+    /// Returns `true` if another node could take the subscription over.
     fn is_shared(&self, log: &Log) -> bool {
         self.slot.is_some() && log.has_replicas()
     }
 
-    /// Whether a later leader may go on with its leases.
+    /// Returns `true` if leases must be persisted for the next leader.
     fn keeps_leases(&self, log: &Log) -> bool {
         self.consumers_settle && self.is_shared(log)
     }
 
-    /// Records with what is to be written.
+    /// Builds the log records of an unsharded subscription.
     fn records(&self, log: &Log, states: Vec<Unsaved>) -> impl Iterator<Item = Record> + '_ {
-        // Also one that keeps no leases forgets them: it may have kept some with an earlier configuration.
+        // Write lease tombstones even if leases are not kept: an earlier configuration may have
+        // kept them.
         let is_shared = self.is_shared(log);
-        let states = states.into_iter().filter(move |(kept, ..)| is_shared || *kept == Kept::Progress);
+        let states = states.into_iter().filter(move |(kept, ..)| is_shared || *kept == RecordKind::Progress);
         states.map(|state| self.record(self.slot, 0, state))
     }
 
@@ -189,10 +190,12 @@ fn decode(state: &[u8]) -> PyResult<Progress> {
 
 fn unreadable(state: &[u8]) -> PyErr {
     let length = state.len();
-    PyValueError::new_err(format!("progress of {length} bytes is not of a version this node reads"))
+    PyValueError::new_err(format!(
+        "progress record of {length} bytes is corrupt or has an unsupported version"
+    ))
 }
 
-/// Key and value of a record of `$sys.subscriptions`; `None`: forgotten.
+/// Key and value of a `$sys.subscriptions` record. `None` is a tombstone.
 type Record = (Vec<u8>, Option<Vec<u8>>);
 
 fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> PyResult<()> {
@@ -204,7 +207,8 @@ fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> PyResult
     Ok(())
 }
 
-/// Appends what changed of subscriptions, which are of one engine, to `$sys.subscriptions`, one batch a slot; nothing without a disk tier.
+/// Appends changed progress to `$sys.subscriptions`, one batch per slot. All subscriptions must
+/// share an engine. Nothing is written without a disk tier.
 #[pyfunction]
 pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i64) -> PyResult<()> {
     let Some(first) = subscriptions.first() else { return Ok(()) };
@@ -230,7 +234,7 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
             state.subscription.take_states(all, false);
         }
     }
-    // What one slot refuses the others are to have all the same.
+    // Write the remaining slots even if one fails.
     by_slot.into_iter().map(|(slot, records)| append(log, slot, &records, now_ns)).fold(Ok(()), Result::and)
 }
 
@@ -240,18 +244,18 @@ fn form(name: &str) -> PyResult<Form> {
         "ndjson" => Ok(Form::Ndjson),
         "sse" => Ok(Form::Sse),
         "ws-json" => Ok(Form::WsJson),
-        _ => Err(PyValueError::new_err(format!("a subscription has no form {name}"))),
+        _ => Err(PyValueError::new_err(format!("unsupported subscription format {name}"))),
     }
 }
 
-/// What a consumer is told of its verdict.
-fn outcome(done: Result<(), Ineffective>) -> &'static str {
+/// Returns the result string that the consumer receives for an ack id.
+fn outcome(done: Result<(), AckError>) -> &'static str {
     match done {
         Ok(()) => "ok",
-        Err(Ineffective::Stale) => "stale",
-        Err(Ineffective::Forged) => "forged",
-        Err(Ineffective::Foreign) => "foreign",
-        Err(Ineffective::Elsewhere) => "elsewhere",
+        Err(AckError::Stale) => "stale",
+        Err(AckError::Forged) => "forged",
+        Err(AckError::Foreign) => "foreign",
+        Err(AckError::Elsewhere) => "elsewhere",
     }
 }
 
@@ -288,10 +292,11 @@ impl Subscription {
         let filter = Filter { key: None, headers: headers.collect() };
         let mut subscription = core::Subscription::new(id, topics, dead_letter, policy, filter);
         if revision > 0 {
-            subscription = subscription.in_parts();
+            subscription = subscription.sharded();
         }
         subscription.adopt_all(&engine.get().lock().edge.log);
-        let inner = Mutex::new(State { subscription, given: Given::default(), told: Counts::default() });
+        let inner =
+            Mutex::new(State { subscription, delivered: Pulled::default(), reported: Counts::default() });
         Self { engine, id, slot, revision, consumers_settle, seal: ack_seal, inner }
     }
 
@@ -313,7 +318,7 @@ impl Subscription {
 
     fn serve(&self, slots: &SlotSet, states: Vec<(Place, Vec<u8>, Option<Vec<u8>>)>) -> PyResult<()> {
         if self.revision == 0 {
-            return Err(PyValueError::new_err("this subscription is not served in parts"));
+            return Err(PyValueError::new_err("this subscription is not sharded"));
         }
         let progress = |(place, state, leases): (Place, Vec<u8>, Option<Vec<u8>>)| match leases {
             Some(leases) => {
@@ -331,19 +336,19 @@ impl Subscription {
         self.lock().subscription.serves(place)
     }
 
-    fn kept<'py>(&self, py: Python<'py>) -> Vec<PyKept<'py>> {
-        let shown = |(slot, place, state, leases): (u16, Place, Vec<u8>, Option<Vec<u8>>)| {
+    fn snapshot<'py>(&self, py: Python<'py>) -> Vec<PySnapshot<'py>> {
+        let convert = |(slot, place, state, leases): (u16, Place, Vec<u8>, Option<Vec<u8>>)| {
             (slot, place, PyBytes::new(py, &state), PyBytes::new(py, &leases.unwrap_or_default()))
         };
-        self.lock().subscription.kept().map(shown).collect()
+        self.lock().subscription.snapshot().map(convert).collect()
     }
 
     #[pyo3(signature = (revision, besides, now_ns))]
     fn write_starts(&self, revision: u32, besides: Option<&Self>, now_ns: i64) -> PyResult<()> {
-        let kept: Vec<_> = self.lock().subscription.kept().collect();
+        let kept: Vec<_> = self.lock().subscription.snapshot().collect();
         let is_new = |place: Place| besides.is_none_or(|known| !known.lock().subscription.serves(place));
         let start = |(_, (topic_id, partition), state, _)| {
-            self.record(self.slot, revision, (Kept::Progress, topic_id, partition, Some(state)))
+            self.record(self.slot, revision, (RecordKind::Progress, topic_id, partition, Some(state)))
         };
         let records: Vec<_> = kept.into_iter().filter(|(_, place, ..)| is_new(*place)).map(start).collect();
         append(&mut self.engine.get().lock().edge.log, self.slot(), &records, now_ns)
@@ -355,35 +360,35 @@ impl Subscription {
     }
 
     #[getter]
-    fn has_elsewhere(&self) -> bool {
-        self.revision > 0 && self.lock().subscription.slots_elsewhere().next().is_some()
+    fn has_remote(&self) -> bool {
+        self.revision > 0 && self.lock().subscription.remote_slots().next().is_some()
     }
 
     #[getter]
-    fn slots_elsewhere<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        slot_bits(py, self.lock().subscription.slots_elsewhere())
+    fn remote_slots<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+        slot_bits(py, self.lock().subscription.remote_slots())
     }
 
-    fn take_news_elsewhere<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+    fn take_remote_updates<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
         let mut inner = self.engine.get().lock();
-        slot_bits(py, self.lock().subscription.take_news_elsewhere(&mut inner.edge.log))
+        slot_bits(py, self.lock().subscription.take_remote_updates(&mut inner.edge.log))
     }
 
     fn slots_of(&self, ack_ids: Vec<PyBackedStr>) -> Vec<Option<u16>> {
         let (state, keys) = (self.lock(), self.seal.get().lock());
-        ack_ids.iter().map(|id| state.subscription.slot_elsewhere(&keys, id.as_bytes())).collect()
+        ack_ids.iter().map(|id| state.subscription.remote_slot(&keys, id.as_bytes())).collect()
     }
 
-    fn shares(&self) -> Vec<(u32, u64, u64)> {
-        self.lock().subscription.shares().collect()
+    fn in_flight_by_consumer(&self) -> Vec<(u32, u64, u64)> {
+        self.lock().subscription.in_flight_by_consumer().collect()
     }
 
-    fn sought(&self) -> Vec<(u16, core::Position)> {
-        self.lock().subscription.sought().collect()
+    fn seek_positions(&self) -> Vec<(u16, core::Position)> {
+        self.lock().subscription.seek_positions().collect()
     }
 
-    fn go_to(&self, positions: Vec<core::Position>) {
-        self.lock().subscription.go_to(&positions);
+    fn seek_to(&self, positions: Vec<core::Position>) {
+        self.lock().subscription.seek_to(&positions);
     }
 
     #[getter]
@@ -455,8 +460,8 @@ impl Subscription {
         Ok(())
     }
 
-    fn write_anew(&self) {
-        self.lock().subscription.write_anew();
+    fn mark_all_dirty(&self) {
+        self.lock().subscription.mark_all_dirty();
     }
 
     fn is_ahead(&self, topic_id: u64, partition: u16, offset: u64) -> bool {
@@ -483,14 +488,14 @@ impl Subscription {
         self.lock().subscription.hold(&mut inner.edge.log);
     }
 
-    fn raise_held(&self) -> bool {
+    fn advance_hold(&self) -> bool {
         let mut inner = self.engine.get().lock();
-        self.lock().subscription.raise_held(&mut inner.edge.log, self.slot())
+        self.lock().subscription.advance_hold(&mut inner.edge.log, self.slot())
     }
 
-    fn let_go(&self) {
+    fn release_hold(&self) {
         let mut inner = self.engine.get().lock();
-        self.lock().subscription.let_go(&mut inner.edge.log);
+        self.lock().subscription.release_hold(&mut inner.edge.log);
     }
 
     #[getter]
@@ -518,11 +523,11 @@ impl Subscription {
         self.lock().subscription.has_page()
     }
 
-    fn rest(&self) {
-        self.lock().subscription.rest();
+    fn release_page(&self) {
+        self.lock().subscription.release_page();
     }
 
-    #[allow(clippy::too_many_arguments)] // what a consumer asks for
+    #[allow(clippy::too_many_arguments)] // the fields of a pull request
     fn pull<'py>(
         &self,
         py: Python<'py>,
@@ -533,13 +538,14 @@ impl Subscription {
         consumer: u32,
         now_ns: i64,
     ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let ask = Ask { messages_max, bytes_max, lease_ns, form: self::form(form)?, consumer };
+        let request = PullRequest { messages_max, bytes_max, lease_ns, form: self::form(form)?, consumer };
         let mut inner = self.engine.get().lock();
         let mut out = std::mem::take(&mut inner.out);
         let Edge { log, clock, stats, encoded, .. } = &mut inner.edge;
-        let State { subscription, given, .. } = &mut *self.lock();
-        *given = subscription.pull(log, clock, encoded, &self.seal.get().lock(), &ask, now_ns, &mut out);
-        stats.delivered_messages += given.messages;
+        let State { subscription, delivered, .. } = &mut *self.lock();
+        *delivered =
+            subscription.pull(log, clock, encoded, &self.seal.get().lock(), &request, now_ns, &mut out);
+        stats.delivered_messages += delivered.messages;
         stats.bytes_out += out.len() as u64;
         inner.out = out;
         Ok(inner.take_out(py))
@@ -555,38 +561,40 @@ impl Subscription {
 
     #[getter]
     fn messages(&self) -> u64 {
-        self.lock().given.messages
+        self.lock().delivered.messages
     }
 
     #[getter]
     fn more(&self) -> bool {
-        self.lock().given.more
+        self.lock().delivered.more
     }
 
     #[pyo3(signature = (verb, ack_ids, ns, now_ns))]
-    fn judge(
+    fn acknowledge(
         &self,
         verb: &str,
         ack_ids: Vec<PyBackedStr>,
         ns: Option<i64>,
         now_ns: i64,
     ) -> PyResult<Vec<&'static str>> {
-        let verdict = match (verb, ns) {
-            ("ack", None) => Verdict::Ack,
-            ("nack", ns) => Verdict::Nack(ns),
-            ("defer", Some(ns)) => Verdict::Defer(ns),
-            ("extend", Some(ns)) => Verdict::Extend(ns),
-            ("term", None) => Verdict::Term,
-            _ => return Err(PyValueError::new_err(format!("{verb} with {ns:?} is no verdict"))),
+        let action = match (verb, ns) {
+            ("ack", None) => AckAction::Ack,
+            ("nack", ns) => AckAction::Nack(ns),
+            ("defer", Some(ns)) => AckAction::Defer(ns),
+            ("extend", Some(ns)) => AckAction::Extend(ns),
+            ("term", None) => AckAction::Term,
+            _ => {
+                return Err(PyValueError::new_err(format!("invalid ack action {verb} with duration {ns:?}")))
+            }
         };
         let (mut state, keys) = (self.lock(), self.seal.get().lock());
-        let mut judge =
-            |id: &PyBackedStr| outcome(state.subscription.judge(&keys, id.as_bytes(), verdict, now_ns));
-        Ok(ack_ids.iter().map(&mut judge).collect())
+        let mut acknowledge =
+            |id: &PyBackedStr| outcome(state.subscription.acknowledge(&keys, id.as_bytes(), action, now_ns));
+        Ok(ack_ids.iter().map(&mut acknowledge).collect())
     }
 
-    /// Settles what the body of an ack names: the body of its answer, whether anything was settled, and whether others may have
-    /// something now.
+    /// Applies an ack request body. Returns the response body, whether anything was settled, and
+    /// whether records were unblocked; `None` if the body needs the general parser.
     fn ack<'py>(
         &self,
         py: Python<'py>,
@@ -594,22 +602,21 @@ impl Subscription {
         now_ns: i64,
     ) -> Option<(Bound<'py, PyBytes>, bool, bool)> {
         let ack_ids = ack_ids(body)?;
-        let mut answer = b"{\"results\":[".to_vec();
+        let mut response = b"{\"results\":[".to_vec();
         let mut has_settled = false;
         let (mut state, keys) = (self.lock(), self.seal.get().lock());
         for id in &ack_ids {
-            let done = state.subscription.judge(&keys, id.as_bytes(), Verdict::Ack, now_ns);
+            let done = state.subscription.acknowledge(&keys, id.as_bytes(), AckAction::Ack, now_ns);
             has_settled |= done.is_ok();
-            // Who asks so has found that no other node serves any partition that is known.
-            let done =
-                done.map_err(|why| if why == Ineffective::Elsewhere { Ineffective::Stale } else { why });
-            answer.push(b'"');
-            answer.extend_from_slice(outcome(done).as_bytes());
-            answer.extend_from_slice(b"\",");
+            // The caller has checked that no known partition is remote.
+            let done = done.map_err(|why| if why == AckError::Elsewhere { AckError::Stale } else { why });
+            response.push(b'"');
+            response.extend_from_slice(outcome(done).as_bytes());
+            response.extend_from_slice(b"\",");
         }
-        answer.pop();
-        answer.extend_from_slice(b"]}\n");
-        Some((PyBytes::new(py, &answer), has_settled, state.subscription.take_freed()))
+        response.pop();
+        response.extend_from_slice(b"]}\n");
+        Some((PyBytes::new(py, &response), has_settled, state.subscription.take_freed()))
     }
 
     fn expire(&self, now_ns: i64) -> bool {
@@ -629,20 +636,20 @@ impl Subscription {
         dead.into_iter().map(tuple).collect()
     }
 
-    fn bury(&self, topic_id: u64, partition: u16, offset: u64) {
-        self.lock().subscription.bury(topic_id, partition, offset);
+    fn settle_dead(&self, topic_id: u64, partition: u16, offset: u64) {
+        self.lock().subscription.settle_dead(topic_id, partition, offset);
     }
 
     #[getter]
-    fn has_early(&self) -> bool {
-        self.lock().subscription.has_early()
+    fn has_pending_progress(&self) -> bool {
+        self.lock().subscription.has_pending_progress()
     }
 
-    fn forget_early(&self) {
-        self.lock().subscription.forget_early();
+    fn drop_pending_progress(&self) {
+        self.lock().subscription.drop_pending_progress();
     }
 
-    /// Appends that what was written is to be forgotten.
+    /// Appends tombstones for all persisted progress.
     fn forget(&self, now_ns: i64) -> PyResult<()> {
         let mut inner = self.engine.get().lock();
         let log = &mut inner.edge.log;
@@ -659,14 +666,14 @@ impl Subscription {
         self.lock().subscription.partitions_count()
     }
 
-    fn standings(&self, first: usize, count: usize) -> Vec<Standing> {
+    fn partition_stats(&self, first: usize, count: usize) -> Vec<PartitionStats> {
         let inner = self.engine.get().lock();
         let state = self.lock();
         let log = &inner.edge.log;
-        let shown = |at: core::Standing| {
+        let convert = |at: core::PartitionStats| {
             let topic = log.topics().get(at.topic);
             let known = |ns: i64| (ns != 0).then_some(ns);
-            Standing {
+            PartitionStats {
                 topic: topic.name_str().into(),
                 topic_id: topic.id,
                 partition: at.partition,
@@ -685,7 +692,7 @@ impl Subscription {
                 until_ns: known(at.until_ns),
             }
         };
-        state.subscription.standings(log, first, count).map(shown).collect()
+        state.subscription.partition_stats(log, first, count).map(convert).collect()
     }
 
     fn backlog(&self, first: usize, count: usize) -> u64 {
@@ -696,7 +703,7 @@ impl Subscription {
     #[getter]
     fn in_flight_count(&self) -> u64 {
         let counts = self.lock().subscription.counts();
-        counts.given - counts.released
+        counts.delivered - counts.released
     }
 
     #[getter]
@@ -721,9 +728,9 @@ impl Subscription {
     fn take_counts(&self) -> [u64; 8] {
         let mut state = self.lock();
         let new = state.subscription.counts();
-        let old = std::mem::replace(&mut state.told, new);
+        let old = std::mem::replace(&mut state.reported, new);
         [
-            new.given - old.given,
+            new.delivered - old.delivered,
             new.acked - old.acked,
             new.nacked - old.nacked,
             new.expired - old.expired,

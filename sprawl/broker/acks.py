@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
-from sprawl.delivery.live import Live
-from sprawl.delivery.part_calls import Verb
+from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.shard_rpc import Verb
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import SprawlError
 
@@ -52,7 +52,7 @@ class Acks:
 
     def apply(self, name: str, command: AckCommand) -> Applied:
         """Apply a command without waiting for durability. Pass the result to ``commit``."""
-        return self._subscriptions.judge_now(name, *command)
+        return self._subscriptions.acks.apply_nowait(name, *command)
 
     async def commit(self, applied: Sequence[Applied]) -> list[list[str] | SprawlError]:
         """Wait for several applied commands with one sync. Return each one's results or error."""
@@ -70,14 +70,14 @@ class Acks:
         return [errors.get(written, results) for results, written in applied]
 
     def ack_json(
-        self, live: Live, body: bytes, done: Callable[[bytes | SprawlError], None]
+        self, live: LiveSubscription, body: bytes, done: Callable[[bytes | SprawlError], None]
     ) -> bool:
         """Acknowledge the ids in a JSON ``body`` in native code, without a task.
 
         Calls ``done`` with the JSON results once they are durable, or with an error. Returns False,
         having acknowledged nothing, if the request needs ``execute``.
         """
-        acked = self._subscriptions.ack(live, body)
+        acked = self._subscriptions.acks.ack(live, body)
         if acked is None:
             return False
         results, written = acked

@@ -18,7 +18,7 @@ from sprawl.broker.publish import Record, publish
 from sprawl.client.http import Connection
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_id import Place
-from sprawl.delivery.live import Live
+from sprawl.delivery.live import LiveSubscription
 from sprawl.errors import (
     REGISTRY,
     Expired,
@@ -39,7 +39,7 @@ Dead = tuple[int, int, int, int, bool]
 async def store_dead_letters(
     engine: Engine,
     disk: DiskWaits,
-    live: Live,
+    live: LiveSubscription,
     dead: Iterable[Dead],
     now_ns: int,
     connect: Callable[[], Connection],
@@ -131,7 +131,7 @@ async def _create_topic(engine: Engine, connect: Callable[[], Connection], name:
         raise Unavailable(f"cannot create dead-letter topic {name}: {error.detail}") from error
 
 
-def _should_log(live: Live, event: str, now_ns: int) -> bool:
+def _should_log(live: LiveSubscription, event: str, now_ns: int) -> bool:
     """Limit each kind of log line to one per minute and subscription."""
     if now_ns < live.muted_until_ns.get(event, 0):
         return False
@@ -139,9 +139,9 @@ def _should_log(live: Live, event: str, now_ns: int) -> bool:
     return True
 
 
-def _settle(live: Live, place: Place) -> None:
+def _settle(live: LiveSubscription, place: Place) -> None:
     """Settle a dead message and wake consumers, which may now get the next one with its key."""
-    live.native.bury(*place)
+    live.native.settle_dead(*place)
     live.reasons.pop(place, None)
     live.settled()
 
@@ -179,7 +179,7 @@ def _headers(
     return copied + added
 
 
-def _idempotency_key(live: Live, origin: str) -> str:
+def _idempotency_key(live: LiveSubscription, origin: str) -> str:
     """Return an idempotency key that is unique per subscription and original message."""
     return f"{live.number:x}/{origin}"
 

@@ -49,7 +49,7 @@ async def reset_offset(
         await flush_dead_letters(delivery, name)
     delivery.check_here(name)
     committed = groups.reset(place, offset)
-    if name in delivery and delivery.get(name).native.reads(topic, partition):
+    if name in delivery and delivery.table.get(name).native.reads(topic, partition):
         await seek_subscription(engine, delivery, name, clamp_offsets(engine, offsets))
     return committed
 

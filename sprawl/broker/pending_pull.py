@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, Self
 
 from sprawl.broker.pull import Pulls
-from sprawl.delivery.live import Ask, Given, Live
+from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
 from sprawl.errors import SprawlError
 
 _TIMEOUT_BUCKETS_PER_S: Final = 100
@@ -76,7 +76,12 @@ class PendingPull(ABC):
     )
 
     def __init__(
-        self, scheduler: PullScheduler, live: Live, ask: Ask, wait_s: float, client: Client
+        self,
+        scheduler: PullScheduler,
+        live: LiveSubscription,
+        ask: PullOptions,
+        wait_s: float,
+        client: Client,
     ) -> None:
         self._scheduler = scheduler
         self._live = live
@@ -91,7 +96,7 @@ class PendingPull(ABC):
         self.ask: Final = ask
 
     @abstractmethod
-    def send(self, batch: Given | None) -> None:
+    def send(self, batch: PulledBatch | None) -> None:
         """Send the leased messages to the client, or an empty response for None."""
 
     @abstractmethod
@@ -157,7 +162,7 @@ class PendingPull(ABC):
         """Whether the pull can still accept messages."""
         return not self._is_done and not self._client.is_closing
 
-    def give(self, given: Given | None) -> None:
+    def give(self, given: PulledBatch | None) -> None:
         """Complete the pull with these messages."""
         self._finish()
         self.send(given)

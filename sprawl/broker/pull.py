@@ -3,12 +3,12 @@
 from collections.abc import Callable
 
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.delivery.live import Ask, Given, Live, Outlet
-from sprawl.delivery.part_calls import Form
+from sprawl.delivery.live import LiveSubscription, Outlet, PulledBatch, PullOptions
+from sprawl.delivery.shard_rpc import Form
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import SprawlError
 
-Consumer = tuple[Live, Ask]
+Consumer = tuple[LiveSubscription, PullOptions]
 """A subscription, and the id and limits of one of its consumers."""
 
 
@@ -26,7 +26,7 @@ class Pulls:
     @property
     def is_draining(self) -> bool:
         """Whether the node is shutting down, so that streams must stop pulling."""
-        return self._subscriptions.is_draining
+        return self._subscriptions.table.is_draining
 
     def open(
         self,
@@ -54,13 +54,13 @@ class Pulls:
 
     async def pull(
         self,
-        live: Live,
-        ask: Ask,
+        live: LiveSubscription,
+        ask: PullOptions,
         wait_s: float,
         *,
         outlet: Outlet | None = None,
         has_acked: bool = False,
-    ) -> Given | None:
+    ) -> PulledBatch | None:
         """Lease the next batch, or return None if no message arrives within ``wait_s``.
 
         With explicit acks, messages that arrive during the wait may go straight to ``outlet``.
@@ -80,10 +80,10 @@ class Pulls:
         if batch and live.config.ack == "none":
             # At-most-once delivery: persist the progress before sending. There is no timeout,
             # because a batch that is dropped here would never be redelivered.
-            await self._subscriptions.written(live)
+            await self._subscriptions.writer.written(live)
             await self._disk.synced(self._mark(), is_patient=True)
         return batch
 
-    def confirm_sent(self, live: Live, ask: Ask) -> None:
+    def confirm_sent(self, live: LiveSubscription, ask: PullOptions) -> None:
         """Record that the consumer's batch was sent. With ``ack: auto`` this acknowledges it."""
-        self._subscriptions.sent(live, ask)
+        self._subscriptions.acks.sent(live, ask)

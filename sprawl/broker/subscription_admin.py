@@ -6,14 +6,14 @@ These functions append to the log. Wait for ``DiskWaits.synced`` before reportin
 from sprawl.broker.await_offset import await_offset
 from sprawl.broker.engine import Engine
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.push.pushing import Pushing
+from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Offsets, Subscriptions
 
 
 async def put_subscription(
     engine: Engine,
     delivery: Subscriptions,
-    pushing: Pushing,
+    pushing: PushManager,
     name: str,
     config: SubscriptionConfig,
     *,
@@ -28,7 +28,7 @@ async def put_subscription(
     return outcome == "created"
 
 
-def delete_subscription(delivery: Subscriptions, pushing: Pushing, name: str) -> None:
+def delete_subscription(delivery: Subscriptions, pushing: PushManager, name: str) -> None:
     """Delete a subscription and stop its push delivery. Raises NotFound."""
     delivery.delete(name)
     pushing.follow(name)
@@ -39,10 +39,10 @@ async def flush_dead_letters(delivery: Subscriptions, name: str) -> None:
 
     Raises NotFound, or Unavailable if the dead-letter topic cannot accept them now.
     """
-    live = delivery.get(name)
+    live = delivery.table.get(name)
     if delivery.edge is not None:
         await delivery.edge.bury(live)
-    await delivery.bury_elsewhere(live)
+    await delivery.flush_remote_dead_letters(live)
 
 
 async def seek_subscription(

@@ -1,7 +1,9 @@
-"""Subscriptions: who gets which message, and until when.
+"""Durable subscriptions: leases, acknowledgements, redelivery and failover.
 
-In: an engine, the records of ``$sys.subscriptions`` that a start found. Out: messages with ack ids, answers to
-verdicts, dead letters. Read in this order: ``config`` (what a subscription is), ``records`` (what of it
-lasts), ``live`` (one subscription and who waits on it), ``subscriptions`` (those of a node, by name), ``registry`` (those of a cluster). Which record is given
-next is decided in ``native/core/src/delivery``. Source: docs/design/delivery.md.
+A message is *settled* once it needs no further delivery. A subscription's *owner* is the leader of
+the slot that its name hashes to, and serves its consumers. In a cluster, each partition leader runs
+a *shard* that tracks progress for its own partitions.
+
+Start with ``config``, ``live`` and ``subscriptions``. ``ownership`` handles leader changes. The
+per-message state machine is in ``native/core/src/delivery``. See docs/design/delivery.md.
 """

@@ -1,7 +1,4 @@
-"""Where the message lies that an ack id stands for.
-
-In: an ack id that the compiled subscription has found to be its own. Out: a place. Source: docs/design/delivery.md.
-"""
+"""Extract a message's position from an ack id that the native subscription has verified."""
 
 import struct
 from base64 import urlsafe_b64decode
@@ -14,6 +11,6 @@ _HEAD: Final = struct.Struct(">10xQHQ")
 
 
 def place_of(ack_id: str) -> Place:
-    """The place of its record."""
+    """Return the topic id, partition and offset in an ack id, without checking its signature."""
     topic_id, partition, offset = _HEAD.unpack_from(urlsafe_b64decode(ack_id))
     return topic_id, partition, offset

@@ -1,7 +1,7 @@
-"""What a subscription is: its topics, and how messages are given, given again, and given up.
+"""Subscription configuration and its validation.
 
-In: checked members of a request, or a record of the log. Out: ``SubscriptionConfig``. Invariant: two that are
-equal make the same subscription; what ``document`` shows, ``read_config`` takes.
+Equal configurations describe the same subscription. ``read_config`` accepts the output of
+``document``.
 """
 
 import re
@@ -19,29 +19,31 @@ DEAD_LETTER_SUFFIX: Final = ".dead"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PushConfig:
-    """Where messages are pushed to: ``secret_ref`` names what signs them, ``headers`` go with each."""
+    """A webhook's URL, the name of its signing secret, and extra request headers."""
 
     url: str
     secret_ref: str = ""
     headers: tuple[tuple[str, str], ...] = ()
 
     def document(self) -> dict[str, object]:
-        """Its members as a request has them."""
+        """Return the JSON representation used by the API."""
         return {"url": self.url, "secret_ref": self.secret_ref, "headers": dict(self.headers)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionConfig:
-    """A subscription as its owner wants it; times in seconds.
+    """The settings of a subscription. Durations are in seconds.
 
-    ``start``: where it begins in topics that exist when it is made, as ``from`` of a read. ``ack``: who
-    settles a message: its consumer (``explicit``), or the node, once the message was sent (``auto``) or
-    before (``none``: it is never given twice). ``retry``: how
-    long a message waits after its first, second, … nack; the last step counts for all later ones.
-    ``max_attempts`` 0: no bound. ``idle_expiry_s``: without a consumer for so long it is deleted; 0: never. ``headers``: only messages that have all of these.
-    ``push``: an endpoint is its only consumer, and has ``lease_s`` to answer.
-    ``on_full``: what happens at ``max_in_flight`` and to consumers that stall (docs/design/delivery.md, The bound).
-    ``hold_retention``: what is not settled stays, whatever the retention of its topic says.
+    - ``start``: initial position in existing topics, in the syntax of a read's ``from``.
+    - ``ack``: ``explicit`` (by the consumer), ``auto`` (after sending) or ``none`` (before sending,
+      so at most once).
+    - ``retry``: delay after each successive nack. The last entry repeats.
+    - ``max_attempts``: deliveries before dead-lettering; 0 means unlimited.
+    - ``idle_expiry_s``: delete the subscription after this long without consumers; 0 means never.
+    - ``headers``: deliver only messages that have all of these headers.
+    - ``push``: a webhook that is the only consumer and must respond within ``lease_s``.
+    - ``on_full``: what happens at ``max_in_flight`` and to stalled consumers.
+    - ``hold_retention``: keep unsettled messages regardless of topic retention.
     """
 
     topics: tuple[str, ...]
@@ -61,7 +63,7 @@ class SubscriptionConfig:
 
     @property
     def consumers_settle(self) -> bool:
-        """Whether consumers say themselves what became of a message: only their leases outlive a leader."""
+        """Whether consumers ack explicitly. Only their leases survive a leader change."""
         return self.ack == "explicit" and self.push is None
 
     @property
@@ -70,7 +72,7 @@ class SubscriptionConfig:
         return [int(step * SECOND_NS) for step in self.retry]
 
     def document(self) -> dict[str, object]:
-        """Its members as a request has them."""
+        """Return the JSON representation used by the API and the log."""
         return {
             "topics": list(self.topics),
             "from": self.start,
@@ -94,7 +96,7 @@ _MEMBERS: Final = {field.name for field in fields(SubscriptionConfig)}
 
 
 def check_name(name: str) -> None:
-    """Raises InvalidRequest unless a subscription may be called so: as a topic, so that one can be named after it."""
+    """Raise InvalidRequest unless ``name`` can also serve as the prefix of a dead-letter topic."""
     length_max = TOPIC_BYTES_MAX - len(DEAD_LETTER_SUFFIX)
     if len(name) > length_max or _NAME.fullmatch(name) is None:
         raise InvalidRequest(
@@ -105,16 +107,16 @@ def check_name(name: str) -> None:
 
 
 def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
-    """The configuration that these members ask for; dead letters go to ``{name}.dead`` unless it says where.
+    """Build a configuration from JSON fields whose types and ranges are already validated.
 
-    Types and bounds were checked. Raises InvalidRequest for no topic, for a pattern that is none, and for what a
-    push cannot be.
+    The dead-letter topic defaults to ``{name}.dead``. Raises InvalidRequest for missing topics, an
+    invalid pattern, or settings that are incompatible with push.
     """
     given = dict(members)
     topics = tuple(dict.fromkeys(cast("list[str]", given.pop("topics", []))))
     if not topics:
         raise InvalidRequest(
-            "a subscription needs topics", code="missing_member", location="/topics"
+            "a subscription requires at least one topic", code="missing_member", location="/topics"
         )
     for number, topic in enumerate(topics):
         if not valid_pattern(topic):
@@ -138,10 +140,10 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
 def _read_push(given: Mapping[str, object]) -> PushConfig:
     members = cast("dict[str, Any]", given["push"])
     if "url" not in members:
-        raise InvalidRequest("a push needs a url", code="missing_member", location="/push/url")
+        raise InvalidRequest("push.url is required", code="missing_member", location="/push/url")
     for name, only, why in (
-        ("ack", "explicit", "the answer of an endpoint is its ack"),
-        ("idle_expiry_s", 0, "an endpoint is a consumer that never goes"),
+        ("ack", "explicit", "the endpoint's response acknowledges the message"),
+        ("idle_expiry_s", 0, "a push subscription is never idle"),
     ):
         if given.get(name, only) != only:
             raise InvalidRequest(
@@ -152,7 +154,7 @@ def _read_push(given: Mapping[str, object]) -> PushConfig:
     lease_s = cast("float", given.get("lease_s", 0))
     if lease_s > PUSH_ANSWER_S_MAX:
         raise InvalidRequest(
-            f"an endpoint has {PUSH_ANSWER_S_MAX} s at most to answer, not lease_s {lease_s:g}",
+            f"lease_s of a push subscription must be at most {PUSH_ANSWER_S_MAX}, got {lease_s:g}",
             code="invalid_member",
             location="/lease_s",
         )

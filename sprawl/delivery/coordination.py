@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl._native import Subscription
-from sprawl.delivery.part_calls import Directive, KeyReport, Withheld
+from sprawl.delivery.shard_rpc import Directive, KeyReport, Withheld
 
 ROUNDS_TO_RELEASE: Final = 3
 """Rounds of pulls that a withheld message needs: find it, collect the reports, deliver it."""
@@ -52,13 +52,13 @@ class Coordination:
     def is_active(self) -> bool:
         """Whether a message is withheld, so that the other leaders have to be polled."""
         native = self._native
-        return native.has_elsewhere and bool(
+        return native.has_remote and bool(
             self._remote or native.has_suspects or native.fenced_topics
         )
 
     def update_local(self) -> None:
         """Apply the directive for this node's own partitions."""
-        if self._native.has_elsewhere:
+        if self._native.has_remote:
             follow_directive(self._native, self.directive(self._node_id))
         else:
             self._remote.clear()

@@ -1,9 +1,11 @@
-"""Consumer groups as the original has them: members that divide partitions, and the offsets they commit.
+"""Consumer groups of the legacy API: partition assignment and committed offsets.
 
-In: what requests want, the records that a start found. Out: groups with assignments, committed offsets. Invariants: changed content
-raises the generation, and so does a topic that gets more partitions, the same content changes nothing; a commit names its generation, never goes back and never lies
-ahead of what could be read; a reset, which names none, may be any offset; what was committed in a topic does not count in a later one of
-its name. Members read topics themselves, or share the subscription of their group.
+Members read topics directly or share the group's subscription. Invariants:
+
+- The generation increases only when the group changes or one of its topics gains partitions.
+- A commit must carry the current generation. It never moves back or past the readable end.
+- A reset needs no generation and may set any offset.
+- An offset does not carry over to a recreated topic with the same name.
 """
 
 import re
@@ -24,7 +26,7 @@ from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
 from sprawl.limits import GROUP_OFFSETS_MAX, GROUPS_MAX
 
 _GROUP: Final = b"g"
-# In records of their own: earlier versions read those of groups and offsets, and pass over these.
+# Partition counts and topic ids are separate records, which older versions ignore.
 _COUNTS: Final = b"c"
 _OFFSET: Final = b"o"
 _TOPIC: Final = b"i"
@@ -40,23 +42,23 @@ _SHARED: Final = re.compile("group-[0-9a-f]{32}")
 
 
 def subscription_of(group: str) -> str:
-    """The id of the subscription that consumers of a group share, the same on every node."""
+    """Return the deterministic name of the subscription that a group's consumers share."""
     return f"group-{xxhash.xxh3_128_hexdigest(group.encode())}"
 
 
 def slot_of_group(group: str) -> int:
-    """The slot whose leader has a group and its offsets: that of its subscription."""
+    """Return the slot that stores a group, its offsets and its subscription."""
     return slot_of_subscription(subscription_of(group))
 
 
 def is_shared(subscription_id: str) -> bool:
-    """Whether ``subscription_of`` makes such ids."""
+    """Return True if the id has the format of a group's shared subscription."""
     return _SHARED.fullmatch(subscription_id) is not None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Group:
-    """Members that share topics."""
+    """A consumer group, whose members divide the partitions of its topics."""
 
     name: str
     topics: tuple[str, ...]
@@ -65,7 +67,10 @@ class Group:
     generation: int
 
     def assignments(self, partitions: Callable[[str], int]) -> dict[str, list[dict[str, object]]]:
-        """Which partitions each member reads: one after another, in turn. ``partitions``: how many a topic has."""
+        """Assign partitions to members round-robin.
+
+        ``partitions`` returns a topic's partition count.
+        """
         assigned: dict[str, list[dict[str, object]]] = {member: [] for member in self.members}
         places = [(topic, number) for topic in self.topics for number in range(partitions(topic))]
         if self.members:
@@ -76,28 +81,28 @@ class Group:
 
 
 class Committed(Struct, frozen=True):
-    """The offset that a group reads next in a partition, and when it said so, ns since the epoch."""
+    """A group's next offset in a partition, and the commit time in Unix nanoseconds."""
 
     offset: int
     at_ns: int
     topic_id: int = 0
-    """0 where the topic did not exist, or an earlier version wrote it."""
+    """0 if the topic did not exist or an older version wrote the offset."""
 
 
 class Topics(Protocol):
-    """What groups ask of the engine."""
+    """The topic lookups that groups need from the engine."""
 
     has_all: bool
 
     def topic_get(self, name: str) -> Mapping[str, Any] | None:
-        """A topic by its name."""
+        """Return a topic's description, or None if it does not exist."""
 
     def is_known(self, topic_id: int) -> bool:
-        """Whether there is a topic with this id, or was a moment ago."""
+        """Return True if the topic exists or was deleted only recently."""
 
 
 class Groups:
-    """The groups of the slots that a node serves, and what any group of these committed."""
+    """The consumer groups and committed offsets in the slots that this node serves."""
 
     def __init__(
         self,
@@ -107,20 +112,20 @@ class Groups:
         *,
         now_ns: Callable[[], int],
     ) -> None:
-        """Takes up what a start found."""
+        """Load groups and offsets from the records ``found`` at startup."""
         self._records = records
         self._topics = topics
         self._now_ns = now_ns
         self._groups: dict[str, Group] = {}
-        # How many partitions their topics had when members were last told who reads what.
+        # Partition counts of each group's topics as of its current generation.
         self._counts: dict[str, tuple[int, ...]] = {}
         self._offsets: dict[Place, Committed] = {}
-        # Slots that have had any.
+        # Slots that have contained a group or an offset.
         self._slots: set[int] = set()
         self.take_over(found)
 
     def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Has these groups, too: another node had their slots until now."""
+        """Load the groups and offsets from the records of newly acquired slots."""
         for key, value in found.items():
             if is_group(key):
                 group = read_group(value)
@@ -132,13 +137,13 @@ class Groups:
             elif key[:1] == _OFFSET:
                 name, topic, partition, offset, at_ns = orjson.loads(value)
                 topic_id, known_ns = _OF_TOPIC.unpack(found.get(_TOPIC + key[1:], _NO_TOPIC))
-                # An earlier version writes offsets alone, also in a later topic.
+                # Older versions rewrite only the offset, so the topic record may be stale.
                 topic_id = topic_id if known_ns == at_ns else 0
                 self._offsets[name, topic, partition] = Committed(offset, at_ns, topic_id)
                 self._slots.add(slot_of_group(name))
 
     def give_up(self, slots: Collection[int]) -> None:
-        """Forgets those of some slots: another node has them from now on."""
+        """Unload the groups and offsets of slots that moved to another node."""
         if self._slots.isdisjoint(slots):
             return
         self._slots.difference_update(slots)
@@ -151,20 +156,20 @@ class Groups:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is neither a group nor an offset."""
+        """Whether there are no groups and no offsets."""
         return not self._groups and not self._offsets
 
     def __iter__(self) -> Iterator[Group]:
         return iter(self._groups.values())
 
     def get(self, name: str) -> Group:
-        """The group; raises NotFound."""
+        """Return a group, starting a new generation if its topics have grown. Raises NotFound."""
         group = self._groups.get(name)
         if group is None:
             raise NotFound(f"consumer group {name[:64]!r} does not exist", code="group_not_found")
         counts, known = self._counted(group.topics), self._counts.get(name)
         if known is None or any(map(gt, counts, known)):
-            # Others read what from now on, and members have to hear of that.
+            # The assignment has changed. Members learn this from the generation.
             generation = group.generation + (known is not None)
             group = replace(group, generation=generation)
             self._keep(group, tuple(map(max, counts, known or counts)))
@@ -172,11 +177,11 @@ class Groups:
 
     def _counted(self, topics: Sequence[str]) -> tuple[int, ...]:
         found = map(self._topics.topic_get, topics)
-        # One that is yet to come begins with one.
+        # A topic that does not exist yet will start with one partition.
         return tuple(1 if topic is None else len(topic["partitions"]) for topic in found)
 
     def _write(self, name: str, records: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Appends records of a group to its slot: all last, or none."""
+        """Atomically append records to a group's slot."""
         slot = slot_of_group(name)
         self._records.write_all(slot, records)
         self._slots.add(slot)
@@ -196,7 +201,10 @@ class Groups:
         *,
         registered_count: int = 0,
     ) -> Literal["created", "replaced"]:
-        """Makes a group, or makes its content this; the cluster has ``registered_count``. Raises RateLimited at the bound."""
+        """Create or update a group.
+
+        ``registered_count`` is the cluster-wide number of groups. Raises RateLimited at the limit.
+        """
         known = self._groups.get(name)
         if known is None and max(len(self._groups), registered_count) >= GROUPS_MAX:
             raise RateLimited(f"{GROUPS_MAX} consumer groups exist; delete one first")
@@ -213,13 +221,13 @@ class Groups:
         return "created" if known is None else "replaced"
 
     def delete(self, name: str) -> None:
-        """Ends a group and forgets what it committed. Raises NotFound where there is neither."""
+        """Delete a group and its offsets. Raises NotFound if neither exists."""
         places = [place for place in self._offsets if place[0] == name]
         if not places:
             self.get(name)
         for place in places:
             self._forget(place)
-        # Last: where the log ends before it, a repeated request finds the group, and not offsets of nobody.
+        # Delete the group last, so that a retry after a crash still finds it.
         if self._groups.pop(name, None) is not None:
             key = _group_key(name)
             self._counts.pop(name, None)
@@ -231,7 +239,7 @@ class Groups:
         del self._offsets[place]
 
     def committed(self, place: Place) -> Committed:
-        """What a group committed in a partition; raises NotFound."""
+        """Return a group's committed offset in a partition. Raises NotFound."""
         found = self._find(place)
         if found is None:
             name, topic, partition = place
@@ -242,7 +250,7 @@ class Groups:
         return found
 
     def committed_in(self, group: str, topics: Container[str]) -> list[tuple[str, int, int]]:
-        """Topic, partition and offset of all that a group committed in some topics."""
+        """Return (topic, partition, offset) for each of a group's commits in ``topics``."""
         return [
             (topic, partition, committed.offset)
             for name, topic, partition in self._offsets
@@ -251,7 +259,7 @@ class Groups:
         ]
 
     def _find(self, place: Place) -> Committed | None:
-        """What was committed there, unless that was in an earlier topic of this name."""
+        """Return the committed offset, ignoring one from an earlier topic with the same name."""
         found = self._offsets.get(place)
         if found is None or not found.topic_id:
             return found
@@ -262,17 +270,17 @@ class Groups:
         return 0 if known is None else topic_id_parse(known["topic_id"]) or 0
 
     def _tidy(self) -> None:
-        """Looks at a few of the oldest for each new one: what was committed in topics that are gone for good goes."""
+        """Check a few offsets in round-robin order and delete those of purged topics."""
         for place in tuple(islice(self._offsets, _TIDIED_COUNT)):
             committed = self._offsets[place]
             if committed.topic_id and not self._topics.is_known(committed.topic_id):
                 self._forget(place)
             else:
-                # Behind all others.
+                # Move to the end.
                 self._offsets[place] = self._offsets.pop(place)
 
     def reset(self, place: Place, offset: int) -> Committed:
-        """The group goes on there, wherever it was. Raises RateLimited at the bound."""
+        """Set a group's offset unconditionally. Raises RateLimited if too many offsets exist."""
         if place not in self._offsets:
             if self._topics.has_all:
                 self._tidy()
@@ -289,10 +297,10 @@ class Groups:
         return committed
 
     def commit(self, place: Place, offset: int, generation: int, end: int) -> Committed:
-        """A member has read up to ``offset``; an older commit that comes late changes nothing.
+        """Advance a group's offset. A commit below the current offset has no effect.
 
-        ``end`` is the offset after the last message that could be read. Raises Conflict for another generation,
-        InvalidRequest for an offset above ``end``, NotFound without such a group.
+        Raises Conflict for a wrong generation, NotFound for an unknown group, and InvalidRequest if
+        ``offset`` is past ``end``, the partition's readable end.
         """
         group = self.get(place[0])
         if generation != group.generation:
@@ -311,19 +319,19 @@ class Groups:
 
 
 def is_group(key: bytes) -> bool:
-    """Whether a record is that of a group."""
+    """Return True if ``key`` belongs to a group record."""
     return key[:1] == _GROUP
 
 
 def read_group(value: bytes) -> Group:
-    """A group by its record."""
+    """Decode a group record."""
     members = orjson.loads(value)
     topics, named = tuple(members.pop("topics")), tuple(members.pop("members"))
     return Group(topics=topics, members=named, **members)
 
 
 def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:
-    """The slots in which the records of groups and of their offsets belong, by key."""
+    """Map the key of each group and offset record to the slot that should store it."""
     slots: dict[bytes, int] = {}
     for key, value in records.items():
         if is_group(key):

@@ -11,7 +11,7 @@ from typing import Final
 
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.live import Live
+from sprawl.delivery.live import LiveSubscription
 
 
 @dataclass(slots=True)
@@ -32,24 +32,24 @@ class IdleExpiry:
 
     def __init__(self, engine: Engine) -> None:
         self._engine: Final = engine
-        self._checks: Final[OrderedDict[Live, _LeaseCheck | None]] = OrderedDict()
+        self._checks: Final[OrderedDict[LiveSubscription, _LeaseCheck | None]] = OrderedDict()
 
-    def add(self, live: Live) -> None:
+    def add(self, live: LiveSubscription) -> None:
         """Start checking a subscription."""
         self._checks[live] = None
 
-    def discard(self, live: Live) -> None:
+    def discard(self, live: LiveSubscription) -> None:
         """Stop checking a subscription."""
         self._checks.pop(live, None)
 
-    def expired(self, now_ns: int, count_max: int) -> list[Live]:
+    def expired(self, now_ns: int, count_max: int) -> list[LiveSubscription]:
         """Check the next ``count_max`` subscriptions and return those that should be deleted."""
         batch = tuple(islice(self._checks, count_max))
         for live in batch:
             self._checks.move_to_end(live)
         return [live for live in batch if self._is_expired(live, now_ns)]
 
-    def _is_expired(self, live: Live, now_ns: int) -> bool:
+    def _is_expired(self, live: LiveSubscription, now_ns: int) -> bool:
         if live.consumers_count or live.connections:
             # The idle period starts when the consumer leaves.
             self._checks[live] = _LeaseCheck(live.touched_ns, now_ns)
@@ -65,15 +65,15 @@ class IdleExpiry:
             check = self._checks[live] = _check_leases(live, now_ns)
         return not check.is_pending and not check.until_ns
 
-    def _has_elapsed(self, live: Live, since_ns: int, now_ns: int) -> bool:
+    def _has_elapsed(self, live: LiveSubscription, since_ns: int, now_ns: int) -> bool:
         end_ns = since_ns + int(live.config.idle_expiry_s * SECOND_NS)
         return end_ns <= now_ns and self._engine.kept_until(since_ns, end_ns) <= now_ns
 
 
-def _check_leases(live: Live, now_ns: int) -> _LeaseCheck:
+def _check_leases(live: LiveSubscription, now_ns: int) -> _LeaseCheck:
     until_ns = live.native.leased_until_ns
     check = _LeaseCheck(live.touched_ns, until_ns if until_ns > now_ns else 0)
-    if live.parts is not None and live.native.has_elsewhere:
+    if live.shards is not None and live.native.has_remote:
         check.is_pending = True
-        live.parts.check_leases(check.finish)
+        live.shards.check_leases(check.finish)
     return check

@@ -1,7 +1,7 @@
-"""One subscription of a running node, and the consumers that wait on it.
+"""A loaded subscription and the consumers waiting on it.
 
-In: the compiled subscription, a watcher that says what is new. Out: messages. Invariants: whoever waits longest is served first;
-nothing is given to somebody who stopped waiting; one page is read from disk at a time.
+Waiting consumers are served in FIFO order. Nothing is delivered to a consumer that has stopped
+waiting. At most one disk read is in progress per subscription.
 """
 
 import asyncio
@@ -13,47 +13,47 @@ from typing import Final, NamedTuple, Never, Protocol
 from sprawl._native import AckSeal, Engine, Subscription, topic_id_text
 from sprawl.delivery.ack_id import Place
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.part_calls import Form
-from sprawl.delivery.records import slot_of_subscription
+from sprawl.delivery.records import config_record, slot_of_subscription
+from sprawl.delivery.shard_rpc import Form
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX
 from sprawl.model import Slots
 from sprawl.predictor.loss import Loss
 
 NEVER_NS: Final = (1 << 63) - 1
-"""When nothing is due."""
+"""A deadline that never arrives."""
 
 STALLED: Final = (
-    "the subscription is full and a lease ran out: its consumer stalls and is disconnected"
+    "consumer disconnected: it stalled and its lease expired while the subscription was full"
 )
-"""What a consumer is told whose connection is closed by ``on_full: disconnect``."""
+"""The reason sent to a consumer that ``on_full: disconnect`` disconnects."""
 
 
 class Watcher(Protocol):
-    """Tells of new records, and reads from disk."""
+    """Notifies readers of new records and performs their disk reads."""
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Calls ``callback`` once per tick in which the reader has new data, until unwatched."""
+        """Call ``callback`` once per tick in which the reader has new data."""
 
     def park(self, reader: object) -> None:
-        """Calls nobody for the reader until ``unpark``; harmless when it is not watched."""
+        """Suspend the reader's callbacks until ``unpark``. Does nothing if it is not watched."""
 
     def unpark(self, reader: object) -> None:
-        """The calls go on."""
+        """Resume the reader's callbacks."""
 
     def unwatch(self, reader: object) -> None:
-        """Ends the calls."""
+        """Stop watching the reader."""
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """Reads from disk what the reader wants, then calls back whether it was fed.
+        """Start the disk read that the reader needs, and pass its success to ``callback``.
 
-        False when it wants nothing from disk.
+        Returns False if no read is needed.
         """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ask:
-    """What a consumer takes: at once, or on a stream unsettled in all."""
+class PullOptions:
+    """A consumer's pull parameters. For a stream, the limits apply to all unacked messages."""
 
     consumer: int
     form: Form = "json"
@@ -63,8 +63,8 @@ class Ask:
     is_stream: bool = False
 
 
-class Given(NamedTuple):
-    """Messages as they are to be written, how many, and what is gone that came before them."""
+class PulledBatch(NamedTuple):
+    """Encoded messages, their count, and any gaps that preceded them."""
 
     data: bytes
     messages: int
@@ -72,54 +72,54 @@ class Given(NamedTuple):
 
 
 class Outlet(Protocol):
-    """Takes messages for a consumer on a stream while its task waits."""
+    """Writes messages to a consumer's connection without waking its task."""
 
     @property
     def is_open(self) -> bool:
-        """Whether it takes some now."""
+        """Whether the connection can accept messages now."""
 
-    def give(self, given: Given) -> None:
-        """Writes them; called only while it is open."""
+    def give(self, batch: PulledBatch) -> None:
+        """Write messages to the consumer. Called only while ``is_open``."""
 
 
 class Waiter(Protocol):
-    """Somebody in the line of a subscription; with an outlet, messages need not wake it.
+    """A consumer in a subscription's wait queue.
 
-    Out of the line it is told one thing: True, it has to look for itself by ``pull``; False, nobody is to wait any more; or an error
-    of ``pull``. It goes on in a later turn of the loop.
+    When the subscription dequeues it, it gets exactly one result or exception. It must resume in a
+    later event loop iteration.
     """
 
     @property
-    def ask(self) -> Ask:
-        """What it asks for."""
+    def ask(self) -> PullOptions:
+        """The consumer's pull parameters."""
 
     @property
     def outlet(self) -> Outlet | None:
-        """Who takes messages for it."""
+        """Where to write messages directly, or None if the consumer must be woken."""
 
     def set_result(self, has_turn: bool, /) -> None:
-        """It has its turn, or the wait is over."""
+        """End the wait: True if the consumer should call ``pull``, False if draining."""
 
     def set_exception(self, error: SprawlError, /) -> None:
-        """Nothing can be given."""
+        """Fail the wait with an error that ``pull`` would raise."""
 
 
-class Elsewhere(Protocol):
-    """The parts of a subscription at other nodes; ``sprawl.delivery.parts.Parts``."""
+class ShardClient(Protocol):
+    """The interface of ``remote_shards.RemoteShards`` that a loaded subscription uses."""
 
     @property
     def may_have(self) -> bool:
-        """Whether one may have something to give."""
+        """Whether a remote shard may have deliverable messages."""
 
     @property
     def due_ns(self) -> int:
-        """When ``expire`` has something to do."""
+        """When ``expire`` should next run."""
 
     def expire(self, now_ns: int) -> None:
-        """Looks after leases and waits there that are over by now."""
+        """Handle remote leases and retry delays that have ended by ``now_ns``."""
 
-    def doubt(self, slots: Slots) -> None:
-        """What their last leaders have said of some slots counts no more."""
+    def invalidate(self, slots: Slots) -> None:
+        """Discard cached shard state for slots whose leader has changed."""
 
     def check_leases(self, done: Callable[[int], None]) -> None:
         """Pass the end of the last lease at the other leaders to ``done``, once they respond."""
@@ -127,19 +127,19 @@ class Elsewhere(Protocol):
     def coordinate(self) -> None:
         """Update the local partitions with the state of the other leaders, before a pull."""
 
-    def owed(self, consumer: int) -> tuple[int, int]:
-        """Messages and bytes that a consumer has unsettled there."""
+    def in_flight(self, consumer: int) -> tuple[int, int]:
+        """Return the messages and bytes that a consumer has in flight on remote shards."""
 
-    async def take(self, ask: Ask, *, asks_all: bool) -> Given | None:
-        """What this node and they have now."""
+    async def take(self, options: PullOptions, *, poll_all: bool) -> PulledBatch | None:
+        """Pull the messages that are available now from the local and remote shards."""
 
 
-class _Turn(asyncio.Future[bool]):
-    """A task that waits."""
+class _WaitingTask(asyncio.Future[bool]):
+    """A ``Waiter`` that a task can await."""
 
-    def __init__(self, ask: Ask, outlet: Outlet | None) -> None:
+    def __init__(self, options: PullOptions, outlet: Outlet | None) -> None:
         super().__init__()
-        self.ask: Final = ask
+        self.ask: Final = options
         self.outlet: Final = outlet
 
 
@@ -151,9 +151,10 @@ def new_native(
     config: SubscriptionConfig,
     revision: int = 0,
 ) -> Subscription:
-    """The compiled subscription of this id, without progress; ``slot`` None: its records lie with the home.
+    """Create a native subscription with no progress.
 
-    With a ``revision`` it is a part, which serves nothing yet.
+    A ``slot`` of None selects the legacy record layout. A nonzero ``revision`` creates a shard that
+    serves no partitions yet.
     """
     return Subscription(
         engine,
@@ -173,8 +174,8 @@ def new_native(
     )
 
 
-class Live:
-    """A subscription with its name; ``number`` is its id."""
+class LiveSubscription:
+    """A subscription or shard that is loaded on this node. ``number`` is its id."""
 
     def __init__(
         self,
@@ -182,206 +183,243 @@ class Live:
         name: str,
         config: SubscriptionConfig,
         native: Subscription,
-        busy: "set[Live]",
+        busy: "set[LiveSubscription]",
         counters: dict[str, int],
         now_ns: Callable[[], int],
         revision: int = 0,
     ) -> None:
-        """Joins ``busy`` whenever somebody uses it; adds to the node's ``counters``."""
+        """Wrap ``native``.
+
+        It adds itself to ``busy`` when used and updates the node's ``counters``.
+        """
         self.number: Final = number
         self.name: Final = name
         self.slot: Final = slot_of_subscription(name)
         self.config: Final = config
         self.native = native
         self.revision = revision
-        """Above 0 it is in parts: ``native`` has the partitions of the slots ``scope``, and the head asks ``parts`` for the others."""
+        """Nonzero if sharded. ``native`` then serves only the slots in ``scope``."""
         self.scope: Slots = 0
-        self.parts: Elsewhere | None = None
-        # As a part: consumers of the head that stall, until that is told.
+        self.shards: ShardClient | None = None
+        # On a shard: stalled consumers not yet reported to the owner.
         self.stalled: Final[set[int]] = set()
         self._busy = busy
         self._counters = counters
         self._now_ns = now_ns
         self._watcher: Watcher | None = None
         self._waiting: deque[Waiter] = deque()
-        # Consumers without credit: they wait for what they have, not for what is new.
-        self._indebted: dict[_Turn, None] = {}
-        # What consumers last said of records that they could not handle; a crash forgets it.
+        # Consumers at their in-flight limit, waiting for acks instead of new messages.
+        self._awaiting_credit: dict[_WaitingTask, None] = {}
+        # The last failure reason for each message. Not persisted.
         self.reasons: Final[dict[Place, str]] = {}
         # When each kind of dead-letter problem may be logged again.
         self.muted_until_ns: Final[dict[str, int]] = {}
-        # What pulls ask for and how long they wait, by their bodies: mostly the same again. Who acknowledges each message need not
-        # be told from others.
-        self.asked: Final[dict[bytes, tuple[Ask, float]]] = {}
-        # Nothing is given while somebody has paused it.
+        # Parsed pull requests and wait times, cached by body. Consumers that ack explicitly can
+        # share a consumer id.
+        self.asked: Final[dict[bytes, tuple[PullOptions, float]]] = {}
         self.is_paused = False
         self._is_fetching = False
         self._is_drained = False
-        # Nothing has come since somebody looked and found nothing. At the bound everybody looks, and is counted.
+        # The last pull found nothing and nothing has arrived since. Stays False at the in-flight
+        # limit, so that every blocked pull is counted.
         self._is_empty = False
-        # Nobody has to be told of new records, since nobody waits for them.
+        # New-record notifications are suspended because no consumer is waiting.
         self._is_parked = False
         self._blocked = 0
-        # Consumers on a stream or a WebSocket, and what closes it.
+        # Close callbacks of streaming and WebSocket consumers, by consumer id.
         self.connections: Final[dict[int, Callable[[], object]]] = {}
-        # How many of them were closed because they stalled.
+        # Number of consumers disconnected for stalling.
         self.disconnected = 0
-        # Messages in flight when they were last added to those of the node.
+        # The in-flight count last added to the node's gauge.
         self.in_flight_count = 0
-        # The next message that it loses if nothing is settled, as far as that can be foreseen.
+        # The predicted next message loss if consumers make no progress.
         self.loss: Loss | None = None
-        # When a consumer last asked, or said something.
+        # Time of the last pull or acknowledgement.
         self.touched_ns = now_ns()
         self._ended: Callable[[], SprawlError] | None = None
         self._over = asyncio.Event()
 
     @property
     def consumers_count(self) -> int:
-        """Consumers that wait for messages now."""
-        return len(self._waiting) + len(self._indebted)
+        """The number of waiting consumers."""
+        return len(self._waiting) + len(self._awaiting_credit)
 
     @property
     def is_open(self) -> bool:
-        """Whether consumers may be given something."""
+        """Whether the subscription can deliver: it is neither paused nor closed."""
         return self._ended is None and not self.is_paused
 
     @property
-    def is_spent(self) -> bool:
-        """Whether the last look has given all that this node has."""
+    def is_exhausted(self) -> bool:
+        """Whether the last pull returned everything available on this node."""
         return not (self.native.more or self._is_fetching or self.native.want is not None)
 
     @property
     def due_ns(self) -> int:
-        """When ``expire`` may have something to do."""
+        """When ``expire`` should next run."""
         due_ns = self.native.due_ns
-        return due_ns if self.parts is None else min(due_ns, self.parts.due_ns)
+        return due_ns if self.shards is None else min(due_ns, self.shards.due_ns)
 
-    def touch_busy(self) -> None:
-        """The next tick is to look at it."""
+    def config_record(self, revision: int = 0) -> tuple[bytes, bytes]:
+        """Encode the configuration record, optionally with a different ``revision``."""
+        return config_record(
+            self.number,
+            self.name,
+            self.config,
+            is_paused=self.is_paused,
+            revision=revision or self.revision,
+        )
+
+    def mark_busy(self) -> None:
+        """Schedule the subscription for maintenance in the next tick."""
         self._busy.add(self)
 
     def use(self, native: Subscription, revision: int) -> None:
-        """Goes on as another compiled subscription; its consumers stay."""
-        assert self._watcher is not None, "subscriptions change on a node that serves"
+        """Swap in another native subscription, keeping consumers connected."""
+        assert self._watcher is not None, "attach() must be called first"
         self._watcher.unwatch(self.native)
         self.native, self.revision, self.scope = native, revision, 0
         self.attach(self._watcher)
         self.settled()
 
     def attach(self, watcher: Watcher) -> None:
-        """Names who tells of new records."""
+        """Register with the watcher for new-record notifications."""
         self._watcher = watcher
         self._is_parked = False
         watcher.watch(self.native, self.wake)
 
-    def take(self, ask: Ask) -> Given | None:
-        """Messages that are there now; None when there is none, no credit, or a pause."""
+    def take(self, options: PullOptions) -> PulledBatch | None:
+        """Lease local messages without waiting. Returns None if empty, paused or out of credit."""
         now_ns = self.touched_ns = self._now_ns()
         if self.is_paused or self._ended is not None:
             return None
         if self.native.due_ns <= now_ns:
-            # Else the pull would end leases, and nobody knew whose they were.
+            # The native pull would expire leases too, but without reporting stalled consumers.
             self.expire()
-        messages_max, bytes_max = self.credit(ask)
+        messages_max, bytes_max = self.credit(options)
         if messages_max <= 0 or bytes_max <= 0:
             return None
         self._busy.add(self)
-        if self.parts is not None:
-            self.parts.coordinate()
+        if self.shards is not None:
+            self.shards.coordinate()
         data = self.native.pull(
-            ask.form, messages_max, bytes_max, ask.lease_ns, ask.consumer, now_ns
+            options.form, messages_max, bytes_max, options.lease_ns, options.consumer, now_ns
         )
         if data is None:
             return None
         gaps = self.native.take_gaps()
-        given = Given(data, self.native.messages, tuple(_gap(*gap) for gap in gaps) if gaps else ())
+        batch = PulledBatch(
+            data, self.native.messages, tuple(_gap(*gap) for gap in gaps) if gaps else ()
+        )
         if self.config.ack == "none":
-            self.native.ack_all(ask.consumer)
-        return given
+            self.native.ack_all(options.consumer)
+        return batch
 
     async def pull(
-        self, ask: Ask, wait_s: float, outlet: Outlet | None = None, *, is_part: bool = False
-    ) -> Given | None:
-        """Messages that are the consumer's until their lease ends; None when there was none for ``wait_s``.
+        self,
+        options: PullOptions,
+        wait_s: float,
+        outlet: Outlet | None = None,
+        *,
+        is_shard: bool = False,
+    ) -> PulledBatch | None:
+        """Lease messages, waiting up to ``wait_s`` for some. Returns None if none arrive.
 
-        What comes while it waits goes to the ``outlet`` for as long as that takes all there is, and the wait goes on; it ends when
-        the outlet is closed.
-        Who ``is_part`` asks no other node. What lies on disk is waited for in any case. Raises Unavailable when it cannot be read now, NotFound
-        when the subscription was deleted meanwhile.
+        While waiting, messages go directly to ``outlet`` as long as it accepts them all, and the
+        wait ends if it closes. ``is_shard`` restricts the pull to local partitions. Disk reads are
+        awaited regardless of ``wait_s``.
+
+        Raises Unavailable if a read fails or the subscription moves, and NotFound if it is deleted.
         """
-        assert self._watcher is not None, "messages are given by a node that serves"
+        assert self._watcher is not None, "attach() must be called first"
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
-        asks_all = wait_s <= 0
+        poll_all = wait_s <= 0
         while True:
-            given = None
-            if not is_part and (parts := self._to_ask(ask, asks_all=asks_all)) is not None:
-                given, asks_all = await self._take_of(parts, ask, asks_all=asks_all), False
+            batch = None
+            if (
+                not is_shard
+                and (shards := self._shards_to_poll(options, poll_all=poll_all)) is not None
+            ):
+                batch, poll_all = (
+                    await self._take_from_shards(shards, options, poll_all=poll_all),
+                    False,
+                )
             if self._ended is not None:
-                if given is not None:
-                    return given
+                if batch is not None:
+                    return batch
                 raise self._ended()
-            given = given or self.take(ask)
-            if given is not None:
-                # What lies on disk does not wait until nothing else comes.
+            batch = batch or self.take(options)
+            if batch is not None:
+                # Start the disk read now, so that new messages cannot starve older ones.
                 self._read_ahead()
-                # There may be more than this one took.
+                # There may be more for the next waiter.
                 self.wake()
-                return given
-            if min(self.credit(ask)) <= 0:
-                if not await self._wait(deadline, _Turn(ask, None), for_credit=True):
+                return batch
+            if min(self.credit(options)) <= 0:
+                if not await self._wait(deadline, _WaitingTask(options, None), for_credit=True):
                     return None
                 continue
             if self.is_paused:
-                if not await self._wait(deadline, _Turn(ask, None)):
+                if not await self._wait(deadline, _WaitingTask(options, None)):
                     return None
                 continue
             if self.native.more:
-                # It has passed over its share of what nobody wants: others have their turn.
+                # The scan budget was spent on skipped records. Yield before continuing.
                 try:
                     await asyncio.sleep(0)
                 except asyncio.CancelledError:
-                    # Whoever waits looks on.
+                    # Let the next waiter continue the scan.
                     self.wake()
                     raise
                 continue
             self._read_ahead()
-            if not is_part and loop.time() < deadline and self._to_ask(ask) is not None:
-                # It came while others were asked.
+            if (
+                not is_shard
+                and loop.time() < deadline
+                and self._shards_to_poll(options) is not None
+            ):
+                # More remote data arrived during the requests.
                 continue
             if not self._is_fetching and wait_s <= 0:
-                # Others may have waited for the disk alone, as this one.
+                # Other waiters may also have been waiting only for the disk read.
                 self.wake()
                 return None
             until = loop.time() + DISK_READ_S_MAX if self._is_fetching else deadline
-            if not await self._wait(until, _Turn(ask, outlet)):
+            if not await self._wait(until, _WaitingTask(options, outlet)):
                 return None
             if outlet is not None and not outlet.is_open:
                 self.wake()
                 return None
 
-    def _to_ask(self, ask: Ask, *, asks_all: bool = False) -> Elsewhere | None:
-        """The parts at other nodes, where these may have something for a consumer."""
-        parts = self.parts
-        if parts is None or not self.native.has_elsewhere or not (asks_all or parts.may_have):
+    def _shards_to_poll(
+        self, options: PullOptions, *, poll_all: bool = False
+    ) -> ShardClient | None:
+        """Return the remote shards if this pull should query them, otherwise None."""
+        shards = self.shards
+        if shards is None or not self.native.has_remote or not (poll_all or shards.may_have):
             return None
         return (
-            parts if self.is_open and not self._is_drained and min(self.credit(ask)) > 0 else None
+            shards
+            if self.is_open and not self._is_drained and min(self.credit(options)) > 0
+            else None
         )
 
-    async def _take_of(self, parts: Elsewhere, ask: Ask, *, asks_all: bool) -> Given | None:
+    async def _take_from_shards(
+        self, shards: ShardClient, options: PullOptions, *, poll_all: bool
+    ) -> PulledBatch | None:
         self.touched_ns = self._now_ns()
         try:
-            return await parts.take(ask, asks_all=asks_all)
+            return await shards.take(options, poll_all=poll_all)
         except (asyncio.CancelledError, SprawlError):
-            # Whoever waits looks on.
+            # Let the next waiter try.
             self.wake()
             raise
 
     def offer(self, waiter: Waiter, *, waits: bool = False) -> None:
-        """Gives to the waiter's outlet what is there, else what comes first: until then it stands in line.
+        """Deliver available messages to the waiter's outlet, or queue it until some arrive.
 
-        Who ``waits`` may be given what was published in this tick at its end only.
+        If ``waits`` is set, messages published in this tick may be delivered only at its end.
         """
         if self._ended is not None:
             waiter.set_exception(self._ended())
@@ -389,202 +427,212 @@ class Live:
         now_ns = self._now_ns()
         if waits and self._is_empty and self.native.due_ns > now_ns and not self._is_drained:
             self.touched_ns = now_ns
-            self._line_up(waiter)
+            self._enqueue(waiter)
             return
         outlet = waiter.outlet
-        assert outlet is not None, "who has none asks by pull"
-        asks_all = not waits and self.parts is not None and self.native.has_elsewhere
-        if self._is_drained or asks_all or not self._serve(waiter, outlet, is_first=False):
+        assert outlet is not None, "a waiter without an outlet must use pull()"
+        poll_all = not waits and self.shards is not None and self.native.has_remote
+        if self._is_drained or poll_all or not self._serve(waiter, outlet, is_first=False):
             waiter.set_result(not self._is_drained)
 
     def leave(self, waiter: Waiter) -> None:
-        """Who stands in line takes nothing any more."""
+        """Remove a waiter from the queue."""
         self._waiting.remove(waiter)
 
     def wake(self) -> None:
-        """There may be something to give: whoever waits longest looks first."""
+        """Signal that messages may be available, serving the longest-waiting consumer first."""
         self._is_empty = False
         if self._waiting:
-            turn = self._waiting.popleft()
-            outlet = turn.outlet
-            if outlet is None or not outlet.is_open or not self._serve(turn, outlet, is_first=True):
-                turn.set_result(True)
+            waiter = self._waiting.popleft()
+            outlet = waiter.outlet
+            if (
+                outlet is None
+                or not outlet.is_open
+                or not self._serve(waiter, outlet, is_first=True)
+            ):
+                waiter.set_result(True)
         elif not self._is_parked and self._watcher is not None:
             self._is_parked = True
             self._watcher.park(self.native)
 
-    def _line_up(self, waiter: Waiter, *, is_first: bool = False) -> None:
-        """The waiter is told when there may be something."""
+    def _enqueue(self, waiter: Waiter, *, is_first: bool = False) -> None:
+        """Add a waiter to the queue and resume new-record notifications."""
         (self._waiting.appendleft if is_first else self._waiting.append)(waiter)
         if self._is_parked:
-            assert self._watcher is not None, "without one it is never parked"
+            assert self._watcher is not None, "parking requires a watcher"
             self._is_parked = False
             self._watcher.unpark(self.native)
 
-    def _serve(self, turn: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
-        """Gives what is there without a change of tasks; False when its consumer has to look for itself."""
-        if self.parts is not None and self._to_ask(turn.ask) is not None:
+    def _serve(self, waiter: Waiter, outlet: Outlet, *, is_first: bool) -> bool:
+        """Deliver to the outlet synchronously. Returns False if the consumer must call ``pull``."""
+        if self.shards is not None and self._shards_to_poll(waiter.ask) is not None:
             return False
-        given = self.take(turn.ask)
-        is_all = self.is_spent
-        if given is None:
-            if not is_all or self.is_paused or min(self.credit(turn.ask)) <= 0:
+        batch = self.take(waiter.ask)
+        is_all = self.is_exhausted
+        if batch is None:
+            if not is_all or self.is_paused or min(self.credit(waiter.ask)) <= 0:
                 return False
-            # Nobody else would find anything either.
+            # Other waiters would find nothing either.
             blocked, self._blocked = self._blocked, self.native.blocked
             self._is_empty = blocked == self._blocked
-            self._line_up(turn, is_first=is_first)
+            self._enqueue(waiter, is_first=is_first)
             return True
-        outlet.give(given)
+        outlet.give(batch)
         if not is_all:
-            # What lies on disk does not wait until nothing else comes.
+            # Start the disk read now, so that new messages cannot starve older ones.
             self._read_ahead()
             asyncio.get_running_loop().call_soon(self.wake)
-        if not is_all or not outlet.is_open or min(self.credit(turn.ask)) <= 0:
+        if not is_all or not outlet.is_open or min(self.credit(waiter.ask)) <= 0:
             return False
-        self._line_up(turn)
+        self._enqueue(waiter)
         return True
 
     def expire(self) -> None:
-        """Ends leases that are over, with ``disconnect`` also the connections of those who let a full subscription wait."""
+        """Expire overdue leases, and disconnect stalled consumers if ``on_full`` says so."""
         now_ns = self._now_ns()
-        if self.parts is not None:
-            self.parts.expire(now_ns)
+        if self.shards is not None:
+            self.shards.expire(now_ns)
         if self.native.due_ns > now_ns:
             return
         is_ready = self.native.expire(now_ns)
         if self.config.on_full == "disconnect":
             stalled = self.native.take_stalled()
-            if self.revision and self.parts is None:
+            if self.revision and self.shards is None:
                 self.stalled.update(stalled)
             self.disconnect(stalled)
-        # Also who has nothing any more because it is dead now.
+        # Credit is also freed by messages that became dead instead of ready.
         self._wake_with_credit()
         if is_ready:
             self.wake()
 
     def disconnect(self, stalled: Iterable[int]) -> None:
-        """Closes the connections of consumers that let a full subscription wait."""
+        """Close the connections of the given stalled consumers."""
         for consumer in self.connections.keys() & stalled:
             self.connections.pop(consumer)()
             self.disconnected += 1
             self._counters["subscription_disconnects"] += 1
 
     def settled(self, *, has_freed: bool = True) -> None:
-        """Some messages are in flight no more: their consumers have credit.
+        """Wake consumers that regained credit because leases ended.
 
-        Others may be given something, unless it is known that nothing ``has_freed``.
+        Pass ``has_freed=False`` if no other message can have become deliverable.
         """
-        if self._indebted:
+        if self._awaiting_credit:
             self._wake_with_credit()
         if has_freed:
             self.wake()
 
     def drain(self) -> None:
-        """Nobody waits any more: pulls end with nothing, also of who has its turn just now."""
+        """End all current and future waits with an empty result, for shutdown."""
         self._is_drained = True
-        for turn in (*self._waiting, *self._indebted):
-            turn.set_result(False)
+        for waiter in (*self._waiting, *self._awaiting_credit):
+            waiter.set_result(False)
         self._waiting.clear()
-        self._indebted.clear()
+        self._awaiting_credit.clear()
 
     def delete(self) -> None:
-        """There is no such subscription any more."""
+        """Close a deleted subscription, failing its waiters with NotFound."""
         gone = f"subscription {self.name[:64]!r} was deleted"
         self._end(lambda: NotFound(gone, code="subscription_not_found"))
 
     def move(self) -> None:
-        """Another node has it: whoever waits asks again."""
-        self._end(led_elsewhere)
+        """Close a subscription that moved to another node, telling its waiters to retry."""
+        self._end(not_leader_error)
 
     def replace(self) -> None:
-        """Another one has its place: whoever waits asks that."""
-        changed = f"subscription {self.name[:64]!r} has changed: ask again"
+        """Close a subscription that was reconfigured, telling its waiters to retry."""
+        changed = f"subscription {self.name[:64]!r} has changed; retry the request"
         self._end(lambda: Unavailable(changed, retry_after_s=1))
 
-    def credit(self, ask: Ask) -> tuple[int, int]:
-        """Messages and bytes that a consumer may be given now."""
-        if not ask.is_stream:
-            return ask.messages_max, ask.bytes_max
-        messages, size = self.native.credit(ask.consumer, ask.messages_max, ask.bytes_max)
-        if self.parts is None:
+    def credit(self, options: PullOptions) -> tuple[int, int]:
+        """Return how many messages and bytes the consumer may receive now."""
+        if not options.is_stream:
+            return options.messages_max, options.bytes_max
+        messages, size = self.native.credit(
+            options.consumer, options.messages_max, options.bytes_max
+        )
+        if self.shards is None:
             return messages, size
-        owed_messages, owed_bytes = self.parts.owed(ask.consumer)
-        return messages - owed_messages, size - owed_bytes
+        remote_messages, remote_bytes = self.shards.in_flight(options.consumer)
+        return messages - remote_messages, size - remote_bytes
 
     async def over(self) -> Never:
-        """Waits until there is no such subscription any more: then raises NotFound, or Unavailable when another has its place."""
+        """Wait until the subscription closes, then raise NotFound if deleted, else Unavailable."""
         await self._over.wait()
-        assert self._ended is not None, "it is said before it is over"
+        assert self._ended is not None, "the error is set before the event"
         raise self._ended()
 
     def _end(self, error: Callable[[], SprawlError]) -> None:
         self._ended = error
         self._over.set()
-        self._refuse(error)
-        assert self._watcher is not None, "subscriptions are deleted by a node that serves"
+        self._fail_waiters(error)
+        assert self._watcher is not None, "attach() must be called first"
         self._watcher.unwatch(self.native)
 
     def _wake_with_credit(self) -> None:
-        for turn in [turn for turn in self._indebted if min(self.credit(turn.ask)) > 0]:
-            del self._indebted[turn]
-            turn.set_result(True)
+        for waiter in [
+            waiter for waiter in self._awaiting_credit if min(self.credit(waiter.ask)) > 0
+        ]:
+            del self._awaiting_credit[waiter]
+            waiter.set_result(True)
 
-    async def _wait(self, until: float, turn: _Turn, *, for_credit: bool = False) -> bool:
-        """Waits its turn; False when the time is over, or nobody is to wait any more."""
+    async def _wait(self, until: float, waiter: _WaitingTask, *, for_credit: bool = False) -> bool:
+        """Queue and wait to be woken. Returns False on timeout or when draining."""
         if self._is_drained:
             return False
         if for_credit:
-            self._indebted[turn] = None
+            self._awaiting_credit[waiter] = None
         else:
-            self._line_up(turn)
+            self._enqueue(waiter)
         try:
             async with asyncio.timeout_at(until):
-                return await asyncio.shield(turn)
+                return await asyncio.shield(waiter)
         except TimeoutError:
-            return turn.done() and turn.result()
+            return waiter.done() and waiter.result()
         except asyncio.CancelledError:
-            if turn.done() and not turn.exception():
-                # It had its turn and does not take it: the next one does.
+            if waiter.done() and not waiter.exception():
+                # Pass the unused wakeup on to the next waiter.
                 self.wake()
             raise
         finally:
-            if not turn.done():
+            if not waiter.done():
                 if for_credit:
-                    del self._indebted[turn]
+                    del self._awaiting_credit[waiter]
                 else:
-                    self._waiting.remove(turn)
-                turn.cancel()
+                    self._waiting.remove(waiter)
+                waiter.cancel()
 
     def _read_ahead(self) -> None:
-        """Has what the last pull wanted read from disk, if it wanted anything."""
-        assert self._watcher is not None, "messages are given by a node that serves"
+        """Start the disk read requested by the last pull, if any."""
+        assert self._watcher is not None, "attach() must be called first"
         if not self._is_fetching:
             self._is_fetching = self._watcher.fetch(self.native, self._fetched)
 
     def _fetched(self, is_fed: bool) -> None:
         self._is_fetching = False
         if self._ended is not None:
-            # Nobody is given anything any more; what is open belongs to whoever took its place.
+            # Open records now belong to the subscription's replacement.
             return
         if is_fed:
-            # Whoever wanted it may be gone: then the tick lets go of it.
+            # If the requester has left, maintenance releases the page.
             self.touched_ns = self._now_ns()
             self._busy.add(self)
             self.wake()
         else:
-            self._refuse(lambda: Unavailable("a colder tier cannot be read now", retry_after_s=1))
+            self._fail_waiters(
+                lambda: Unavailable("cannot read from disk or cloud storage", retry_after_s=1)
+            )
 
-    def _refuse(self, error: Callable[[], SprawlError]) -> None:
-        for turn in (*self._waiting, *self._indebted):
-            turn.set_exception(error())
+    def _fail_waiters(self, error: Callable[[], SprawlError]) -> None:
+        for waiter in (*self._waiting, *self._awaiting_credit):
+            waiter.set_exception(error())
         self._waiting.clear()
-        self._indebted.clear()
+        self._awaiting_credit.clear()
 
 
-def led_elsewhere() -> Unavailable:
-    """Why a node gives nothing that has the slot of a subscription no more, or not yet."""
-    detail = "the slot of this subscription or group changes its leader, ask again"
+def not_leader_error() -> Unavailable:
+    """Build the retryable error for a subscription whose slot this node does not serve."""
+    detail = "the leader for this subscription or group is changing; retry the request"
     return Unavailable(detail, code="no_leader", retry_after_s=1)
 
 

@@ -1,7 +1,6 @@
-"""Which subscriptions and consumer groups a cluster has, whoever serves them.
+"""A cluster-wide index of subscriptions and consumer groups, built from committed records.
 
-In: their committed records. Out: lists and counts of those outside some slots, which the caller knows better. Invariant: it
-has nothing that may still be cut. Source: docs/design/subscription-slots.md.
+Queries exclude the slots in ``besides``, for which the caller has more recent local state.
 """
 
 from bisect import bisect_left, insort
@@ -13,24 +12,24 @@ from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.groups import Group, slot_of_group
 
 
-class Listed(NamedTuple):
-    """A subscription as lists show it."""
+class SubscriptionInfo(NamedTuple):
+    """A subscription's name, configuration and owner slot."""
 
     name: str
     config: SubscriptionConfig
     slot: int
     revision: int = 0
-    """Above 0 it is in parts."""
+    """Nonzero if the subscription is sharded."""
 
 
 class Registry:
-    """Empty on a node that holds its log alone."""
+    """All committed subscriptions and groups. Empty on a node whose log is not replicated."""
 
     def __init__(self) -> None:
-        self._by_number: Final[dict[int, Listed]] = {}
-        self._by_name: Final[dict[str, Listed]] = {}
+        self._by_number: Final[dict[int, SubscriptionInfo]] = {}
+        self._by_name: Final[dict[str, SubscriptionInfo]] = {}
         self._names: Final[list[str]] = []
-        # By topic or pattern: the slots of those that name it, by their ids.
+        # For each topic or pattern, the owner slots of its subscriptions by id.
         self._naming: Final[dict[str, dict[int, int]]] = {}
         self._groups: Final[dict[bytes, Group]] = {}
 
@@ -39,17 +38,18 @@ class Registry:
 
     @property
     def groups_count(self) -> int:
-        """Groups of all slots."""
+        """The number of groups in the cluster."""
         return len(self._groups)
 
-    def get(self, number: int) -> Listed | None:
-        """The subscription with this id."""
+    def get(self, number: int) -> SubscriptionInfo | None:
+        """Return the subscription with this id, or None."""
         return self._by_number.get(number)
 
-    def put(self, number: int, listed: Listed | None) -> None:
-        """The subscription with this id is so from now on; None: there is none.
+    def put(self, number: int, listed: SubscriptionInfo | None) -> None:
+        """Add or replace a subscription, or remove it if ``listed`` is None.
 
-        Two may have one name for a moment: after a crash in the middle of a seal, records come again of which states have later ones.
+        Two ids may briefly share a name, because old records are replayed after a crash during a
+        window seal.
         """
         if (known := self._by_number.pop(number, None)) is not None:
             if self._by_name.get(known.name) is known:
@@ -67,21 +67,21 @@ class Registry:
                 self._naming.setdefault(topic, {})[number] = listed.slot
 
     def put_group(self, key: bytes, group: Group | None) -> None:
-        """The same of the group that has a record under this key."""
+        """Add or replace the group with this record key, or remove it if ``group`` is None."""
         if group is None:
             self._groups.pop(key, None)
         else:
             self._groups[key] = group
 
-    def listed(self, first: str, besides: Container[int]) -> Iterator[Listed]:
-        """Subscriptions by their names, from this one on."""
+    def listed(self, first: str, besides: Container[int]) -> Iterator[SubscriptionInfo]:
+        """Yield subscriptions in name order from ``first``, skipping slots in ``besides``."""
         names = islice(self._names, bisect_left(self._names, first), None)
         return (one for name in names if (one := self._by_name[name]).slot not in besides)
 
     def count(self, topic: str, besides: Container[int]) -> int:
-        """How many subscriptions name exactly this topic."""
+        """Count the subscriptions that list exactly this topic, skipping slots in ``besides``."""
         return sum(slot not in besides for slot in self._naming.get(topic, {}).values())
 
     def groups(self, besides: Container[int]) -> Iterator[Group]:
-        """Groups in no order."""
+        """Iterate over groups in arbitrary order, skipping slots in ``besides``."""
         return (one for one in self._groups.values() if slot_of_group(one.name) not in besides)

@@ -15,7 +15,7 @@ from sprawl.broker.pull import Pulls
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
-from sprawl.delivery.push.pushing import Pushing
+from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions as Delivery
 from sprawl.edge.interfaces import Body
 from sprawl.edge.node_view import NodeView
@@ -41,7 +41,7 @@ class Context:
     view: NodeView
     subscriptions: Subscriptions
     delivery: Delivery
-    pushing: Pushing
+    pushing: PushManager
     groups: Groups
     pulls: Pulls
     acks: Acks
@@ -62,7 +62,7 @@ class Context:
     def stats(self) -> Stats:
         """Collect the metrics of the engine, subscriptions, listeners and storage tiers."""
         stats, ports = self.engine.stats(), self.listener_stats()
-        counters = stats["counters"] | self.delivery.counters | self.pushing.counters()
+        counters = stats["counters"] | self.delivery.metrics.counters | self.pushing.counters()
         gauges = {
             **stats["gauges"],
             **self.delivery.gauges(),

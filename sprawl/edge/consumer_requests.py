@@ -8,8 +8,8 @@ from msgspec import UNSET
 
 from sprawl.broker.acks import AckCommand
 from sprawl.broker.pull import Consumer, Pulls
-from sprawl.delivery.live import Given
-from sprawl.delivery.part_calls import Form
+from sprawl.delivery.live import PulledBatch
+from sprawl.delivery.shard_rpc import Form
 from sprawl.edge.schemas.requests import Ack, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
 
@@ -51,7 +51,7 @@ def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckC
     return AckCommand("ack", ack_ids)
 
 
-def encode_pull_response(batch: Given | None, ack_results: bytes = b"") -> bytes:
+def encode_pull_response(batch: PulledBatch | None, ack_results: bytes = b"") -> bytes:
     """Encode the body of a pull response. ``ack_results`` is empty or ``,"results":[...]``."""
     if batch is None:
         return b'{"messages":[]%b}\n' % ack_results

@@ -11,7 +11,7 @@ from typing import Final
 from sprawl.broker.acks import Acks
 from sprawl.broker.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.pull import Pulls
-from sprawl.delivery.live import Ask, Given, Live
+from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge.consumer_requests import encode_pull_response, open_consumer
 from sprawl.edge.heads import DateCache, encode_json_response
@@ -90,12 +90,12 @@ class PullFastPath:
             else:
                 self.respond(connection, result)
 
-        live = self._subscriptions.get(name) if name in self._subscriptions else None
+        live = self._subscriptions.table.get(name) if name in self._subscriptions else None
         if live is None or not self._acks.ack_json(live, request.body, done):
             self._fallback(connection, request)
 
     def _pull(self, connection: Connection, request: ColdRequest, name: str) -> bool:
-        live = self._subscriptions.get(name)
+        live = self._subscriptions.table.get(name)
         if live.config.ack != "explicit":
             # The other ack modes need work before or after the response is written.
             return False
@@ -115,7 +115,7 @@ class PullFastPath:
         del self.waiting[connection]
         return False
 
-    def _decode(self, live: Live, body: bytes) -> tuple[Ask, float] | None:
+    def _decode(self, live: LiveSubscription, body: bytes) -> tuple[PullOptions, float] | None:
         """Decode and cache a pull's limits and wait time. Return None to use the application."""
         try:
             request = decode(body, Pull)
@@ -156,8 +156,8 @@ class _HttpPull(PendingPull):
         connection: Connection,
         request: ColdRequest,
         scheduler: PullScheduler,
-        live: Live,
-        ask: Ask,
+        live: LiveSubscription,
+        ask: PullOptions,
         wait_s: float,
     ) -> None:
         PendingPull.__init__(self, scheduler, live, ask, wait_s, connection)
@@ -174,7 +174,7 @@ class _HttpPull(PendingPull):
             self._ack_results = b"," + result[1:-2]
             self.start(has_acked=True)
 
-    def send(self, batch: Given | None) -> None:
+    def send(self, batch: PulledBatch | None) -> None:
         self._path.waiting.pop(self._connection, None)
         self._path.respond(self._connection, encode_pull_response(batch, self._ack_results))
 

@@ -22,8 +22,8 @@ from sprawl.broker.pull import Pulls
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.client.http import Connection
 from sprawl.delivery.groups import Groups
-from sprawl.delivery.live import Live
-from sprawl.delivery.push.pushing import Pushing
+from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.subscriptions import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.asgi import AsgiHost
@@ -71,7 +71,7 @@ class EdgeServer:
         spawn: Spawn,
         new_listener: NewListener,
         delivery: Delivering,
-        pushing: Pushing,
+        pushing: PushManager,
         groups: Groups,
         new_id: Callable[[], str] = lambda: str(uuid.uuid4()),
         caps: ConnectionCaps | None = None,
@@ -133,7 +133,7 @@ class EdgeServer:
         main.listener.use_client_address(Here().client_address)
         self._subscriptions.attach(main.listener)
         self._disk.attach(main.listener)
-        self._delivery.attach(main.listener)
+        self._delivery.table.attach(main.listener)
         self._delivery.edge = self
         self._pushing.start()
         self._connected(main.listener)
@@ -152,7 +152,7 @@ class EdgeServer:
         if not self._ports:
             return
         main, *health = self._ports
-        self._delivery.drain()
+        self._delivery.table.drain()
         main.stop_accepting()
         self._reserve.clear()
         try:
@@ -181,7 +181,7 @@ class EdgeServer:
         """Wait until all writes so far are durable. Raises Timeout."""
         await self._disk.synced(self._engine.mark())
 
-    async def bury(self, live: Live) -> None:
+    async def bury(self, live: LiveSubscription) -> None:
         """Store the subscription's pending local dead letters. Raises Unavailable or Timeout."""
         await self._store_dead_letters(
             live, live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
@@ -257,7 +257,7 @@ class EdgeServer:
     async def _scan_dead_letters(self) -> None:
         while True:
             await asyncio.sleep(DEAD_LETTER_S)
-            for number, live in enumerate(tuple(self._delivery.active), 1):
+            for number, live in enumerate(tuple(self._delivery.scheduler.active), 1):
                 if number % _DEAD_LETTER_SCAN_BATCH == 0:
                     # Yield to other tasks.
                     await asyncio.sleep(0)
@@ -271,7 +271,7 @@ class EdgeServer:
                         "will retry storing dead letters of %s: %s", live.name, error.detail
                     )
 
-    async def _store_dead_letters(self, live: Live, count_max: int) -> None:
+    async def _store_dead_letters(self, live: LiveSubscription, count_max: int) -> None:
         """Store up to ``count_max`` of the subscription's pending dead letters, in batches."""
         dead = live.native.dead(count_max)
         for first in range(0, len(dead), DEAD_LETTERS_AT_ONCE):

@@ -9,13 +9,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine, Replicas
+from sprawl.delivery.ownership import Ownership
 from sprawl.edge.interfaces import Listener
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.pruning.remote_fetch import Envelopes
 from sprawl.log.tier import DiskTier
 from sprawl.model import Absence, Slots
-from sprawl.node.succession import Succession
 
 if TYPE_CHECKING:
     # Loaded with the cluster, which a node alone does without.
@@ -45,7 +45,7 @@ class HeldLog:
         self,
         engine: Engine,
         disk: DiskTier,
-        succession: Succession,
+        succession: Ownership,
         *,
         cloud: "CloudTier | None",
         start_again: Callable[[str], None],
@@ -58,7 +58,7 @@ class HeldLog:
         self._cloud = cloud
         self.is_volatile: Final = is_volatile
         if disk.replica.is_replica:
-            succession.doubt()
+            succession.suspend_retention()
         # What was found to be in the bucket of this node.
         self._seen = ""
         self.start_again: Final = start_again
@@ -208,7 +208,7 @@ class HeldLog:
     def heard(self, woken: list[int]) -> None:
         """There may be more to read, to commit and to answer."""
         assert self._listener is not None, "the edge is there before the cluster"
-        self.succession.learn()
+        self.succession.apply_commits()
         self._listener.heard(woken)
         # Memory may have no room for what comes next until then.
         self._disk.sealer.seal_if_full()

@@ -152,7 +152,7 @@ _LOADED: Final = (
     "sprawl.edge.server",
     "sprawl.log.startup",
     "sprawl.log.cloud.tier",
-    "sprawl.delivery.push.pushing",
+    "sprawl.delivery.push.manager",
 )
 
 
@@ -186,8 +186,8 @@ def build_rooms(
     from sprawl._native import Engine
     from sprawl.broker.user_records import user_records
     from sprawl.delivery.groups import Groups
-    from sprawl.delivery.push.pushing import Pushing
-    from sprawl.delivery.push.reach import Reach
+    from sprawl.delivery.push.connector import Connector
+    from sprawl.delivery.push.manager import PushManager
     from sprawl.delivery.records import Records
     from sprawl.delivery.subscriptions import Subscriptions
     from sprawl.edge.caps import ConnectionCaps
@@ -218,8 +218,8 @@ def build_rooms(
         caps=caps,
     )
     new_pushing = partial(
-        Pushing,
-        reach=Reach(settings.push_allow, settings.push_secrets_dir),
+        PushManager,
+        connector=Connector(settings.push_allow, settings.push_secrets_dir),
         spawn=tasks.start,
         now_ns=view.now_ns,
         rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
@@ -263,11 +263,11 @@ def build_rooms(
             is_alone=joining.is_alone,
         )
 
-    from sprawl.delivery.earlier import take_up_all
+    from sprawl.delivery.legacy_records import load_standalone
+    from sprawl.delivery.ownership import Ownership
     from sprawl.log.starts import Starts
     from sprawl.log.startup import open_tier
     from sprawl.node.held_log import HeldLog, replay
-    from sprawl.node.succession import Succession
 
     identity = directory.identity
     number = identity.boot_counter
@@ -316,13 +316,13 @@ def build_rooms(
         )
     records = Records(engine, has_disk=True, now_ns=view.now_ns)
     # Those of a replica are loaded by who leads their slot.
-    found = {} if disk.replica.is_replica else take_up_all(disk.subscriptions, records)
+    found = {} if disk.replica.is_replica else load_standalone(disk.subscriptions, records)
     served = range(0 if disk.replica.is_replica else limits.SLOTS_COUNT)
     delivery = Subscriptions(engine, found, records, now_ns=view.now_ns, slots=served)
     groups = Groups(found, records, engine, now_ns=view.now_ns)
     records_held = partial(user_records, engine, delivery, groups)
     pushing = new_pushing(delivery)
-    succession = Succession(
+    succession = Ownership(
         engine,
         records,
         delivery,
@@ -424,7 +424,7 @@ class _Joining:
             lambda: counter(engine.stats(), "messages_delivered"),
             lambda: view.system().cpu_percent,
             forecasts,
-            delivery.take_delivered,
+            delivery.metrics.take_delivered,
         )
         is_replica = held is not None and held.is_replica
         self._seeds: Final = directory.seeds(settings.seeds)

@@ -117,7 +117,7 @@ def test_what_was_dropped_is_told_once_in_the_log(start: Start) -> None:
         until("it is settled", lambda: _is_done(node))
         assert sorted(receiver.texts) == ["3", "4"]
     assert _details(node)["dropped"] == 3
-    (line,) = [line for line in node.log.read_text().splitlines() if "passes a gap" in line]
+    (line,) = [line for line in node.log.read_text().splitlines() if "skipped a gap" in line]
     assert all(part in line for part in ("work", "dropped")), line
 
 

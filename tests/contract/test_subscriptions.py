@@ -649,7 +649,7 @@ async def test_a_websocket_that_stalls_is_told_why_it_ends(start: Start) -> None
         with pytest.raises(websockets.ConnectionClosed) as closed:
             await asyncio.wait_for(socket.recv(), WAIT_S)
     assert closed.value.rcvd is not None
-    assert closed.value.rcvd.code == 1013 and "stalls" in closed.value.rcvd.reason
+    assert closed.value.rcvd.code == 1013 and "stalled" in closed.value.rcvd.reason
 
 
 def test_what_was_dropped_is_told_on_every_form(start: Start) -> None:

@@ -37,7 +37,7 @@ _IMPORTED: Final = (
     "sprawl.cluster.membership",
     "sprawl.edge.server",
     "sprawl.log.startup",
-    "sprawl.delivery.push.pushing",
+    "sprawl.delivery.push.manager",
 )
 
 

@@ -44,8 +44,8 @@ from sprawl.cluster.links.seal import Sealer as RecordSealer
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.replication.messages import LogPosition, encode_positions, encode_transfer
-from sprawl.delivery import part_calls
-from sprawl.delivery.standings import Shown, Standings
+from sprawl.delivery import shard_rpc
+from sprawl.delivery.stats import PartitionSummary, SubscriptionStats
 from tests.fuzz.targets import (
     ACCEPTOR,
     ACCEPTOR_DRAW,
@@ -140,21 +140,21 @@ def _control() -> dict[str, Mapping[str, bytes]]:
 
 def _parts() -> dict[str, Mapping[str, bytes]]:
     last = 2**64 - 1
-    address = part_calls.Address(last, 2, b"\0\x81", wants_shares=True)
+    address = shard_rpc.Address(last, 2, b"\0\x81", wants_in_flight=True)
     questions = (
-        part_calls.Take(7, "ndjson", 100, 1 << 20, 30_000_000_000),
-        part_calls.Judge("nack", ["one", "two"], 1.5, "it failed"),
-        part_calls.Sent(7),
-        part_calls.Look(),
-        part_calls.Show(),
-        part_calls.Bury(),
-        part_calls.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
-        part_calls.Rest(1),
+        shard_rpc.Pull(7, "ndjson", 100, 1 << 20, 30_000_000_000),
+        shard_rpc.Acknowledge("nack", ["one", "two"], 1.5, "it failed"),
+        shard_rpc.Sent(7),
+        shard_rpc.Poll(),
+        shard_rpc.GetStats(),
+        shard_rpc.FlushDeadLetters(),
+        shard_rpc.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
+        shard_rpc.NextChunk(1),
     )
     gap = {"topic_id": "t", "partition": 3, "from": 0, "to": 9, "reason": "retention"}
-    shown = Shown("jobs", last, 3, 9, 12, 3, 1, 0, 0, 0, None)
+    shown = PartitionSummary("jobs", last, 3, 9, 12, 3, 1, 0, 0, 0, None)
     answers = {
-        "messages": part_calls.Answer(
+        "messages": shard_rpc.Response(
             5,
             has_more=True,
             shares=[(7, 1, 2)],
@@ -164,16 +164,14 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
             gaps=(gap,),
             rest=1,
         ),
-        "outcome": part_calls.Answer(outcome=["ok", "stale"]),
-        "standings": part_calls.Answer(
-            standings=Standings(partitions_count=1, backlog=3, partitions=[shown])
+        "outcome": shard_rpc.Response(outcome=["ok", "stale"]),
+        "standings": shard_rpc.Response(
+            standings=SubscriptionStats(partitions_count=1, backlog=3, partitions=[shown])
         ),
     }
     return {
-        "part_question": _named(
-            questions, (part_calls.encode((address, one)) for one in questions)
-        ),
-        "part_answer": {name: part_calls.encode(one) for name, one in answers.items()},
+        "part_question": _named(questions, (shard_rpc.encode((address, one)) for one in questions)),
+        "part_answer": {name: shard_rpc.encode(one) for name, one in answers.items()},
     }
 
 

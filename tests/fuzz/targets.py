@@ -49,7 +49,7 @@ from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
 from sprawl.cluster.replication.snapshot_rpc import Database, Entries, handle_request
 from sprawl.cluster.tiering_rpc import TieringRpc
-from sprawl.delivery import part_calls
+from sprawl.delivery import shard_rpc
 from sprawl.errors import LinkBroken, LinkRefused, SprawlError
 from sprawl.limits import (
     BORROW_BATCHES_MAX,
@@ -461,6 +461,6 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "shares": shares,
     "lent": lent,
     "forward": forward,
-    "part_question": lambda data: _is_read(part_calls.question_of, LinkBroken, data),
-    "part_answer": lambda data: _is_read(part_calls.answer_of, LinkBroken, data),
+    "part_question": lambda data: _is_read(shard_rpc.decode_request, LinkBroken, data),
+    "part_answer": lambda data: _is_read(shard_rpc.decode_response, LinkBroken, data),
 }

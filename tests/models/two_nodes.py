@@ -17,8 +17,8 @@ from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine, SlotTable
 from sprawl.cluster.forward import Forwarding
 from sprawl.delivery.groups import Groups
-from sprawl.delivery.push.pushing import Pushing
-from sprawl.delivery.push.reach import Reach
+from sprawl.delivery.push.connector import Connector
+from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.edge import interfaces
@@ -74,8 +74,12 @@ class Node:
             spawn=self.tasks.start,
             new_listener=partial(Listener, time=time),
             delivery=delivery,
-            pushing=Pushing(
-                delivery, Reach(), spawn=self.tasks.start, now_ns=self.view.now_ns, rng=Random(1)
+            pushing=PushManager(
+                delivery,
+                Connector(),
+                spawn=self.tasks.start,
+                now_ns=self.view.now_ns,
+                rng=Random(1),
             ),
             groups=Groups({}, records, self.engine, now_ns=self.view.now_ns),
             connected=self._connected,

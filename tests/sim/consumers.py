@@ -12,9 +12,9 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.live import Ask, Given, Live, Outlet
-from sprawl.delivery.part_calls import Verb
+from sprawl.delivery.live import LiveSubscription, Outlet, PulledBatch, PullOptions
 from sprawl.delivery.records import slot_of_subscription
+from sprawl.delivery.shard_rpc import Verb
 from sprawl.errors import Conflict, NotFound
 from sprawl.model import HOME_SLOT
 from tests.sim import slots
@@ -156,7 +156,9 @@ class Consumers:
             else:
                 self.again(self._pull, account, _WAIT_S if way == "wait" else 0)
 
-    def _ask(self, at: Delivery, account: Account, *, is_stream: bool) -> tuple[Live, Ask]:
+    def _ask(
+        self, at: Delivery, account: Account, *, is_stream: bool
+    ) -> tuple[LiveSubscription, PullOptions]:
         try:
             live, ask = at.all.ask(
                 account.name,
@@ -171,7 +173,9 @@ class Consumers:
         self.ledger.check_presence(at, account, live)
         return live, ask
 
-    def _get(self, at: Delivery, live: Live, ask: Ask, given: Given | None) -> list[Lease]:
+    def _get(
+        self, at: Delivery, live: LiveSubscription, ask: PullOptions, given: PulledBatch | None
+    ) -> list[Lease]:
         """Check a delivered batch, and return the leases that need an explicit ack or nack."""
         leases = [self.ledger.leases[message["ack_id"]] for message in shown(given)]
         assert len(leases) == (given.messages if given else 0), "messages are miscounted"
@@ -180,7 +184,7 @@ class Consumers:
             return leases
         for lease in leases:
             self.ledger.accounts[live.name].ack(lease.run, lease.message, lease.given_ns)
-        at.all.sent(live, ask)
+        at.all.acks.sent(live, ask)
         return []
 
     def _pull(self, account: Account, wait_s: float) -> None:
@@ -204,7 +208,7 @@ class Consumers:
             live, ask = self._ask(at, account, is_stream=True)
             had: list[tuple[Lease, Link | None]] = []
 
-            def give(given: Given | None) -> None:
+            def give(given: PulledBatch | None) -> None:
                 leases = self._get(at, live, ask, given)
                 had.extend((lease, at.host.links.get(lease.node)) for lease in leases)
                 had[:] = [one for one in had if _counts(at, account, *one)]
@@ -241,7 +245,7 @@ class Consumers:
     def _judge(self, account: Account, verb: Verb, leases: list[Lease]) -> None:
         async def judge(at: Delivery) -> bool:
             ack_ids = [lease.ack_id for lease in leases]
-            outcome, written = at.all.judge_now(account.name, verb, ack_ids)
+            outcome, written = at.all.acks.apply_nowait(account.name, verb, ack_ids)
             if written is not None:
                 await asyncio.shield(written)
             await at.settled()

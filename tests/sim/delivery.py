@@ -15,20 +15,19 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Links
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
-from sprawl.delivery import ack_keys, subscriptions
-from sprawl.delivery.earlier import take_up_all
+from sprawl.delivery import ack_keys, ownership, subscriptions
 from sprawl.delivery.groups import Groups
-from sprawl.delivery.live import Live, led_elsewhere
+from sprawl.delivery.legacy_records import load_standalone
+from sprawl.delivery.live import LiveSubscription, not_leader_error
+from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.records import Records, slot_of_subscription
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.log.reads import Want
 from sprawl.model import HOME_SLOT
-from sprawl.node import succession
-from sprawl.node.succession import Succession
 from tests.sim import slots
 from tests.sim.calls import Calls
 from tests.sim.loop import Loop
-from tests.sim.watched import Watched
+from tests.sim.watched import watched_subscriptions
 from tests.unit.cluster.gossip.network import MS
 
 if TYPE_CHECKING:
@@ -44,9 +43,9 @@ def draw_from(rng: Random) -> None:
     secrets = SimpleNamespace(randbits=rng.getrandbits, token_bytes=rng.randbytes)
     subscriptions.secrets = ack_keys.secrets = secrets  # type: ignore[attr-defined,assignment]
     # In half of the runs, orphaned records expire before the run ends.
-    succession.EARLY_KEPT_S = rng.choice((3, 60))  # type: ignore[attr-defined]
+    ownership.EARLY_KEPT_S = rng.choice((3, 60))  # type: ignore[attr-defined]
     # Yield at every opportunity, so that the run does not depend on CPU speed.
-    succession._TURN_S = 0
+    ownership._TURN_S = 0
 
 
 class Delivery:
@@ -66,11 +65,13 @@ class Delivery:
         assert consumers is not None, "only a run with consumers has subscriptions"
         self.ledger: Final = consumers.ledger
         records = Records(engine, has_disk=True, now_ns=host.node_ns)
-        found = {} if disk.is_replica else take_up_all(disk.subscriptions(), records)
+        found = {} if disk.is_replica else load_standalone(disk.subscriptions(), records)
         served = range(0 if disk.is_replica else slots.COUNT)
-        self.all: Final = Watched(self, engine, found, records, now_ns=host.node_ns, slots=served)
+        self.all: Final = watched_subscriptions(
+            self, engine, found, records, now_ns=host.node_ns, slots=served
+        )
         self.all.edge = self
-        self.succession: Final = Succession(
+        self.succession: Final = Ownership(
             engine,
             records,
             self.all,
@@ -85,13 +86,13 @@ class Delivery:
         self._leaders: Final = SubscriptionRpc(
             host.name, cast("Links", self.calls), lambda _, work: self._spawn(work)
         )
-        self._leaders.serve(self.succession.reach(self._leaders))
+        self._leaders.serve(self.succession.connect(self._leaders))
         self._table: SlotTable | None = None
         if disk.is_replica:
-            self.succession.doubt()
+            self.succession.suspend_retention()
         self._waits: Final = DiskWaits()
         self._waits.attach(self)
-        self.all.attach(self)
+        self.all.table.attach(self)
         self.succession.attach(self, self._turn_soon)
 
     @property
@@ -101,7 +102,7 @@ class Delivery:
 
     def holder(self, number: int) -> Subscription | None:
         """Return this node's retention hold for a subscription id, if any."""
-        held = self.succession._holders._by_number.get(number)
+        held = self.succession._holds._by_number.get(number)
         return None if held is None else held.native
 
     def records(self) -> dict[bytes, bytes | None]:
@@ -144,14 +145,18 @@ class Delivery:
 
     def _check_here(self, name: str | None) -> None:
         slot, table = self.slot_for(name), self.host.table
-        if table is None or table.leader_id(slot) != self.host.name or slot not in self.all.slots:
-            raise led_elsewhere()
+        if (
+            table is None
+            or table.leader_id(slot) != self.host.name
+            or slot not in self.all.table.slots
+        ):
+            raise not_leader_error()
 
     async def settled(self) -> None:
         """Wait until everything appended so far is committed."""
         await self._waits.synced(self.host.engine.mark())
 
-    async def bury(self, live: Live) -> None:
+    async def bury(self, live: LiveSubscription) -> None:
         """Do nothing, because simulated subscriptions never dead-letter."""
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
@@ -174,7 +179,7 @@ class Delivery:
 
     def _doubt(self) -> None:
         if self._is_succeeding:
-            self.succession.doubt()
+            self.succession.suspend_retention()
 
     def lead(self, led: frozenset[int]) -> None:
         self._loop.within(lambda: self.succession.lead(led))
@@ -187,14 +192,14 @@ class Delivery:
         await self.succession.run()
 
     def heard(self, woken: list[int]) -> None:
-        self.succession.learn()
+        self.succession.apply_commits()
         self.progress(woken)
 
     def tick(self) -> None:
         while self._loop.within(self.all.tick):
             pass
         if self.host.replicator.context.is_active:
-            self._loop.within(self.succession.look)
+            self._loop.within(self.succession.tick)
         else:
             self._turn_soon()
 

@@ -164,7 +164,7 @@ def _step_down(world: "World") -> None:
     coordinator = world.coordinator()
     if coordinator is not None:
         if coordinator.delivery is not None:
-            coordinator.delivery.succession.write_down()
+            coordinator.delivery.succession.write_progress()
         coordinator.replicator.leadership.step_down()
         world.later(world.rng.uniform(0.1, 0.7), _stop, world, coordinator.name)
         world.later(world.rng.uniform(1, 3), world.restart, coordinator.name)

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.live import Live
-from sprawl.delivery.part_calls import Verb
-from sprawl.delivery.parts import ELSEWHERE
+from sprawl.delivery.inactive_shards import progress_in_slot
+from sprawl.delivery.live import LiveSubscription
 from sprawl.delivery.records import by_slot
-from sprawl.delivery.shelf import kept_in
+from sprawl.delivery.remote_shards import ELSEWHERE
+from sprawl.delivery.shard_rpc import Verb
 from sprawl.model import HOME_SLOT
 from tests.sim.delivery import Delivery
 
@@ -135,7 +135,7 @@ class Account:
         run.acked.add(message)
         self.acked[message] = max(given_ns, self.acked.get(message, 0))
 
-    def run_of(self, live: Live, topic: str, ack_id: str) -> Run:
+    def run_of(self, live: LiveSubscription, topic: str, ack_id: str) -> Run:
         came = self.configs.index(live.config)
         while came and topic in self.configs[came - 1].topics:
             came -= 1
@@ -168,7 +168,7 @@ class Ledger:
         return Term(at.succession.in_slots, table.epoch(at.slot_for(account.name)))
 
     @staticmethod
-    def _place(at: Delivery, live: Live, message: "Message") -> tuple[Term, int]:
+    def _place(at: Delivery, live: LiveSubscription, message: "Message") -> tuple[Term, int]:
         """Return the term and slot in which a node stores the progress of a message's partition."""
         stage, slot = ON_COORDINATOR, HOME_SLOT
         if live.revision:
@@ -192,7 +192,7 @@ class Ledger:
             f"{account.name} was made at {account.made}, and {at.host.name} serves {term} without it"
         )
 
-    def check_presence(self, at: Delivery, account: Account, live: Live) -> None:
+    def check_presence(self, at: Delivery, account: Account, live: LiveSubscription) -> None:
         """Check that an existing subscription was not deleted and has its latest configuration."""
         term, deleted = self.term(at, account), account.deleted.get(live.number)
         assert deleted is None or term < deleted, (
@@ -216,7 +216,7 @@ class Ledger:
         for key in [key for key in self._tenures[at] if key[2] in slots]:
             self._end(at, key)
 
-    def divided(self, at: Delivery, live: Live) -> None:
+    def divided(self, at: Delivery, live: LiveSubscription) -> None:
         """Record that a node has written its final progress and sharded a subscription."""
         self._world.outcomes["divided"] += 1
         if (key := (live.number, IN_NAME_SLOT, live.slot)) in self._tenures[at]:
@@ -236,7 +236,7 @@ class Ledger:
         self._by_key[message.topic, message.order_key].append((len(self._by_value), message))
         self._by_value[message.value] = message
 
-    def given(self, at: Delivery, live: Live, shown: dict[str, Any]) -> None:
+    def given(self, at: Delivery, live: LiveSubscription, shown: dict[str, Any]) -> None:
         """Check that a delivered message is committed, unacked, unleased and next in key order."""
         host, config, account = at.host, live.config, self.accounts[live.name]
         message, ack_id = self._by_value[shown["payload"]], shown["ack_id"]
@@ -318,7 +318,12 @@ class Ledger:
         ]
 
     def judged(
-        self, at: Delivery, live: Live, verb: Verb, ack_ids: Sequence[str], outcome: list[str]
+        self,
+        at: Delivery,
+        live: LiveSubscription,
+        verb: Verb,
+        ack_ids: Sequence[str],
+        outcome: list[str],
     ) -> None:
         """Record the acks or nacks that a node processed for the partitions it serves."""
         account = self.accounts[live.name]
@@ -372,7 +377,7 @@ class Ledger:
         return ""
 
     def _left_of(self, account: Account, storage_nodes: list[Delivery]) -> str:
-        owners = [at.all.get(account.name) for at in storage_nodes if account.name in at.all]
+        owners = [at.all.table.get(account.name) for at in storage_nodes if account.name in at.all]
         if account.is_changing or len(owners) != 1:
             return f"was made at {account.made}, and {len(owners)} nodes serve it"
         for topic, debt in account.debts.items():
@@ -386,12 +391,12 @@ class Ledger:
                     nodes = [one.node for one in self.leases.values() if one.message is message]
                     return f"has no ack of {message}, which was given by {nodes}"
         for at in storage_nodes:
-            if at.all.can_divide and not owners[0].revision:
+            if at.all.loader.can_shard and not owners[0].revision:
                 return "is not sharded"
-            for live in at.all.lives:
+            for live in at.all.table.loaded:
                 if live.name == account.name and live.number != account.number:
                     return f"has a shard at {at.host.name} from before it was deleted"
-            live = at.all.find(account.number)
+            live = at.all.table.find(account.number)
             if live and (backlog := live.native.backlog(0, live.native.partitions_count)):
                 return f"has {backlog} messages at {at.host.name} that are not settled"
             holder = at.holder(account.number)
@@ -414,11 +419,13 @@ class Ledger:
             )
         assert host.delivery is not None
         own, _ = by_slot(host.delivery.records())
-        stored_in = {(one.number, slot) for slot, of in own.items() for one in kept_in(slot, of)}
+        stored_in = {
+            (one.number, slot) for slot, of in own.items() for one in progress_in_slot(slot, of)
+        }
         for account in self.accounts.values():
             for (number, topic, *_), run in account.runs.items():
                 for message, term in run.settled.items():
-                    is_part = number == account.number and term.stage == SHARDED
-                    assert not is_part or (number, message.slot) in stored_in, (
+                    is_shard = number == account.number and term.stage == SHARDED
+                    assert not is_shard or (number, message.slot) in stored_in, (
                         f"{account.name} has no progress in the slot of {topic}"
                     )

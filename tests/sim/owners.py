@@ -78,7 +78,7 @@ class Owner:
                 return False
             if at.all.put(account.name, config, replaces=True) == "created":
                 self._ledger.check_absence(at, account)
-            live, term = at.all.get(account.name), self._ledger.term(at, account)
+            live, term = at.all.table.get(account.name), self._ledger.term(at, account)
             self._ledger.check_presence(at, account, live)
             await at.settled()
             kept = account.debts if live.number == account.number else {}
@@ -122,7 +122,7 @@ class Owner:
 
         async def delete(at: Delivery) -> bool:
             try:
-                live, term = at.all.get(account.name), self._ledger.term(at, account)
+                live, term = at.all.table.get(account.name), self._ledger.term(at, account)
             except NotFound:
                 # An earlier attempt may have deleted it without being committed.
                 return True
@@ -144,7 +144,7 @@ class Owner:
         ]
 
         async def seek(at: Delivery) -> bool:
-            live = at.all.get(account.name)
+            live = at.all.table.get(account.name)
             known = [topic for topic in live.config.topics if live.native.reads(topic, 0)]
             account.seeks_count += 1
             if (elsewhere := at.all.seek(account.name, start)) is not None:

@@ -28,21 +28,20 @@ from sprawl.cluster.replication.messages import LogPosition
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.streams import PeerStreams
-from sprawl.delivery import records, spread, subscriptions
-from sprawl.delivery.holders import Holders
-from sprawl.delivery.live import Live
-from sprawl.delivery.parts import Parts
-from sprawl.delivery.shelf import Kept
-from sprawl.delivery.spread import Spread
-from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.delivery import factory, local_shards, ownership, progress_writer, records
+from sprawl.delivery.inactive_shards import SavedProgress
+from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.loader import SubscriptionLoader
+from sprawl.delivery.local_shards import LocalShards
+from sprawl.delivery.ownership import Ownership
+from sprawl.delivery.remote_shards import RemoteShards
+from sprawl.delivery.retention_holds import RetentionHolds
 from sprawl.log.cloud.coordinator_client import CoordinatorClient
 from sprawl.log.cloud.mover import Listed, Mover
 from sprawl.log.cloud.permits import Permits
 from sprawl.log.cloud.recorder import Recorder
 from sprawl.log.cloud.segment_work import SegmentWork
 from sprawl.model import slots_of
-from sprawl.node import succession
-from sprawl.node.succession import Succession
 from sprawl.worker.work import Answer
 from tests.sim import cloud, consumers, world
 from tests.unit.cluster.replication import nodes
@@ -399,74 +398,76 @@ def _ack_unwritten() -> None:
     """Consumer acks are confirmed without waiting for the progress write."""
     consumers.every = 1
 
-    def never(_self: Subscriptions, _live: Live) -> "asyncio.Future[None]":
+    def never(
+        _self: progress_writer.ProgressWriter, _live: LiveSubscription
+    ) -> "asyncio.Future[None]":
         written = asyncio.get_running_loop().create_future()
         written.set_result(None)
         return written
 
-    Subscriptions.write_soon = never  # type: ignore[assignment,method-assign]
+    progress_writer.ProgressWriter.write_soon = never  # type: ignore[assignment,method-assign]
 
 
 def _progress_not_restored() -> None:
     """A subscription's new owner loads its configuration but not its progress."""
     consumers.every = 1
-    take_over = Subscriptions.take_over
+    take_over = SubscriptionLoader.take_over
 
     def buggy(
-        self: Subscriptions, slots: Iterable[int], found: Mapping[bytes, bytes], **named: bool
+        self: SubscriptionLoader, slots: Iterable[int], found: Mapping[bytes, bytes], **named: bool
     ) -> list[str]:
         rest = {key: value for key, value in found.items() if not records.progress_place(key)}
         return take_over(self, slots, rest, **named)
 
-    Subscriptions.take_over = buggy  # type: ignore[method-assign]
+    SubscriptionLoader.take_over = buggy  # type: ignore[method-assign]
 
 
 def _served_from_windows() -> None:
     """A new leader ignores committed subscription records that are not sealed yet."""
     consumers.every = 1
-    Succession._unsealed = lambda _: {}  # type: ignore[assignment,method-assign]
+    Ownership._unsealed = lambda _: {}  # type: ignore[assignment,method-assign]
 
 
 def _earlier_not_copied() -> None:
     """Legacy subscription records are loaded but not migrated to their slot."""
     consumers.every = 1
-    succession.with_earlier = lambda _slot, own, earlier, _records: own or earlier  # type: ignore[attr-defined,assignment]
+    ownership.migrate_slot = lambda _slot, own, earlier, _records: own or earlier  # type: ignore[attr-defined,assignment]
 
 
 def _in_flight_settled() -> None:
     """A node acks all in-flight messages when it releases a subscription."""
     consumers.every = 1
-    give_up = Subscriptions.give_up
+    give_up = SubscriptionLoader.give_up
 
-    def buggy(self: Subscriptions, slots: Collection[int]) -> list[str]:
-        for live in self.lives:
+    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> list[str]:
+        for live in self._table.loaded:
             if live.scope & slots_of(slots) if live.revision else live.slot in slots:
-                for consumer, _, _ in live.native.shares():
+                for consumer, _, _ in live.native.in_flight_by_consumer():
                     live.native.ack_all(consumer)
         return give_up(self, slots)
 
-    Subscriptions.give_up = buggy  # type: ignore[method-assign]
+    SubscriptionLoader.give_up = buggy  # type: ignore[method-assign]
 
 
 def _leases_unwritten() -> None:
     """A node does not write its latest leases when it releases a subscription."""
     consumers.every = 1
-    give_up, write = Subscriptions.give_up, subscriptions.write_progress  # type: ignore[attr-defined]
+    give_up, write = SubscriptionLoader.give_up, progress_writer.write_progress  # type: ignore[attr-defined]
 
-    def buggy(self: Subscriptions, slots: Collection[int]) -> list[str]:
-        self._write()
-        subscriptions.write_progress = lambda *_: None  # type: ignore[attr-defined]
+    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> list[str]:
+        self._writer.flush()
+        progress_writer.write_progress = lambda *_: None  # type: ignore[attr-defined]
         names = give_up(self, slots)
-        subscriptions.write_progress = write  # type: ignore[attr-defined]
+        progress_writer.write_progress = write  # type: ignore[attr-defined]
         return names
 
-    Subscriptions.give_up = buggy  # type: ignore[method-assign]
+    SubscriptionLoader.give_up = buggy  # type: ignore[method-assign]
 
 
 def _order_not_restored() -> None:
     """A reloaded subscription loses key ordering."""
     consumers.every = 1
-    new_native = subscriptions.new_native  # type: ignore[attr-defined]
+    new_native = factory.new_native  # type: ignore[attr-defined]
     made: set[int] = set()
 
     def unordered(engine: Any, seal: Any, number: int, slot: Any, config: Any, *more: Any) -> Any:
@@ -475,37 +476,37 @@ def _order_not_restored() -> None:
         made.add(number)
         return new_native(engine, seal, number, slot, config, *more)
 
-    subscriptions.new_native = unordered  # type: ignore[attr-defined,assignment]
+    factory.new_native = unordered  # type: ignore[attr-defined,assignment]
 
 
 def _starts_win() -> None:
     """Within one revision, the owner's start record overrides a shard's progress."""
     consumers.every = 1
-    Kept.rank = lambda self, name_slot: (self.revision, self.slot == name_slot)  # type: ignore[method-assign]
+    SavedProgress.rank = lambda self, name_slot: (self.revision, self.slot == name_slot)  # type: ignore[method-assign]
 
 
 def _revision_ignored() -> None:
     """A shard's progress overrides a later revision that resets it."""
     consumers.every = 1
-    Kept.rank = lambda self, name_slot: (self.slot != name_slot, bool(self.revision))  # type: ignore[method-assign]
+    SavedProgress.rank = lambda self, name_slot: (self.slot != name_slot, bool(self.revision))  # type: ignore[method-assign]
 
 
 def _part_answers_early() -> None:
     """A shard confirms an ack or a seek before it is committed."""
     consumers.every = 1
 
-    async def buggy(_self: Spread, _written: object) -> None:
+    async def buggy(_self: LocalShards, _written: object) -> None:
         pass
 
-    Spread._last = buggy  # type: ignore[assignment,method-assign]
+    LocalShards._await_commit = buggy  # type: ignore[assignment,method-assign]
 
 
 def _parts_unused() -> None:
     """A slot that contains only shard progress is treated as empty."""
     consumers.every = 1
-    go_on = Succession._go_on
+    go_on = Ownership._apply
 
-    def buggy(self: Succession, told: succession.Told) -> None:
+    def buggy(self: Ownership, told: ownership.CommittedRecords) -> None:
         for key, value in told:
             slot, rest = records.split_key(key)
             is_new = slot not in self._used
@@ -513,37 +514,37 @@ def _parts_unused() -> None:
             if is_new and slot is not None and rest[:1] in (b"q", b"l"):
                 self._used.remove(slot)
 
-    Succession._go_on = buggy  # type: ignore[method-assign]
+    Ownership._apply = buggy  # type: ignore[method-assign]
 
 
 def _leases_not_inherited() -> None:
     """A partition's new leader redelivers in-flight messages immediately."""
     consumers.every = 1
-    spread._inherits = lambda *_: False  # type: ignore[assignment]
+    local_shards._inherits = lambda *_: False  # type: ignore[assignment]
 
 
 def _part_not_asked_again() -> None:
     """The owner does not poll a shard again when a lease expires there."""
     consumers.every = 1
-    Parts._note_due = lambda *_: None  # type: ignore[method-assign]
+    RemoteShards._note_due = lambda *_: None  # type: ignore[method-assign]
 
 
 def _shares_ignored() -> None:
     """Messages in flight on other nodes do not count against a stream's credit."""
     consumers.every = 1
-    Parts.owed = lambda *_: (0, 0)  # type: ignore[method-assign]
+    RemoteShards.in_flight = lambda *_: (0, 0)  # type: ignore[method-assign]
 
 
 def _holders_left_behind() -> None:
     """Retention holds do not follow the progress of shards."""
     consumers.every = 1
-    follow = Holders.follow
+    follow = RetentionHolds.follow
 
-    def buggy(self: Holders, kept: Kept, **named: bool) -> None:
+    def buggy(self: RetentionHolds, kept: SavedProgress, **named: bool) -> None:
         if not kept.revision:
             follow(self, kept, **named)
 
-    Holders.follow = buggy  # type: ignore[method-assign]
+    RetentionHolds.follow = buggy  # type: ignore[method-assign]
 
 
 BUGS: Final[dict[str, Callable[[], None]]] = {

@@ -15,8 +15,9 @@ from sprawl._native import Engine, Replicas, SlotTable, slot_of
 from sprawl.cluster import tiering_rpc
 from sprawl.cluster.control import consensus, state_machine
 from sprawl.cluster.replication import leadership, reassignment, replica_placement, serving
+from sprawl.delivery import ownership
 from sprawl.limits import SLOTS_COUNT
-from sprawl.node import held_log, succession
+from sprawl.node import held_log
 
 COUNT: Final = 64
 Entry = tuple[int | None, int, list[int], int]
@@ -153,10 +154,10 @@ def few() -> None:
         serving,
         held_log,
         tiering_rpc,
-        succession,
+        ownership,
     ):
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
-    succession._ALL = frozenset(range(COUNT))
+    ownership._ALL = frozenset(range(COUNT))
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]
     replica_placement.target_replicas = _target_replicas  # type: ignore[attr-defined]
 

@@ -6,9 +6,9 @@ The checks read each partition's state on its shard, not the subscription owner'
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from sprawl._native import Standing
+from sprawl._native import PartitionStats
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.live import Ask, Live
+from sprawl.delivery.live import LiveSubscription, PullOptions
 from tests.sim.delivery import Delivery
 from tests.sim.ledger import Account, Ledger
 
@@ -58,13 +58,15 @@ class Waits:
             and all(host.links.keys() == world.hosts.keys() - {host.name} for host in hosts)
         )
 
-    def _stalled_consumers(self, head: Live, nodes: list[Delivery]) -> Iterator[tuple[object, str]]:
+    def _stalled_consumers(
+        self, head: LiveSubscription, nodes: list[Delivery]
+    ) -> Iterator[tuple[object, str]]:
         """Yield the consumers that wait for credit or messages that are available."""
         if not head.consumers_count:
             return
-        parts = [(at, at.all.find(head.number)) for at in nodes] if head.revision else []
+        parts = [(at, at.all.table.find(head.number)) for at in nodes] if head.revision else []
         lives = [live for _, live in parts if live and live.revision == head.revision] or [head]
-        for turn in head._indebted:
+        for turn in head._awaiting_credit:
             if _has_credit(turn.ask, lives):
                 yield turn, "credit that it has"
         if not head._waiting:
@@ -72,14 +74,14 @@ class Waits:
         topics = [
             one.topic
             for live in lives
-            for one in live.native.standings(0, live.native.partitions_count)
+            for one in live.native.partition_stats(0, live.native.partitions_count)
             if _can_deliver(live, one)
         ]
         for at, live in parts:
             # The shard has not been started, or has not loaded these slots.
             listed = at.all.registry.get(head.number)
             if listed is not None and listed.revision == head.revision:
-                wanted = int.from_bytes(head.native.slots_elsewhere, "little") & at.all.served
+                wanted = int.from_bytes(head.native.remote_slots, "little") & at.all.table.served
                 if wanted & ~(live.scope if live else 0):
                     topics.append(f"the shard on {at.host.name}")
         yield from (
@@ -102,14 +104,14 @@ class Waits:
                 )
 
 
-def _has_credit(ask: Ask, lives: list[Live]) -> bool:
-    shares = (share for live in lives for share in live.native.shares())
+def _has_credit(ask: PullOptions, lives: list[LiveSubscription]) -> bool:
+    shares = (share for live in lives for share in live.native.in_flight_by_consumer())
     return (
         sum(count for consumer, count, _ in shares if consumer == ask.consumer) < ask.messages_max
     )
 
 
-def _can_deliver(live: Live, one: Standing) -> bool:
+def _can_deliver(live: LiveSubscription, one: PartitionStats) -> bool:
     """Return whether a pull would make progress in a partition. Retry delays are negligible."""
     has_room = one.in_flight + one.waiting < live.config.max_in_flight
     return one.waiting > 0 or (has_room and one.backlog > one.in_flight + one.held)

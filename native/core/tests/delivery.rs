@@ -67,7 +67,7 @@ struct Twin {
     now_ns: i64,
     tokens: Vec<Token>,
     /// Until when somebody has a record, in this life.
-    given: BTreeMap<u64, i64>,
+    delivered: BTreeMap<u64, i64>,
     /// Who has it, and the bytes it took; nobody knows of those that an earlier life gave.
     shares: BTreeMap<u64, (u32, u32)>,
     given_up: BTreeSet<u64>,
@@ -102,7 +102,7 @@ impl Twin {
             written,
             now_ns: 1,
             tokens: vec![],
-            given: BTreeMap::new(),
+            delivered: BTreeMap::new(),
             shares: BTreeMap::new(),
             given_up: BTreeSet::new(),
             due: BTreeMap::new(),
@@ -117,7 +117,7 @@ impl Twin {
         self.written = self.progress.encode(&self.policy);
         let next = self.progress.next();
         let before = if next < self.leased.0 { self.leased } else { (next, 0) };
-        let until_ns = self.given.values().copied().max().unwrap_or_default();
+        let until_ns = self.delivered.values().copied().max().unwrap_or_default();
         self.written_leased = (before.0, before.1.max(until_ns));
         self.earlier.push(Earlier {
             written: self.written.clone(),
@@ -130,11 +130,11 @@ impl Twin {
 
     /// Finds what waited behind more of its key than is remembered.
     fn look_again(&mut self) {
-        while let Some(at) = self.progress.again() {
+        while let Some(at) = self.progress.rescan_from() {
             if at < self.progress.next() {
-                self.progress.offer_again(&self.policy, at, self.keys[at as usize]);
+                self.progress.offer_rescanned(&self.policy, at, self.keys[at as usize]);
             }
-            assert_eq!(self.progress.pass_again(at + 1), 0, "no record is gone");
+            assert_eq!(self.progress.advance_rescan(at + 1), 0, "no record is gone");
         }
     }
 
@@ -148,7 +148,7 @@ impl Twin {
             if leases(&self.progress) > before {
                 // Its last attempt was running: it may still be acknowledged.
                 assert!(next < self.leased.0 && self.leased.1 > 0, "nobody had record {next}");
-                self.given.insert(next, self.leased.1);
+                self.delivered.insert(next, self.leased.1);
             }
             assert_eq!(offer == Offer::Settled, self.is_settled[next as usize], "record {next}");
         }
@@ -157,7 +157,7 @@ impl Twin {
             let open = self.is_settled.iter().position(|settled| !settled);
             assert_eq!(open, Some(oldest as usize), "the oldest is dropped");
             self.is_settled[oldest as usize] = true;
-            self.given.remove(&oldest);
+            self.delivered.remove(&oldest);
             has_dropped = true;
         }
         if has_dropped {
@@ -175,7 +175,7 @@ impl Twin {
         let Some(offset) = self.progress.first_ready(0) else { return };
         let at = offset as usize;
         assert!(!self.is_settled[at], "record {offset} is given after it was settled");
-        assert!(!self.given.contains_key(&offset), "record {offset} is somebody's");
+        assert!(!self.delivered.contains_key(&offset), "record {offset} is somebody's");
         assert!(!self.given_up.contains(&offset), "record {offset} is given after a consumer gave it up");
         let due_ns = self.due.get(&offset).copied().unwrap_or_default();
         assert!(due_ns <= self.now_ns, "record {offset} is given before its time");
@@ -183,10 +183,10 @@ impl Twin {
         assert!(!waits, "record {offset} is given before an earlier one of its key");
         let until_ns = self.now_ns + LEASE_NS;
         let consumer = self.tokens.len() as u32 % CONSUMERS + 1;
-        let attempt = self.progress.deliver(offset, until_ns, consumer).given;
-        self.progress.weigh(offset, self.tokens.len());
+        let attempt = self.progress.deliver(offset, until_ns, consumer).delivered;
+        self.progress.set_size(offset, self.tokens.len());
         self.shares.insert(offset, (consumer, self.tokens.len() as u32));
-        self.given.insert(offset, until_ns);
+        self.delivered.insert(offset, until_ns);
         self.tokens.push(Token { offset, attempt, until_ns });
     }
 
@@ -203,7 +203,7 @@ impl Twin {
                 if self.progress.ack(offset, attempt, until_ns, self.now_ns).is_ok() {
                     assert!(!self.is_settled[offset as usize], "record {offset} is settled twice");
                     self.is_settled[offset as usize] = true;
-                    self.given.remove(&offset);
+                    self.delivered.remove(&offset);
                     self.write();
                 }
             }
@@ -211,7 +211,7 @@ impl Twin {
                 let Some(Token { offset, attempt, .. }) = self.token(at) else { return };
                 let (policy, now_ns) = (self.policy.clone(), self.now_ns);
                 if self.progress.nack(&policy, offset, attempt, delay_ns, now_ns).is_ok() {
-                    self.given.remove(&offset).expect("only what is somebody's is given back");
+                    self.delivered.remove(&offset).expect("only what is somebody's is given back");
                     // Without a delay it waits for the first step of the schedule at least.
                     self.due.insert(offset, now_ns + delay_ns.unwrap_or(policy.retry_ns[0]));
                     self.write();
@@ -222,7 +222,7 @@ impl Twin {
                 let (policy, now_ns) = (self.policy.clone(), self.now_ns);
                 let dead_count = self.progress.dead_count();
                 if self.progress.defer(&policy, offset, attempt, delay_ns, now_ns).is_ok() {
-                    self.given.remove(&offset).expect("only what is somebody's is given back");
+                    self.delivered.remove(&offset).expect("only what is somebody's is given back");
                     assert_eq!(self.progress.dead_count(), dead_count, "no attempt was used up");
                     self.due.insert(offset, now_ns + delay_ns);
                     self.write();
@@ -232,13 +232,13 @@ impl Twin {
                 let Some(Token { offset, attempt, .. }) = self.token(at) else { return };
                 let until_ns = self.now_ns + 2 * LEASE_NS;
                 if self.progress.extend(offset, attempt, until_ns).is_ok() {
-                    assert!(self.given.insert(offset, until_ns).is_some());
+                    assert!(self.delivered.insert(offset, until_ns).is_some());
                 }
             }
             Op::Term(at) => {
                 let Some(Token { offset, attempt, .. }) = self.token(at) else { return };
                 if self.progress.terminate(offset, attempt).is_ok() {
-                    assert!(self.given.remove(&offset).is_some());
+                    assert!(self.delivered.remove(&offset).is_some());
                     self.given_up.insert(offset);
                     self.write();
                 }
@@ -250,7 +250,7 @@ impl Twin {
                     let is_used_up = attempts >= self.policy.attempts_max && self.policy.attempts_max != 0;
                     assert!(cause == Cause::Terminated || is_used_up);
                     assert!(!self.is_settled[offset as usize]);
-                    assert!(self.progress.bury(offset));
+                    assert!(self.progress.settle_dead(offset));
                     self.is_settled[offset as usize] = true;
                 }
                 self.write();
@@ -259,9 +259,9 @@ impl Twin {
                 self.now_ns += ns;
                 let policy = self.policy.clone();
                 let over = self.progress.expire(&policy, self.now_ns);
-                let before = self.given.len();
-                self.given.retain(|_, until_ns| *until_ns > self.now_ns);
-                assert_eq!(over, before - self.given.len(), "leases that ended");
+                let before = self.delivered.len();
+                self.delivered.retain(|_, until_ns| *until_ns > self.now_ns);
+                assert_eq!(over, before - self.delivered.len(), "leases that ended");
             }
             Op::Order => {
                 self.write();
@@ -275,7 +275,7 @@ impl Twin {
                 assert_eq!(self.progress.ack_all(of), its.len());
                 for offset in its {
                     self.is_settled[offset as usize] = true;
-                    self.given.remove(&offset);
+                    self.delivered.remove(&offset);
                 }
                 self.write();
             }
@@ -290,7 +290,7 @@ impl Twin {
             Op::Restart => {
                 self.earlier.clear();
                 self.progress = Progress::decode(&self.written).expect("what was written can be read");
-                self.given.clear();
+                self.delivered.clear();
                 self.shares.clear();
                 self.leased = self.written_leased;
             }
@@ -299,7 +299,8 @@ impl Twin {
         let mut released: Vec<_> = self.progress.take_released().collect();
         released.sort_unstable();
         let mut gone = vec![];
-        self.shares.retain(|offset, share| self.given.contains_key(offset) || (gone.push(*share), false).1);
+        self.shares
+            .retain(|offset, share| self.delivered.contains_key(offset) || (gone.push(*share), false).1);
         gone.sort_unstable();
         assert_eq!(released, gone);
         assert!(self.progress.unsettled_count() <= self.policy.in_flight_max.max(1) + 1);
@@ -367,11 +368,11 @@ fn the_largest_progress_fits_a_record() {
     for at in 0..in_flight_max as u64 {
         progress.offer(&policy, at * far, at + 1, 0);
         for _ in 0..300 {
-            let attempt = progress.deliver(at * far, 1, 1).given;
+            let attempt = progress.deliver(at * far, 1, 1).delivered;
             progress.defer(&policy, at * far, attempt, 0, 0).unwrap();
         }
         // Each waits for another time.
-        let attempt = progress.deliver(at * far, 1, 1).given;
+        let attempt = progress.deliver(at * far, 1, 1).delivered;
         progress.defer(&policy, at * far, attempt, i64::MAX - at as i64 - 1, 1).unwrap();
     }
     // Acks for what an earlier life gave.
@@ -418,7 +419,7 @@ fn what_waits_for_a_record_is_given_though_that_one_is_gone_after_a_restart() {
     // Retention took it: any record with a key may have waited for it, also in the life after the next.
     let mut progress = one_in_flight(&policy);
     for _ in 0..2 {
-        progress.give_up(1);
+        progress.settle_below(1);
         let offers = [(1, 2), (2, 0), (3, 1)].map(|(at, key)| progress.clone().offer(&policy, at, key, 0));
         assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Ready]);
         progress = Progress::decode(&progress.encode(&policy)).unwrap();
@@ -444,19 +445,19 @@ fn given_of_a_rest(unread: Option<u64>, over: Option<u64>) -> (Vec<u64>, u64) {
             progress.offer(&policy, offset, 1, 0);
         }
     }
-    let (mut given, mut gone) = (vec![], 0);
+    let (mut delivered, mut gone) = (vec![], 0);
     while let Some(offset) = progress.first_ready(0) {
-        given.push(offset);
+        delivered.push(offset);
         progress.settle(offset);
-        while let Some(at) = progress.again() {
+        while let Some(at) = progress.rescan_from() {
             if Some(at) != over {
-                progress.offer_again(&policy, at, 1);
+                progress.offer_rescanned(&policy, at, 1);
             }
-            gone += progress.pass_again(at + 1);
+            gone += progress.advance_rescan(at + 1);
         }
     }
     assert_eq!((progress.floor(), progress.left_count(12)), (12, 0));
-    (given, gone)
+    (delivered, gone)
 }
 
 #[test]
@@ -485,7 +486,7 @@ fn what_is_settled_out_of_order_stays_so_when_keys_matter_no_more() {
     // The second is settled before the first, and two were not looked at.
     let mut progress = Progress::decode(&progress.encode(&keyed)).unwrap();
     assert_eq!([0, 1].map(|offset| progress.offer(&free, offset, 1, 0)), [Offer::Ready; 2]);
-    let attempt = progress.deliver(1, 9, 1).given;
+    let attempt = progress.deliver(1, 9, 1).delivered;
     progress.ack(1, attempt, 9, 0).unwrap();
     let states = [progress.encode(&free), {
         progress.settle(0);
@@ -522,12 +523,12 @@ fn what_a_consumer_gave_up_is_not_given_when_keys_begin_to_matter() {
     for _ in 0..2 {
         progress = Progress::decode(&state).unwrap();
         let offers = [0, 1, 2].map(|offset| progress.offer(&keyed, offset, 1, 0));
-        assert_eq!(offers, [Offer::Ready, Offer::Kept, Offer::Kept]);
+        assert_eq!(offers, [Offer::Ready, Offer::Blocked, Offer::Blocked]);
         state = progress.encode(&keyed);
     }
     progress.settle(0);
     assert_eq!((progress.first_ready(0), progress.dead().next()), (None, Some((1, 0, Cause::Terminated))));
-    assert!(progress.bury(1));
+    assert!(progress.settle_dead(1));
     assert_eq!(progress.first_ready(0), Some(2));
 }
 
@@ -544,10 +545,10 @@ fn only_what_is_dead_is_buried() {
     let mut progress = Progress::new(0);
     progress.offer(&policy, 0, 1, 0);
     progress.offer(&policy, 1, 1, 0);
-    assert!(!progress.bury(0) && !progress.bury(1) && !progress.bury(2));
-    let attempt = progress.deliver(0, 9, 1).given;
+    assert!(!progress.settle_dead(0) && !progress.settle_dead(1) && !progress.settle_dead(2));
+    let attempt = progress.deliver(0, 9, 1).delivered;
     progress.terminate(0, attempt).unwrap();
-    assert!(progress.bury(0) && !progress.bury(0));
+    assert!(progress.settle_dead(0) && !progress.settle_dead(0));
     assert_eq!(progress.first_ready(0), Some(1));
 }
 
@@ -586,17 +587,17 @@ fn an_attempt_that_nobody_made_costs_none() {
     };
     let mut progress = Progress::new(0);
     progress.offer(&policy, 0, 1, 0);
-    for given in 1..4 {
+    for delivered in 1..4 {
         let attempts = progress.deliver(0, 9, 1);
-        assert_eq!((attempts.given, attempts.count()), (given, 1));
-        progress.defer(&policy, 0, given, 0, 0).unwrap();
+        assert_eq!((attempts.delivered, attempts.count()), (delivered, 1));
+        progress.defer(&policy, 0, delivered, 0, 0).unwrap();
         // Said again, it is about an attempt that is over.
-        assert!(progress.defer(&policy, 0, given, 0, 0).is_err());
+        assert!(progress.defer(&policy, 0, delivered, 0, 0).is_err());
         progress = Progress::decode(&progress.encode(&policy)).unwrap();
         assert_eq!(progress.offer(&policy, 0, 1, 0), Offer::Ready);
     }
     let attempts = progress.deliver(0, 9, 1);
-    progress.nack(&policy, 0, attempts.given, None, 0).unwrap();
+    progress.nack(&policy, 0, attempts.delivered, None, 0).unwrap();
     assert_eq!(progress.dead().collect::<Vec<_>>(), [(0, 1, Cause::Attempts)]);
 }
 
@@ -612,11 +613,11 @@ fn the_last_attempt_lasts_as_long_as_its_lease_also_after_a_restart() {
     };
     let mut before = Progress::new(0);
     before.offer(&policy, 0, 0, 0);
-    let attempt = before.deliver(0, 9, 1).given;
+    let attempt = before.deliver(0, 9, 1).delivered;
     before.extend(0, attempt, 20).unwrap();
     let after = || {
         let mut progress = Progress::decode(&before.encode(&policy)).unwrap();
-        assert_eq!(progress.offer(&policy, 0, 0, 0), Offer::Kept);
+        assert_eq!(progress.offer(&policy, 0, 0, 0), Offer::Blocked);
         progress
     };
     // Also when nobody has looked at it yet, and by the end that the ack id does not know.
@@ -650,7 +651,7 @@ fn whoever_has_a_record_for_the_last_time_may_settle_it_though_it_waits_for_its_
     let life = |mut progress: Progress| {
         progress = Progress::decode(&progress.encode(&keyed)).unwrap();
         let offers = [0, 1, 2, 3].map(|offset| progress.offer(&keyed, offset, 1, 0));
-        assert_eq!(offers, [Offer::Ready, Offer::Kept, Offer::Kept, Offer::Kept]);
+        assert_eq!(offers, [Offer::Ready, Offer::Blocked, Offer::Blocked, Offer::Blocked]);
         progress
     };
     let held = life(life(Progress::decode(&before.encode(&free)).unwrap()));
@@ -660,7 +661,7 @@ fn whoever_has_a_record_for_the_last_time_may_settle_it_though_it_waits_for_its_
     assert_eq!((progress.ack(1, 1, 9, 8), progress.left_count(4)), (Err(Stale), 3));
     let mut again = Progress::decode(&progress.encode(&keyed)).unwrap();
     let offers = [0, 1, 2, 3].map(|offset| again.offer(&keyed, offset, 1, 0));
-    assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Kept, Offer::Kept]);
+    assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Blocked, Offer::Blocked]);
     // Its key is free, and it is still somebody's.
     progress.settle(0);
     assert_eq!((progress.first_ready(0), progress.due_ns()), (None, 9));
@@ -691,11 +692,11 @@ fn what_is_dead_is_not_dropped_before_it_is_stored() {
     let mut progress = Progress::new(0);
     progress.offer(&policy, 0, 0, 0);
     progress.offer(&policy, 1, 0, 0);
-    let attempt = progress.deliver(0, 9, 1).given;
+    let attempt = progress.deliver(0, 9, 1).delivered;
     progress.terminate(0, attempt).unwrap();
     assert!(!progress.has_room(&policy));
     assert_eq!(progress.drop_oldest(&policy), None);
-    assert!(progress.bury(0) && progress.has_room(&policy));
+    assert!(progress.settle_dead(0) && progress.has_room(&policy));
     progress.offer(&policy, 2, 0, 0);
     progress.offer(&policy, 3, 0, 0);
     assert_eq!(progress.drop_oldest(&policy), Some(1));
@@ -722,7 +723,7 @@ fn an_ack_lasts_though_that_of_an_earlier_record_of_its_key_was_lost() {
     for _ in 0..3 {
         let offers;
         (progress, offers) = life(&progress);
-        assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Settled, Offer::Kept]);
+        assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Settled, Offer::Blocked]);
     }
     progress.settle(0);
     progress.settle(3);

@@ -22,7 +22,7 @@ fn moved(progress: &Progress, policy: &Policy) -> Progress {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Verdict {
+enum AckAction {
     Ack,
     Nack,
     Defer,
@@ -34,24 +34,24 @@ enum Verdict {
 enum Op {
     Look,
     Give(i64),
-    Say(usize, Verdict),
+    Say(usize, AckAction),
     Wait(i64),
     Move,
 }
 
 fn op() -> impl Strategy<Value = Op> {
     let lease = || 1..9 * SECOND_NS;
-    let verdict = prop_oneof![
-        Just(Verdict::Ack),
-        Just(Verdict::Nack),
-        Just(Verdict::Defer),
-        lease().prop_map(Verdict::Extend),
-        Just(Verdict::Term),
+    let action = prop_oneof![
+        Just(AckAction::Ack),
+        Just(AckAction::Nack),
+        Just(AckAction::Defer),
+        lease().prop_map(AckAction::Extend),
+        Just(AckAction::Term),
     ];
     prop_oneof![
         6 => Just(Op::Look),
         6 => lease().prop_map(Op::Give),
-        3 => (0..99_usize, verdict).prop_map(|(at, verdict)| Op::Say(at, verdict)),
+        3 => (0..99_usize, action).prop_map(|(at, action)| Op::Say(at, action)),
         2 => (1..2 * SECOND_NS).prop_map(Op::Wait),
         2 => Just(Op::Move),
     ]
@@ -79,7 +79,7 @@ impl Twin {
                 }
             }
             Op::Give(lease_ns) => self.give(self.now_ns + lease_ns),
-            Op::Say(at, verdict) => self.say(at, verdict),
+            Op::Say(at, action) => self.say(at, action),
             Op::Wait(ns) => self.wait(ns),
             Op::Move => {
                 self.progress = moved(&self.progress, &self.policy);
@@ -88,7 +88,7 @@ impl Twin {
         }
         for offset in self.progress.dead().map(|(offset, ..)| offset).collect::<Vec<_>>() {
             assert!(!self.leases.contains_key(&offset), "record {offset} is somebody's");
-            assert!(self.progress.bury(offset));
+            assert!(self.progress.settle_dead(offset));
             self.settled.insert(offset);
         }
         self.inherited.retain(|offset| self.leases.contains_key(offset));
@@ -99,29 +99,29 @@ impl Twin {
     fn give(&mut self, until_ns: i64) {
         let Some(offset) = self.progress.first_ready(0) else { return };
         assert!(!self.settled.contains(&offset), "record {offset} is settled");
-        let attempt = self.progress.deliver(offset, until_ns, 1).given;
+        let attempt = self.progress.deliver(offset, until_ns, 1).delivered;
         assert_eq!(self.leases.insert(offset, (attempt, until_ns)), None, "record {offset} is somebody's");
     }
 
-    fn say(&mut self, at: usize, verdict: Verdict) {
+    fn say(&mut self, at: usize, action: AckAction) {
         let Some((&offset, &(attempt, until_ns))) = self.leases.iter().cycle().nth(at) else { return };
         let (policy, now_ns) = (&self.policy, self.now_ns);
-        let say = |progress: &mut Progress, attempt| match verdict {
-            Verdict::Ack => progress.ack(offset, attempt, until_ns, now_ns),
-            Verdict::Nack => progress.nack(policy, offset, attempt, None, now_ns),
-            Verdict::Defer => progress.defer(policy, offset, attempt, 0, now_ns),
-            Verdict::Extend(lease_ns) => progress.extend(offset, attempt, now_ns + lease_ns),
-            Verdict::Term => progress.terminate(offset, attempt),
+        let say = |progress: &mut Progress, attempt| match action {
+            AckAction::Ack => progress.ack(offset, attempt, until_ns, now_ns),
+            AckAction::Nack => progress.nack(policy, offset, attempt, None, now_ns),
+            AckAction::Defer => progress.defer(policy, offset, attempt, 0, now_ns),
+            AckAction::Extend(lease_ns) => progress.extend(offset, attempt, now_ns + lease_ns),
+            AckAction::Term => progress.terminate(offset, attempt),
         };
-        assert!(say(&mut self.progress, attempt - 1).is_err(), "{verdict:?} of an earlier attempt");
-        assert_eq!(say(&mut self.progress, attempt), Ok(()), "{verdict:?} of record {offset}");
-        if let Verdict::Extend(lease_ns) = verdict {
+        assert!(say(&mut self.progress, attempt - 1).is_err(), "{action:?} of an earlier attempt");
+        assert_eq!(say(&mut self.progress, attempt), Ok(()), "{action:?} of record {offset}");
+        if let AckAction::Extend(lease_ns) = action {
             self.leases.insert(offset, (attempt, now_ns + lease_ns));
             return;
         }
-        assert!(say(&mut self.progress, attempt).is_err(), "{verdict:?} counts twice");
+        assert!(say(&mut self.progress, attempt).is_err(), "{action:?} counts twice");
         self.leases.remove(&offset);
-        if matches!(verdict, Verdict::Ack) {
+        if matches!(action, AckAction::Ack) {
             self.settled.insert(offset);
         }
     }
@@ -167,7 +167,7 @@ proptest! {
         for _ in 0..3 * twin.keys.len() {
             twin.apply(Op::Look);
             twin.apply(Op::Give(SECOND_NS));
-            twin.apply(Op::Say(0, Verdict::Ack));
+            twin.apply(Op::Say(0, AckAction::Ack));
         }
         prop_assert_eq!(twin.settled.len(), twin.keys.len(), "{:?}", twin.progress);
     }

@@ -11,7 +11,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 use sprawl_core::batch;
 use sprawl_core::delivery::ack_id::AckKeys;
 use sprawl_core::delivery::progress::Policy;
-use sprawl_core::delivery::subscription::{Ask, Subscription};
+use sprawl_core::delivery::subscription::{PullRequest, Subscription};
 use sprawl_core::disk;
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::encoded::Encoded;
@@ -1457,7 +1457,8 @@ fn subscriptions_wait_for_offsets_skipped_by_recovery() {
     });
     let (keys, mut clock, mut encoded) =
         (AckKeys::new(&[(0, [7; 16])]), Clock::default(), Encoded::default());
-    let ask = Ask { messages_max: 9, bytes_max: 1 << 20, lease_ns: SECOND, form: Form::Json, consumer: 1 };
+    let ask =
+        PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns: SECOND, form: Form::Json, consumer: 1 };
     let mut pull = |log: &mut Log, now_ns: i64| {
         subscriptions.each_mut().map(|subscription| {
             let mut out = Vec::new();

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use sprawl_core::cursor::Entry;
 use sprawl_core::delivery::ack_id::{AckId, AckKeys, ACK_ID_LEN};
 use sprawl_core::delivery::progress::{Policy, Progress};
-use sprawl_core::delivery::subscription::{Ask, Ineffective, Subscription, Verdict};
+use sprawl_core::delivery::subscription::{AckAction, AckError, PullRequest, Subscription};
 use sprawl_core::edge::encode::Form;
 use sprawl_core::edge::encoded::Encoded;
 use sprawl_core::edge::page::{Page, Want};
@@ -46,7 +46,7 @@ enum Op {
     },
     Say {
         which: usize,
-        verdict: Verdict,
+        action: AckAction,
     },
     AckAll,
     Bury,
@@ -69,20 +69,20 @@ enum Op {
 
 fn op() -> impl Strategy<Value = Op> {
     let topic = 0..NAMES.len();
-    let verdict = prop_oneof![
-        5 => Just(Verdict::Ack),
-        1 => Just(Verdict::Nack(None)),
-        1 => Just(Verdict::Nack(Some(0))),
-        1 => Just(Verdict::Defer(0)),
-        1 => Just(Verdict::Extend(LEASE)),
-        1 => Just(Verdict::Term),
+    let action = prop_oneof![
+        5 => Just(AckAction::Ack),
+        1 => Just(AckAction::Nack(None)),
+        1 => Just(AckAction::Nack(Some(0))),
+        1 => Just(AckAction::Defer(0)),
+        1 => Just(AckAction::Extend(LEASE)),
+        1 => Just(AckAction::Term),
     ];
     prop_oneof![
         8 => (topic.clone(), prop::option::of(0..3u8)).prop_map(|(topic, key)| Op::Publish { topic, key, ttl_s: None }),
         2 => Just(Op::EndTick),
         6 => (prop_oneof![1..4u64, Just(1_000)], prop_oneof![1..1_000usize, Just(1 << 20)])
             .prop_map(|(messages_max, bytes_max)| Op::Pull { messages_max, bytes_max }),
-        6 => (any::<usize>(), verdict).prop_map(|(which, verdict)| Op::Say { which, verdict }),
+        6 => (any::<usize>(), action).prop_map(|(which, action)| Op::Say { which, action }),
         1 => Just(Op::AckAll),
         1 => Just(Op::Bury),
         1 => (any::<usize>(), any::<bool>()).prop_map(|(which, by_cursor)| Op::Seek { which, by_cursor }),
@@ -96,12 +96,12 @@ fn op() -> impl Strategy<Value = Op> {
 /// What goes on around few keys, of which more wait than are remembered and some do not last.
 fn op_of_a_key() -> impl Strategy<Value = Op> {
     let ttl_s = prop_oneof![Just(None), (1..60u32).prop_map(Some)];
-    let verdict = prop_oneof![9 => Just(Verdict::Ack), 1 => Just(Verdict::Nack(None))];
+    let action = prop_oneof![9 => Just(AckAction::Ack), 1 => Just(AckAction::Nack(None))];
     prop_oneof![
         12 => (0..2u8, ttl_s).prop_map(|(key, ttl_s)| Op::Publish { topic: 0, key: Some(key), ttl_s }),
         1 => Just(Op::EndTick),
         4 => (1..4u64).prop_map(|messages_max| Op::Pull { messages_max, bytes_max: 1 << 20 }),
-        3 => (any::<usize>(), verdict).prop_map(|(which, verdict)| Op::Say { which, verdict }),
+        3 => (any::<usize>(), action).prop_map(|(which, action)| Op::Say { which, action }),
         2 => (1..40i64).prop_map(|seconds| Op::Wait { seconds }),
     ]
 }
@@ -154,7 +154,7 @@ struct Desk {
     is_holding: bool,
     /// The attempt in which each record was last given, and the bytes it took.
     last: BTreeMap<Place, (u16, u64)>,
-    given: Vec<Token>,
+    delivered: Vec<Token>,
 }
 
 fn subscription(log: &Log, policy: &Policy) -> Subscription {
@@ -200,7 +200,7 @@ impl Desk {
             dropped: 0,
             is_holding: false,
             last: BTreeMap::new(),
-            given: vec![],
+            delivered: vec![],
         }
     }
 
@@ -232,9 +232,9 @@ impl Desk {
     /// Once it knows how far all is settled, retention takes everything up to there that is too much.
     fn retire(&mut self) {
         self.subscription.take_states(true, false);
-        assert!(!self.subscription.raise_held(&mut self.log, 0), "nobody waits for a disk");
+        assert!(!self.subscription.advance_hold(&mut self.log, 0), "nobody waits for a disk");
         assert!(!self.log.sweep(self.now_ns));
-        for at in self.subscription.standings(&self.log, 0, usize::MAX) {
+        for at in self.subscription.partition_stats(&self.log, 0, usize::MAX) {
             let low = self.low(self.log.topics().get(at.topic).id, at.partition);
             let taken = at.floor.min(at.end.saturating_sub(RETAINED));
             assert!(low >= taken || self.is_resumed, "{low} of {at:?}");
@@ -305,11 +305,16 @@ impl Desk {
 
     fn pull(&mut self, messages_max: u64, bytes_max: usize) -> u64 {
         self.consumer += 1;
-        let ask =
-            Ask { messages_max, bytes_max, lease_ns: LEASE, form: Form::Ndjson, consumer: self.consumer };
+        let ask = PullRequest {
+            messages_max,
+            bytes_max,
+            lease_ns: LEASE,
+            form: Form::Ndjson,
+            consumer: self.consumer,
+        };
         let mut out = Vec::new();
         let Self { log, clock, encoded, keys, subscription, now_ns, .. } = self;
-        let given = subscription.pull(log, clock, encoded, keys, &ask, *now_ns, &mut out);
+        let delivered = subscription.pull(log, clock, encoded, keys, &ask, *now_ns, &mut out);
         let text = String::from_utf8(out).unwrap();
         let last = text.lines().last().map_or(0, |line| line.len() + 1);
         assert!(text.len() == last || text.len() - last < bytes_max, "overshot by more than one message");
@@ -323,17 +328,17 @@ impl Desk {
             let (until_ns, consumer, attempt) = (self.now_ns + LEASE, self.consumer, id.attempt);
             self.records.get_mut(&place).unwrap().1 = Fate::Taken { until_ns, consumer, attempt };
             self.last.insert(place, (id.attempt, line.len() as u64 + 1));
-            self.given.push(Token { ack_id, id, is_old: false, is_over: false, is_revoked: false });
+            self.delivered.push(Token { ack_id, id, is_old: false, is_over: false, is_revoked: false });
         }
-        assert_eq!(given.messages, text.lines().count() as u64);
-        if !given.more {
+        assert_eq!(delivered.messages, text.lines().count() as u64);
+        if !delivered.more {
             if self.policy.drops_oldest {
                 self.check_bound();
             }
             let left = self.records.keys().find(|place| self.is_free(**place) && self.has_room(**place));
             assert_eq!(left, None, "left by a pull that was not full");
         }
-        given.messages
+        delivered.messages
     }
 
     /// What the subscription says of its partitions against the list.
@@ -341,7 +346,7 @@ impl Desk {
         let (log, subscription) = (&self.log, &self.subscription);
         let count = subscription.partitions_count();
         let (mut in_flight, mut backlog) = (0, 0);
-        for at in subscription.standings(log, 0, count) {
+        for at in subscription.partition_stats(log, 0, count) {
             let (topic_id, partition) = (log.topics().get(at.topic).id, at.partition);
             let all = self.records.range((topic_id, partition, 0)..(topic_id, partition, at.end));
             let left: Vec<_> = all.filter(|(_, of)| of.1 != Fate::Settled).collect();
@@ -360,19 +365,19 @@ impl Desk {
             backlog
         );
         let counts = subscription.counts();
-        assert!(counts.given - counts.released >= in_flight, "those of deleted topics are not listed");
+        assert!(counts.delivered - counts.released >= in_flight, "those of deleted topics are not listed");
     }
 
-    fn say(&mut self, which: usize, verdict: Verdict) {
+    fn say(&mut self, which: usize, action: AckAction) {
         // What is dead is not dropped, so then there may be more than the bound.
-        if self.given.is_empty() || self.policy.drops_oldest && verdict == Verdict::Term {
+        if self.delivered.is_empty() || self.policy.drops_oldest && action == AckAction::Term {
             return;
         }
-        let at = which % self.given.len();
-        let Token { ack_id, id, is_old, is_over, is_revoked } = &self.given[at];
-        let done = self.subscription.judge(&self.keys, ack_id, verdict, self.now_ns);
+        let at = which % self.delivered.len();
+        let Token { ack_id, id, is_old, is_over, is_revoked } = &self.delivered[at];
+        let done = self.subscription.acknowledge(&self.keys, ack_id, action, self.now_ns);
         if *is_revoked {
-            assert_eq!(done, Err(Ineffective::Stale));
+            assert_eq!(done, Err(AckError::Stale));
             return;
         }
         let is_done = done.is_ok();
@@ -380,23 +385,23 @@ impl Desk {
         let (consumer, attempt) = match *fate {
             Fate::Taken { consumer, attempt, .. } if attempt == id.attempt => (consumer, attempt),
             Fate::Free if is_done => {
-                assert!(*is_old && !is_over && verdict == Verdict::Ack, "an attempt that is over");
+                assert!(*is_old && !is_over && action == AckAction::Ack, "an attempt that is over");
                 *fate = Fate::Settled;
                 return;
             }
             _ => {
                 assert!(!is_done, "an attempt that is over");
-                self.given.swap_remove(at);
+                self.delivered.swap_remove(at);
                 return;
             }
         };
-        assert!(is_done, "{verdict:?} for {id:?}");
-        *fate = match verdict {
-            Verdict::Ack => Fate::Settled,
-            Verdict::Nack(None) => Fate::Waiting { until_ns: self.now_ns + RETRY },
-            Verdict::Nack(Some(_)) | Verdict::Defer(_) => Fate::Free,
-            Verdict::Extend(ns) => Fate::Taken { until_ns: self.now_ns + ns, consumer, attempt },
-            Verdict::Term => Fate::Dead,
+        assert!(is_done, "{action:?} for {id:?}");
+        *fate = match action {
+            AckAction::Ack => Fate::Settled,
+            AckAction::Nack(None) => Fate::Waiting { until_ns: self.now_ns + RETRY },
+            AckAction::Nack(Some(_)) | AckAction::Defer(_) => Fate::Free,
+            AckAction::Extend(ns) => Fate::Taken { until_ns: self.now_ns + ns, consumer, attempt },
+            AckAction::Term => Fate::Dead,
         };
     }
 
@@ -426,7 +431,7 @@ impl Desk {
         for ((_, _, offset), (_, fate)) in self.records.range_mut(all) {
             *fate = if *offset < next { Fate::Settled } else { Fate::Free };
         }
-        for token in &mut self.given {
+        for token in &mut self.delivered {
             token.is_revoked |= (token.id.topic_id, token.id.partition) == (topic_id, partition);
         }
     }
@@ -462,7 +467,7 @@ impl Desk {
                 }
             }
             Op::Pull { messages_max, bytes_max } => _ = self.pull(messages_max, bytes_max),
-            Op::Say { which, verdict } => self.say(which, verdict),
+            Op::Say { which, action } => self.say(which, action),
             Op::AckAll => {
                 self.subscription.ack_all(self.consumer);
                 assert_eq!(self.subscription.in_flight(self.consumer), (0, 0));
@@ -476,7 +481,7 @@ impl Desk {
                 let mut listed: Vec<Place> = vec![];
                 for dead in self.subscription.dead(usize::MAX) {
                     listed.push((dead.topic_id, dead.partition, dead.offset));
-                    self.subscription.bury(dead.topic_id, dead.partition, dead.offset);
+                    self.subscription.settle_dead(dead.topic_id, dead.partition, dead.offset);
                 }
                 listed.sort_unstable();
                 let dead = self.records.iter_mut().filter(|(_, of)| of.1 == Fate::Dead);
@@ -506,7 +511,7 @@ impl Desk {
             }
             Op::Restart => {
                 let states = self.subscription.states();
-                self.subscription.let_go(&mut self.log);
+                self.subscription.release_hold(&mut self.log);
                 self.subscription = subscription(&self.log, &self.policy);
                 for (topic_id, partition, state) in states {
                     let progress = Progress::decode(&state).unwrap();
@@ -515,7 +520,7 @@ impl Desk {
                 if self.is_holding {
                     self.subscription.hold(&mut self.log);
                 }
-                for token in &mut self.given {
+                for token in &mut self.delivered {
                     let place = (token.id.topic_id, token.id.partition, token.id.offset);
                     let is_given_back =
                         !token.is_old && !matches!(self.records[&place].1, Fate::Taken { .. });
@@ -603,9 +608,9 @@ fn what_was_settled_before_a_start_stays_so_where_the_oldest_are_dropped() {
     let (topic_id, partition, _) = *desk.records.keys().find(|place| place.2 == 1).unwrap();
     let all = (topic_id, partition, 0)..=(topic_id, partition, u64::MAX);
     let count = desk.records.range(all).count();
-    for which in 0..desk.given.len() {
-        if desk.given[which].id.partition == partition && desk.given[which].id.offset > 0 {
-            desk.say(which, Verdict::Ack);
+    for which in 0..desk.delivered.len() {
+        if desk.delivered[which].id.partition == partition && desk.delivered[which].id.offset > 0 {
+            desk.say(which, AckAction::Ack);
         }
     }
     // One more than may be open.
@@ -660,7 +665,8 @@ fn a_pull_looks_at_so_much_of_all_partitions_together() {
     desk.subscription = Subscription::new(7, patterns, "dead".into(), desk.policy.clone(), filter);
     desk.subscription.adopt_all(&desk.log);
     let Desk { log, clock, encoded, keys, subscription, now_ns, .. } = &mut desk;
-    let ask = Ask { messages_max: 9, bytes_max: 1 << 20, lease_ns: LEASE, form: Form::Ndjson, consumer: 1 };
+    let ask =
+        PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns: LEASE, form: Form::Ndjson, consumer: 1 };
     let has_more =
         [(); 2].map(|()| subscription.pull(log, clock, encoded, keys, &ask, *now_ns, &mut vec![]).more);
     assert_eq!(has_more, [true, false]);
@@ -692,15 +698,15 @@ fn retention_leaves_what_another_start_needs() {
     desk.subscription.hold(&mut desk.log);
     (0..20).for_each(|key| desk.apply(Op::Publish { topic: 0, key: Some(key), ttl_s: None }));
     desk.pull(99, 1 << 20);
-    for which in 0..desk.given.len() {
-        if desk.given[which].id.offset > 0 {
-            desk.say(which, Verdict::Ack);
+    for which in 0..desk.delivered.len() {
+        if desk.delivered[which].id.offset > 0 {
+            desk.say(which, AckAction::Ack);
         }
     }
     desk.apply(Op::Restart);
     // The first of one partition is settled before the others there were looked at.
     assert_eq!(desk.pull(1, 1 << 20), 1);
-    desk.say(desk.given.len() - 1, Verdict::Ack);
+    desk.say(desk.delivered.len() - 1, AckAction::Ack);
     desk.apply(Op::EndTick);
     desk.apply(Op::Restart);
     assert_eq!(desk.pull(99, 1 << 20), 1, "that of the other partition");

@@ -90,7 +90,7 @@ class Succession(Protocol):
     older_than_parts: Callable[[], Sequence[str]]
     """Returns the members too old to serve sharded subscriptions."""
 
-    def reach(self, leaders: SubscriptionRpc) -> Callable[[bytes], Awaitable[bytes]]:
+    def connect(self, leaders: SubscriptionRpc) -> Callable[[bytes], Awaitable[bytes]]:
         """Set the RPC client for other slot leaders, and return the handler for their requests."""
 
     @property
@@ -108,13 +108,13 @@ class Succession(Protocol):
     def lead(self, slots: frozenset[int]) -> None:
         """Own the subscriptions of exactly these slots."""
 
-    def write_down(self) -> None:
+    def write_progress(self) -> None:
         """Append the in-flight deliveries of all subscriptions to the log."""
 
-    def doubt(self) -> None:
+    def suspend_retention(self) -> None:
         """Suspend retention until all retention holds are known again, as after a restart."""
 
-    def look(self) -> None:
+    def tick(self) -> None:
         """Resume retention if all retention holds are known."""
 
     async def run(self) -> None:
@@ -303,7 +303,7 @@ class Replication:
         self._warned: dict[str, str] = {}
         log.succession.older = partial(self._older, FEATURE_SUBSCRIPTIONS, VERSION_SLOTS)
         log.succession.older_than_parts = partial(self._older, FEATURE_PARTS, VERSION_PARTS)
-        self._leaders.serve(log.succession.reach(self._leaders))
+        self._leaders.serve(log.succession.connect(self._leaders))
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
         links.on_request(Channel.ACKS, self._handle_request)
@@ -327,7 +327,7 @@ class Replication:
                 self._replicator.prefer_leaders(self._held.relievers)
                 # Light traffic alone causes at most one pause per tick.
                 self._replicator.tick([name for name, count in pauses.items() if count > 1])
-                self._held.succession.look()
+                self._held.succession.tick()
                 self._changed()
             else:
                 self._replicator.leadership.check_connectivity()
@@ -411,7 +411,7 @@ class Replication:
     def _suspend_retention(self) -> None:
         """Suspend retention, because this node may miss the holds of new subscriptions."""
         if self._ownership_task is not None:
-            self._held.succession.doubt()
+            self._held.succession.suspend_retention()
 
     def begin(self) -> None:
         """Start rejoining, now that all Raft commands from before this start have been applied."""
@@ -419,7 +419,7 @@ class Replication:
 
     def leave(self) -> bool:
         """Start giving up all slot leadership. Return False if no led slot has other replicas."""
-        self._held.succession.write_down()
+        self._held.succession.write_progress()
         has_replicas = self._replicator.leadership.step_down()
         self._changed()
         return has_replicas

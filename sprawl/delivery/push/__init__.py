@@ -1,6 +1,6 @@
-"""Push: messages of a subscription go to an HTTP endpoint, whose answer settles them.
+"""Webhook delivery: each message is POSTed to an endpoint, whose response acks or nacks it.
 
-In: subscriptions whose configuration names an endpoint. Out: one POST a message, and its verdict. Read in this order:
-``target`` (where one may push to), ``circuit`` (when one that fails is tried), ``answer`` (what it says), ``secret`` and ``request``
-(what it is sent); these do no I/O. Then ``connection``, ``reach``, ``origin`` (whose turn it is), ``endpoint`` (one subscription), ``pushing`` (all). Source: docs/design/delivery.md.
+``manager`` runs one ``endpoint`` per subscription. ``request`` and ``response`` define the
+protocol, ``target`` restricts destinations, and ``origin`` and ``circuit`` back off from failing
+servers. See docs/design/delivery.md.
 """

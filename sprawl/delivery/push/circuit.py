@@ -1,12 +1,8 @@
-"""When an origin is tried: always, or after it has failed too often, one message now and then.
+"""A circuit breaker for webhook origins.
 
-In: what became of tries, the time. Out: how long to wait before the next one. Invariants: any success closes it; while it is
-open nothing is tried; the wait doubles with every failure, up to a bound, and is never the same for two.
-
-    closed ── PUSH_FAILURES_MAX in a row, or Retry-After ──► open ── its time is over ──► half-open
-      ▲                                                      ▲                             │  │
-      └──────────────────── a success ───────────────────────┼─────────────────────────────┘  │
-                                                             └───── a failure: twice as long ─┘
+The circuit opens after ``PUSH_FAILURES_MAX`` consecutive failures or a ``Retry-After``. Nothing is
+sent while it is open. After the pause it is half-open: a failure reopens it for twice as long, with
+jitter and up to a limit. Any success closes it.
 """
 
 from random import Random
@@ -19,53 +15,53 @@ State = Literal["closed", "open", "half-open"]
 
 
 class Circuit:
-    """The state of one origin; closed at first."""
+    """The circuit breaker of one origin. It starts closed."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self._until_ns = 0
         self.failures = 0
-        """Tries that failed since the last success."""
+        """Number of failures since the last success."""
         self.cause = ""
-        """Why the last one failed; empty after a success."""
+        """Cause of the last failure; empty after a success."""
 
     @property
     def is_closed(self) -> bool:
-        """Whether messages are pushed as they come."""
+        """Whether requests may be sent without restriction."""
         return not self._until_ns
 
     def state(self, now_ns: int) -> State:
-        """Its name."""
+        """Return the state at ``now_ns``."""
         if self.is_closed:
             return "closed"
         return "open" if self.wait_s(now_ns) > 0 else "half-open"
 
     def wait_s(self, now_ns: int) -> float:
-        """Seconds until it may be tried; 0: now."""
+        """Return the seconds until the next request is allowed; 0 if it is allowed now."""
         return max(0, self._until_ns - now_ns) / SECOND_NS
 
     def succeed(self) -> None:
-        """A try had its answer."""
+        """Record a success and close the circuit."""
         self._until_ns = self.failures = 0
         self.cause = ""
 
     def fail(self, cause: str, now_ns: int, retry_after_s: float | None = None) -> None:
-        """A try failed; ``retry_after_s``: for so long nothing is wanted."""
+        """Record a failure. ``retry_after_s`` opens the circuit for at least that long."""
         self.cause = cause
         if retry_after_s is not None:
             self.failures += 1
             self._until_ns = max(self._until_ns, now_ns + int(retry_after_s * SECOND_NS))
             return
         if self.wait_s(now_ns) > 0:
-            # It was under way when the circuit opened.
+            # The request was already in flight when the circuit opened.
             return
         self.failures += 1
         if self.failures >= PUSH_FAILURES_MAX:
             doubled = min(self.failures - PUSH_FAILURES_MAX, 30)
             pause_s = min(PUSH_PAUSE_S_MIN * 2**doubled, PUSH_PAUSE_S_MAX)
-            self._until_ns = now_ns + int(spread(pause_s, self._rng) * SECOND_NS)
+            self._until_ns = now_ns + int(add_jitter(pause_s, self._rng) * SECOND_NS)
 
 
-def spread(seconds: float, rng: Random) -> float:
-    """At least so long, and at most a quarter longer: what failed together does not come again together."""
+def add_jitter(seconds: float, rng: Random) -> float:
+    """Add up to 25% random jitter to a delay, so that retries do not synchronize."""
     return seconds * (1 + rng.random() / 4)

@@ -1,8 +1,7 @@
-"""One HTTP/1.1 connection to an endpoint: a request out, the head of its answer in.
+"""A minimal HTTP/1.1 client connection for webhooks.
 
-In: addresses that were checked, requests. Out: status and ``Retry-After``. Invariants: it leads to one of these addresses and to
-no other, since no name is looked up here; a body is read only so that the connection can be used again, at most
-``PUSH_ANSWER_BYTES_MAX``; a redirect is an answer like any other. Source: RFC 9112, parsed by llhttp (httptools).
+It connects only to addresses that were already checked, and never resolves names or follows
+redirects. A response body is read, up to a size limit, only so that the connection can be reused.
 """
 
 import asyncio
@@ -16,18 +15,18 @@ from sprawl.delivery.push.target import Target
 from sprawl.errors import BadAnswer, ConnectionFailed
 from sprawl.limits import PUSH_ANSWER_BYTES_MAX
 
-_PIECE_BYTES: Final = 16 * 1024
+_READ_BYTES: Final = 16 * 1024
 
 
-class Answer(NamedTuple):
-    """What matters of an answer; ``retry_after`` as it was sent, or empty."""
+class Response(NamedTuple):
+    """A response's status and raw ``Retry-After`` header, which is empty if absent."""
 
     status: int
     retry_after: str
 
 
 class Connection:
-    """An open connection; one request at a time."""
+    """An open connection that carries one request at a time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.opened_s: Final = asyncio.get_running_loop().time()
@@ -41,38 +40,38 @@ class Connection:
         return self._is_kept and not self._reader.at_eof() and not self._writer.is_closing()
 
     def close(self) -> None:
-        """Ends it now."""
+        """Abort the connection immediately."""
         self._writer.transport.abort()
 
-    async def post(self, request: bytes) -> Answer:
-        """Sends a request; its answer.
+    async def post(self, request: bytes) -> Response:
+        """Send an encoded request and return the response.
 
-        Raises ConnectionFailed when the connection ends before an answer begins, BadAnswer for what is none.
+        Raises ConnectionFailed if the connection closes first, and BadAnswer for invalid HTTP.
         """
         self._writer.write(request)
         head, received = _Head(), 0
         while not head.is_whole:
             try:
-                piece = await self._reader.read(_PIECE_BYTES)
+                chunk = await self._reader.read(_READ_BYTES)
             except OSError as error:
-                piece, head.fault = b"", f": {error}"
-            received += len(piece)
-            if not piece or received > PUSH_ANSWER_BYTES_MAX:
+                chunk, head.fault = b"", f": {error}"
+            received += len(chunk)
+            if not chunk or received > PUSH_ANSWER_BYTES_MAX:
                 self._is_kept = False
                 break
-            head.feed(piece)
+            head.feed(chunk)
         self._is_kept = self._is_kept and head.is_kept
         if head.status:
-            return Answer(head.status, head.retry_after)
+            return Response(head.status, head.retry_after)
         if not received:
             raise ConnectionFailed(
-                f"the connection ended before an answer{head.fault}", code="connection_lost"
+                f"connection closed before a response{head.fault}", code="connection_lost"
             )
-        raise BadAnswer(f"what came is no whole head of an answer{head.fault}")
+        raise BadAnswer(f"incomplete or invalid HTTP response{head.fault}")
 
 
 class _Head:
-    """Listens to the parser."""
+    """Collects the status and ``Retry-After`` header from parser callbacks."""
 
     def __init__(self) -> None:
         self.status = 0
@@ -82,21 +81,20 @@ class _Head:
         self.fault = ""
         self._parser = httptools.HttpResponseParser(self)
 
-    def feed(self, piece: bytes) -> None:
-        """Takes what came."""
+    def feed(self, chunk: bytes) -> None:
+        """Parse received bytes."""
         try:
-            self._parser.feed_data(piece)
+            self._parser.feed_data(chunk)
         except httptools.HttpParserError as error:
-            # Without a status it is no answer; behind one it is a body that nobody needs.
+            # An error after the status only affects the body, which is not needed.
             self.fault, self.is_whole, self.is_kept = f": {error}", True, False
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """One header."""
         if name.lower() == b"retry-after" and not self.status:
             self.retry_after = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
-        """The head is there; one of 1xx only comes before it."""
+        """Record the final status, ignoring interim 1xx responses."""
         status = self._parser.get_status_code()
         if status < 200:
             self.retry_after = ""
@@ -105,14 +103,13 @@ class _Head:
             self.is_kept = self._parser.should_keep_alive()
 
     def on_message_complete(self) -> None:
-        """All of it is there."""
         self.is_whole = bool(self.status)
 
 
 async def connect(
     target: Target, addresses: Sequence[str], tls: SSLContext | None, timeout_s: float
 ) -> Connection:
-    """A connection to the first of the addresses that takes one. Raises ConnectionFailed: nothing was sent."""
+    """Connect to the first address that accepts. Raises ConnectionFailed if none does in time."""
     failures: dict[str, None] = {}
     try:
         async with asyncio.timeout(timeout_s):
@@ -129,5 +126,5 @@ async def connect(
                 else:
                     return Connection(reader, writer)
     except TimeoutError:
-        failures[f"nothing within {timeout_s:g} s"] = None
+        failures[f"timed out after {timeout_s:g} s"] = None
     raise ConnectionFailed(f"no connection to {target.authority}: {'; '.join(failures)}")

@@ -1,8 +1,8 @@
-"""One subscription that is pushed, as it is configured now.
+"""Push the messages of one subscription to its webhook.
 
-In: its messages. Out: one POST each, and verdicts. Invariants: nothing is sent while the circuit of its origin is open, and one message at a time
-until that is closed again; a message is the endpoint's for longer than its answer may take; lanes are opened while messages wait and
-closed when none does; nothing is on its way any more when ``run`` returns.
+Workers are added while messages are waiting and exit when idle. Nothing is sent while the origin's
+circuit is open, and only one message at a time while it is half-open. A message's lease outlasts
+its request timeout.
 """
 
 import asyncio
@@ -15,12 +15,12 @@ from typing import Any, Final
 import orjson
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.live import Live
-from sprawl.delivery.push.answer import Verdict, verdict_of
-from sprawl.delivery.push.circuit import spread
+from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.push.circuit import add_jitter
+from sprawl.delivery.push.connector import Connector, ReusableConnection
 from sprawl.delivery.push.origin import Origin
-from sprawl.delivery.push.reach import Line, Reach
 from sprawl.delivery.push.request import encode_request
+from sprawl.delivery.push.response import PushResult, classify_response
 from sprawl.delivery.push.target import read_target
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
@@ -32,13 +32,13 @@ Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 
 
 class Endpoint:
-    """Pushes the messages of ``live`` until it is over."""
+    """Delivers a subscription's messages to its webhook until the subscription closes."""
 
     def __init__(
         self,
-        live: Live,
+        live: LiveSubscription,
         subscriptions: Subscriptions,
-        reach: Reach,
+        connector: Connector,
         origin: Origin,
         *,
         spawn: Spawn,
@@ -47,20 +47,24 @@ class Endpoint:
         now_ns: Callable[[], int],
         rng: Random,
     ) -> None:
-        """``spare``: the lanes of all endpoints but the first of each; ``count`` is told each verdict."""
-        assert live.config.push is not None, "a subscription is pushed that names where"
+        """Set up delivery.
+
+        ``spare`` is the node-wide set of extra workers, and ``count`` is called with each ack
+        action.
+        """
+        assert live.config.push is not None, "not a push subscription"
         self.live: Final = live
         self.origin: Final = origin
         self._push = live.config.push
         self._target = read_target(self._push.url)
         self._subscriptions = subscriptions
-        self._reach = reach
+        self._connector = connector
         self._spawn = spawn
         self._spare = spare
         self._count = count
         self._now_ns = now_ns
         self._rng = rng
-        self._lanes: set[asyncio.Task[None]] = set()
+        self._workers: set[asyncio.Task[None]] = set()
         self._woken = asyncio.Event()
         _, self._ask = subscriptions.ask(
             live.name,
@@ -72,29 +76,33 @@ class Endpoint:
         )
 
     async def run(self) -> None:
-        """Returns when the subscription is gone or another one, or the node stops."""
-        await self._lane(is_first=True)
-        while self._lanes:
-            await asyncio.wait(self._lanes)
+        """Push until the subscription closes or the node drains, then finish in-flight requests."""
+        await self._worker(is_first=True)
+        while self._workers:
+            await asyncio.wait(self._workers)
 
     def wake(self) -> None:
-        """Something has changed: looks whether it is over."""
+        """Make the endpoint recheck whether it should stop."""
         self._woken.set()
 
     @property
     def _is_over(self) -> bool:
-        all_ = self._subscriptions
+        subscriptions = self._subscriptions
         name = self.live.name
-        return all_.is_draining or name not in all_ or all_.get(name) is not self.live
+        return (
+            subscriptions.table.is_draining
+            or name not in subscriptions
+            or subscriptions.table.get(name) is not self.live
+        )
 
-    async def _lane(self, *, is_first: bool) -> None:
-        """Pushes one message after another; only the first lane waits for an endpoint that fails."""
-        line = Line(self._reach, self._target)
+    async def _worker(self, *, is_first: bool) -> None:
+        """Push messages sequentially. Only the first worker waits for an open circuit."""
+        line = ReusableConnection(self._connector, self._target)
         try:
             while await self._may_try(is_first=is_first):
                 message = await self._take()
                 if message is not None:
-                    self._widen()
+                    self._add_worker()
                     await self._push_one(line, message)
                 elif is_first:
                     line.close()
@@ -104,7 +112,7 @@ class Endpoint:
             line.close()
 
     async def _may_try(self, *, is_first: bool) -> bool:
-        """Whether to take a message, once it is this subscription's turn."""
+        """Wait until the circuit allows a request. Returns False if the worker should exit."""
         if not is_first:
             return self.origin.circuit.is_closed and not self._is_over
         try:
@@ -121,48 +129,48 @@ class Endpoint:
         return False
 
     async def _take(self) -> dict[str, Any] | None:
-        """The next message; None when none comes for a while."""
+        """Lease the next message, or return None after an idle timeout or an error."""
         try:
-            given = await self.live.pull(self._ask, PUSH_IDLE_S)
+            batch = await self.live.pull(self._ask, PUSH_IDLE_S)
         except NotFound:
             return None
         except Unavailable as error:
             if not self._is_over:
-                _log.warning("push of subscription %s waits: %s", self.live.name, error.detail)
+                _log.warning("push of subscription %s is delayed: %s", self.live.name, error.detail)
                 await asyncio.sleep(error.retry_after_s or 1)
             return None
-        if given is None:
+        if batch is None:
             return None
-        for gap in given.gaps:
-            # A POST is one message: its endpoint cannot be told.
-            told = orjson.dumps(gap).decode()
-            _log.warning("push of subscription %s passes a gap: %s", self.live.name, told)
-        message: dict[str, Any] = orjson.loads(given.data)
+        for gap in batch.gaps:
+            # The webhook protocol cannot report gaps, so log them.
+            description = orjson.dumps(gap).decode()
+            _log.warning("push of subscription %s skipped a gap: %s", self.live.name, description)
+        message: dict[str, Any] = orjson.loads(batch.data)
         return message
 
-    def _widen(self) -> None:
-        """Opens another lane when nobody waits for the next message."""
+    def _add_worker(self) -> None:
+        """Start another worker if none is idle and the limits allow it."""
         if (
             self.live.consumers_count
-            or len(self._lanes) >= PUSH_LANES_MAX - 1
+            or len(self._workers) >= PUSH_LANES_MAX - 1
             or not self.origin.circuit.is_closed
             or len(self._spare) >= PUSH_SPARE_LANES_MAX
         ):
             return
-        lane = self._spawn("delivery.push-lane", self._lane(is_first=False))
-        for lanes in (self._lanes, self._spare):
-            lanes.add(lane)
-            lane.add_done_callback(lanes.discard)
+        worker = self._spawn("delivery.push-lane", self._worker(is_first=False))
+        for workers in (self._workers, self._spare):
+            workers.add(worker)
+            worker.add_done_callback(workers.discard)
 
-    async def _push_one(self, line: Line, message: dict[str, Any]) -> None:
+    async def _push_one(self, line: ReusableConnection, message: dict[str, Any]) -> None:
         with self.origin.trying() as may_try:
             if may_try:
                 await self._settle(message, await self._try(line, message))
                 return
-        # It came while others were refused: nobody has tried it.
-        await self._judge(message, Verdict("defer"), 0)
+        # The circuit opened during the pull, so this is not an attempt.
+        await self._acknowledge(message, PushResult("defer"), 0)
 
-    async def _try(self, line: Line, message: dict[str, Any]) -> Verdict:
+    async def _try(self, line: ReusableConnection, message: dict[str, Any]) -> PushResult:
         try:
             request = encode_request(
                 self._target,
@@ -170,45 +178,45 @@ class Endpoint:
                 message,
                 topic=message.get("topic", self.live.config.topics[0]),
                 subscription=self.live.name,
-                secrets=self._reach.secrets(self._push),
+                secrets=self._connector.secrets(self._push),
                 now_s=self._now_ns() // SECOND_NS,
             )
-            answer = await line.post(request, self.live.config.lease_s)
+            response = await line.post(request, self.live.config.lease_s)
         except SprawlError as error:
-            # What certainly did not reach the endpoint was no attempt.
-            return Verdict("defer" if error.outcome == "none" else "nack", error.detail)
-        return verdict_of(answer.status, answer.retry_after, self._now_ns() / SECOND_NS)
+            # A request that certainly did not reach the endpoint is not an attempt.
+            return PushResult("defer" if error.outcome == "none" else "nack", error.detail)
+        return classify_response(response.status, response.retry_after, self._now_ns() / SECOND_NS)
 
-    async def _settle(self, message: dict[str, Any], verdict: Verdict) -> None:
-        """Says what became of a message, and what that means for the endpoint."""
-        self._count(verdict.verb)
-        self.origin.judge(verdict)
+    async def _settle(self, message: dict[str, Any], result: PushResult) -> None:
+        """Update the circuit with a push result, then ack the message or schedule its retry."""
+        self._count(result.verb)
+        self.origin.record(result)
         delay_s = None
-        if verdict.retry_after_s is not None:
-            # The circuit keeps all messages for so long, unless they go elsewhere by then.
+        if result.retry_after_s is not None:
+            # The circuit enforces the delay, so it does not carry over to a new URL.
             delay_s = 0.0
-        elif verdict.verb != "ack":
+        elif result.verb != "ack":
             retry = self.live.config.retry
             step = min(message["attempt"], len(retry)) - 1
-            delay_s = spread(retry[step] if step >= 0 else 0, self._rng)
-        await self._judge(message, verdict, delay_s)
+            delay_s = add_jitter(retry[step] if step >= 0 else 0, self._rng)
+        await self._acknowledge(message, result, delay_s)
 
-    async def _judge(
-        self, message: dict[str, Any], verdict: Verdict, delay_s: float | None
+    async def _acknowledge(
+        self, message: dict[str, Any], result: PushResult, delay_s: float | None
     ) -> None:
         name = self.live.name
-        is_last = verdict.verb == "nack" and message["attempt"] == self.live.config.max_attempts
+        is_last = result.verb == "nack" and message["attempt"] == self.live.config.max_attempts
         try:
-            await self._subscriptions.judge(
+            await self._subscriptions.acks.apply(
                 name,
-                verdict.verb,
+                result.verb,
                 [message["ack_id"]],
                 delay_s,
-                reason=verdict.cause if is_last else "",
+                reason=result.cause if is_last else "",
             )
-            if verdict.is_unwanted and not self._is_over:
-                _log.warning("subscription %s is paused: its endpoint %s", name, verdict.cause)
+            if result.is_unwanted and not self._is_over:
+                _log.warning("subscription %s is paused: its endpoint %s", name, result.cause)
                 self._subscriptions.pause(name, is_paused=True)
         except (NotFound, Unavailable, Timeout):
-            # It was deleted meanwhile: the message is nobody's. Or another node has it, which gives the message again.
+            # The subscription was deleted, or moved to a node that will redeliver the message.
             return

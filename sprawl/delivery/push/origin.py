@@ -1,8 +1,7 @@
-"""One origin (scheme, host and port), for all subscriptions of a node that are pushed there.
+"""State shared by all push subscriptions with the same scheme, host and port.
 
-In: what became of messages, who waits. Out: whose turn it is. Invariants: all share one circuit, so what the origin said to one holds for all;
-until that is closed one message of all is on its way; who waits longest is next, so a subscription that always fails does not keep others from
-trying; whoever leaves the line wakes the next. Source: RFC 6454 (origin).
+They share one circuit breaker. Until it closes, they take turns sending one probe at a time in FIFO
+order, so a subscription that always fails cannot starve the others.
 """
 
 import asyncio
@@ -12,41 +11,41 @@ from contextlib import contextmanager
 from random import Random
 from typing import Final
 
-from sprawl.delivery.push.answer import Verdict
 from sprawl.delivery.push.circuit import Circuit
+from sprawl.delivery.push.response import PushResult
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
 
 class Origin:
-    """Its circuit, and the line before it; ``users_count`` is kept by who made it."""
+    """A circuit breaker and its wait queue. The creator maintains ``users_count``."""
 
     def __init__(self, name: str, *, now_ns: Callable[[], int], rng: Random) -> None:
         self.name: Final = name
         self.circuit: Final = Circuit(rng)
         self.users_count = 0
         self._now_ns = now_ns
-        self._line: dict[asyncio.Event, None] = {}
+        self._waiters: dict[asyncio.Event, None] = {}
         self._is_tried = False
 
     def wait_s(self, turn: asyncio.Event) -> float | None:
-        """Seconds until who waits for ``turn`` may take a message; None: not before it is set."""
+        """Queue ``turn`` if needed and return its delay, or None to wait until the event is set."""
         if self.circuit.is_closed:
             return 0
-        self._line.setdefault(turn)
-        if self._is_tried or next(iter(self._line)) is not turn:
+        self._waiters.setdefault(turn)
+        if self._is_tried or next(iter(self._waiters)) is not turn:
             return None
         return self.circuit.wait_s(self._now_ns())
 
     def leave(self, turn: asyncio.Event) -> None:
-        """Waits no more."""
-        if turn in self._line:
-            del self._line[turn]
+        """Remove a waiter from the queue and wake the next one."""
+        if turn in self._waiters:
+            del self._waiters[turn]
             self._wake_next()
 
     @contextmanager
     def trying(self) -> Iterator[bool]:
-        """Whether a message may be sent now: any while the circuit is closed, else one once its time is over."""
+        """Yield whether a request may be sent, reserving the single probe if half-open."""
         if self.circuit.is_closed:
             yield True
         elif self._is_tried or self.circuit.wait_s(self._now_ns()) > 0:
@@ -59,20 +58,20 @@ class Origin:
                 self._is_tried = False
                 self._wake_next()
 
-    def judge(self, verdict: Verdict) -> None:
-        """Learns from what became of a message."""
+    def record(self, result: PushResult) -> None:
+        """Update the circuit with the result of a push."""
         was_closed = self.circuit.is_closed
-        if verdict.verb == "ack":
+        if result.verb == "ack":
             self.circuit.succeed()
             if not was_closed:
-                _log.info("push to %s goes on", self.name)
-                for turn in self._line:
+                _log.info("push to %s resumed", self.name)
+                for turn in self._waiters:
                     turn.set()
             return
-        self.circuit.fail(verdict.cause, self._now_ns(), verdict.retry_after_s)
+        self.circuit.fail(result.cause, self._now_ns(), result.retry_after_s)
         if was_closed and not self.circuit.is_closed:
-            _log.warning("push to %s waits: %s", self.name, verdict.cause)
+            _log.warning("push to %s suspended: %s", self.name, result.cause)
 
     def _wake_next(self) -> None:
-        if self._line:
-            next(iter(self._line)).set()
+        if self._waiters:
+            next(iter(self._waiters)).set()

@@ -1,8 +1,8 @@
-"""What an endpoint is sent: one message as it was published, with what is known of it in headers.
+"""Encode a message as an HTTP/1.1 webhook request.
 
-In: a message as a pull gives it. Out: the bytes of one HTTP/1.1 request. Invariants: the body is the payload, byte for byte; no
-header can hold a line break; the id stays the same over all attempts. Source: CloudEvents 1.0 (HTTP binding, binary
-mode; extension ``partitionkey``), standardwebhooks.com, W3C trace context.
+The body is the unmodified payload, no header can contain a line break, and the id is the same in
+every attempt. Headers follow CloudEvents 1.0 (binary mode, with ``partitionkey``), Standard
+Webhooks and W3C Trace Context.
 """
 
 import re
@@ -19,10 +19,10 @@ from sprawl.errors import InvalidRequest
 _TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+", re.ASCII)
 _VALUE: Final = re.compile(r"[ -~]*", re.ASCII)
 _PRINTABLE: Final = "".join(map(chr, range(0x20, 0x7F)))
-# What the binding has encoded in values.
+# Characters that the CloudEvents HTTP binding does not percent-encode.
 _PLAIN: Final = "".join(c for c in _PRINTABLE if c not in ' "%')
 _TRACE: Final = frozenset({"traceparent", "tracestate"})
-_OURS: Final = re.compile(
+_RESERVED: Final = re.compile(
     r"host|connection|content-.*|transfer-encoding|te|trailer|upgrade|expect|keep-alive|proxy-.*"
     r"|user-agent|traceparent|tracestate|webhook-.*|ce-.*|sprawl-.*",
     re.ASCII,
@@ -30,11 +30,11 @@ _OURS: Final = re.compile(
 
 
 def check_headers(headers: Iterable[tuple[str, str]]) -> None:
-    """Raises InvalidRequest for a header that a push may not have, or that the node sets itself."""
+    """Raise InvalidRequest for a custom header that is malformed or reserved."""
     for name, value in headers:
         if _TOKEN.fullmatch(name) is None or _VALUE.fullmatch(value) is None:
             why = "is not a name and a value in printable ASCII"
-        elif _OURS.fullmatch(name.lower()) is not None:
+        elif _RESERVED.fullmatch(name.lower()) is not None:
             why = "is set by the node"
         else:
             continue
@@ -53,7 +53,7 @@ def encode_request(
     secrets: Sequence[bytes],
     now_s: int,
 ) -> bytes:
-    """The request for a message; ``topic`` is the one it is of, ``now_s`` the time of this attempt."""
+    """Build the signed POST request for a message. ``now_s`` is the time of this attempt."""
     text = message.get("payload")
     body = b64decode(message["base64"]) if text is None else text.encode()
     headers = {
@@ -69,7 +69,7 @@ def encode_request(
     }
     if "content_type" in message:
         headers["content-type"] = quote(message["content_type"], safe=_PRINTABLE)
-    # What its publisher said of an event goes before what the node knows.
+    # The publisher's CloudEvents attributes override the generated ones.
     headers |= _published(message.get("headers", {}))
     if secrets:
         headers["webhook-signature"] = sign(secrets, message["id"], now_s, body)
@@ -95,7 +95,7 @@ def _cloud_event_headers(message: Mapping[str, Any], topic: str) -> dict[str, st
 
 
 def _published(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """The message's own headers; one whose name no HTTP header can have stays behind."""
+    """Convert message headers to HTTP headers, omitting names that HTTP does not allow."""
     for name, value in headers.items():
         if _TOKEN.fullmatch(name) is None:
             continue

@@ -1,7 +1,7 @@
-"""Secrets that sign what is pushed: files of the operator, never a part of a subscription.
+"""Load webhook secrets and sign requests as specified by Standard Webhooks.
 
-In: a folder, the name of a file in it. Out: signatures. Invariants: no secret stands in an error; a file that anybody on the
-machine may read is refused. Source: standardwebhooks.com.
+Secrets are operator-managed files and never appear in subscriptions or errors. A file that other
+users can access is rejected.
 """
 
 import re
@@ -23,31 +23,31 @@ _OTHERS: Final = 0o007
 
 
 def read_secrets(folder: str, name: str) -> tuple[bytes, ...]:
-    """The secrets in the file ``name``, one a line: while one replaces another, both sign.
+    """Read one secret per line from a file. Several secrets allow rotation: each one signs.
 
-    Raises InvalidRequest when there is none that can be used.
+    Raises InvalidRequest if the file is missing, unsafe or malformed.
     """
     if not folder:
-        raise _refused(name, "this node has no pushSecretsDir")
+        raise _secret_error(name, "this node has no pushSecretsDir")
     if _NAME.fullmatch(name) is None:
-        raise _refused(name, "it is not the name of a file: letters, digits and _ - . inside")
+        raise _secret_error(name, "it is not the name of a file: letters, digits and _ - . inside")
     path = Path(folder, name)
     try:
         with path.open("rb") as file:
             text = decode_file(file.read(_FILE_BYTES_MAX), "replace")
         mode = path.stat().st_mode
     except OSError as error:
-        raise _refused(name, f"its file cannot be read: {error.strerror}") from error
+        raise _secret_error(name, f"its file cannot be read: {error.strerror}") from error
     if mode & _OTHERS:
-        raise _refused(name, "everybody on the machine may use its file; chmod o= it")
+        raise _secret_error(name, "its file is accessible to all users; run chmod o= on it")
     secrets = tuple(_read(name, line) for line in text.split())
     if not secrets:
-        raise _refused(name, "its file is empty")
+        raise _secret_error(name, "its file is empty")
     return secrets
 
 
 def sign(secrets: Sequence[bytes], message_id: str, timestamp_s: int, body: bytes) -> str:
-    """The value of ``webhook-signature``."""
+    """Compute the ``webhook-signature`` header, with one HMAC-SHA256 per secret."""
     signed = b"%b.%d.%b" % (message_id.encode(), timestamp_s, body)
     digests = (b64encode(digest(secret, signed, "sha256")).decode() for secret in secrets)
     return " ".join(f"v1,{text}" for text in digests)
@@ -59,14 +59,14 @@ def _read(name: str, line: str) -> bytes:
     except ValueError:
         secret = b""
     if not line.startswith(_PREFIX) or not _BYTES_MIN <= len(secret) <= _BYTES_MAX:
-        raise _refused(
+        raise _secret_error(
             name,
             f"a line of its file is not {_PREFIX} and base64 of {_BYTES_MIN} to {_BYTES_MAX} bytes",
         ) from None
     return secret
 
 
-def _refused(name: str, why: str) -> InvalidRequest:
+def _secret_error(name: str, why: str) -> InvalidRequest:
     return InvalidRequest(
         f"push secret {name[:64]!r} cannot be used: {why}",
         code="invalid_member",

@@ -1,8 +1,7 @@
-"""Where a subscription may push to.
+"""Parse webhook URLs and guard against server-side request forgery.
 
-In: a URL, what the operator allows, the addresses that its host has. Out: a ``Target``, or a refusal that says why.
-Invariants: every address of a host is looked at, whatever the host was called; one that is not public is reached only where
-the operator said so. Source: IANA's registries of special-purpose addresses (RFC 6890), RFC 6052 for IPv4 behind IPv6.
+Every address of a host is checked. Non-public addresses (RFC 6890, including IPv4 embedded as in
+RFC 6052) are rejected unless the operator allows them.
 """
 
 import re
@@ -23,7 +22,7 @@ from msgspec import Struct
 from sprawl.errors import InvalidRequest
 
 PORTS: Final = (443, 8443)
-"""Ports of endpoints that nobody allowed by name."""
+"""Ports permitted for hosts that are not on the allowlist."""
 
 _VISIBLE: Final = re.compile(r"[!-~]+", re.ASCII)
 _HOST: Final = re.compile(r"[a-z0-9_.-]+|[0-9a-f:.]+", re.ASCII)
@@ -36,7 +35,7 @@ _NOT_PUBLIC: Final[tuple[tuple[str, IPv4Network | IPv6Network], ...]] = tuple(
         "shared by a provider": ("100.64.0.0/10",),
         "loopback": ("127.0.0.0/8", "::1/128"),
         "link-local": ("169.254.0.0/16", "fe80::/10"),
-        "of a cloud's host": ("168.63.129.16/32",),
+        "cloud platform": ("168.63.129.16/32",),
         "multicast": ("224.0.0.0/4", "ff00::/8"),
         "unique-local": ("fc00::/7",),
         "reserved": (
@@ -52,7 +51,7 @@ _NAT64: Final = IPv6Network("64:ff9b::/96")
 
 
 class Target(Struct, frozen=True):
-    """A URL in its parts; ``authority`` is what the header ``Host`` says."""
+    """A parsed webhook URL. ``authority`` is the value of the ``Host`` header."""
 
     is_tls: bool
     host: str
@@ -62,23 +61,23 @@ class Target(Struct, frozen=True):
 
     @property
     def origin(self) -> str:
-        """Scheme, host and port, the same however the URL spells them."""
+        """The normalized scheme, host and port."""
         return f"{'https' if self.is_tls else 'http'}://{self.host}:{self.port}"
 
 
 def read_target(url: str) -> Target:
-    """The parts of a URL. Raises InvalidRequest for one that is not plain http or https."""
+    """Parse a URL. Raises InvalidRequest unless it is a plain http or https URL."""
     try:
         parts = urlsplit(url)
         host, port = parts.hostname or "", parts.port
     except ValueError as error:
-        raise refused(f"it is no URL: {error}") from error
+        raise url_error(f"it is not a valid URL: {error}") from error
     if _VISIBLE.fullmatch(url) is None or _HOST.fullmatch(host) is None:
-        raise refused("it must be a URL in ASCII, with a host (others in Punycode)")
+        raise url_error("it must be a URL in ASCII, with a host (others in Punycode)")
     if parts.scheme not in {"http", "https"}:
-        raise refused(f"its scheme is {parts.scheme[:16]!r}, not https")
+        raise url_error(f"its scheme is {parts.scheme[:16]!r}, not https")
     if "@" in parts.netloc or parts.fragment:
-        raise refused("it has a user, a password or a fragment")
+        raise url_error("it has a user, a password or a fragment")
     is_tls = parts.scheme == "https"
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     if port is None:
@@ -87,10 +86,10 @@ def read_target(url: str) -> Target:
 
 
 class Guard:
-    """What may be reached: the public, by https, and what the operator allows."""
+    """Permits public HTTPS endpoints and anything on the operator's allowlist."""
 
     def __init__(self, allowed: Iterable[str] = ()) -> None:
-        """``allowed``: names of hosts, addresses and networks."""
+        """Parse an allowlist of host names, IP addresses and networks."""
         self._hosts: set[str] = set()
         self._networks: list[IPv4Network | IPv6Network] = []
         for name in allowed:
@@ -100,41 +99,39 @@ class Guard:
                 self._hosts.add(name.lower())
 
     def check(self, target: Target, addresses: Sequence[str]) -> None:
-        """Raises InvalidRequest unless every address of the target may be reached."""
+        """Raise InvalidRequest unless every address of the target is permitted."""
         if target.host in self._hosts:
             return
-        strange = [a for a in map(_plain, addresses) if not self._is_allowed(a)]
-        if not strange:
+        unlisted = [a for a in map(_plain, addresses) if not self._is_allowed(a)]
+        if not unlisted:
             return
         if not target.is_tls:
-            raise refused("it is not https, and pushAllow does not name its host")
+            raise url_error("it is not https, and pushAllow does not name its host")
         if target.port not in PORTS:
-            raise refused(
+            raise url_error(
                 f"its port is {target.port}, not 443 or 8443, and pushAllow does not name its host"
             )
-        for address in strange:
+        for address in unlisted:
             if kind := _kind(address):
-                raise refused(f"{target.host[:80]} has an address that is not public ({kind})")
+                raise url_error(f"{target.host[:80]} has an address that is not public ({kind})")
 
     def _is_allowed(self, address: IPv4Address | IPv6Address) -> bool:
         return any(address in network for network in self._networks)
 
 
-def refused(why: str) -> InvalidRequest:
-    """A refusal of the URL of a push."""
-    return InvalidRequest(
-        f"the push url is refused: {why}", code="invalid_member", location="/push/url"
-    )
+def url_error(why: str) -> InvalidRequest:
+    """Build the error for a rejected push URL."""
+    return InvalidRequest(f"push url rejected: {why}", code="invalid_member", location="/push/url")
 
 
 def _plain(address: str) -> IPv4Address | IPv6Address:
-    """The address; of a network that has IPv6 alone, the IPv4 one that it leads to."""
+    """Parse an IP address, unwrapping the IPv4 address inside a NAT64 one."""
     found = ip_address(address)
     return IPv4Address(int(found) & 0xFFFF_FFFF) if found in _NAT64 else found
 
 
 def _kind(address: IPv4Address | IPv6Address) -> str:
-    """What it is if it is not public."""
+    """Return the category of a non-public address, or an empty string if it is public."""
     kind = next((kind for kind, network in _NOT_PUBLIC if address in network), "")
     if not kind and isinstance(address, IPv6Address) and address not in _GLOBAL_V6:
         return "reserved"

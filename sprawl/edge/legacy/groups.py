@@ -59,7 +59,7 @@ def get(call: Call) -> Response:
 def page(call: Call) -> Response:
     """List all consumer groups, ordered by name."""
     delivery = call.context.delivery
-    found = (*call.context.groups, *delivery.registry.groups(delivery.slots))
+    found = (*call.context.groups, *delivery.registry.groups(delivery.table.slots))
     groups = [_describe(call, group) for group in sorted(found, key=lambda group: group.name)]
     return json_response({"count": len(groups), "groups": groups})
 

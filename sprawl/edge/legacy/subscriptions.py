@@ -12,7 +12,7 @@ from sprawl.broker.legacy_subscriptions import IDLE_EXPIRY_S, Delivery
 from sprawl.broker.topic_name import check_topic_name, is_pattern
 from sprawl.delivery.config import check_name, read_config
 from sprawl.delivery.groups import is_shared, subscription_of
-from sprawl.delivery.live import led_elsewhere
+from sprawl.delivery.live import not_leader_error
 from sprawl.edge.call import Call
 from sprawl.edge.first_use import reroute_on_first_use
 from sprawl.edge.formats import json_response
@@ -54,12 +54,12 @@ async def subscribe(call: Call) -> Response:
     subscription = call.context.subscriptions.subscribe(topics, subscription_id or _new_id(call))
     name = subscription.subscription_id
     if group:
-        known_already = delivery.get(name).config.topics if name in delivery else ()
+        known_already = delivery.table.get(name).config.topics if name in delivery else ()
         new_topics = set(topics) - set(known_already)
         await await_replicated(call.engine, call.context.groups.committed_in(group, new_topics))
     known_topics: tuple[str, ...] = ()
     if name in delivery:
-        known = delivery.get(name).config
+        known = delivery.table.get(name).config
         known_topics = known.topics
         config = replace(known, topics=tuple(dict.fromkeys((*known.topics, *topics))))
     else:
@@ -114,7 +114,7 @@ async def _unsubscribe(call: Call, subscription_id: str) -> Response:
         # Other group members may still use it. It expires when idle.
         pass
     elif subscription_id in delivery:
-        if not delivery.get(subscription_id).config.idle_expiry_s:
+        if not delivery.table.get(subscription_id).config.idle_expiry_s:
             raise NotAllowed(
                 f"subscription {subscription_id!r} is permanent; delete it with "
                 f"DELETE /v1/subscriptions/{subscription_id}"
@@ -132,8 +132,8 @@ async def _unsubscribe(call: Call, subscription_id: str) -> Response:
 def _new_id(call: Call) -> str:
     """Generate a subscription id that hashes to a slot led by this node, the coordinator."""
     delivery = call.context.delivery
-    if not delivery.slots:
-        raise led_elsewhere()
+    if not delivery.table.slots:
+        raise not_leader_error()
     return next(filter(delivery.serves, iter(call.context.subscriptions.new_id, None)))
 
 

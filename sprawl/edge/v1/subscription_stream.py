@@ -7,8 +7,8 @@ from typing import Final
 import orjson
 from starlette.responses import Response, StreamingResponse
 
-from sprawl.delivery.live import STALLED, Ask, Given, Live
-from sprawl.delivery.part_calls import Form
+from sprawl.delivery.live import STALLED, LiveSubscription, PulledBatch, PullOptions
+from sprawl.delivery.shard_rpc import Form
 from sprawl.edge.call import Call
 from sprawl.edge.consumer_requests import open_consumer
 from sprawl.edge.interfaces import Body
@@ -49,7 +49,9 @@ def stream_response(call: Call, form: Form, request: requests.Pull) -> Response:
     )
 
 
-async def _chunks_until_stalled(call: Call, live: Live, ask: Ask) -> AsyncIterator[bytes]:
+async def _chunks_until_stalled(
+    call: Call, live: LiveSubscription, ask: PullOptions
+) -> AsyncIterator[bytes]:
     loop = asyncio.get_running_loop()
 
     def disconnect() -> None:
@@ -76,7 +78,7 @@ def _stalled_problem(form: Form) -> bytes:
 class _Outlet:
     """Writes messages to a stream as they arrive, without waking its task."""
 
-    def __init__(self, body: Body, live: Live, ask: Ask) -> None:
+    def __init__(self, body: Body, live: LiveSubscription, ask: PullOptions) -> None:
         self._body = body
         self._live = live
         self._ask = ask
@@ -86,17 +88,17 @@ class _Outlet:
         # A stalled consumer is removed from `connections` before its stream ends.
         return self._body.is_open and self._ask.consumer in self._live.connections
 
-    def give(self, given: Given) -> None:
+    def give(self, given: PulledBatch) -> None:
         self._body.write(_encode(given, self._ask.form))
 
 
-def _encode(given: Given, form: Form) -> bytes:
+def _encode(given: PulledBatch, form: Form) -> bytes:
     if not given.gaps:
         return given.data
     return b"".join(_GAPS[form] % orjson.dumps(gap) for gap in given.gaps) + given.data
 
 
-async def _chunks(call: Call, live: Live, ask: Ask) -> AsyncIterator[bytes]:
+async def _chunks(call: Call, live: LiveSubscription, ask: PullOptions) -> AsyncIterator[bytes]:
     pulls = call.context.pulls
     outlet = None if call.response_body is None else _Outlet(call.response_body, live, ask)
     # Flush the headers, so that the client knows it is connected.

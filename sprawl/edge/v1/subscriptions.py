@@ -15,8 +15,8 @@ from sprawl.broker.subscription_admin import (
 )
 from sprawl.broker.topic_name import check_topic_name
 from sprawl.delivery.config import check_name, read_config
-from sprawl.delivery.live import Live
-from sprawl.delivery.standings import Standings
+from sprawl.delivery.live import LiveSubscription
+from sprawl.delivery.stats import SubscriptionStats
 from sprawl.delivery.subscriptions import Offsets
 from sprawl.edge.call import Call
 from sprawl.edge.consumer_requests import ack_command, encode_pull_response, open_consumer
@@ -204,19 +204,21 @@ async def term(call: Call) -> Response:
 async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
     name = call.path["name"]
     request = decode(call.body, model)
-    command = ack_command(request, call.context.delivery.get(name).config.lease_s)
+    command = ack_command(request, call.context.delivery.table.get(name).config.lease_s)
     return json_response({"results": await call.context.acks.execute(name, command)})
 
 
 async def _describe(call: Call, status: int = 200) -> Response:
-    live = call.context.delivery.get(call.path["name"])
-    standings = await call.context.delivery.standings(live)
+    live = call.context.delivery.table.get(call.path["name"])
+    standings = await call.context.delivery.stats(live)
     details = _details(live, standings, call.view.now_ns())
     endpoint = call.context.pushing.standing(live.name)
     return json_response(details if endpoint is None else details | {"endpoint": endpoint}, status)
 
 
-def _details(live: Live, standings: Standings, now_ns: int) -> dict[str, object]:
+def _details(
+    live: LiveSubscription, standings: SubscriptionStats, now_ns: int
+) -> dict[str, object]:
     oldest_ns, until_ns = standings.oldest_ns, standings.until_ns
     return {
         "name": live.name,

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.live import Given, Live
-from sprawl.delivery.part_calls import Question, Verb, question_of
+from sprawl.delivery.live import LiveSubscription, PulledBatch
 from sprawl.delivery.records import SlotRecords, by_slot
+from sprawl.delivery.shard_rpc import Request, Verb, decode_request
 from sprawl.errors import ConnectionFailed
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import Slots, slots_of
@@ -33,13 +33,13 @@ class Host:
         self.letters: list[int] = []
         """Offsets of the dead letters that it has stored."""
         node.all.edge = self
-        self.answer = node.succession.reach(self)
+        self.answer = node.succession.connect(self)
 
     def led(self) -> Mapping[str | None, Slots]:
         return self._log.led
 
     async def call(self, node_id: str, body: bytes, timeout_s: float) -> bytes:
-        log, question = self._log, question_of(body)[1]
+        log, question = self._log, decode_request(body)[1]
         if not log.are_linked(self.node_id, node_id):
             raise ConnectionFailed(f"there is no link to node {node_id}")
         log.asked.append((node_id, question))
@@ -62,10 +62,10 @@ class Host:
         while engine.synced_mark < mark:
             await asyncio.sleep(0)
 
-    async def bury(self, live: Live) -> None:
+    async def bury(self, live: LiveSubscription) -> None:
         for topic_id, partition, offset, *_ in live.native.dead(100):
             self.letters.append(offset)
-            live.native.bury(topic_id, partition, offset)
+            live.native.settle_dead(topic_id, partition, offset)
 
 
 class PartedLog(SharedLog):
@@ -77,8 +77,8 @@ class PartedLog(SharedLog):
         super().__init__(leads, in_slots=False)
         self.apart: set[str] = set()
         """Pairs without a link, as "bc"."""
-        self.asked: list[tuple[str, Question]] = []
-        self.loses: type[Question] | None = None
+        self.asked: list[tuple[str, Request]] = []
+        self.loses: type[Request] | None = None
         """The next answer to such a question is lost."""
         self.tasks: list[asyncio.Task[None]] = []
         self.answering: list[asyncio.Task[bytes]] = []
@@ -184,7 +184,7 @@ class PartedLog(SharedLog):
         live, ask = self.head.all.ask("work", "json", messages_max=messages_max, bytes_max=1 << 20)
         return messages_of(await self.done(live.pull(ask, wait_s)))
 
-    async def waiting(self) -> "asyncio.Task[Given | None]":
+    async def waiting(self) -> "asyncio.Task[PulledBatch | None]":
         """A consumer that has found nothing, and waits for an hour."""
         live, ask = self.head.all.ask("work", "json", messages_max=100, bytes_max=1 << 20)
         task = asyncio.ensure_future(live.pull(ask, 3_600))
@@ -195,7 +195,7 @@ class PartedLog(SharedLog):
         self, verb: Verb, *messages: Message, seconds: float | None = None
     ) -> list[str]:
         ids = [message["ack_id"] for message in messages]
-        return await self.done(self.head.all.judge("work", verb, ids, seconds))
+        return await self.done(self.head.all.acks.apply("work", verb, ids, seconds))
 
     async def ack(self, *messages: Message) -> None:
         assert await self.judge("ack", *messages) == ["ok"] * len(messages)
@@ -211,7 +211,7 @@ class PartedLog(SharedLog):
         return by_slot(self.found())[0]
 
 
-def messages_of(given: Given | None) -> list[Message]:
+def messages_of(given: PulledBatch | None) -> list[Message]:
     messages = [] if given is None else json.loads(b"[" + given.data + b"]")
     assert given is None or given.messages == len(messages)
     return sorted(messages, key=lambda message: message["payload"])

@@ -10,11 +10,11 @@ from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
 from sprawl.delivery.groups import Groups
+from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.held_log import replay
-from sprawl.node.succession import Succession
 
 NAMES: Final = ("a", "b", "c")
 START_NS: Final = 1_700_000_000 * SECOND_NS
@@ -48,9 +48,9 @@ class Node:
         self.replicas = Replicas(self.engine)
         records = Records(self.engine, has_disk=True, now_ns=lambda: log.now_ns)
         self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: log.now_ns, slots=())
-        self.all.attach(self)
+        self.all.table.attach(self)
         self.groups = Groups({}, records, self.engine, now_ns=lambda: log.now_ns)
-        self.succession = Succession(
+        self.succession = Ownership(
             self.engine,
             records,
             self.all,
@@ -113,7 +113,7 @@ class Node:
             _, parts, end_lsn, mark = taken
             self.disk += b"".join(map(bytes, parts))
             self._wake(self.engine.synced(end_lsn, mark))
-        self.succession.look()
+        self.succession.tick()
 
     def _wake(self, woken: list[int]) -> None:
         for reader, callback in tuple(self._watching.items()):
@@ -124,7 +124,7 @@ class Node:
         """Takes a message as ``HeldLog`` does."""
         woken, _, _, faults = self.replicas.hear(peer, message, self._log.now_ns)
         assert not faults
-        self.succession.learn()
+        self.succession.apply_commits()
         self._wake(woken)
 
     # --- What clients do. ---
@@ -160,7 +160,7 @@ class Node:
 
     async def ack(self, name: str, *messages: dict[str, Any]) -> None:
         ids = [message["ack_id"] for message in messages]
-        assert await self.all.judge(name, "ack", ids) == ["ok"] * len(ids)
+        assert await self.all.acks.apply(name, "ack", ids) == ["ok"] * len(ids)
 
     def kept(self, topic: str) -> int:
         """How many messages of a topic can be read here."""
@@ -211,7 +211,7 @@ class SharedLog:
             node.has_table = True
             before = node.led
             node.led = frozenset(at for at, name in enumerate(leaders) if name == node.name)
-            node.succession.doubt()
+            node.succession.suspend_retention()
             if warns:
                 node.succession.lead(node.led & before)
             node.engine.set_slots(table)

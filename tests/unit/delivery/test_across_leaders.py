@@ -57,7 +57,7 @@ async def grow_with_messages_in_flight(log, before=1, after=4):
 async def test_each_key_waits_only_for_its_own_predecessor(log, before, after):
     first = await grow_with_messages_in_flight(log, before, after)
     assert not await log.pull()
-    assert (await log.done(log.head.all.standings(log.head.all.get("work")))).held == len(KEYS)
+    assert (await log.done(log.head.all.stats(log.head.all.table.get("work")))).held == len(KEYS)
     for message in first:
         await log.ack(message)
         assert texts(await log.pull()) == [f"{message['key']}/2"]

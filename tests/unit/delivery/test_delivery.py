@@ -12,7 +12,7 @@ from sprawl._native import Engine, Page, Subscription, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.live import Ask, Given
+from sprawl.delivery.live import PulledBatch, PullOptions
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import NotFound, SprawlError, Unavailable
@@ -41,7 +41,7 @@ class Desk:
         )
         records = Records(self.engine, has_disk=has_disk, now_ns=lambda: self.now_ns)
         self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: self.now_ns)
-        self.all.attach(self)
+        self.all.table.attach(self)
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
         assert isinstance(reader, Subscription)
@@ -114,7 +114,7 @@ class _Reading:
         return True
 
 
-def _messages(given: Given | None) -> list[dict[str, Any]]:
+def _messages(given: PulledBatch | None) -> list[dict[str, Any]]:
     messages = json.loads(b"[" + (given.data if given else b"") + b"]")
     assert isinstance(messages, list)
     return messages
@@ -130,10 +130,10 @@ async def test_who_waits_has_what_a_late_ack_finds_to_be_over() -> None:
     desk.publish("jobs", _of_a("a1"))
     (late,) = await desk.pull("work")
     waiting = asyncio.ensure_future(desk.pull("work", WAIT_S))
-    while not desk.all.get("work").consumers_count:
+    while not desk.all.table.get("work").consumers_count:
         await asyncio.sleep(0)
     desk.now_ns += 31 * SECOND_NS
-    assert await desk.all.judge("work", "ack", [late["ack_id"]]) == ["stale"]
+    assert await desk.all.acks.apply("work", "ack", [late["ack_id"]]) == ["stale"]
     # The node's tick finds nothing that is over any more.
     desk.tick()
     (again,) = await asyncio.wait_for(waiting, WAIT_S / 2)
@@ -144,10 +144,10 @@ async def test_who_waits_while_another_node_gets_its_slot_is_told_so() -> None:
     desk = Desk()
     desk.put("work")
     waiting = asyncio.ensure_future(desk.pull("work", WAIT_S))
-    while not desk.all.get("work").consumers_count:
+    while not desk.all.table.get("work").consumers_count:
         await asyncio.sleep(0)
-    desk.all.give_up(range(SLOTS_COUNT))
-    with pytest.raises(Unavailable, match="changes its leader, ask again") as caught:
+    desk.all.loader.give_up(range(SLOTS_COUNT))
+    with pytest.raises(Unavailable, match="is changing; retry the request") as caught:
         await waiting
     assert caught.value.code == "no_leader"
 
@@ -156,7 +156,7 @@ async def test_who_goes_while_it_looks_leaves_the_rest_to_who_waits() -> None:
     desk = Desk()
     desk.put("work", headers=(("is", "wanted"),), order="none")
     first, second = (asyncio.ensure_future(desk.pull("work", WAIT_S)) for _ in range(2))
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     while live.consumers_count < 2:
         await asyncio.sleep(0)
     unwanted: dict[str, object] = {"payload": "x" * 100_000}
@@ -186,18 +186,18 @@ async def test_at_its_bound_a_subscription_drops_the_oldest_if_it_is_told_to() -
     # What a consumer has goes as well.
     desk.publish("jobs", _of_a("5"))
     assert await desk.texts("drops") == ["4"]
-    assert await desk.all.judge("drops", "ack", [message["ack_id"]]) == ["stale"]
+    assert await desk.all.acks.apply("drops", "ack", [message["ack_id"]]) == ["stale"]
     desk.now_ns += SECOND_NS
     desk.tick()
-    assert desk.all.counters["subscription_dropped_messages"] == 4
+    assert desk.all.metrics.counters["subscription_dropped_messages"] == 4
     # It blocks the others, which does not go by in silence; what was dropped is known after a change, too.
     desk.publish("jobs", {"payload": "6"}, {"payload": "7"})
     assert await desk.texts("blocks") == ["6"]
     desk.now_ns += SECOND_NS
     desk.tick()
-    assert desk.all.counters["subscription_blocked_pulls"] == 1
+    assert desk.all.metrics.counters["subscription_blocked_pulls"] == 1
     desk.put("drops", replaces=True, max_in_flight=3, on_full="drop_oldest")
-    assert desk.all.get("drops").native.dropped == 4
+    assert desk.all.table.get("drops").native.dropped == 4
 
 
 async def test_only_what_a_subscription_wants_counts_against_its_bound() -> None:
@@ -209,7 +209,7 @@ async def test_only_what_a_subscription_wants_counts_against_its_bound() -> None
     assert await desk.texts("work") == ["0", "1"]
     desk.publish("jobs", *[unwanted] * 10, wanted[2])
     assert await desk.texts("work") == ["2"]
-    assert desk.all.get("work").native.dropped == 1
+    assert desk.all.table.get("work").native.dropped == 1
 
 
 async def test_a_stream_has_no_more_unsettled_than_its_credit_in_messages_and_bytes() -> None:
@@ -224,7 +224,7 @@ async def test_a_stream_has_no_more_unsettled_than_its_credit_in_messages_and_by
         held = _messages(live.take(ask))
         assert len(held) == {"few": 2, "small": 1}[name]
         assert live.take(ask) is None
-        await desk.all.judge("work", "ack", [held[0]["ack_id"]])
+        await desk.all.acks.apply("work", "ack", [held[0]["ack_id"]])
         assert len(_messages(live.take(ask))) == 1
         assert live.take(ask) is None
 
@@ -245,15 +245,15 @@ async def test_who_lets_a_full_subscription_wait_is_disconnected_if_it_says_so()
             live.connections[ask.consumer] = lambda of=(name, ask is stalls): closed.append(of)
         _, (held,) = (_messages(live.take(ask)) for ask in (stalls, works))
         desk.now_ns += 20 * SECOND_NS
-        assert await desk.all.judge(name, "extend", [held["ack_id"]], 30) == ["ok"]
+        assert await desk.all.acks.apply(name, "extend", [held["ack_id"]], 30) == ["ok"]
         assert not closed or name != "disconnect"
         desk.now_ns += 20 * SECOND_NS
         # Whoever comes first ends the leases: here another consumer, which has the message now.
         (again, *_) = await desk.pull(name)
         assert again["attempt"] == 2
     assert closed == [("disconnect", True)]
-    assert desk.all.get("disconnect").disconnected == 1
-    assert desk.all.counters["subscription_disconnects"] == 1
+    assert desk.all.table.get("disconnect").disconnected == 1
+    assert desk.all.metrics.counters["subscription_disconnects"] == 1
 
 
 async def test_a_configuration_that_replaces_another_loses_nothing() -> None:
@@ -274,16 +274,18 @@ async def test_what_was_said_when_a_configuration_is_replaced_is_written() -> No
     desk.put("work")
     desk.publish("jobs", _of_a("a1"), {"key": "b", "payload": "b1"})
     done, given_up = await desk.pull("work")
-    known = desk.all.get("work")
-    assert await desk.all.judge("work", "term", [given_up["ack_id"]]) == ["ok"]
-    acked = asyncio.ensure_future(desk.all.judge("work", "ack", [done["ack_id"]]))
+    known = desk.all.table.get("work")
+    assert await desk.all.acks.apply("work", "term", [given_up["ack_id"]]) == ["ok"]
+    acked = asyncio.ensure_future(desk.all.acks.apply("work", "ack", [done["ack_id"]]))
     await asyncio.sleep(0)
     desk.put("work", replaces=True, lease_s=1)
     end_lsn = desk.engine.head_lsn()
     write_progress([known.native], True, desk.now_ns)
     assert desk.engine.head_lsn() == end_lsn, "nothing was left to write"
     assert await acked == ["ok"]
-    assert desk.all.get("work") in desk.all.active, "somebody stores its dead letter"
+    assert desk.all.table.get("work") in desk.all.scheduler.active, (
+        "somebody stores its dead letter"
+    )
 
 
 async def test_a_record_whose_lifetime_ended_over_a_restart_frees_its_key() -> None:
@@ -302,7 +304,7 @@ async def test_a_topic_that_is_brought_back_goes_on_where_it_was() -> None:
     desk.put("work")
     desk.publish("jobs", {"payload": "1"})
     (done,) = await desk.pull("work")
-    assert await desk.all.judge("work", "ack", [done["ack_id"]]) == ["ok"]
+    assert await desk.all.acks.apply("work", "ack", [done["ack_id"]]) == ["ok"]
     assert desk.engine.topic_delete("jobs", desk.now_ns)
     desk.put("work", replaces=True, lease_s=1)
     assert desk.engine.topic_undelete("jobs")
@@ -316,14 +318,14 @@ async def test_what_is_to_be_given_again_is_not_buried() -> None:
     desk.publish("jobs", _of_a("a1"), _of_a("a2"))
     for verb in ("ack", "term"):
         (message,) = await desk.pull("work")
-        assert await desk.all.judge("work", verb, [message["ack_id"]]) == ["ok"]  # type: ignore[arg-type]
-    live = desk.all.get("work")
+        assert await desk.all.acks.apply("work", verb, [message["ack_id"]]) == ["ok"]  # type: ignore[arg-type]
+    live = desk.all.table.get("work")
     ((topic_id, partition, offset, *_),) = live.native.dead(10)
     # While its dead letter is on its way somebody wants all of it again.
     desk.all.seek("work", "earliest")
     (first,) = await desk.pull("work")
-    live.native.bury(topic_id, partition, offset)
-    assert await desk.all.judge("work", "ack", [first["ack_id"]]) == ["ok"]
+    live.native.settle_dead(topic_id, partition, offset)
+    assert await desk.all.acks.apply("work", "ack", [first["ack_id"]]) == ["ok"]
     assert await desk.texts("work") == ["a2"]
 
 
@@ -332,10 +334,10 @@ async def test_a_deleted_subscription_writes_nothing_more() -> None:
     desk.engine.topic_put("jobs", {"durability": "memory"})
     desk.put("work", ack="auto")
     desk.publish("jobs", _of_a("a1"))
-    live = desk.all.get("work")
-    ask = Ask(consumer=1, messages_max=1, bytes_max=1_000, lease_ns=SECOND_NS)
+    live = desk.all.table.get("work")
+    ask = PullOptions(consumer=1, messages_max=1, bytes_max=1_000, lease_ns=SECOND_NS)
     assert live.take(ask) is not None
-    desk.all.sent(live, ask)
+    desk.all.acks.sent(live, ask)
     desk.all.delete("work")
     end_lsn = desk.engine.head_lsn()
     for _ in range(3):
@@ -353,14 +355,14 @@ async def test_topics_may_come_and_go_for_ever() -> None:
         desk.now_ns += 2 * SECOND_NS
         while desk.engine.sweep(desk.now_ns):
             pass
-    assert len(desk.all.get("work").native.handles) <= 2 * 64
+    assert len(desk.all.table.get("work").native.handles) <= 2 * 64
 
 
 async def test_a_stream_without_credit_goes_on_when_its_own_messages_are_settled() -> None:
     desk = Desk()
     desk.put("work", order="none")
     desk.publish("jobs", *({"payload": f"{number}"} for number in range(3)))
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     asks = [
         desk.all.ask("work", "json", messages_max=1, bytes_max=1 << 20, is_stream=True)[1]
         for _ in range(2)
@@ -369,7 +371,7 @@ async def test_a_stream_without_credit_goes_on_when_its_own_messages_are_settled
     one, other = (asyncio.ensure_future(live.pull(ask, WAIT_S)) for ask in asks)
     while live.consumers_count < 2:
         await asyncio.sleep(0)
-    assert await desk.all.judge("work", "ack", [first["ack_id"]]) == ["ok"]
+    assert await desk.all.acks.apply("work", "ack", [first["ack_id"]]) == ["ok"]
     (third,) = _messages(await asyncio.wait_for(one, WAIT_S / 2))
     assert third["payload"] == "2" and not other.done()
     # Leases end, and somebody else finds that before the node's tick does.
@@ -398,7 +400,7 @@ async def test_a_stream_goes_on_when_its_message_dies_of_its_last_lease() -> Non
 async def test_whoever_waits_for_the_disk_alone_waits_no_longer_than_that() -> None:
     desk = Desk()
     desk.put("work")
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     read: list[Callable[[bool], None]] = []
     live.attach(_Reading(read))
     all_ = asyncio.gather(*(desk.pull("work") for _ in range(3)))
@@ -413,11 +415,11 @@ async def test_what_was_read_from_disk_is_kept_while_somebody_goes_on_to_ask() -
     desk.put("work")
     desk.publish("jobs", _of_a("a1"))
     (message,) = await desk.pull("work")
-    assert await desk.all.judge("work", "ack", [message["ack_id"]]) == ["ok"]
+    assert await desk.all.acks.apply("work", "ack", [message["ack_id"]]) == ["ok"]
     # Nothing else is to be done any more, once the lease would be over.
     desk.now_ns += 31 * SECOND_NS
     desk.tick()
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     read: list[Callable[[bool], None]] = []
     live.attach(_Reading(read))
     waiting = asyncio.ensure_future(desk.pull("work", WAIT_S))
@@ -432,13 +434,13 @@ async def test_what_was_read_from_disk_is_kept_while_somebody_goes_on_to_ask() -
         desk.now_ns += seconds * SECOND_NS
         desk.tick()
         assert live.native.has_page is is_kept
-        assert (live in desk.all.active) is is_kept
+        assert (live in desk.all.scheduler.active) is is_kept
 
 
 async def test_a_page_that_comes_after_the_end_changes_nothing() -> None:
     desk = Desk()
     desk.put("work")
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     read: list[Callable[[bool], None]] = []
     live.attach(_Reading(read))
     waiting = asyncio.ensure_future(desk.pull("work", WAIT_S))
@@ -448,19 +450,19 @@ async def test_a_page_that_comes_after_the_end_changes_nothing() -> None:
     with pytest.raises(NotFound):
         await waiting
     read.pop()(True)
-    assert live not in desk.all.active
+    assert live not in desk.all.scheduler.active
 
 
 async def test_who_has_its_turn_when_the_node_stops_waits_no_more() -> None:
     desk = Desk()
     desk.put("work")
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     waiting = asyncio.ensure_future(desk.pull("work", WAIT_S))
     while not live.consumers_count:
         await asyncio.sleep(0)
     # There is nothing to give, and it has not found that yet.
     live.wake()
-    desk.all.drain()
+    desk.all.table.drain()
     assert await asyncio.wait_for(waiting, WAIT_S / 2) == []
 
 
@@ -508,15 +510,15 @@ async def test_what_is_counted_tells_what_became_of_messages() -> None:
     messages = await desk.pull("work")
     for verb, message in zip(("ack", "nack", "extend"), messages, strict=False):
         seconds = 60 if verb == "extend" else None
-        assert await desk.all.judge("work", verb, [message["ack_id"]], seconds) == ["ok"]  # type: ignore[arg-type]
+        assert await desk.all.acks.apply("work", verb, [message["ack_id"]], seconds) == ["ok"]  # type: ignore[arg-type]
     desk.now_ns += 31 * SECOND_NS
     desk.tick()
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     for topic_id, partition, offset, *_ in live.native.dead(9):
-        live.native.bury(topic_id, partition, offset)
+        live.native.settle_dead(topic_id, partition, offset)
     desk.now_ns += SECOND_NS
     desk.tick()
-    assert desk.all.counters == {
+    assert desk.all.metrics.counters == {
         "subscription_deliveries": 5,
         "subscription_acks": 1,
         "subscription_nacks": 1,
@@ -546,16 +548,16 @@ async def test_who_stalls_is_left_alone_until_its_lease_is_over() -> None:
     for _ in range(2):
         desk.now_ns += SECOND_NS
         desk.tick()
-    assert not desk.all.active
+    assert not desk.all.scheduler.active
     assert desk.all.gauges()["subscription_in_flight"] == len(names)
     desk.now_ns += 30 * SECOND_NS
     assert desk.all.tick(), "others have their turn before all leases have ended"
     for _ in range(2):
         desk.tick()
         desk.now_ns += SECOND_NS
-    assert desk.all.counters["subscription_expired_leases"] == len(names)
+    assert desk.all.metrics.counters["subscription_expired_leases"] == len(names)
     assert desk.all.gauges()["subscription_in_flight"] == 0
-    assert not desk.all.active
+    assert not desk.all.scheduler.active
 
 
 class _Outlet:
@@ -569,7 +571,7 @@ class _Outlet:
     def is_open(self) -> bool:
         return len(self.texts) < self._count
 
-    def give(self, given: Given) -> None:
+    def give(self, given: PulledBatch) -> None:
         self.texts += [message["payload"] for message in _messages(given)]
 
 
@@ -614,7 +616,7 @@ async def test_outlets_take_turns_and_nothing_is_given_beyond_their_credit() -> 
 class _Waiter(_Outlet):
     """Stands in line for one message, and keeps what it is told."""
 
-    def __init__(self, ask: Ask) -> None:
+    def __init__(self, ask: PullOptions) -> None:
         super().__init__(1)
         self.ask = ask
         self.outlet = self
@@ -648,7 +650,7 @@ async def test_an_offer_ends_with_its_subscription() -> None:
         first, late = _Waiter(ask), _Waiter(ask)
         live.offer(first)
         if end == "drain":
-            desk.all.drain()
+            desk.all.table.drain()
             live.offer(late)
             assert (first.told, late.told) == ([False], [False])
         else:
@@ -662,11 +664,11 @@ async def test_the_body_of_an_ack_settles_what_it_names() -> None:
     desk.engine.topic_put("jobs", {"durability": "memory"})
     desk.put("work", order="none")
     desk.publish("jobs", {"payload": "1"}, {"payload": "2"})
-    live = desk.all.get("work")
+    live = desk.all.table.get("work")
     first, second = (message["ack_id"] for message in await desk.pull("work"))
     for body in (b"{}", b'{"ack_ids":["%b"],"reason":"r"}' % first.encode()):
-        assert desk.all.ack(live, body) is None, "whoever reads it strictly says why"
-    acked = desk.all.ack(live, json.dumps({"ack_ids": [first, first, "x"]}).encode())
+        assert desk.all.acks.ack(live, body) is None, "whoever reads it strictly says why"
+    acked = desk.all.acks.ack(live, json.dumps({"ack_ids": [first, first, "x"]}).encode())
     assert acked is not None
     answer, written = acked
     assert json.loads(answer) == {"results": ["ok", "stale", "forged"]}
@@ -674,13 +676,13 @@ async def test_the_body_of_an_ack_settles_what_it_names() -> None:
     end_lsn = desk.engine.head_lsn()
     await written
     assert desk.engine.head_lsn() > end_lsn, "it is in the log"
-    assert desk.all.ack(live, json.dumps({"ack_ids": [first]}).encode()) == (
+    assert desk.all.acks.ack(live, json.dumps({"ack_ids": [first]}).encode()) == (
         b'{"results":["stale"]}\n',
         None,
     )
     # Why somebody gave it back is forgotten with its ack, which is more than this does.
-    await desk.all.judge("work", "nack", [second], 0, "broken")
-    assert desk.all.ack(live, json.dumps({"ack_ids": [second]}).encode()) is None
+    await desk.all.acks.apply("work", "nack", [second], 0, "broken")
+    assert desk.all.acks.ack(live, json.dumps({"ack_ids": [second]}).encode()) is None
 
 
 async def test_ack_ids_of_the_key_before_count_and_those_of_older_ones_are_stale() -> None:
@@ -691,14 +693,14 @@ async def test_ack_ids_of_the_key_before_count_and_those_of_older_ones_are_stale
     first, second = (message["ack_id"] for message in await desk.pull("work"))
     desk.now_ns += 15 * SECOND_NS
     desk.tick()
-    assert await desk.all.judge("work", "ack", [first]) == ["ok"]
+    assert await desk.all.acks.apply("work", "ack", [first]) == ["ok"]
     desk.publish("jobs", {"payload": "3"})
     (third,) = (message["ack_id"] for message in await desk.pull("work"))
     assert [urlsafe_b64decode(ack_id)[1] for ack_id in (first, second, third)] == [0, 0, 1]
     # Whether an id is genuine can be told for as long as its key is known.
     bent = second[:-1] + ("A" if second[-1] != "A" else "B")
     for said in ("forged", "stale"):
-        assert await desk.all.judge("work", "ack", [bent]) == [said]
+        assert await desk.all.acks.apply("work", "ack", [bent]) == [said]
         desk.now_ns += ACK_KEY_TERM_S * SECOND_NS
         desk.tick()
 
@@ -727,4 +729,4 @@ async def test_subscriptions_of_a_topic_have_the_same_messages_with_ack_ids_of_t
         assert given == [given[0]] * 5
         assert given[0][0]["payload"] == payload
         for name, ack_id in zip((*names, "pattern"), ids, strict=True):
-            assert await desk.all.judge(name, "ack", [ack_id]) == ["ok"]
+            assert await desk.all.acks.apply(name, "ack", [ack_id]) == ["ok"]

@@ -85,8 +85,8 @@ def stall(number: int, cause: str, *, holds: bool = False) -> Stall:
         world.step()
         early += world.desk.all.losses.near_count
         world.take()
-    live = world.desk.all.get("work")
-    floor = live.native.standings(0, 1)[0].floor if live.native.partitions_count else 0
+    live = world.desk.all.table.get("work")
+    floor = live.native.partition_stats(0, 1)[0].floor if live.native.partitions_count else 0
     warned_s = None
     for at_s in range(0, 4 * world.life_s, STEP_S):
         world.step()
@@ -116,7 +116,7 @@ def test_a_subscription_is_warned_of_once_until_there_is_room(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     world = World(1, "count")
-    losses, live = world.desk.all.losses, world.desk.all.get("work")
+    losses, live = world.desk.all.losses, world.desk.all.table.get("work")
     for told in (1, 2):
         while not losses.near_count:
             world.step()
@@ -149,7 +149,7 @@ def test_offsets_that_a_crash_skipped_are_no_messages() -> None:
     desk.engine.finish_restore([(1 << 40, 1)], [])
     desk.now_ns += 3_600 * SECOND_NS
     desk.tick()
-    (standing,) = live.native.standings(0, 1)
+    (standing,) = live.native.partition_stats(0, 1)
     assert (standing.end > 1 << 24, standing.behind, standing.backlog) == (True, 100, 100)
     assert live.loss is not None
     assert live.loss.share == 100 / 10_000
@@ -167,7 +167,7 @@ def test_messages_of_which_many_share_a_byte_are_looked_at_like_others() -> None
     desk.engine.connection(1, True, "", 0).receive(head.encode() + batch, desk.now_ns)
     desk.put("work")
     desk.all.seek("work", [("jobs", 0, count - 1)])
-    assert desk.all.get("work").native.standings(0, 1)[0].bytes == 0
+    assert desk.all.table.get("work").native.partition_stats(0, 1)[0].bytes == 0
     for _ in range(100):
         desk.now_ns += SECOND_NS
         desk.tick()

@@ -11,9 +11,9 @@ import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.earlier import take_up_all
-from sprawl.delivery.live import Ask, Given, Live
-from sprawl.delivery.part_calls import Address, Judge, Look, Rest, Seek, Take, encode
+from sprawl.delivery.inactive_shards import progress_in_slot
+from sprawl.delivery.legacy_records import load_standalone
+from sprawl.delivery.live import LiveSubscription, PulledBatch, PullOptions
 from sprawl.delivery.records import (
     Records,
     by_slot,
@@ -22,7 +22,7 @@ from sprawl.delivery.records import (
     slot_of_subscription,
     stored_of,
 )
-from sprawl.delivery.shelf import kept_in
+from sprawl.delivery.shard_rpc import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import Conflict, LinkBroken, Timeout, Unavailable
 from sprawl.limits import EARLY_KEPT_S, LEADER_WORD_S, PART_WAIT_S
@@ -76,13 +76,13 @@ async def filled(log: PartedLog, *payloads: str, **settings: Any) -> None:
 def revisions(log: PartedLog) -> dict[int, list[int]]:
     """Of the records of progress, by their slots."""
     found = {
-        slot: sorted(kept.revision for kept in kept_in(slot, records))
+        slot: sorted(kept.revision for kept in progress_in_slot(slot, records))
         for slot, records in log.records().items()
     }
     return {slot: some for slot, some in found.items() if some}
 
 
-def stream(log: PartedLog, messages_max: int) -> tuple[Live, Ask]:
+def stream(log: PartedLog, messages_max: int) -> tuple[LiveSubscription, PullOptions]:
     return log.head.all.ask(
         "work", "json", messages_max=messages_max, bytes_max=1 << 20, is_stream=True
     )
@@ -117,7 +117,7 @@ async def test_nobody_is_asked_while_one_node_leads_all_its_slots(log: PartedLog
     (given,) = await log.pull()
     await log.ack(given)
     assert log.head.all.seek("work", "earliest") is None
-    assert (await log.done(log.head.all.standings(log.head.all.get("work")))).backlog == 1
+    assert (await log.done(log.head.all.stats(log.head.all.table.get("work")))).backlog == 1
     assert not log.asked
 
 
@@ -177,18 +177,18 @@ async def test_each_verdict_is_told_what_came_of_it_in_its_place(log: PartedLog)
     assert texts(await log.pull()) == ["c2"]
     verdicts = await log.judge("term", late, of_b, {"ack_id": "x"}, of_a, of_c)
     assert verdicts == ["stale", "ok", "forged", "ok", "ok"]
-    await log.done(log.head.all.bury_elsewhere(log.head.all.get("work")))
+    await log.done(log.head.all.flush_remote_dead_letters(log.head.all.table.get("work")))
     assert [log.hosts[name].letters for name in "bc"] == [[0], [0]]
 
 
 async def test_a_verdict_is_answered_once_it_is_committed(log: PartedLog) -> None:
     await filled(log, "b1")
     (given,) = await log.pull()
-    judging = asyncio.ensure_future(log.head.all.judge("work", "ack", [given["ack_id"]]))
+    judging = asyncio.ensure_future(log.head.all.acks.apply("work", "ack", [given["ack_id"]]))
     # The nodes run, and tell each other nothing of their logs.
     for _ in range(100):
         await asyncio.sleep(0)
-    assert isinstance(log.asked[-1][1], Judge)
+    assert isinstance(log.asked[-1][1], Acknowledge)
     assert not judging.done()
     assert await log.done(judging) == ["ok"]
 
@@ -196,7 +196,7 @@ async def test_a_verdict_is_answered_once_it_is_committed(log: PartedLog) -> Non
 async def test_sums_are_of_all_partitions(log: PartedLog) -> None:
     await filled(log, "a1", "b1", "b2", "c1")
     await log.pull(3)
-    shown = await log.done(log.head.all.standings(log.head.all.get("work")))
+    shown = await log.done(log.head.all.stats(log.head.all.table.get("work")))
     assert (shown.partitions_count, shown.backlog, shown.in_flight) == (3, 4, 3)
     assert [one.topic for one in shown.partitions] == ["jobs.a", "jobs.b", "jobs.c"]
     assert shown.is_whole
@@ -297,7 +297,7 @@ async def test_a_deletion_forgets_the_records_in_all_slots(log: PartedLog) -> No
     await log.rest()
     assert not log.records()
     for node in log.nodes.values():
-        assert not (node.all.lives or list(node.all.shelf) or node.readers)
+        assert not (node.all.table.loaded or list(node.all.loader.inactive) or node.readers)
 
 
 async def test_records_that_a_deletion_left_are_forgotten_after_a_minute(log: PartedLog) -> None:
@@ -340,7 +340,7 @@ async def test_leases_of_several_parts_end_at_once_after_these_came_to_the_head(
 ) -> None:
     await filled(log, "b1", "c1")
     assert await log.pull()
-    given: list[Given] = []
+    given: list[PulledBatch] = []
     live, ask = stream(log, 5)
     outlet = SimpleNamespace(is_open=True, give=given.append)
     await log.move(B, "a")
@@ -362,7 +362,7 @@ async def test_a_verdict_counts_whose_partition_comes_to_the_head_in_the_same_tu
     log.talk()
     log.agree({C: "c"})
     log.talk()
-    outcome, written = head.all.judge_now("work", "ack", [given["ack_id"]])
+    outcome, written = head.all.acks.apply_nowait("work", "ack", [given["ack_id"]])
     head.load()
     assert written is not None
     began_s = log.time()
@@ -424,7 +424,7 @@ async def test_what_is_settled_by_being_sent_comes_again_unless_it_was(
     first = texts(messages_of(await log.done(live.pull(ask, 60))))
     assert len(first) == 2
     if is_sent:
-        log.head.all.sent(live, ask)
+        log.head.all.acks.sent(live, ask)
     await log.rest()
     await log.rest(LEASE_S)
     assert {"a1", "b1", "c1"} - set(texts(await log.pull())) == set(first if is_sent else ())
@@ -477,7 +477,7 @@ async def test_a_part_settles_only_what_was_sent(log: PartedLog, other: str) -> 
     await filled(log, "b1", ack="auto")
     live, ask = stream(log, 5)
     if other == "lost":
-        log.loses = Take
+        log.loses = Pull
         assert not await log.done(live.pull(ask, 0.01))
         await publish(log, "b2")
     (sent,) = texts(messages_of(await log.done(live.pull(ask, 60))))
@@ -485,7 +485,7 @@ async def test_a_part_settles_only_what_was_sent(log: PartedLog, other: str) -> 
         await publish(log, "b2")
 
     async def go_on() -> None:
-        log.head.all.sent(live, ask)
+        log.head.all.acks.sent(live, ask)
         await live.pull(ask, 0)
 
     await log.done(go_on())
@@ -502,7 +502,7 @@ async def test_the_next_leader_is_asked_for_what_the_last_one_had_settled_in_vai
     # It answers its head, and nobody gets what it writes.
     log.cut_off("b")
     monkeypatch.setattr(log, "are_linked", lambda *_: True)
-    log.head.all.sent(live, ask)
+    log.head.all.acks.sent(live, ask)
     waiting = await log.waiting()
     await log.rest(LEASE_S)
     await log.fail_over("b", "c")
@@ -519,7 +519,7 @@ async def test_what_is_asked_for_before_its_head_serves_is_settled_by_being_sent
     await asyncio.sleep(0)
     assert not live.scope
     assert await log.done(pulling)
-    log.head.all.sent(live, ask)
+    log.head.all.acks.sent(live, ask)
     await log.rest(LEASE_S)
     assert not await log.pull()
 
@@ -551,7 +551,7 @@ async def test_a_seek_moves_the_partitions_of_all_leaders_for_good(
 async def test_a_seek_of_many_partitions_takes_several_questions(
     log: PartedLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.delivery.parts.PART_POSITIONS_MAX", 1)
+    monkeypatch.setattr("sprawl.delivery.remote_shards.PART_POSITIONS_MAX", 1)
     await log.move(C, "b")
     await filled(log, "b1", "c1", start="latest")
     waiting = await log.waiting()
@@ -575,11 +575,11 @@ async def test_who_waits_gets_the_messages_of_a_seek_whose_caller_has_gone(log: 
 async def test_messages_above_the_bound_of_an_answer_come_in_several(
     log: PartedLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.delivery.spread.PART_ANSWER_BYTES_MAX", 1_000)
+    monkeypatch.setattr("sprawl.delivery.local_shards.PART_ANSWER_BYTES_MAX", 1_000)
     payloads = ["b1" * 700, "b2" * 700]
     await filled(log, *payloads)
     assert texts(await log.pull()) == payloads
-    rests = [question for _, question in log.asked if isinstance(question, Rest)]
+    rests = [question for _, question in log.asked if isinstance(question, NextChunk)]
     assert len(rests) >= 2
     with pytest.raises(Unavailable):
         await log.hosts["b"].answer(encode((Address(0, 1, b""), rests[0])))
@@ -641,7 +641,7 @@ async def test_a_verdict_waits_for_the_next_leader(log: PartedLog) -> None:
     first, second = await log.pull()
     await log.ack(first)
     log.cut_off("b")
-    judging = asyncio.ensure_future(log.head.all.judge("work", "ack", [second["ack_id"]]))
+    judging = asyncio.ensure_future(log.head.all.acks.apply("work", "ack", [second["ack_id"]]))
     await log.rest()
     await log.fail_over("b", "c")
     assert await log.done(judging) == ["ok"]
@@ -668,16 +668,16 @@ async def test_without_a_part_it_is_told_whether_something_may_have_been_done(
 async def test_a_verdict_whose_answer_is_lost_is_not_said_again(log: PartedLog) -> None:
     await filled(log, "b1")
     given = await log.pull()
-    log.loses = Judge
+    log.loses = Acknowledge
     with pytest.raises(Timeout):
         await log.judge("ack", *given)
-    assert sum(isinstance(question, Judge) for _, question in log.asked) == 1
+    assert sum(isinstance(question, Acknowledge) for _, question in log.asked) == 1
 
 
 async def test_sums_without_a_part_are_estimates(log: PartedLog) -> None:
     await filled(log, "a1", "b1", "c1")
     log.cut_off("b")
-    shown = await log.done(log.head.all.standings(log.head.all.get("work")))
+    shown = await log.done(log.head.all.stats(log.head.all.table.get("work")))
     assert [one.topic for one in shown.partitions] == ["jobs.a", "jobs.c"]
     assert {"backlog", "in_flight"} <= set(shown.estimated)
 
@@ -685,7 +685,7 @@ async def test_sums_without_a_part_are_estimates(log: PartedLog) -> None:
 async def test_a_node_that_gets_slots_while_sums_are_made_is_counted_once(log: PartedLog) -> None:
     await filled(log, "a1", "b1", "c1")
     log.cut_off("b")
-    showing = asyncio.ensure_future(log.head.all.standings(log.head.all.get("work")))
+    showing = asyncio.ensure_future(log.head.all.stats(log.head.all.table.get("work")))
     await log.rest()
     await log.fail_over("b", "c")
     shown = await log.done(showing)
@@ -696,7 +696,7 @@ async def test_messages_of_an_answer_that_is_lost_come_again_when_their_leases_e
     log: PartedLog,
 ) -> None:
     await filled(log, "b1")
-    log.loses = Take
+    log.loses = Pull
     waiting = await log.waiting()
     await log.rest(LEASE_S - 1)
     assert not waiting.done()
@@ -727,7 +727,7 @@ async def test_a_part_ends_leases_while_its_head_is_not_there(log: PartedLog) ->
     log.cut_off("a")
     await log.rest()
     await log.rest(LEASE_S)
-    (part,) = log.nodes["b"].all.active
+    (part,) = log.nodes["b"].all.scheduler.active
     assert [dead[2] for dead in part.native.dead(9)] == [0]
 
 
@@ -736,8 +736,8 @@ async def test_a_part_does_nothing_unless_it_has_the_revision_and_all_slots(
     log: PartedLog, revision: int, slots: list[int]
 ) -> None:
     await filled(log, "b1")
-    address = Address(log.head.all.get("work").number, revision, slot_bits(slots_of(slots)))
-    take = Take(1, "json", 9, 1 << 20, LEASE_S * SECOND_NS)
+    address = Address(log.head.all.table.get("work").number, revision, slot_bits(slots_of(slots)))
+    take = Pull(1, "json", 9, 1 << 20, LEASE_S * SECOND_NS)
     with pytest.raises(Unavailable):
         await log.done(log.hosts["b"].answer(encode((address, take))))
     assert texts(await log.pull()) == ["b1"]
@@ -745,10 +745,10 @@ async def test_a_part_does_nothing_unless_it_has_the_revision_and_all_slots(
 
 async def test_a_question_of_another_revision_loads_nothing(log: PartedLog) -> None:
     await filled(log, "b1")
-    address = Address(log.head.all.get("work").number, 2, slot_bits(slots_of([B])))
+    address = Address(log.head.all.table.get("work").number, 2, slot_bits(slots_of([B])))
     with pytest.raises(Unavailable):
-        await log.done(log.hosts["b"].answer(encode((address, Look()))))
-    assert not log.nodes["b"].all.lives
+        await log.done(log.hosts["b"].answer(encode((address, Poll()))))
+    assert not log.nodes["b"].all.table.loaded
 
 
 _ADDRESS: Final = [1, 1, b"\1", False]
@@ -812,7 +812,7 @@ async def test_retention_goes_by_records_that_came_before_their_configuration(
     await log.rest()
     # The node c hears of the partition, and not of the name.
     log.apart.add("ac")
-    log.nodes["c"].succession.doubt()
+    log.nodes["c"].succession.suspend_retention()
     log.agree(log.leads)
     await log.subscribe("jobs.b", hold_retention=True)
     await publish(log, "b1", "b2", "b3", "b4")
@@ -865,7 +865,7 @@ async def test_dividing_keeps_leases_and_consumers(start: Start) -> None:
     (unwritten,) = await log.pull()
     waiting = await log.waiting()
     await finish(log)
-    live = log.head.all.get("work")
+    live = log.head.all.table.get("work")
     await log.until(lambda: live.revision)
     # The parts do not serve yet.
     await log.ack(*first[1::3], unwritten)
@@ -891,7 +891,7 @@ async def test_one_that_cannot_be_divided_goes_on_and_holds_up_no_other(
     monkeypatch.setattr("sprawl.delivery.records.TOPIC_STATE_BYTES_MAX", size)
     await finish(log)
     await log.rest()
-    assert [log.head.all.get(name).revision for name in ("work", "mail")] == [0, 1]
+    assert [log.head.all.table.get(name).revision for name in ("work", "mail")] == [0, 1]
     assert texts(await log.pull()) == ["b1"]
 
 
@@ -917,7 +917,7 @@ class _Written:
         """What a node alone takes up."""
         for key in stale_progress(self.found, is_known):
             del self.found[key]
-        return take_up_all(dict(self.found), Records(self, has_disk=True, now_ns=int))
+        return load_standalone(dict(self.found), Records(self, has_disk=True, now_ns=int))
 
 
 async def test_a_node_alone_takes_the_parts_back_to_the_name_wherever_its_start_ends(

@@ -86,7 +86,7 @@ async def test_a_new_home_goes_on_where_the_last_one_was_with_topics_that_come_l
     leader.publish("jobs", "new")
     log.talk()
     assert before + heir.texts("work") == ["1", "3", "new"]
-    assert heir.all.get("work").native.lost == 0
+    assert heir.all.table.get("work").native.lost == 0
 
 
 async def test_a_dead_letter_waits_for_its_message() -> None:
@@ -96,13 +96,13 @@ async def test_a_dead_letter_waits_for_its_message() -> None:
     leader.publish("jobs", "bad")
     log.talk("bc")
     (bad,) = home.take("work")
-    assert await home.all.judge("work", "term", [bad["ack_id"]]) == ["ok"]
+    assert await home.all.acks.apply("work", "term", [bad["ack_id"]]) == ["ok"]
     log.talk("bc")
     log.agree({JOBS: "b"}, home="c")
     log.talk("bc")
     heir.load()
     log.talk()
-    native = heir.all.get("work").native
+    native = heir.all.table.get("work").native
     ((topic_id, partition, offset, _, is_terminated),) = native.dead(9)
     assert is_terminated
     assert not native.is_ahead(topic_id, partition, offset)
@@ -115,19 +115,19 @@ async def test_what_was_given_up_needs_no_consumer_to_become_a_dead_letter() -> 
     home.subscribe("work", "jobs")
     leader.publish("jobs", "bad")
     log.talk("bc")
-    assert await home.all.judge("work", "term", [home.take("work")[0]["ack_id"]]) == ["ok"]
+    assert await home.all.acks.apply("work", "term", [home.take("work")[0]["ack_id"]]) == ["ok"]
     log.talk("bc")
     log.agree({JOBS: "b"}, home="c")
     log.talk("bc")
     heir.load()
-    live = heir.all.get("work")
+    live = heir.all.table.get("work")
     for _ in range(3):
         log.now_ns += SECOND_NS
         heir.all.tick()
     assert not live.native.dead(9), "its topic is not known here yet"
     log.talk()
     # Those are looked through for dead letters.
-    assert live in heir.all.active
+    assert live in heir.all.scheduler.active
     assert live.native.dead(9)
 
 
@@ -137,8 +137,8 @@ async def test_dead_records_of_a_deleted_topic_hold_up_nothing() -> None:
     home.subscribe("work", "jobs")
     leader.publish("jobs", "bad")
     log.talk()
-    assert await home.all.judge("work", "term", [home.take("work")[0]["ack_id"]]) == ["ok"]
-    live = home.all.get("work")
+    assert await home.all.acks.apply("work", "term", [home.take("work")[0]["ack_id"]]) == ["ok"]
+    live = home.all.table.get("work")
     dead = live.native.dead(9)
     assert len(dead) == 1
     assert leader.engine.topic_delete("jobs", log.now_ns)

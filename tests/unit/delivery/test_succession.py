@@ -10,7 +10,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import PushConfig, SubscriptionConfig
 from sprawl.delivery.groups import slot_of_group
 from sprawl.delivery.records import by_slot, slot_of_subscription
-from sprawl.delivery.registry import Listed, Registry
+from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.errors import Conflict, NotFound, Unavailable
 from tests.unit.delivery.shared_log import Node, SharedLog
 
@@ -103,12 +103,12 @@ async def test_messages_stay_with_their_consumers_when_their_slot_moves(has_pull
     log, given = _given_by_b("ack", "nack", "defer", "term", "extend", "left", retry=())
     heir = _hand_over(log, "c")
     assert not (has_pulled and heir.take("work"))
-    native = heir.all.get("work").native
-    assert [(one.in_flight, one.waiting) for one in native.standings(0, 1)] == [(6, 0)]
+    native = heir.all.table.get("work").native
+    assert [(one.in_flight, one.waiting) for one in native.partition_stats(0, 1)] == [(6, 0)]
     for message in given[:5]:
         verb = message["payload"]
         seconds = {"defer": 0, "extend": 100}.get(verb)
-        assert await heir.all.judge("work", verb, [message["ack_id"]], seconds) == ["ok"]
+        assert await heir.all.acks.apply("work", verb, [message["ack_id"]], seconds) == ["ok"]
     assert [dead[2:] for dead in native.dead(9)] == [(3, 1, True)]
     again = heir.take("work")
     assert [(one["payload"], one["attempt"]) for one in again] == [("nack", 2), ("defer", 1)]
@@ -125,8 +125,8 @@ async def test_messages_stay_with_their_consumers_when_their_slot_moves(has_pull
 async def test_a_last_attempt_that_fails_at_the_next_leader_is_dead_though_nobody_pulls() -> None:
     log, given = _given_by_b("refused", "left", max_attempts=1)
     heir = _hand_over(log, "c")
-    assert await heir.all.judge("work", "nack", [given[0]["ack_id"]]) == ["ok"]
-    native = heir.all.get("work").native
+    assert await heir.all.acks.apply("work", "nack", [given[0]["ack_id"]]) == ["ok"]
+    native = heir.all.table.get("work").native
     assert [dead[2:] for dead in native.dead(9)] == [(0, 1, False)]
     heir.all.tick()
     log.now_ns += 31 * SECOND_NS
@@ -136,7 +136,7 @@ async def test_a_last_attempt_that_fails_at_the_next_leader_is_dead_though_nobod
 
 def test_a_leader_that_stops_without_an_heir_has_written_down_what_it_gave() -> None:
     log, _ = _given_by_b("one")
-    log.nodes["b"].succession.write_down()
+    log.nodes["b"].succession.write_progress()
     log.talk()
     log.agree({WORK: "c"})
     load(log)
@@ -150,7 +150,7 @@ def test_what_the_node_itself_was_to_settle_is_given_again_at_once() -> None:
 
 async def test_a_subscription_that_is_deleted_leaves_no_record_of_its_leases() -> None:
     log, given = _given_by_b("one", "two")
-    await log.nodes["b"].all.judge("work", "extend", [given[0]["ack_id"]], 100)
+    await log.nodes["b"].all.acks.apply("work", "extend", [given[0]["ack_id"]], 100)
     heir = _hand_over(log, "c")
     assert _kinds(heir) == {b"s", b"p", b"l"}
     heir.all.delete("work")
@@ -170,7 +170,7 @@ def _give_ten_seconds_apart(log: SharedLog, **settings: object) -> None:
     leader.subscribe("work", "jobs", **settings)
     log.nodes["a"].publish("jobs", "one", "two")
     log.talk()
-    live = leader.all.get("work")
+    live = leader.all.table.get("work")
     for _ in range(2):
         log.now_ns += 10 * SECOND_NS
         assert live.native.pull("json", 1, 1 << 20, 30 * SECOND_NS, 1, log.now_ns)
@@ -215,7 +215,9 @@ async def test_an_ack_id_of_another_leader_is_foreign_and_not_forged() -> None:
     other.subscribe("mail", "jobs")
     home.publish("jobs", "one")
     log.talk()
-    assert await other.all.judge("mail", "ack", [leader.take("work")[0]["ack_id"]]) == ["foreign"]
+    assert await other.all.acks.apply("mail", "ack", [leader.take("work")[0]["ack_id"]]) == [
+        "foreign"
+    ]
 
 
 def test_every_node_lists_and_counts_those_of_all_leaders_once() -> None:
@@ -241,7 +243,7 @@ def test_every_node_lists_and_counts_those_of_all_leaders_once() -> None:
 def test_records_that_come_again_behind_later_ones_leave_the_later_subscription() -> None:
     registry, config = Registry(), SubscriptionConfig(topics=("jobs",))
     for number, is_there in ((2, True), (1, True), (1, False), (2, True)):
-        registry.put(number, Listed("work", config, WORK) if is_there else None)
+        registry.put(number, SubscriptionInfo("work", config, WORK) if is_there else None)
     assert [one.name for one in registry.listed("", ())] == ["work"]
     assert registry.count("jobs", ()) == 1
 
@@ -264,7 +266,7 @@ def test_a_group_and_its_offsets_go_with_their_slot() -> None:
     leader.groups.reset(("readers", "jobs", 0), 7)
     home.groups.put("stays", ["jobs"], [], None)
     log.talk()
-    assert [group.name for group in home.all.registry.groups(home.all.slots)] == ["readers"]
+    assert [group.name for group in home.all.registry.groups(home.all.table.slots)] == ["readers"]
     log.agree({READERS: "c"})
     load(log)
     assert heir.groups.get("readers").members == ("one",)
@@ -330,7 +332,7 @@ async def test_a_slot_that_comes_while_the_format_is_noted_has_its_subscriptions
     assert not heir.is_noted
     with monkeypatch.context() as patch:
         # Nobody tells it of what its own sync has committed.
-        patch.setattr(heir.succession, "learn", lambda: None)
+        patch.setattr(heir.succession, "apply_commits", lambda: None)
         leader.subscribe("work", "jobs")
         log.talk()
         log.agree({WORK: "c"})
@@ -349,8 +351,8 @@ def test_deliveries_are_counted_by_the_slot_of_their_subscription() -> None:
     home.take("work")
     log.now_ns += SECOND_NS
     home.all.tick()
-    assert home.all.take_delivered() == {WORK: 3}
-    assert not home.all.take_delivered()
+    assert home.all.metrics.take_delivered() == {WORK: 3}
+    assert not home.all.metrics.take_delivered()
 
 
 async def _as_earlier_versions(leads: dict[int, str]) -> SharedLog:
@@ -380,7 +382,7 @@ async def test_until_an_upgrade_is_finished_all_is_with_the_home_and_written_as_
     log = await _as_earlier_versions({WORK: "b"})
     home, leader, heir = log.nodes.values()
     assert not await home.succession.begin_if_unused()
-    assert (listed(leader), leader.all.slots, _kept(log)) == (["work"], set(), {2})
+    assert (listed(leader), leader.all.table.slots, _kept(log)) == (["work"], set(), {2})
     log.agree({WORK: "b"}, home="c")
     load(log)
     assert heir.texts("work") == ["2", "3"]
@@ -405,12 +407,12 @@ async def test_a_finished_upgrade_takes_them_to_their_slots_and_they_hold_all_th
     with pytest.raises(Unavailable):
         await leader.succession.finish()
     assert await home.succession.finish()
-    assert not home.all.slots
+    assert not home.all.table.slots
     assert _kept(log) == {2}
     load(log)
     assert all(node.is_noted for node in log.nodes.values())
     assert (listed(home), _kept(log)) == (["work"], {2})
-    assert [group.name for group in home.all.registry.groups(home.all.slots)] == ["readers"]
+    assert [group.name for group in home.all.registry.groups(home.all.table.slots)] == ["readers"]
     assert not leader.take("work"), "their leases go on"
     log.now_ns += 31 * SECOND_NS
     given = leader.take("work")

@@ -12,8 +12,8 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.legacy_subscriptions import Delivery, Subscriptions
 from sprawl.broker.pull import Pulls
 from sprawl.delivery.groups import Groups
-from sprawl.delivery.push.pushing import Pushing
-from sprawl.delivery.push.reach import Reach
+from sprawl.delivery.push.connector import Connector
+from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.records import Records
 from sprawl.delivery.subscriptions import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
@@ -79,7 +79,7 @@ def delivery(view: PlainView, watcher: PlainWatcher) -> Delivering:
         node_id="N1",
     )
     delivery = Delivering(engine, {}, Unwritten(), now_ns=view.now_ns)
-    delivery.attach(watcher)
+    delivery.table.attach(watcher)
     return delivery
 
 
@@ -98,8 +98,8 @@ def context(
         view=view,
         subscriptions=subscriptions,
         delivery=delivery,
-        pushing=Pushing(
-            delivery, Reach(), spawn=Tasks(print).start, now_ns=view.now_ns, rng=Random(1)
+        pushing=PushManager(
+            delivery, Connector(), spawn=Tasks(print).start, now_ns=view.now_ns, rng=Random(1)
         ),
         groups=Groups({}, Unwritten(), engine, now_ns=view.now_ns),
         disk=disk,

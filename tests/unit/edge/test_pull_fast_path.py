@@ -11,7 +11,7 @@ from sprawl.broker.acks import Acks
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.pull import Pulls
 from sprawl.clock import SECOND_NS
-from sprawl.delivery import subscriptions
+from sprawl.delivery import progress_writer
 from sprawl.edge.interfaces import ColdRequest, Connection
 from sprawl.edge.pull_fast_path import PullFastPath
 from sprawl.errors import SprawlError, Unavailable
@@ -68,7 +68,7 @@ class Harness:
 
     @property
     def waiting_count(self) -> int:
-        return self.desk.all.get("work").consumers_count
+        return self.desk.all.table.get("work").consumers_count
 
 
 def _body(connection: PlainConnection) -> Any:
@@ -123,7 +123,7 @@ async def test_ack_fails_if_progress_cannot_be_written(monkeypatch: pytest.Monke
     harness.desk.publish("jobs", {"payload": "1"})
     ack_id = _body(harness.send("pull", {}))["messages"][0]["ack_id"]
     error = Unavailable("this node does not lead the slot any more")
-    monkeypatch.setattr(subscriptions, "write_progress", Mock(side_effect=error))
+    monkeypatch.setattr(progress_writer, "write_progress", Mock(side_effect=error))
     assert await harness.ack({"ack_ids": [ack_id]}) is None
     assert harness.rejected == [error]
 
@@ -150,7 +150,9 @@ async def test_pull_applies_its_acks_before_leasing() -> None:
 async def test_waiting_pull_returns_ack_results_with_the_next_message() -> None:
     harness = Harness()
     waiting = harness.send("pull", {"ack_ids": _lease(harness, "1"), "wait_s": WAIT_S})
-    assert waiting.finished is None and harness.desk.all.get("work").native.in_flight_count == 0
+    assert (
+        waiting.finished is None and harness.desk.all.table.get("work").native.in_flight_count == 0
+    )
     harness.desk.publish("jobs", {"payload": "2"})
     assert _texts(waiting) == ["2"] and _body(waiting)["results"] == ["ok"]
 
@@ -175,7 +177,7 @@ async def test_pull_fails_without_leasing_if_its_acks_cannot_be_written(
     ids = _lease(harness, "1")
     harness.desk.publish("jobs", {"payload": "2"})
     error = Unavailable("this node does not lead the slot any more")
-    monkeypatch.setattr(subscriptions, "write_progress", Mock(side_effect=error))
+    monkeypatch.setattr(progress_writer, "write_progress", Mock(side_effect=error))
     assert harness.send("pull", {"ack_ids": ids}) is not None
     async with asyncio.timeout(WAIT_S):
         while not harness.rejected:
@@ -263,7 +265,7 @@ async def test_pull_ends_on_delete_and_on_shutdown(end: str) -> None:
     if end == "delete":
         harness.desk.all.delete("work")
     else:
-        harness.desk.all.drain()
+        harness.desk.all.table.drain()
     async with asyncio.timeout(WAIT_S):
         while not harness.rejected and waiting.finished is None:
             await asyncio.sleep(0)

@@ -164,10 +164,10 @@ async def test_reading_pauses_while_the_command_queue_is_full(
 
 async def test_losing_the_slot_closes_with_service_restart() -> None:
     session = Session()
-    session.desk.all.give_up(range(SLOTS_COUNT))
+    session.desk.all.loader.give_up(range(SLOTS_COUNT))
     async with asyncio.timeout(WAIT_S):
         while session.client.close_rcvd is None:
             await asyncio.sleep(0)
             session.read()
     assert session.client.close_rcvd.code == 1012
-    assert session.client.close_rcvd.reason.startswith("the slot of this subscription")
+    assert session.client.close_rcvd.reason.startswith("the leader for this subscription")

@@ -10,7 +10,7 @@ import pytest
 from sprawl._native import topic_id_parse
 from sprawl.delivery.ack_keys import AckKeys
 from sprawl.delivery.config import SubscriptionConfig
-from sprawl.delivery.earlier import take_up_all
+from sprawl.delivery.legacy_records import load_standalone
 from sprawl.delivery.records import ACK_KEYS_KEY, Records, by_slot
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
@@ -177,12 +177,12 @@ class Queue:
         self.house = house
         self._offsets: dict[str, int] = {}
         records = Records(house.engine, has_disk=True, now_ns=lambda: house.now_ns)
-        found = take_up_all(house.tier.subscriptions, records)
+        found = load_standalone(house.tier.subscriptions, records)
         if not records.in_slots:
             records.write_in_slots()
             records.in_slots = True
         self.all = Subscriptions(house.engine, found, records, now_ns=lambda: house.now_ns)
-        self.all.attach(self)
+        self.all.table.attach(self)
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
         """Do nothing."""
@@ -201,7 +201,7 @@ class Queue:
         return False
 
     def states(self) -> list[tuple[int, int, bytes]]:
-        return sorted(self.all.get("work").native.states())
+        return sorted(self.all.table.get("work").native.states())
 
     async def publish(self, topic: str, count: int) -> None:
         for _ in range(count):
@@ -220,7 +220,7 @@ class Queue:
         return ack_ids
 
     async def ack(self, ack_ids: Sequence[str]) -> None:
-        assert set(await self.all.judge("work", "ack", ack_ids)) == {"ok"}
+        assert set(await self.all.acks.apply("work", "ack", ack_ids)) == {"ok"}
         self.house.engine.end_tick(self.house.now_ns)
         self.house.tier.committer.wake()
 
@@ -294,12 +294,12 @@ async def test_ack_id_keys_survive_a_crash_and_a_leader_change(
     after = Queue(again)
     await after.ack(open_ids[::2])
     # Lose leadership and regain it.
-    after.all.give_up(range(SLOTS_COUNT))
+    after.all.loader.give_up(range(SLOTS_COUNT))
     await again.tier.sealer.seal_until_now()
     own, unslotted = by_slot(await again.tier.lookups.subscriptions_sealed())
-    after.all.use_keys(AckKeys.decode(unslotted[ACK_KEYS_KEY]))
+    after.all.keyring.use_keys(AckKeys.decode(unslotted[ACK_KEYS_KEY]))
     for slot, records in own.items():
-        after.all.take_over([slot], records)
+        after.all.loader.take_over([slot], records)
     await after.ack(open_ids[1::2])
     assert await again.tier.stop()
 

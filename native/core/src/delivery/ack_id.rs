@@ -1,17 +1,16 @@
-//! Ack ids: what a consumer sends back to say what became of a record.
+//! Ack ids: signed tokens that identify one delivery attempt.
 //!
-//! In: which record was given, by whom, until when. Out: 64 characters that any node can check without having given them.
-//! Invariant: what [`AckKeys::open`] returns was sealed with one of its keys. Drawn in `docs/design/delivery.md`; the hash is
-//! SipHash-2-4 (Aumasson and Bernstein, 2012), made to authenticate short messages.
+//! Any node with the cluster's keys can verify an ack id without having issued it. The signature is
+//! SipHash-2-4. The layout is in `docs/design/delivery.md`.
 
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 
-/// Characters of an ack id.
+/// Length of an ack id in characters.
 pub const ACK_ID_LEN: usize = 64;
-/// Bytes of a key.
+/// Length of a signing key in bytes.
 pub const ACK_KEY_LEN: usize = 16;
 const VERSION: u8 = 1;
 const SIGNED_LEN: usize = 40;
@@ -30,38 +29,38 @@ pub struct AckId {
     pub partition: u16,
     /// Offset of the record.
     pub offset: u64,
-    /// Which attempt it is, from 1 on.
+    /// Delivery number, starting at 1.
     pub attempt: u16,
-    /// Epoch of the slot's leader that gave it.
+    /// Leader epoch of the record's batch.
     pub epoch: u32,
-    /// When the lease ends that came with it, ms since the Unix epoch.
+    /// Initial lease expiry in Unix milliseconds.
     pub until_ms: u64,
 }
 
-/// Why an ack id has no effect.
+/// Why an ack id failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
-    /// Nobody here gave it.
+pub enum InvalidAckId {
+    /// The id is malformed or its signature is wrong.
     Forged,
-    /// It was signed with a key that is gone.
+    /// The signing key is no longer known.
     Stale,
 }
 
-/// The keys of a cluster: one signs, all of them are known.
+/// The cluster's ack keys. The last one signs, and all of them verify.
 #[derive(Clone)]
 pub struct AckKeys {
     keys: Vec<(u8, SipHasher24)>,
 }
 
 impl std::fmt::Debug for AckKeys {
-    /// Never shows a key.
+    /// Prints key numbers only, never key material.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.keys.iter().map(|(number, _)| number)).finish()
     }
 }
 
 impl AckKeys {
-    /// Keys by their numbers, the one that signs last; one at least.
+    /// Creates a key set from (number, key) pairs, signing key last. Panics if `keys` is empty.
     #[must_use]
     pub fn new(keys: &[(u8, [u8; ACK_KEY_LEN])]) -> Self {
         assert!(!keys.is_empty(), "ack ids need a key");
@@ -75,7 +74,7 @@ impl AckKeys {
         hasher.finish()
     }
 
-    /// Appends an ack id as text.
+    /// Signs an ack id and appends it as base64url.
     pub fn seal(&self, id: &AckId, out: &mut Vec<u8>) {
         let (number, hasher) = self.keys.last().expect("there is a key");
         let mut bytes = [0; BYTES];
@@ -104,23 +103,23 @@ impl AckKeys {
         debug_assert_eq!(written, Ok(ACK_ID_LEN));
     }
 
-    /// Reads what [`AckKeys::seal`] wrote.
+    /// Verifies and decodes the output of [`AckKeys::seal`].
     ///
     /// # Errors
-    /// `Forged` for everything else, `Stale` when the key is not known any more.
-    pub fn open(&self, text: &[u8]) -> Result<AckId, Refused> {
+    /// `Stale` if the key is unknown, `Forged` for any other invalid input.
+    pub fn open(&self, text: &[u8]) -> Result<AckId, InvalidAckId> {
         let mut bytes = [0; BYTES];
         let is_decoded = text.len() == ACK_ID_LEN && URL_SAFE_NO_PAD.decode_slice(text, &mut bytes).is_ok();
         if !is_decoded || bytes[0] != VERSION {
-            return Err(Refused::Forged);
+            return Err(InvalidAckId::Forged);
         }
         let found = self.keys.iter().find(|(number, _)| *number == bytes[1]);
-        let (_, hasher) = found.ok_or(Refused::Stale)?;
+        let (_, hasher) = found.ok_or(InvalidAckId::Stale)?;
         let number = |from: usize, to: usize| {
             bytes[from..to].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
         };
         if Self::tag(hasher, &bytes[..SIGNED_LEN]) != number(SIGNED_LEN, BYTES) {
-            return Err(Refused::Forged);
+            return Err(InvalidAckId::Forged);
         }
         Ok(AckId {
             subscription: number(2, 10),
@@ -139,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_come_back_and_no_flipped_bit_does() {
+    fn round_trips_and_rejects_every_bit_flip() {
         let id = AckId {
             subscription: u64::MAX - 1,
             topic_id: 3,
@@ -153,14 +152,14 @@ mod tests {
         let mut text = Vec::new();
         keys.seal(&id, &mut text);
         assert_eq!((text.len(), keys.open(&text)), (ACK_ID_LEN, Ok(id)));
-        assert_eq!(AckKeys::new(&[(3, [2; 16])]).open(&text), Err(Refused::Stale));
-        assert_eq!(AckKeys::new(&[(2, [3; 16])]).open(&text), Err(Refused::Forged));
+        assert_eq!(AckKeys::new(&[(3, [2; 16])]).open(&text), Err(InvalidAckId::Stale));
+        assert_eq!(AckKeys::new(&[(2, [3; 16])]).open(&text), Err(InvalidAckId::Forged));
         for bit in 0..BYTES * 8 {
             let mut bytes = URL_SAFE_NO_PAD.decode(&text).unwrap();
             bytes[bit / 8] ^= 1 << (bit % 8);
             let flipped = URL_SAFE_NO_PAD.encode(bytes);
             assert!(keys.open(flipped.as_bytes()).is_err(), "bit {bit}");
         }
-        assert_eq!(keys.open(&text[1..]), Err(Refused::Forged));
+        assert_eq!(keys.open(&text[1..]), Err(InvalidAckId::Forged));
     }
 }

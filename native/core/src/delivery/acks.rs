@@ -1,4 +1,4 @@
-//! The body of an ack: a JSON object that names messages by their ack ids.
+//! Fast-path parser for the JSON body of an ack request.
 
 use crate::limits::PULL_MESSAGES_MAX;
 use serde::Deserialize;
@@ -10,8 +10,8 @@ struct Acks<'a> {
     ack_ids: Vec<&'a str>,
 }
 
-/// The ids that `body` names; `None` when it names none, too many, or says anything else. Who reads it then again says what is
-/// wrong with it, or finds that it is well written in another way.
+/// Extracts the ack ids from `body`. Returns `None` unless it contains only a valid number of
+/// unescaped ids; the caller then falls back to the general parser, which reports errors.
 #[must_use]
 pub fn ack_ids(body: &[u8]) -> Option<Vec<&str>> {
     let Acks { ack_ids } = serde_json::from_slice(body).ok()?;
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_ids_is_read_and_nothing_else() {
+    fn accepts_only_a_plain_list_of_ids() {
         assert_eq!(ack_ids(br#" {"ack_ids": ["a", "b"]} "#), Some(vec!["a", "b"]));
         for other in [
             &br#"{"ack_ids":[]}"#[..],

@@ -1,8 +1,7 @@
-//! When the leases of a partition end, for the next leader of their subscription.
+//! Encodes a partition's lease expiry times so that the next leader can honour them.
 //!
-//! In: a written progress, and the ends of the leases that it names. Out: a record beside it, and these ends again. Invariants: no
-//! end comes back earlier than it was, nor later than in the same second; one that came back comes back the same. Drawn in
-//! `docs/design/subscription-slots.md`.
+//! The record accompanies a progress record. Times are rounded up to the second, so a lease is
+//! never shortened, and repeated round trips do not extend it further.
 
 use super::leb;
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const VERSION: u8 = 1;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// The record for offsets in their order, each with the end of its lease; `None` when all end in the second of `last_ns`.
+/// Encodes (offset, expiry) pairs sorted by offset. Returns `None` if all expire in the same second
+/// as `last_ns`.
 pub(super) fn encode(
     progress: &[u8],
     last_ns: i64,
@@ -29,21 +29,23 @@ pub(super) fn encode(
     (!steps.is_empty()).then(|| [&head(progress)[..], &steps].concat())
 }
 
-/// What such a record says.
+/// A decoded lease record.
 pub(super) struct Ends {
     last_ns: i64,
-    /// From which offset on leases end so many seconds before the last one.
+    /// Pairs of a first offset and the seconds before `last_ns` at which leases from there on
+    /// expire.
     steps: Vec<(u64, u64)>,
 }
 
 impl Ends {
-    /// Of a record that is of another progress or version, or damaged, nothing counts: all end at `last_ns`.
+    /// Decodes a record. If it is corrupt or belongs to another progress record or version, all
+    /// leases expire at `last_ns`.
     pub(super) fn decode(progress: &[u8], last_ns: i64, record: &[u8]) -> Self {
         let steps = record.strip_prefix(&head(progress)).and_then(read_steps);
         Self { last_ns, steps: steps.unwrap_or_default() }
     }
 
-    /// When the lease of a record in flight ends, ns since the Unix epoch.
+    /// Returns the lease expiry of an in-flight record in Unix nanoseconds.
     pub(super) fn of(&self, offset: u64) -> i64 {
         let before = self.steps.partition_point(|(first, _)| *first <= offset).checked_sub(1);
         let until_s = seconds(self.last_ns).saturating_sub(before.map_or(0, |at| self.steps[at].1));
@@ -60,14 +62,15 @@ fn read_steps(mut rest: &[u8]) -> Option<Vec<(u64, u64)>> {
     Some(steps)
 }
 
-/// A leader of an earlier version writes progress alone, and leaves the record as it was: so this names its progress.
+/// Builds the header. It includes a hash of the progress record, because that can be rewritten
+/// without the lease record.
 fn head(progress: &[u8]) -> [u8; 9] {
     let mut head = [VERSION; 9];
     head[1..].copy_from_slice(&xxh3_64(progress).to_le_bytes());
     head
 }
 
-/// Rounded up. Whole seconds since the epoch do not creep, however often a lease changes its leader.
+/// Rounds up to whole Unix seconds, which do not drift over repeated leader changes.
 fn seconds(ns: i64) -> u64 {
     u64::try_from(ns).unwrap_or(0).div_ceil(SECOND_NS)
 }

@@ -1,6 +1,6 @@
-//! Unsigned LEB128 (DWARF 5 §7.6): small numbers in few bytes.
+//! Unsigned LEB128 variable-length integers.
 
-/// Appends a number.
+/// Appends the encoding of `value`.
 pub fn write(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -9,7 +9,7 @@ pub fn write(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Takes a number from the start of `bytes`; `None` when there is none of 64 bits.
+/// Consumes one integer from `bytes`. Returns `None` if it is truncated or exceeds 64 bits.
 pub fn read(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..u64::BITS).step_by(7) {
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back_and_longer_ones_are_refused() {
+    fn round_trips_and_rejects_invalid_input() {
         for value in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
             write(&mut out, value);

@@ -1,14 +1,14 @@
-//! Subscriptions: records are given to consumers until each is settled.
+//! Delivers records to the consumers of a subscription until each one is settled.
 //!
-//! In: the log, what consumers say, the time. Out: messages with ack ids, and states that outlive the node. Read in this
-//! order: `progress` (one partition, no bytes), `leases` (what another leader needs beside it), `ack_id` (what a consumer holds),
-//! `acks` (what it sends), `subscription` (all partitions, over the log). Design: `docs/design/delivery.md`.
+//! A record is *settled* once it needs no further delivery: it was acknowledged, dead-lettered,
+//! filtered out or lost. Start with `progress`, the state machine for one partition, then read
+//! `subscription`, which connects it to the log. See `docs/design/delivery.md`.
 
 pub mod ack_id;
 pub mod acks;
 mod leases;
 pub(crate) mod leb;
-mod line;
 pub mod progress;
+mod ready_queue;
 mod scope;
 pub mod subscription;

@@ -1,8 +1,15 @@
-//! How far a subscription has come in one partition: which records are settled, in flight, waiting, held or dead.
+//! The delivery state machine for one partition of a subscription. It performs no I/O.
 //!
-//! In: records in the order of their offsets, what consumers say of them, the time. Out: which to give next, and a state that
-//! a later life of the node goes on from. Invariants: a record below `next` that is not open is settled; of a key only the
-//! oldest open record is not held; at most `in_flight_max` records are open and not held. Drawn in `docs/design/delivery.md`.
+//! Records are scanned in offset order. A scanned record is *open* until it is settled. An open
+//! record is *held* while an earlier record with the same key is open.
+//!
+//! Invariants:
+//! - Every record below `next` that is not open is settled.
+//! - With key order, only the oldest open record of a key is not held.
+//! - At most `in_flight_max` records are open and not held.
+//!
+//! Persisted state lists offsets but no keys, so restoring it *replays* the log from the first
+//! listed offset. See `docs/design/delivery.md`.
 
 mod gates;
 
@@ -13,50 +20,50 @@ use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::AddAssign;
 
-/// What decides when a record is given again, and how often.
+/// Limits, ordering and retry rules for delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Records of a partition that may be open without being held.
+    /// Maximum number of open records per partition, excluding held ones.
     pub in_flight_max: usize,
-    /// Records of a partition that are remembered while they wait for their key.
+    /// Maximum number of held records tracked in memory per partition.
     pub held_max: usize,
-    /// Whether the records of a key are given one after another.
+    /// Whether records with the same key are delivered one at a time.
     pub by_key: bool,
-    /// How long a record waits after its first, second, … failure, ns; the last step counts for all later ones.
+    /// Redelivery delay after each successive failure. The last entry repeats.
     pub retry_ns: Vec<i64>,
-    /// Attempts after which a record is dead; 0: never.
+    /// Number of attempts before a record is dead-lettered; 0 means unlimited.
     pub attempts_max: u16,
-    /// Whether a new record takes the place of the oldest that is open, when as many are as may be.
+    /// Whether a new record displaces the oldest open one at the in-flight limit.
     pub drops_oldest: bool,
 }
 
-/// Why a record is dead.
+/// Why a record is dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Its attempts are used up.
+    /// It reached the maximum number of attempts.
     Attempts,
-    /// A consumer gave it up.
+    /// A consumer terminated it.
     Terminated,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
-    /// To be given.
+    /// Deliverable now.
     Ready,
-    /// Given to a consumer; its lease ends then.
+    /// Leased to a consumer.
     InFlight { until_ns: i64, consumer: u32 },
-    /// To be given from then on.
+    /// Waiting for its retry delay to end.
     Waiting { until_ns: i64 },
     /// Waits for older records of its key in other partitions.
     Fenced,
     /// Waits to make its last attempt in isolation.
     Suspect,
-    /// To be stored elsewhere.
+    /// Waiting to be copied to the dead-letter topic.
     Dead(Cause),
 }
 
 impl Status {
-    /// When that ends by itself; [`i64::MAX`]: never.
+    /// Returns when the status times out; [`i64::MAX`] if never.
     fn until_ns(self) -> i64 {
         match self {
             Self::InFlight { until_ns, .. } | Self::Waiting { until_ns } => until_ns,
@@ -65,20 +72,20 @@ impl Status {
     }
 }
 
-/// How often a record was given.
+/// Delivery counts of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempts {
-    /// In all: the number that the ack id of the last one has.
-    pub given: u16,
-    /// Of these, those that nobody made: the record came back untried.
+    /// Total deliveries. The latest ack id carries this number.
+    pub delivered: u16,
+    /// Deliveries that do not count as attempts, for example because they were deferred.
     pub untried: u16,
 }
 
 impl Attempts {
-    /// Those that count.
+    /// Returns the number of attempts that count towards the limit.
     #[must_use]
     pub fn count(self) -> u16 {
-        self.given - self.untried
+        self.delivered - self.untried
     }
 
     fn are_used_up(self, policy: &Policy) -> bool {
@@ -88,12 +95,12 @@ impl Attempts {
 
 #[derive(Clone, Copy, Debug)]
 struct Open {
-    /// Hash of its key; 0: it has none.
+    /// Key hash; 0 if the record has no key.
     key: u64,
-    /// Offset of the next open record of its key; 0: there is none.
+    /// Offset of the next open record with the same key; 0 if none.
     later: u64,
     attempts: Attempts,
-    /// Bytes it took when it was last given.
+    /// Encoded size of the last delivery.
     size: u32,
     status: Status,
     append_ns: i64,
@@ -124,42 +131,42 @@ impl Open {
     }
 }
 
-/// The newest open record of a key that is remembered, and how many of the key are held.
+/// The newest tracked open record of a key, and the key's number of held records.
 #[derive(Clone, Copy, Debug)]
 struct Newest {
     offset: u64,
     held_count: usize,
 }
 
-/// Records of a key that wait behind those that are remembered.
+/// Held records of one key that were evicted from memory and must be found by rescanning the log.
 #[derive(Clone, Copy, Debug)]
-struct Rest {
-    /// None of them lies before, nor behind `last`.
+struct Overflow {
+    /// All of the records are in `from..=last`.
     from: u64,
     last: u64,
-    /// As many were open when they were looked at. Some may be over when they are looked for, and one that could not be read
-    /// then may be there: only where they lie says that there are no more.
+    /// Number of records when first scanned. Some may expire and unreadable ones may reappear, so
+    /// only the offset range shows when a rescan is complete.
     count: u64,
-    /// The last record of the key that was settled, once it is their turn: the log is being looked through for them.
+    /// Offset of the key's last settled record. Set while a rescan for this key is in progress.
     after: Option<u64>,
 }
 
-/// What an earlier life said of a record.
+/// The persisted state of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Known {
+enum Saved {
     Open {
         attempts: Attempts,
         is_in_flight: bool,
-        /// It waits until then, or its lease lasts; ns since the Unix epoch. 0: it is to be given now.
+        /// End of the retry delay or lease in Unix nanoseconds; 0 if deliverable now.
         until_ns: i64,
     },
-    /// A written state has the attempts only of one that has used them up, and that one is found dead when it is looked at.
+    /// A record that ran out of attempts is encoded as open, and is marked dead again on replay.
     Dead(Attempts, Cause),
-    /// Only its key matters: later records of this key may be open.
+    /// Listed only because later records with the same key may be open.
     Settled,
 }
 
-impl Known {
+impl Saved {
     fn new(attempts: Attempts, status: Status) -> Self {
         let (is_in_flight, until_ns) = match status {
             Status::Dead(cause) => return Self::Dead(attempts, cause),
@@ -170,15 +177,15 @@ impl Known {
         Self::Open { attempts, is_in_flight, until_ns }
     }
 
-    /// As a written state has it.
+    /// Returns the integer that represents this state in the encoding.
     fn code(self) -> u64 {
         match self {
             Self::Settled => SETTLED,
             Self::Dead(_, Cause::Terminated) => TERMINATED,
             Self::Dead(attempts, Cause::Attempts) => Self::new(attempts, Status::Ready).code(),
             Self::Open { attempts, is_in_flight, .. } => {
-                let (given, untried) = (u64::from(attempts.given), u64::from(attempts.untried));
-                OPEN + (untried << 17 | given << 1 | u64::from(is_in_flight))
+                let (delivered, untried) = (u64::from(attempts.delivered), u64::from(attempts.untried));
+                OPEN + (untried << 17 | delivered << 1 | u64::from(is_in_flight))
             }
         }
     }
@@ -190,9 +197,9 @@ impl Known {
             code => {
                 let open = code - OPEN;
                 let attempts =
-                    Attempts { given: (open >> 1) as u16, untried: u16::try_from(open >> 17).ok()? };
+                    Attempts { delivered: (open >> 1) as u16, untried: u16::try_from(open >> 17).ok()? };
                 let is_in_flight = open & 1 == 1;
-                (attempts.untried <= attempts.given).then_some(Self::Open {
+                (attempts.untried <= attempts.delivered).then_some(Self::Open {
                     attempts,
                     is_in_flight,
                     until_ns: 0,
@@ -201,7 +208,7 @@ impl Known {
         }
     }
 
-    /// Until when it waits; 0: it does not.
+    /// Returns the end of the retry delay; 0 if there is none.
     fn waits_until_ns(self) -> i64 {
         match self {
             Self::Open { is_in_flight: false, until_ns, .. } => until_ns,
@@ -209,7 +216,8 @@ impl Known {
         }
     }
 
-    /// Of one that was in flight: until when it stays so; 0: it does not.
+    /// Returns the lease expiry if the record was in flight; `Some(0)` if the lease was not
+    /// inherited.
     fn leased_until_ns(self) -> Option<i64> {
         match self {
             Self::Open { is_in_flight: true, until_ns, .. } => Some(until_ns),
@@ -217,45 +225,46 @@ impl Known {
         }
     }
 
-    /// The same of one that does.
+    /// Returns the lease expiry if the record still has a lease.
     fn lease_end_ns(self) -> Option<i64> {
         self.leased_until_ns().filter(|until_ns| *until_ns != 0)
     }
 }
 
-/// What a record is that is looked at for the first time.
+/// The state of a newly scanned record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
-    /// Settled in an earlier life.
+    /// Already settled according to the restored state.
     Settled,
-    /// Open, and not to be given now.
-    Kept,
-    /// To be given.
+    /// Open, but not deliverable yet.
+    Blocked,
+    /// Deliverable now.
     Ready,
 }
 
-/// The attempt is over: nothing was changed.
+/// The delivery attempt has already ended, so the operation had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stale;
 
-/// How far a subscription has come in one partition.
+/// The delivery state of a subscription in one partition.
 #[derive(Clone, Debug)]
 pub struct Progress {
     next: u64,
     open: BTreeMap<u64, Open>,
-    /// The newest open record of each key, where keys matter.
+    /// The newest open record of each key, if key order is enabled.
     newest: HashMap<u64, Newest>,
     ready: BTreeSet<u64>,
-    /// Those that wait for their key, by offset. They are apart, for there may be many, and nothing goes through all of them.
-    /// One that was given before keys mattered may be dead, or in flight for the last time.
+    /// Held records by offset. There may be many, so they are kept apart from `open`, which is
+    /// iterated. A record delivered before key order was enabled may also be dead or in its last
+    /// attempt.
     held: BTreeMap<u64, Open>,
-    /// Of keys that would fill that alone, what it does not have.
-    rests: HashMap<u64, Rest>,
-    rest_count: u64,
-    /// From where on the log is to be looked through once more, for rests whose turn it is; how many these are, and of how many of
-    /// them no record is open.
-    again: Option<u64>,
-    again_count: usize,
+    /// Records evicted from `held`, by key, so that one key cannot fill it.
+    overflows: HashMap<u64, Overflow>,
+    overflow_count: u64,
+    /// Offset at which the rescan continues, the number of keys it looks for, and how many of those
+    /// have no open record.
+    rescan_from: Option<u64>,
+    rescan_count: usize,
     free_count: usize,
     dead_count: usize,
     fenced_count: usize,
@@ -263,37 +272,38 @@ pub struct Progress {
     batch_ns: i64,
     scanned_ns: i64,
     timeouts: Vec<Timeout>,
-    /// How many of the open ones are in flight since an earlier life.
+    /// Number of open records whose lease was restored from persisted state.
     inherited_count: usize,
-    /// No lease or wait ends before this.
+    /// No lease or retry delay ends before this time.
     due_ns: i64,
-    /// Whose records are in flight no more, and how many bytes they took, one entry a record.
+    /// Consumer id and size of each record that is no longer in flight.
     released: Vec<(u32, u32)>,
-    /// Below this the subscription gave records without the order of keys: a state names all that are open there, and held
-    /// ones count as the others.
+    /// Records below this offset were delivered without key order. All open ones are persisted, and
+    /// count towards the in-flight limit even if held.
     keyed_from: u64,
-    /// How many of the held are below.
+    /// Number of held records below `keyed_from`.
     early_count: usize,
-    /// Offsets and keys of records that are settled behind an open one of their key, as those are not that wait for it: an earlier
-    /// life gave them, and its word of that one was lost.
-    out_of_turn: BTreeMap<u64, u64>,
+    /// Offsets and keys of records settled while an earlier record of the key is open. This happens
+    /// when the earlier record's acknowledgement was lost in a restart.
+    out_of_order: BTreeMap<u64, u64>,
     resumed: Resumed,
-    /// Only records appended from then on, ns since the Unix epoch, until one was found; 0: all.
+    /// Target of a seek by time in Unix nanoseconds, until it is resolved to an offset; otherwise
+    /// 0.
     pub since_ns: i64,
-    /// How often it began anew, modulo 2^24: ack ids carry it, so that those from before are known.
+    /// Number of seeks modulo 2^24. Ack ids include it, so a seek invalidates them.
     seeks: u32,
-    /// What became of records in all lives.
+    /// Totals that persist across restarts.
     pub totals: Totals,
 }
 
-/// Records that no consumer settled, and why. All only grow.
+/// Monotonic counts of records that were settled without an acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Records given up, whose dead letters are stored or cannot be any more.
+    /// Dead records that were stored in the dead-letter topic or had become unreadable.
     pub dead: u64,
-    /// Records that were not settled when retention or damage took them.
+    /// Unsettled records lost to retention or corruption.
     pub lost: u64,
-    /// Records that were not settled when newer ones took their place.
+    /// Unsettled records displaced by newer ones under `drop_oldest`.
     pub dropped: u64,
 }
 
@@ -305,22 +315,24 @@ impl AddAssign for Totals {
     }
 }
 
-/// What is left of an earlier life until all of it was looked at.
+/// Restored state, kept until the log has been replayed up to `end`.
 #[derive(Clone, Debug, Default)]
 struct Resumed {
-    /// Below this a record that is not named is settled, unless keys matter there and an earlier one of its key is named.
+    /// An unlisted record below this offset is settled, unless key order applies and an earlier
+    /// record of its key is listed.
     end: u64,
-    named: BTreeMap<u64, Known>,
-    /// Keys of named records that were looked at, and the newest settled record of each, which is named for it.
+    listed: BTreeMap<u64, Saved>,
+    /// Keys of the listed records replayed so far, each with its newest settled offset.
     keys: HashMap<u64, Option<u64>>,
-    /// A named record was gone before it was looked at: any later one may have waited for it.
-    is_blind: bool,
-    /// When the last lease ends that was running.
+    /// Whether a listed record disappeared before replay, so any later record may have been held by
+    /// it.
+    has_unknown_keys: bool,
+    /// Expiry of the last outstanding lease.
     leased_until_ns: i64,
 }
 
 impl Progress {
-    /// One that begins at an offset.
+    /// Creates an empty state that starts at offset `next`.
     #[must_use]
     pub fn new(next: u64) -> Self {
         Self {
@@ -329,10 +341,10 @@ impl Progress {
             newest: HashMap::new(),
             ready: BTreeSet::new(),
             held: BTreeMap::new(),
-            rests: HashMap::new(),
-            rest_count: 0,
-            again: None,
-            again_count: 0,
+            overflows: HashMap::new(),
+            overflow_count: 0,
+            rescan_from: None,
+            rescan_count: 0,
             free_count: 0,
             dead_count: 0,
             fenced_count: 0,
@@ -344,7 +356,7 @@ impl Progress {
             released: Vec::new(),
             keyed_from: 0,
             early_count: 0,
-            out_of_turn: BTreeMap::new(),
+            out_of_order: BTreeMap::new(),
             resumed: Resumed::default(),
             since_ns: 0,
             seeks: 0,
@@ -352,7 +364,8 @@ impl Progress {
         }
     }
 
-    /// Begins anew at an offset, with records appended since a time (0: with all). Ack ids from before are stale.
+    /// Restarts at `next`, skipping records appended before `since_ns`. Earlier ack ids become
+    /// stale.
     pub fn seek(&mut self, next: u64, since_ns: i64) {
         for open in std::mem::take(&mut self.open).into_values() {
             self.release(open.status, open.size);
@@ -362,179 +375,178 @@ impl Progress {
         *self = Self { released, since_ns, seeks, totals: self.totals, ..Self::new(next) };
     }
 
-    /// How often that was done, modulo 2^24.
+    /// Returns the number of seeks modulo 2^24.
     #[must_use]
     pub fn seeks(&self) -> u64 {
         self.seeks.into()
     }
 
-    /// First offset that was not looked at.
+    /// Returns the first offset that has not been scanned.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Everything below is settled.
+    /// Returns the offset below which all records are settled.
     #[must_use]
     pub fn floor(&self) -> u64 {
-        let again = self.again.filter(|_| self.free_count > 0).unwrap_or(self.next);
-        self.open.keys().next().copied().unwrap_or(again).min(again)
+        let rescan_from = self.rescan_from.filter(|_| self.free_count > 0).unwrap_or(self.next);
+        self.open.keys().next().copied().unwrap_or(rescan_from).min(rescan_from)
     }
 
-    /// What lies below is needed no more, nor by a later life: that looks again from the first record that is named.
+    /// Returns the first offset that retention must keep, including what a replay would need.
     #[must_use]
     pub fn kept_from(&self) -> u64 {
-        let named = self.resumed.named.first_key_value();
-        let after = self.settled_before_rests().min().unwrap_or(u64::MAX);
-        named.map_or(u64::MAX, |(offset, _)| *offset).min(after).min(self.floor())
+        let listed = self.resumed.listed.first_key_value();
+        let after = self.settled_before_overflows().min().unwrap_or(u64::MAX);
+        listed.map_or(u64::MAX, |(offset, _)| *offset).min(after).min(self.floor())
     }
 
-    /// Records below `end` that are not settled. What an earlier life left counts as far as it is named: which records waited
-    /// for their key is known once all was looked at.
+    /// Counts the unsettled records below `end`. Restored held records are missing until replayed.
     #[must_use]
     pub fn left_count(&self, end: u64) -> u64 {
-        let named = self.resumed.named.range(self.next..).filter(|(_, known)| **known != Known::Settled);
+        let listed = self.resumed.listed.range(self.next..).filter(|(_, known)| **known != Saved::Settled);
         let unseen = end.saturating_sub(self.next.max(self.resumed.end));
-        (self.open.len() + self.held.len() + named.count()) as u64 + self.rest_count + unseen
+        (self.open.len() + self.held.len() + listed.count()) as u64 + self.overflow_count + unseen
     }
 
-    /// Whether [`Progress::left_count`] knows of all that wait for their key.
+    /// Returns `true` if [`Progress::left_count`] includes all held records.
     #[must_use]
     pub fn is_counted(&self) -> bool {
         self.next.max(self.keyed_from) >= self.resumed.end
     }
 
-    /// Records that are open and not held.
+    /// Returns the number of records that count towards the in-flight limit.
     #[must_use]
     pub fn unsettled_count(&self) -> usize {
         self.open.len() + self.early_count
     }
 
-    /// Records that wait for their key.
+    /// Returns the number of records blocked by key order.
     #[must_use]
     pub fn held_count(&self) -> u64 {
-        (self.held.len() - self.early_count) as u64 + self.rest_count
+        (self.held.len() - self.early_count) as u64 + self.overflow_count
     }
 
-    /// Records that are free once the one before them of their key is settled.
+    /// Returns the offset of the first held record of each key.
     pub fn next_of_keys(&self) -> impl Iterator<Item = u64> + '_ {
         self.open.values().map(|open| open.later).filter(|later| *later != 0)
     }
 
-    /// Records that are to be stored elsewhere.
+    /// Returns the number of records waiting to be dead-lettered.
     #[must_use]
     pub fn dead_count(&self) -> usize {
         self.dead_count
     }
 
-    /// Records that are in flight since an earlier life: those that are open, and those that were not looked at yet.
+    /// Returns the numbers of restored leases on replayed and on not yet replayed records.
     #[must_use]
     pub fn inherited_counts(&self) -> (usize, usize) {
         (self.inherited_count, self.leases_ahead().count())
     }
 
-    /// Offset and lease end of the latter.
+    /// Returns the offset and expiry of each restored lease that has not been replayed.
     fn leases_ahead(&self) -> impl Iterator<Item = (u64, i64)> + '_ {
-        let named = self.resumed.named.range(self.next..);
-        named.filter_map(|(offset, known)| Some((*offset, known.lease_end_ns()?)))
+        let listed = self.resumed.listed.range(self.next..);
+        listed.filter_map(|(offset, known)| Some((*offset, known.lease_end_ns()?)))
     }
 
-    /// Whether as many records are open, or held, as may be.
+    /// Returns `true` if the in-flight limit or the held limit is reached.
     #[must_use]
     pub fn is_full(&self, policy: &Policy) -> bool {
         let held_count = self.held.len() - self.early_count;
-        // A key whose next record is yet to be found has one that is open.
+        // A key awaiting a rescan counts as one open record.
         self.unsettled_count() + self.free_count >= policy.in_flight_max || held_count >= policy.held_max
     }
 
-    /// Whether another record may be looked at.
+    /// Returns `true` if another record may be scanned.
     #[must_use]
     pub fn has_room(&self, policy: &Policy) -> bool {
         !self.is_full(policy) || self.drops(policy)
     }
 
-    /// Whether the oldest open record may make room for a new one. One that is dead stays until it is stored elsewhere.
+    /// Returns `true` if the oldest open record may be dropped. A dead record is never dropped.
     fn drops(&self, policy: &Policy) -> bool {
         let is_dead = |(_, open): (&u64, &Open)| matches!(open.status, Status::Dead(_));
         policy.drops_oldest && !self.open.first_key_value().is_some_and(is_dead)
     }
 
-    /// Settles the oldest open record when more are open than may be, held ones included; its offset.
+    /// Settles the oldest record and returns its offset if open and held records exceed the limit.
     pub fn drop_oldest(&mut self, policy: &Policy) -> Option<u64> {
         if !self.drops(policy) || self.open.len() + self.held.len() <= policy.in_flight_max {
             return None;
         }
-        let oldest = *self.open.keys().next().expect("more are open than may be");
+        let oldest = *self.open.keys().next().expect("the limit is exceeded");
         self.settle(oldest);
         Some(oldest)
     }
 
-    /// The first record to give at or above an offset.
+    /// Returns the first deliverable offset at or above `from`.
     #[must_use]
     pub fn first_ready(&self, from: u64) -> Option<u64> {
         self.ready.range(from..).next().copied()
     }
 
-    /// Takes the next record in; `key` is the hash of its key, 0 when it has none. What lies between it and the one before
-    /// is settled.
+    /// Registers the next scanned record and settles any skipped offsets. `key` is its key hash, or
+    /// 0.
     pub fn offer(&mut self, policy: &Policy, offset: u64, key: u64, now_ns: i64) -> Offer {
-        debug_assert!(offset >= self.next, "record {offset} was looked at, next is {}", self.next);
+        debug_assert!(offset >= self.next, "record {offset} was already scanned, next is {}", self.next);
         self.pass(offset);
-        let known = self.resumed.look(offset, key, self.keyed_from);
+        let known = self.resumed.replay(offset, key, self.keyed_from);
         let leased_until_ns = self.resumed.leased_until_ns;
-        self.go_on(offset + 1);
+        self.advance(offset + 1);
         let attempts = match known {
-            Some(Known::Settled) => {
-                self.note_out_of_turn(offset, key);
+            Some(Saved::Settled) => {
+                self.note_out_of_order(offset, key);
                 return Offer::Settled;
             }
-            Some(Known::Open { attempts, .. } | Known::Dead(attempts, _)) => attempts,
+            Some(Saved::Open { attempts, .. } | Saved::Dead(attempts, _)) => attempts,
             None => Attempts::default(),
         };
         let status = match known {
-            Some(Known::Dead(_, cause)) => Status::Dead(cause),
-            Some(Known::Open { is_in_flight: true, until_ns, .. }) if until_ns != 0 => {
-                Status::InFlight { until_ns, consumer: NOBODY }
+            Some(Saved::Dead(_, cause)) => Status::Dead(cause),
+            Some(Saved::Open { is_in_flight: true, until_ns, .. }) if until_ns != 0 => {
+                Status::InFlight { until_ns, consumer: RESTORED_CONSUMER }
             }
-            // Whoever has it may still settle it: there is no attempt after this one.
-            Some(Known::Open { is_in_flight: true, .. }) if attempts.are_used_up(policy) => {
-                Status::InFlight { until_ns: leased_until_ns, consumer: NOBODY }
+            // This was the last attempt, so let its consumer finish.
+            Some(Saved::Open { is_in_flight: true, .. }) if attempts.are_used_up(policy) => {
+                Status::InFlight { until_ns: leased_until_ns, consumer: RESTORED_CONSUMER }
             }
             _ if attempts.are_used_up(policy) => Status::Dead(Cause::Attempts),
-            Some(Known::Open { until_ns, .. }) if until_ns > now_ns => Status::Waiting { until_ns },
+            Some(Saved::Open { until_ns, .. }) if until_ns > now_ns => Status::Waiting { until_ns },
             _ => Status::Ready,
         };
         let open = Open::new(key, attempts, status, self.scanned_ns);
         if policy.by_key && key != 0 {
-            if let Some(rest) = self.rests.get_mut(&key) {
+            if let Some(rest) = self.overflows.get_mut(&key) {
                 rest.last = offset;
                 rest.count += 1;
-                self.rest_count += 1;
-                return Offer::Kept;
+                self.overflow_count += 1;
+                return Offer::Blocked;
             }
             if self.hold_back(offset, open) {
                 if self.held.len() - self.early_count >= policy.held_max {
-                    self.thin_out(policy);
+                    self.evict_heaviest_key(policy);
                 }
-                return Offer::Kept;
+                return Offer::Blocked;
             }
         }
         self.enter(offset, open);
         if status == Status::Ready {
             Offer::Ready
         } else {
-            Offer::Kept
+            Offer::Blocked
         }
     }
 
-    /// A record is settled that waits for no other any more. Where its key has an open one, a later life would take it to.
-    fn note_out_of_turn(&mut self, offset: u64, key: u64) {
+    /// Remembers a settled record whose key has an open record. A replay would otherwise reopen it.
+    fn note_out_of_order(&mut self, offset: u64, key: u64) {
         if offset >= self.keyed_from && self.newest.contains_key(&key) {
-            self.out_of_turn.insert(offset, key);
+            self.out_of_order.insert(offset, key);
         }
     }
 
-    /// Notes the newest record of a key; `true` when an earlier one is open: it is held then.
+    /// Registers the newest record of a key. Holds it and returns `true` if an earlier one is open.
     fn hold_back(&mut self, offset: u64, open: Open) -> bool {
         let Some(newest) = self.newest.get_mut(&open.key) else {
             self.newest.insert(open.key, Newest { offset, held_count: 0 });
@@ -549,9 +561,9 @@ impl Progress {
         true
     }
 
-    /// As many records are held as may be: a key that has a large share of them keeps the first ones only, so that what has
-    /// other keys goes past it. Without such a key all wait until some are settled: they soon are.
-    fn thin_out(&mut self, policy: &Policy) {
+    /// Evicts most held records of the heaviest key, so that it cannot block other keys. If no key
+    /// dominates, scanning simply pauses until records are settled.
+    fn evict_heaviest_key(&mut self, policy: &Policy) {
         let share = policy.held_max / HELD_SHARE;
         let heaviest = self.newest.iter().max_by_key(|(_, newest)| newest.held_count);
         let Some((&key, &Newest { held_count, .. })) =
@@ -565,7 +577,8 @@ impl Progress {
         let (mut last, mut kept) = (first, 0);
         loop {
             let later = self.find(last).expect("it is open").later;
-            // What was given before keys mattered is somebody's, or waits for its time.
+            // Records delivered before key order was enabled may have a lease or delay, so keep
+            // them.
             if later == 0 || kept >= share / 2 && later >= self.keyed_from {
                 break;
             }
@@ -581,37 +594,38 @@ impl Progress {
         let count = (held_count - kept) as u64;
         if count > 0 {
             let last = newest.expect("its key has open records").offset;
-            self.rests.insert(key, Rest { from, last, count, after: None });
-            self.rest_count += count;
+            self.overflows.insert(key, Overflow { from, last, count, after: None });
+            self.overflow_count += count;
         }
     }
 
-    /// From where on the log is to be looked through once more, up to `next`: by [`Progress::offer_again`] and
-    /// [`Progress::pass_again`].
+    /// Returns the offset from which the caller must rescan the log up to `next`, using
+    /// [`Progress::offer_rescanned`] and [`Progress::advance_rescan`].
     #[must_use]
-    pub fn again(&self) -> Option<u64> {
-        self.again
+    pub fn rescan_from(&self) -> Option<u64> {
+        self.rescan_from
     }
 
-    /// Looks at a record once more that is still to be given: if it is the turn of its key, it is held or ready now.
-    pub fn offer_again(&mut self, policy: &Policy, offset: u64, key: u64) {
-        let Some(rest) = self.rests.get_mut(&key).filter(|rest| rest.after.is_some() && offset >= rest.from)
+    /// Registers a record found by a rescan. It becomes ready or held if the rescan is for its key.
+    pub fn offer_rescanned(&mut self, policy: &Policy, offset: u64, key: u64) {
+        let Some(rest) =
+            self.overflows.get_mut(&key).filter(|rest| rest.after.is_some() && offset >= rest.from)
         else {
             return;
         };
         rest.from = offset;
         let newest = self.newest.get(&key);
         if newest.is_some_and(|newest| newest.held_count >= policy.held_max / HELD_SHARE / 2) {
-            // Those are enough until they are settled.
+            // Pause this key's rescan until its held records are settled.
             rest.after = None;
-            self.leave_rest();
+            self.end_key_rescan();
             return;
         }
         rest.from += 1;
         let counted = rest.count.min(1);
         rest.count -= counted;
-        self.rest_count -= counted;
-        // Where some were not found, `pass_again` says so once all was looked through.
+        self.overflow_count -= counted;
+        // If records are missing, `advance_rescan` reports them when the rescan ends.
         let is_last = rest.count == 0 && offset >= rest.last;
         let open = Open::new(key, Attempts::default(), Status::Ready, self.batch_ns);
         if !self.hold_back(offset, open) {
@@ -619,62 +633,66 @@ impl Progress {
             self.enter(offset, open);
         }
         if is_last {
-            self.rests.remove(&key);
-            self.leave_rest();
+            self.overflows.remove(&key);
+            self.end_key_rescan();
         }
     }
 
-    /// The log was looked through again up to there; how many records are gone that were waiting.
-    pub fn pass_again(&mut self, to: u64) -> u64 {
-        let Some(again) = self.again else { return 0 };
-        self.again = Some(again.max(to));
+    /// Advances the rescan to `to`. When it ends, returns the number of records that were not
+    /// found.
+    pub fn advance_rescan(&mut self, to: u64) -> u64 {
+        let Some(rescan_from) = self.rescan_from else { return 0 };
+        self.rescan_from = Some(rescan_from.max(to));
         if to < self.next {
             return 0;
         }
-        let before = self.rest_count;
-        self.rests.retain(|_, rest| rest.after.is_none());
-        self.rest_count = self.rests.values().map(|rest| rest.count).sum();
-        (self.again, self.again_count, self.free_count) = (None, 0, 0);
-        before - self.rest_count
+        let before = self.overflow_count;
+        self.overflows.retain(|_, rest| rest.after.is_none());
+        self.overflow_count = self.overflows.values().map(|rest| rest.count).sum();
+        (self.rescan_from, self.rescan_count, self.free_count) = (None, 0, 0);
+        before - self.overflow_count
     }
 
-    fn leave_rest(&mut self) {
-        self.again_count -= 1;
-        if self.again_count == 0 {
-            self.again = None;
+    fn end_key_rescan(&mut self) {
+        self.rescan_count -= 1;
+        if self.rescan_count == 0 {
+            self.rescan_from = None;
         }
     }
 
-    /// Nothing of a key is open any more but what lies in its rest, if it has one: the log is looked through for that.
+    /// Handles the settling of a key's last tracked record. Starts a rescan if any were evicted.
     fn free(&mut self, key: u64, offset: u64) {
         self.newest.remove(&key);
-        let Some(rest) = self.rests.get_mut(&key) else { return };
+        let Some(rest) = self.overflows.get_mut(&key) else { return };
         self.free_count += 1;
         if rest.after.replace(offset).is_none() {
-            self.again_count += 1;
-            self.again = Some(self.again.map_or(rest.from, |again| again.min(rest.from)));
+            self.rescan_count += 1;
+            self.rescan_from =
+                Some(self.rescan_from.map_or(rest.from, |rescan_from| rescan_from.min(rest.from)));
         }
     }
 
-    /// The last settled record of each key of which no record is open but some wait: a later life has to know that.
-    fn settled_before_rests(&self) -> impl Iterator<Item = u64> + '_ {
-        let rests = self.rests.iter().filter(|_| self.free_count > 0);
-        rests.filter(|(key, _)| !self.newest.contains_key(key)).filter_map(|(_, rest)| rest.after)
+    /// Returns the last settled offset of each key that has only evicted records. A replay needs it
+    /// to discover the key.
+    fn settled_before_overflows(&self) -> impl Iterator<Item = u64> + '_ {
+        let overflows = self.overflows.iter().filter(|_| self.free_count > 0);
+        overflows.filter(|(key, _)| !self.newest.contains_key(key)).filter_map(|(_, rest)| rest.after)
     }
 
-    /// An open record, held or not.
+    /// Looks up an open record, held or not.
     fn find(&mut self, offset: u64) -> Option<&mut Open> {
         self.open.get_mut(&offset).or_else(|| self.held.get_mut(&offset))
     }
 
-    /// Takes a record in that waits for no other.
+    /// Adds an open record that is not held.
     fn enter(&mut self, offset: u64, open: Open) {
         self.count_in(offset, open.status);
         self.open.insert(offset, open);
     }
 
     fn count_in(&mut self, offset: u64, status: Status) {
-        self.inherited_count += usize::from(matches!(status, Status::InFlight { consumer: NOBODY, .. }));
+        self.inherited_count +=
+            usize::from(matches!(status, Status::InFlight { consumer: RESTORED_CONSUMER, .. }));
         match status {
             Status::Ready => _ = self.ready.insert(offset),
             Status::Dead(_) => self.dead_count += 1,
@@ -686,11 +704,11 @@ impl Progress {
         }
     }
 
-    /// Gives another status to a record that was in flight or waiting. A held one keeps it until its key is free.
-    fn turn(&mut self, offset: u64, status: Status) {
+    /// Changes a record's status. For a held record, it takes effect once the key is unblocked.
+    fn set_status(&mut self, offset: u64, status: Status) {
         if offset >= self.next {
-            let known = Known::new(*self.attempts(offset), status);
-            self.resumed.named.insert(offset, known);
+            let known = Saved::new(*self.attempts(offset), status);
+            self.resumed.listed.insert(offset, known);
             return;
         }
         if let Some(held) = self.held.get_mut(&offset) {
@@ -704,51 +722,51 @@ impl Progress {
         self.count_in(offset, status);
     }
 
-    /// Takes the next record in that is not to be given: it is settled.
+    /// Settles the next scanned record without delivering it.
     pub fn skip(&mut self, offset: u64, key: u64) {
         self.pass(offset);
-        if self.resumed.look(offset, key, self.keyed_from).is_some_and(|known| known != Known::Settled) {
+        if self.resumed.replay(offset, key, self.keyed_from).is_some_and(|known| known != Saved::Settled) {
             self.resumed.settle(offset, key);
         }
-        self.go_on(offset + 1);
+        self.advance(offset + 1);
     }
 
-    /// Passes over offsets that have no record any more.
+    /// Advances to `to`, skipping offsets that have no record.
     pub fn pass(&mut self, to: u64) {
         if self.next < to {
-            self.resumed.overlook(self.next, to);
+            self.resumed.mark_unreadable(self.next, to);
         }
-        self.go_on(to);
+        self.advance(to);
     }
 
-    fn go_on(&mut self, to: u64) {
+    fn advance(&mut self, to: u64) {
         self.next = self.next.max(to);
-        let is_needless = self.resumed.end == 0 && self.resumed.named.is_empty();
+        let is_needless = self.resumed.end == 0 && self.resumed.listed.is_empty();
         if self.next >= self.resumed.end && !is_needless {
-            // Left is what was acknowledged in this life before it was looked at.
-            let named = self.resumed.named.split_off(&self.next);
-            self.resumed = Resumed { named, ..Resumed::default() };
+            // Keep only records that were acknowledged before being scanned.
+            let listed = self.resumed.listed.split_off(&self.next);
+            self.resumed = Resumed { listed, ..Resumed::default() };
         }
     }
 
-    /// Gives a ready record to a consumer until a time; how often it was given now.
+    /// Leases a ready record to a consumer and returns its updated attempt counts.
     pub fn deliver(&mut self, offset: u64, until_ns: i64, consumer: u32) -> Attempts {
         assert!(self.ready.remove(&offset), "record {offset} is ready");
         let open = self.open.get_mut(&offset).expect("a ready record is open");
-        open.attempts.given = open.attempts.given.saturating_add(1);
+        open.attempts.delivered = open.attempts.delivered.saturating_add(1);
         open.status = Status::InFlight { until_ns, consumer };
         self.due_ns = self.due_ns.min(until_ns);
         open.attempts
     }
 
-    /// Notes how many bytes a record took that was just given.
-    pub fn weigh(&mut self, offset: u64, size: usize) {
+    /// Stores the encoded size of a record that was just delivered.
+    pub fn set_size(&mut self, offset: u64, size: usize) {
         self.record_delivery(offset, size, 0);
     }
 
-    /// Like [`Progress::weigh`], and also stores the position of the delivery among all deliveries of the subscription.
+    /// Like [`Progress::set_size`], and also stores the position of the delivery among all deliveries of the subscription.
     pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64) {
-        let open = self.open.get_mut(&offset).expect("a record that is given is open");
+        let open = self.open.get_mut(&offset).expect("a delivered record is open");
         open.size = u32::try_from(size).unwrap_or(u32::MAX);
         (open.sequence, open.is_in_order) = (sequence, true);
     }
@@ -758,36 +776,36 @@ impl Progress {
         let Some(open) = self.find(offset) else { return };
         open.expiry_ns = expiry_ns;
         if matches!(open.status, Status::Waiting { until_ns } if until_ns > expiry_ns) {
-            self.turn(offset, Status::Waiting { until_ns: expiry_ns });
+            self.set_status(offset, Status::Waiting { until_ns: expiry_ns });
         }
     }
 
     /// Returns `true` if a restored record is still leased or dead. Expiry must not free its key yet.
     pub(crate) fn outlives_ttl(&self, offset: u64) -> bool {
-        let known = self.resumed.named.get(&offset);
-        known.is_some_and(|known| known.lease_end_ns().is_some() || matches!(known, Known::Dead(..)))
+        let known = self.resumed.listed.get(&offset);
+        known.is_some_and(|known| known.lease_end_ns().is_some() || matches!(known, Saved::Dead(..)))
     }
 
     /// Returns when the last lease ends, including leases from before a restart; 0 if there is none.
     #[must_use]
     pub fn leased_until_ns(&self) -> i64 {
-        let ends = self.named().into_iter().filter_map(|(_, known)| known.leased_until_ns());
+        let ends = self.listed().into_iter().filter_map(|(_, known)| known.leased_until_ns());
         ends.map(|until_ns| if until_ns == 0 { self.resumed.leased_until_ns } else { until_ns })
             .max()
             .unwrap_or(0)
     }
 
-    /// Whose records are in flight no more and were not taken yet.
+    /// Returns the consumer id of each released lease, without draining them.
     pub fn released(&self) -> impl Iterator<Item = u32> + '_ {
         self.released.iter().map(|(consumer, _)| *consumer)
     }
 
-    /// Takes whose records are in flight no more, and how many bytes they took; once for each record.
+    /// Drains the released leases as (consumer id, size in bytes).
     pub fn take_released(&mut self) -> impl Iterator<Item = (u32, u32)> + '_ {
         self.released.drain(..)
     }
 
-    /// Settles all that a consumer has; how many records that were.
+    /// Settles all records leased to a consumer and returns their number.
     pub fn ack_all(&mut self, of: u32) -> usize {
         let is_its = |open: &Open| matches!(open.status, Status::InFlight { consumer, .. } if consumer == of);
         let offsets: Vec<u64> =
@@ -798,58 +816,58 @@ impl Progress {
         offsets.len()
     }
 
-    /// The attempts of a record that is in flight with this one.
+    /// Returns a record's attempt counts, or `Stale` unless this attempt is in flight.
     fn in_flight(&mut self, offset: u64, attempt: u16) -> Result<&mut Attempts, Stale> {
         let is_leased = if offset < self.next {
             self.find(offset).is_some_and(|open| matches!(open.status, Status::InFlight { .. }))
         } else {
-            self.resumed.named.get(&offset).is_some_and(|known| known.lease_end_ns().is_some())
+            self.resumed.listed.get(&offset).is_some_and(|known| known.lease_end_ns().is_some())
         };
-        is_leased.then(|| self.attempts(offset)).filter(|attempts| attempts.given == attempt).ok_or(Stale)
+        is_leased.then(|| self.attempts(offset)).filter(|attempts| attempts.delivered == attempt).ok_or(Stale)
     }
 
-    /// Those of a record that is open, or was so in an earlier life and was not looked at yet.
+    /// Returns the attempt counts of an open record, which may still be awaiting replay.
     fn attempts(&mut self, offset: u64) -> &mut Attempts {
         if offset < self.next {
             return &mut self.find(offset).expect("it is open").attempts;
         }
-        match self.resumed.named.get_mut(&offset) {
-            Some(Known::Open { attempts, .. }) => attempts,
-            _ => unreachable!("record {offset} is named as open"),
+        match self.resumed.listed.get_mut(&offset) {
+            Some(Saved::Open { attempts, .. }) => attempts,
+            _ => unreachable!("record {offset} is listed as open"),
         }
     }
 
-    /// Settles a record that is in flight, or one that an earlier life gave until `until_ns`.
+    /// Acknowledges an in-flight record, or one leased until `until_ns` before a restart.
     ///
     /// # Errors
-    /// When this attempt is over.
+    /// `Stale` if the attempt has ended.
     pub fn ack(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
         if offset < self.next {
             self.in_flight(offset, attempt)?;
             self.settle(offset);
             return Ok(());
         }
-        let (is_open, until_ns) = match self.resumed.named.get(&offset) {
+        let (is_open, until_ns) = match self.resumed.listed.get(&offset) {
             // Its lease may have been extended since the ack id was made.
-            Some(Known::Open { attempts, is_in_flight: true, .. }) if attempts.given == attempt => {
+            Some(Saved::Open { attempts, is_in_flight: true, .. }) if attempts.delivered == attempt => {
                 (true, until_ns.max(self.resumed.leased_until_ns))
             }
-            // Given since that was written.
-            Some(Known::Open { attempts, .. }) => (attempts.given < attempt, until_ns),
-            Some(Known::Dead(..) | Known::Settled) => (false, until_ns),
+            // Delivered after the state was persisted.
+            Some(Saved::Open { attempts, .. }) => (attempts.delivered < attempt, until_ns),
+            Some(Saved::Dead(..) | Saved::Settled) => (false, until_ns),
             None => {
-                let has_room = self.resumed.named.len() < SUBSCRIPTION_IN_FLIGHT_MAX;
+                let has_room = self.resumed.listed.len() < SUBSCRIPTION_IN_FLIGHT_MAX;
                 (offset >= self.resumed.end && has_room, until_ns)
             }
         };
         if !is_open || until_ns <= now_ns {
             return Err(Stale);
         }
-        self.resumed.named.insert(offset, Known::Settled);
+        self.resumed.listed.insert(offset, Saved::Settled);
         Ok(())
     }
 
-    /// Takes an open record out; the next one of its key is held no more, unless this one was held itself.
+    /// Removes an open record. Unless it was held itself, this unblocks the next record of its key.
     pub fn settle(&mut self, offset: u64) {
         let Some(open) = self.open.remove(&offset) else { return self.settle_held(offset) };
         match open.status {
@@ -862,8 +880,8 @@ impl Progress {
         if self.next < self.resumed.end {
             self.resumed.settle(offset, open.key);
         }
-        if !self.out_of_turn.is_empty() {
-            self.out_of_turn.retain(|at, key| *key != open.key || (1..*at).contains(&open.later));
+        if !self.out_of_order.is_empty() {
+            self.out_of_order.retain(|at, key| *key != open.key || (1..*at).contains(&open.later));
         }
         if open.later != 0 {
             let later = self.held.remove(&open.later).expect("it was held by this one");
@@ -875,7 +893,7 @@ impl Progress {
         }
     }
 
-    /// Takes a held record out, which an earlier life gave.
+    /// Removes a held record that was delivered before the state was restored.
     fn settle_held(&mut self, offset: u64) {
         let Some(Open { key, later, .. }) = self.held.remove(&offset) else { return };
         self.early_count -= usize::from(offset < self.keyed_from);
@@ -885,7 +903,7 @@ impl Progress {
         open.later = later;
         let before = *before;
         self.count_held_out(key);
-        self.note_out_of_turn(offset, key);
+        self.note_out_of_order(offset, key);
         if later == 0 {
             self.newest.get_mut(&key).expect("its key has open records").offset = before;
         }
@@ -895,10 +913,10 @@ impl Progress {
         self.newest.get_mut(&key).expect("its key has open records").held_count -= 1;
     }
 
-    /// Takes a record back, to be given again after `delay_ns`, or when the policy says.
+    /// Fails an attempt. Redelivery follows after `delay_ns`, or on the retry schedule if `None`.
     ///
     /// # Errors
-    /// When this attempt is over.
+    /// `Stale` if the attempt has ended.
     pub fn nack(
         &mut self,
         policy: &Policy,
@@ -914,10 +932,10 @@ impl Progress {
         Ok(())
     }
 
-    /// Takes a record back that its consumer did not try, to be given again after `delay_ns`: this attempt does not count.
+    /// Schedules redelivery after `delay_ns` without counting the attempt.
     ///
     /// # Errors
-    /// When this attempt is over.
+    /// `Stale` if the attempt has ended.
     pub fn defer(
         &mut self,
         policy: &Policy,
@@ -927,19 +945,19 @@ impl Progress {
         now_ns: i64,
     ) -> Result<(), Stale> {
         let attempts = self.in_flight(offset, attempt)?;
-        attempts.untried = attempts.untried.saturating_add(1).min(attempts.given);
+        attempts.untried = attempts.untried.saturating_add(1).min(attempts.delivered);
         self.fail(policy, offset, now_ns.saturating_add(delay_ns), now_ns);
         Ok(())
     }
 
-    /// Lets the lease of a record end at another time.
+    /// Sets the expiry of a record's lease.
     ///
     /// # Errors
-    /// When this attempt is over.
+    /// `Stale` if the attempt has ended.
     pub fn extend(&mut self, offset: u64, attempt: u16, until_ns: i64) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?;
         if offset >= self.next {
-            self.turn(offset, Status::InFlight { until_ns, consumer: NOBODY });
+            self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
             self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
         } else if let Some(Open { status: Status::InFlight { until_ns: ends_ns, .. }, .. }) =
             self.find(offset)
@@ -950,19 +968,19 @@ impl Progress {
         Ok(())
     }
 
-    /// Gives a record up: it is dead.
+    /// Marks an in-flight record for dead-lettering.
     ///
     /// # Errors
-    /// When this attempt is over.
+    /// `Stale` if the attempt has ended.
     pub fn terminate(&mut self, offset: u64, attempt: u16) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?;
-        self.turn(offset, Status::Dead(Cause::Terminated));
+        self.set_status(offset, Status::Dead(Cause::Terminated));
         Ok(())
     }
 
     fn release(&mut self, before: Status, size: u32) {
         match before {
-            Status::InFlight { consumer: NOBODY, .. } => self.inherited_count -= 1,
+            Status::InFlight { consumer: RESTORED_CONSUMER, .. } => self.inherited_count -= 1,
             Status::InFlight { consumer, .. } => self.released.push((consumer, size)),
             _ => {}
         }
@@ -977,16 +995,16 @@ impl Progress {
         } else {
             Status::Waiting { until_ns }
         };
-        self.turn(offset, status);
+        self.set_status(offset, status);
     }
 
-    /// Before this no lease or wait ends; [`i64::MAX`]: there is none.
+    /// Returns a lower bound for the next lease or retry deadline; [`i64::MAX`] if none.
     #[must_use]
     pub fn due_ns(&self) -> i64 {
         self.due_ns
     }
 
-    /// Ends the leases and waits that are over; how many leases that were.
+    /// Ends overdue leases and retry delays. Returns the number of expired leases.
     pub fn expire(&mut self, policy: &Policy, now_ns: i64) -> usize {
         if now_ns < self.due_ns {
             return 0;
@@ -1020,36 +1038,36 @@ impl Progress {
             if *is_lease {
                 self.fail(policy, *offset, now_ns, now_ns);
             } else {
-                self.turn(*offset, Status::Ready);
+                self.set_status(*offset, Status::Ready);
             }
         }
         over.iter().filter(|(_, is_lease)| *is_lease).count()
     }
 
-    /// Whether [`Progress::dead`] has any.
+    /// Returns `true` if any record is waiting to be dead-lettered.
     #[must_use]
     pub fn has_dead(&self) -> bool {
-        self.dead_count > 0 || !self.resumed.named.is_empty() && self.dead().next().is_some()
+        self.dead_count > 0 || !self.resumed.listed.is_empty() && self.dead().next().is_some()
     }
 
-    /// Dead records: offset, attempts and why.
+    /// Returns the offset, attempt count and cause of each record waiting to be dead-lettered.
     pub fn dead(&self) -> impl Iterator<Item = (u64, u16, Cause)> + '_ {
         let dead = self.open.iter().filter_map(|(offset, open)| match open.status {
             Status::Dead(cause) => Some((*offset, open.attempts.count(), cause)),
             _ => None,
         });
-        // What an earlier life left is not looked at before somebody pulls.
-        let ahead = self.resumed.named.range(self.next..).filter_map(|(offset, known)| match known {
-            Known::Dead(attempts, cause) => Some((*offset, attempts.count(), *cause)),
+        // Include restored records, which are not replayed until the first pull.
+        let ahead = self.resumed.listed.range(self.next..).filter_map(|(offset, known)| match known {
+            Saved::Dead(attempts, cause) => Some((*offset, attempts.count(), *cause)),
             _ => None,
         });
         dead.take(self.dead_count).chain(ahead)
     }
 
-    /// Settles a dead record; `false` for one that is not dead any more, which stays as it is.
-    pub fn bury(&mut self, offset: u64) -> bool {
-        if matches!(self.resumed.named.get(&offset), Some(Known::Dead(..))) {
-            self.resumed.named.insert(offset, Known::Settled);
+    /// Settles a dead record. Returns `false` and does nothing if it is no longer dead.
+    pub fn settle_dead(&mut self, offset: u64) -> bool {
+        if matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..))) {
+            self.resumed.listed.insert(offset, Saved::Settled);
             return true;
         }
         let is_dead = self.open.get(&offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));
@@ -1059,23 +1077,23 @@ impl Progress {
         is_dead
     }
 
-    /// Settles everything below an offset; how many records were not settled.
-    pub fn give_up(&mut self, low: u64) -> u64 {
+    /// Settles everything below `low` and returns the number of records that were unsettled.
+    pub fn settle_below(&mut self, low: u64) -> u64 {
         let mut count = 0;
-        // A held record is free once those before it are settled.
+        // Held records move into `open` as their predecessors are settled.
         while let Some(offset) = self.open.keys().next().copied().filter(|offset| *offset < low) {
             self.settle(offset);
             count += 1;
         }
-        self.again = self.again.map(|again| again.max(low));
+        self.rescan_from = self.rescan_from.map(|rescan_from| rescan_from.max(low));
         count + self.pass_lost(low)
     }
 
-    /// Passes over offsets that nobody can read any more; how many records of them were not settled.
+    /// Skips unreadable offsets up to `to` and returns how many were unsettled.
     pub fn pass_lost(&mut self, to: u64) -> u64 {
         let left = self.left_count(to);
         self.pass(to);
-        // Which records are wanted since a time is known once the first of them was found.
+        // Until a seek by time is resolved, it is unknown whether these records were wanted.
         if self.since_ns == 0 {
             left - self.left_count(to)
         } else {
@@ -1083,83 +1101,83 @@ impl Progress {
         }
     }
 
-    /// Whether nothing from an offset on was settled, or looked at in an earlier life.
+    /// Returns `true` if the restored state covers no record at or above `offset`.
     #[must_use]
     pub fn is_new_from(&self, offset: u64) -> bool {
-        self.resumed.end <= offset && self.resumed.named.range(offset..).next().is_none()
+        self.resumed.end <= offset && self.resumed.listed.range(offset..).next().is_none()
     }
 
-    /// The state that a later life goes on from.
+    /// Serializes the state for [`Progress::decode`].
     #[must_use]
     pub fn encode(&self, policy: &Policy) -> Vec<u8> {
-        self.write(policy, &self.named())
+        self.write(policy, &self.listed())
     }
 
-    /// The same, and what [`Progress::inherit`] needs beside it, if anything.
+    /// Serializes the state and, if needed, the lease record for [`Progress::inherit`].
     #[must_use]
     pub fn encode_with_leases(&self, policy: &Policy) -> (Vec<u8>, Option<Vec<u8>>) {
-        let named = self.named();
-        let state = self.write(policy, &named);
-        let ends = named.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
-        let leases = leases::encode(&state, self.last_lease_ns(&named), ends);
+        let listed = self.listed();
+        let state = self.write(policy, &listed);
+        let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
+        let leases = leases::encode(&state, self.last_lease_ns(&listed), ends);
         (state, leases)
     }
 
-    /// When the last lease ends.
-    fn last_lease_ns(&self, named: &[(u64, Known)]) -> i64 {
-        named
+    /// Returns the latest lease expiry.
+    fn last_lease_ns(&self, listed: &[(u64, Saved)]) -> i64 {
+        listed
             .iter()
             .filter_map(|(_, known)| known.leased_until_ns())
             .fold(self.resumed.leased_until_ns, i64::max)
     }
 
-    /// What a state says of single records, in their order.
-    fn named(&self) -> Vec<(u64, Known)> {
+    /// Returns the records that the persisted state must list, in offset order.
+    fn listed(&self) -> Vec<(u64, Saved)> {
         let open = self.open.iter().chain(self.held.range(..self.keyed_from));
-        let mut named: Vec<_> =
-            open.map(|(offset, open)| (*offset, Known::new(open.attempts, open.status))).collect();
-        let has_settled = self.free_count > 0 || !self.out_of_turn.is_empty();
-        if self.early_count > 0 || has_settled || !self.resumed.named.is_empty() {
-            named.extend(self.resumed.named.iter().map(|(offset, known)| (*offset, *known)));
-            let settled = self.settled_before_rests().chain(self.out_of_turn.keys().copied());
-            named.extend(settled.map(|offset| (offset, Known::Settled)));
-            named.sort_unstable_by_key(|(offset, _)| *offset);
-            // One that was settled may be named for both.
-            named.dedup_by_key(|(offset, _)| *offset);
+        let mut listed: Vec<_> =
+            open.map(|(offset, open)| (*offset, Saved::new(open.attempts, open.status))).collect();
+        let has_settled = self.free_count > 0 || !self.out_of_order.is_empty();
+        if self.early_count > 0 || has_settled || !self.resumed.listed.is_empty() {
+            listed.extend(self.resumed.listed.iter().map(|(offset, known)| (*offset, *known)));
+            let settled = self.settled_before_overflows().chain(self.out_of_order.keys().copied());
+            listed.extend(settled.map(|offset| (offset, Saved::Settled)));
+            listed.sort_unstable_by_key(|(offset, _)| *offset);
+            // A settled record may come from more than one of these sources.
+            listed.dedup_by_key(|(offset, _)| *offset);
         }
-        named
+        listed
     }
 
-    fn write(&self, policy: &Policy, named: &[(u64, Known)]) -> Vec<u8> {
+    fn write(&self, policy: &Policy, listed: &[(u64, Saved)]) -> Vec<u8> {
         let end = self.next.max(self.resumed.end);
-        // Without the order of keys those that were looked at are settled in any order: all that are open are named.
+        // Without key order, records are settled in any order and all open ones are listed.
         let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
         let mut out = (self.seeks << 8 | VERSION).to_le_bytes().to_vec();
-        out.extend_from_slice(&(named.len() as u32).to_le_bytes());
+        out.extend_from_slice(&(listed.len() as u32).to_le_bytes());
         out.extend_from_slice(&end.to_le_bytes());
         out.extend_from_slice(&keyed_from.to_le_bytes());
         out.extend_from_slice(&self.since_ns.to_le_bytes());
-        out.extend_from_slice(&self.last_lease_ns(named).to_le_bytes());
+        out.extend_from_slice(&self.last_lease_ns(listed).to_le_bytes());
         for count in [self.totals.dead, self.totals.lost, self.totals.dropped] {
             leb::write(&mut out, count);
         }
-        write_runs(&mut out, named.iter().map(|(offset, known)| (*offset, known.code())));
-        let waiting = named.iter().map(|(offset, known)| (*offset, known.waits_until_ns() as u64));
+        write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code())));
+        let waiting = listed.iter().map(|(offset, known)| (*offset, known.waits_until_ns() as u64));
         write_runs(&mut out, waiting.filter(|(_, until_ns)| *until_ns != 0));
         out
     }
 
-    /// The same, just decoded, where the partition ends below it: nothing was there yet, and what comes is new.
+    /// Clamps freshly decoded state to the partition's `end`, so that later appends count as new.
     #[must_use]
     pub fn up_to(mut self, end: u64) -> Self {
-        self.resumed.named.split_off(&end);
+        self.resumed.listed.split_off(&end);
         self.resumed.end = self.resumed.end.min(end);
         self.keyed_from = self.keyed_from.min(end);
         self.next = self.next.min(end);
         self
     }
 
-    /// The state that [`Progress::encode`] wrote; `None` when it is of no version that this node knows, or damaged.
+    /// Parses the output of [`Progress::encode`]; `None` if it is corrupt or of an unknown version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (head, rest) = bytes.split_first_chunk()?;
@@ -1179,41 +1197,41 @@ impl Progress {
                 *total = leb::read(&mut rest)?;
             }
         }
-        let mut named = BTreeMap::new();
-        while named.len() < count as usize {
-            let (first, last, code) = read_run(&mut rest, &named, count as usize)?;
-            let known = Known::of(code)?;
-            if known != Known::Settled && last >= end {
+        let mut listed = BTreeMap::new();
+        while listed.len() < count as usize {
+            let (first, last, code) = read_run(&mut rest, &listed, count as usize)?;
+            let known = Saved::of(code)?;
+            if known != Saved::Settled && last >= end {
                 return None;
             }
-            named.extend((first..=last).map(|offset| (offset, known)));
+            listed.extend((first..=last).map(|offset| (offset, known)));
         }
         let mut waiting = BTreeMap::new();
         while !rest.is_empty() {
-            let (first, last, until) = read_run(&mut rest, &waiting, named.len())?;
+            let (first, last, until) = read_run(&mut rest, &waiting, listed.len())?;
             waiting.extend((first..=last).map(|offset| (offset, i64::try_from(until).unwrap_or(i64::MAX))));
         }
         for (offset, at_ns) in waiting {
-            match named.get_mut(&offset)? {
-                Known::Open { is_in_flight: false, until_ns, .. } => *until_ns = at_ns,
+            match listed.get_mut(&offset)? {
+                Saved::Open { is_in_flight: false, until_ns, .. } => *until_ns = at_ns,
                 _ => return None,
             }
         }
-        let next = named.keys().next().copied().unwrap_or(end).min(end);
+        let next = listed.keys().next().copied().unwrap_or(end).min(end);
         let leased_until_ns = i64::from_le_bytes(*leased_until_ns);
-        let resumed = Resumed { end, named, leased_until_ns, ..Resumed::default() };
+        let resumed = Resumed { end, listed, leased_until_ns, ..Resumed::default() };
         let keyed_from = u64::from_le_bytes(*keyed_from);
         let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
         Some(Self { keyed_from, resumed, since_ns, seeks, totals, ..Self::new(next) })
     }
 
-    /// The same where what was in flight stays so until its lease ends; `leases` is what was written beside it, or empty.
+    /// Like [`Progress::decode`], but leases stay valid. `leases` is the lease record, or empty.
     #[must_use]
     pub fn inherit(bytes: &[u8], leases: &[u8]) -> Option<Self> {
         let mut progress = Self::decode(bytes)?;
         let ends = leases::Ends::decode(bytes, progress.resumed.leased_until_ns, leases);
-        for (offset, known) in &mut progress.resumed.named {
-            if let Known::Open { is_in_flight: true, until_ns, .. } = known {
+        for (offset, known) in &mut progress.resumed.listed {
+            if let Saved::Open { is_in_flight: true, until_ns, .. } = known {
                 *until_ns = ends.of(*offset);
             }
         }
@@ -1222,8 +1240,8 @@ impl Progress {
     }
 }
 
-/// Appends numbers by ascending offsets. Consumers take records that follow each other, and say the same of them: most are told in
-/// runs.
+/// Run-length encodes (offset, value) pairs sorted by offset. Adjacent records usually share a
+/// state.
 fn write_runs(out: &mut Vec<u8>, numbers: impl Iterator<Item = (u64, u64)>) {
     let numbers: Vec<_> = numbers.collect();
     let mut last = 0;
@@ -1236,8 +1254,8 @@ fn write_runs(out: &mut Vec<u8>, numbers: impl Iterator<Item = (u64, u64)>) {
     }
 }
 
-/// Takes the next run: its first and last offset, and its number. `None` when it is damaged, does not follow those that are `known`, or makes
-/// them more than `count_max`.
+/// Consumes one run as (first offset, last offset, value). Returns `None` if it is corrupt,
+/// overlaps `known`, or would grow `known` beyond `count_max`.
 fn read_run<T>(rest: &mut &[u8], known: &BTreeMap<u64, T>, count_max: usize) -> Option<(u64, u64, u64)> {
     let before = known.last_key_value().map(|(before, _)| *before);
     let first = before.unwrap_or(0).checked_add(leb::read(rest)?)?;
@@ -1249,62 +1267,66 @@ fn read_run<T>(rest: &mut &[u8], known: &BTreeMap<u64, T>, count_max: usize) -> 
 }
 
 impl Resumed {
-    /// What is known of a record that is looked at now; `None` where nobody has seen it.
-    fn look(&mut self, offset: u64, key: u64, keyed_from: u64) -> Option<Known> {
-        let named = self.named.get(&offset).copied();
+    /// Returns the restored state of the next scanned record; `None` if the record is new.
+    fn replay(&mut self, offset: u64, key: u64, keyed_from: u64) -> Option<Saved> {
+        let listed = self.listed.get(&offset).copied();
         if offset >= self.end {
-            self.named.remove(&offset);
-            return named;
+            self.listed.remove(&offset);
+            return listed;
         }
-        match named {
-            Some(Known::Settled) => {
+        match listed {
+            Some(Saved::Settled) => {
                 if key != 0 {
                     self.keys.entry(key).or_default();
                     self.settle(offset, key);
                 }
-                Some(Known::Settled)
+                Some(Saved::Settled)
             }
             Some(open) => {
-                self.named.remove(&offset);
+                self.listed.remove(&offset);
                 if key != 0 {
                     self.keys.entry(key).or_default();
                 }
                 Some(open)
             }
-            None if key != 0 && offset >= keyed_from && (self.is_blind || self.keys.contains_key(&key)) => {
-                Some(Known::Open { attempts: Attempts::default(), is_in_flight: false, until_ns: 0 })
+            None if key != 0
+                && offset >= keyed_from
+                && (self.has_unknown_keys || self.keys.contains_key(&key)) =>
+            {
+                Some(Saved::Open { attempts: Attempts::default(), is_in_flight: false, until_ns: 0 })
             }
-            None => Some(Known::Settled),
+            None => Some(Saved::Settled),
         }
     }
 
-    /// Nobody can look at the records in `[from, to)` any more. Which keys those had that were open is not known, so what
-    /// has a key is open from here on unless it is named as settled. They stay named: the next life must know it, too.
-    fn overlook(&mut self, from: u64, to: u64) {
-        self.is_blind |= from < self.end && self.named.range(from..to).next().is_some();
+    /// Notes that `[from, to)` is unreadable. The keys of listed records in it are unknown, so all
+    /// later keyed records are treated as open unless listed as settled. The entries stay listed so
+    /// that the next restore does the same.
+    fn mark_unreadable(&mut self, from: u64, to: u64) {
+        self.has_unknown_keys |= from < self.end && self.listed.range(from..to).next().is_some();
     }
 
-    /// A record was settled before all was looked at: the next life must know that later ones of its key may be open, and
-    /// earlier ones are not.
+    /// Lists a record settled during replay, so that the next restore knows that only later records
+    /// of its key may be open.
     fn settle(&mut self, offset: u64, key: u64) {
         if let Some(newest) = self.keys.get_mut(&key).filter(|newest| **newest < Some(offset)) {
             if let Some(before) = newest.replace(offset) {
-                self.named.remove(&before);
+                self.listed.remove(&before);
             }
-            self.named.insert(offset, Known::Settled);
+            self.listed.insert(offset, Saved::Settled);
         }
     }
 }
 
-/// Version 1 had neither totals nor until when records wait.
+/// Version 1 had neither totals nor retry deadlines.
 const VERSION: u32 = 2;
-/// Largest count of seeks; the next one is 0.
+/// Largest seek count; it then wraps to 0.
 pub const SEEKS_MAX: u32 = (1 << 24) - 1;
-/// A key that has more than one part in so many of all that may be held does not keep all of them.
+/// A key with more than `held_max / HELD_SHARE` held records is eligible for eviction.
 const HELD_SHARE: usize = 8;
-/// What stands for a named record that is settled, or was given up; for an open one it is a number from `OPEN` on.
+/// Encoded record states. Open records use values from `OPEN` upwards.
 const SETTLED: u64 = 0;
 const TERMINATED: u64 = 1;
 const OPEN: u64 = 2;
-/// Has what is in flight since an earlier life.
-const NOBODY: u32 = 0;
+/// Consumer id of restored leases.
+const RESTORED_CONSUMER: u32 = 0;

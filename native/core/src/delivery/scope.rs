@@ -1,32 +1,30 @@
-//! Which partitions of a subscription this node serves, where each has its progress with its own leader.
+//! Tracks which slots a shard serves, and which of the subscription's partitions are remote.
 //!
-//! In: the slots that the node serves, partitions of other slots, word of new records there. Out: where these lie, and in which slots
-//! another node may have something to give. Invariant: a partition is a source of its subscription or lies elsewhere, never both.
-//! Source: `docs/design/subscription-parts.md`.
+//! A partition is either a local source or listed here as remote, never both.
 
 use crate::disk::{has_slot, SlotBits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Topic id and number of a partition.
+/// Topic id and partition number.
 pub type Place = (u64, u16);
 
-/// A partition as the log has it.
+/// A partition's log handle, topic index and slot.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
+pub(super) struct PartitionRef {
     pub part: u32,
     pub topic: u32,
     pub slot: u16,
 }
 
-/// At first no slot is served.
+/// The served slots and remote partitions of a shard. Initially no slot is served.
 #[derive(Default)]
 pub(super) struct Scope {
     served: Option<Arc<SlotBits>>,
-    elsewhere: BTreeMap<Place, Known>,
-    /// Of those partitions; and of the ones among them of which nobody was told yet that they may have something.
+    remote: BTreeMap<Place, PartitionRef>,
+    /// Slots of the remote partitions, and the subset with unreported updates.
     slots: BTreeSet<u16>,
-    news: BTreeSet<u16>,
+    updated: BTreeSet<u16>,
 }
 
 impl Scope {
@@ -34,8 +32,8 @@ impl Scope {
         self.served.as_deref().is_some_and(|served| has_slot(served, slot))
     }
 
-    /// Serves these slots from now on; gives the partitions that lie elsewhere no more.
-    pub fn serve(&mut self, slots: Arc<SlotBits>) -> Vec<(Place, Known)> {
+    /// Sets the served slots and returns the remote partitions that became local.
+    pub fn serve(&mut self, slots: Arc<SlotBits>) -> Vec<(Place, PartitionRef)> {
         let is_new = self.slots.iter().any(|&slot| has_slot(&slots, slot));
         let mut come = Vec::new();
         if is_new {
@@ -49,48 +47,48 @@ impl Scope {
         come
     }
 
-    /// Another node serves a partition.
-    pub fn leave(&mut self, place: Place, known: Known) {
-        if self.elsewhere.insert(place, known).is_none() {
+    /// Records that another node serves a partition.
+    pub fn add_remote(&mut self, place: Place, known: PartitionRef) {
+        if self.remote.insert(place, known).is_none() {
             self.slots.insert(known.slot);
-            self.news.insert(known.slot);
+            self.updated.insert(known.slot);
         }
     }
 
-    pub fn retain(&mut self, mut stays: impl FnMut(Place, Known) -> bool) {
-        self.elsewhere.retain(|place, known| stays(*place, *known));
-        self.slots = self.elsewhere.values().map(|known| known.slot).collect();
-        self.news.retain(|slot| self.slots.contains(slot));
+    pub fn retain(&mut self, mut stays: impl FnMut(Place, PartitionRef) -> bool) {
+        self.remote.retain(|place, known| stays(*place, *known));
+        self.slots = self.remote.values().map(|known| known.slot).collect();
+        self.updated.retain(|slot| self.slots.contains(slot));
     }
 
-    pub fn get(&self, place: Place) -> Option<Known> {
-        self.elsewhere.get(&place).copied()
+    pub fn get(&self, place: Place) -> Option<PartitionRef> {
+        self.remote.get(&place).copied()
     }
 
     pub fn len(&self) -> usize {
-        self.elsewhere.len()
+        self.remote.len()
     }
 
     pub fn handles(&self) -> impl Iterator<Item = u32> + '_ {
-        self.elsewhere.values().map(|known| known.part)
+        self.remote.values().map(|known| known.part)
     }
 
     pub fn slots(&self) -> &BTreeSet<u16> {
         &self.slots
     }
 
-    /// A partition shows more; nothing unless it lies elsewhere.
-    pub fn tell(&mut self, place: Place) {
-        self.news.extend(self.get(place).map(|known| known.slot));
+    /// Records that a partition has new data. Ignored unless the partition is remote.
+    pub fn mark_updated(&mut self, place: Place) {
+        self.updated.extend(self.get(place).map(|known| known.slot));
     }
 
-    /// Any of them may.
-    pub fn tell_all(&mut self) {
-        self.news.clone_from(&self.slots);
+    /// Records that every remote partition may have new data.
+    pub fn mark_all_updated(&mut self) {
+        self.updated.clone_from(&self.slots);
     }
 
-    pub fn take_news(&mut self) -> BTreeSet<u16> {
-        std::mem::take(&mut self.news)
+    pub fn take_updates(&mut self) -> BTreeSet<u16> {
+        std::mem::take(&mut self.updated)
     }
 }
 
@@ -108,10 +106,10 @@ mod tests {
     }
 
     proptest! {
-        /// Two partitions in each slot, while the node gets slots and gives them away.
+        /// Uses two partitions per slot while the node gains and loses slots.
         #[test]
-        fn a_partition_is_served_or_lies_elsewhere_and_whoever_leaves_is_news(turns in prop::collection::vec(any::<u8>(), 1..20)) {
-            let known = |number: u16| Known { part: number.into(), topic: 0, slot: number % SLOTS };
+        fn partitions_are_local_or_remote_and_moves_are_reported(turns in prop::collection::vec(any::<u8>(), 1..20)) {
+            let known = |number: u16| PartitionRef { part: number.into(), topic: 0, slot: number % SLOTS };
             let mut scope = Scope::default();
             let mut here: BTreeSet<u16> = (0..2 * SLOTS).collect();
             for served in turns {
@@ -119,17 +117,17 @@ mod tests {
                 let gone: Vec<u16> = here.iter().copied().filter(|number| !is_served(number)).collect();
                 for &number in &gone {
                     here.remove(&number);
-                    scope.leave((7, number), known(number));
+                    scope.add_remote((7, number), known(number));
                 }
                 for ((_, number), _) in scope.serve(bits(served)) {
-                    prop_assert!(here.insert(number), "it came twice");
+                    prop_assert!(here.insert(number), "partition added twice");
                 }
                 prop_assert_eq!(&here, &(0..2 * SLOTS).filter(is_served).collect());
                 prop_assert_eq!(scope.len() + here.len(), usize::from(2 * SLOTS));
                 prop_assert_eq!(scope.slots(), &(0..SLOTS).filter(|slot| !is_served(slot)).collect());
-                prop_assert_eq!(scope.take_news(), gone.iter().map(|number| number % SLOTS).collect());
-                (0..2 * SLOTS).for_each(|number| scope.tell((7, number)));
-                prop_assert_eq!(&scope.take_news(), scope.slots());
+                prop_assert_eq!(scope.take_updates(), gone.iter().map(|number| number % SLOTS).collect());
+                (0..2 * SLOTS).for_each(|number| scope.mark_updated((7, number)));
+                prop_assert_eq!(&scope.take_updates(), scope.slots());
             }
         }
     }

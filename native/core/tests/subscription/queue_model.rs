@@ -14,7 +14,7 @@ enum Step {
     Publish(Option<u8>, Option<u32>),
     Grow(u32),
     Pull(u64),
-    Respond(usize, Verdict),
+    Respond(usize, AckAction),
     Wait(i64),
     StoreDeadLetters,
     Seek(Start),
@@ -22,7 +22,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    use Verdict::{Ack, Defer, Extend, Nack, Term};
+    use AckAction::{Ack, Defer, Extend, Nack, Term};
     let verdicts = vec![
         Ack,
         Ack,
@@ -39,7 +39,7 @@ fn step() -> impl Strategy<Value = Step> {
         12 => message.prop_map(|(key, ttl_s)| Step::Publish(key, ttl_s)),
         2 => (1..4u32).prop_map(Step::Grow),
         10 => prop_oneof![1..4u64, Just(1_000)].prop_map(Step::Pull),
-        10 => (any::<usize>(), prop::sample::select(verdicts)).prop_map(|(at, verdict)| Step::Respond(at, verdict)),
+        10 => (any::<usize>(), prop::sample::select(verdicts)).prop_map(|(at, action)| Step::Respond(at, action)),
         5 => (1..45i64).prop_map(Step::Wait),
         2 => Just(Step::StoreDeadLetters),
         1 => prop::sample::select(vec![Start::Earliest, Start::Earliest, Start::Latest]).prop_map(Step::Seek),
@@ -162,9 +162,15 @@ impl Model {
     }
 
     fn pull(&mut self, messages_max: u64) {
-        let ask = Ask { messages_max, bytes_max: 1 << 20, lease_ns: LEASE, form: Form::Ndjson, consumer: 1 };
+        let ask = PullRequest {
+            messages_max,
+            bytes_max: 1 << 20,
+            lease_ns: LEASE,
+            form: Form::Ndjson,
+            consumer: 1,
+        };
         let (desk, mut out) = (&mut self.desk, Vec::new());
-        let given = desk.subscription.pull(
+        let delivered = desk.subscription.pull(
             &mut desk.log,
             &mut desk.clock,
             &mut desk.encoded,
@@ -184,7 +190,7 @@ impl Model {
             assert!(self.is_deliverable(at), "delivered too early: {:?}", self.messages[at]);
             let Message { state, history, .. } = &mut self.messages[at];
             *state = State::LeasedUntil(self.desk.now_ns + LEASE);
-            self.counts.given += 1;
+            self.counts.delivered += 1;
             self.deliveries += 1;
             history.attempts += 1;
             (history.ack_id, history.sequence) = (ack_id.to_vec(), self.deliveries);
@@ -196,7 +202,7 @@ impl Model {
             self.count(|it| is_on_trial(it) && !it.history.is_inherited) <= 1,
             "suspects are not isolated"
         );
-        if given.more
+        if delivered.more
             || self.desk.policy.in_flight_max.min(self.desk.policy.held_max) < self.messages.len() + 1
         {
             return;
@@ -206,33 +212,33 @@ impl Model {
                 self.count(is_on_trial) > 0 && self.same_key(at).any(|it| it.history.is_suspect);
             assert!(awaits_trial, "not delivered: {:?}", self.messages[at]);
         }
-        let rows: Vec<_> = self.desk.subscription.standings(&self.desk.log, 0, usize::MAX).collect();
+        let rows: Vec<_> = self.desk.subscription.partition_stats(&self.desk.log, 0, usize::MAX).collect();
         let unsettled =
             self.count(|it| it.is_open(self.desk.now_ns))..=self.count(|it| it.state != State::Settled);
         assert!(unsettled
             .contains(&rows.iter().map(|row| row.in_flight + row.waiting + row.held + row.dead).sum()));
     }
 
-    fn respond(&mut self, which: usize, verdict: Verdict) {
+    fn respond(&mut self, which: usize, action: AckAction) {
         let which = which % self.count(Message::is_leased).max(1) as usize;
         let Some(message) = self.messages.iter_mut().filter(|it| it.is_leased()).nth(which) else { return };
         let Desk { subscription, keys, policy, now_ns, .. } = &mut self.desk;
-        assert_eq!(subscription.judge(keys, &message.history.ack_id, verdict, *now_ns), Ok(()));
-        match verdict {
-            Verdict::Ack => {
+        assert_eq!(subscription.acknowledge(keys, &message.history.ack_id, action, *now_ns), Ok(()));
+        match action {
+            AckAction::Ack => {
                 message.state = State::Settled;
                 self.counts.acked += 1;
             }
-            Verdict::Nack(delay_ns) => {
+            AckAction::Nack(delay_ns) => {
                 message.fail(policy.attempts_max, *now_ns + delay_ns.unwrap_or(RETRY));
                 self.counts.nacked += 1;
             }
-            Verdict::Defer(delay_ns) => {
+            AckAction::Defer(delay_ns) => {
                 message.state = State::AvailableAt(*now_ns + delay_ns);
                 message.history.attempts -= 1;
             }
-            Verdict::Extend(lease_ns) => message.state = State::LeasedUntil(*now_ns + lease_ns),
-            Verdict::Term => message.state = State::Dead,
+            AckAction::Extend(lease_ns) => message.state = State::LeasedUntil(*now_ns + lease_ns),
+            AckAction::Term => message.state = State::Dead,
         }
     }
 
@@ -276,7 +282,7 @@ impl Model {
         for message in &mut self.messages {
             assert_eq!(message.state == State::Dead, dead.contains(&message.place), "{message:?}");
             if message.state == State::Dead {
-                self.desk.subscription.bury(message.place.0, message.place.1, message.place.2);
+                self.desk.subscription.settle_dead(message.place.0, message.place.1, message.place.2);
                 message.state = State::Settled;
                 self.dead_letters += 1;
             }
@@ -286,7 +292,7 @@ impl Model {
     fn fail_over(&mut self) {
         self.store_dead_letters();
         let mut next = subscription(&self.desk.log, &self.desk.policy);
-        for (_, (topic_id, partition), state, leases) in self.desk.subscription.kept() {
+        for (_, (topic_id, partition), state, leases) in self.desk.subscription.snapshot() {
             let progress = Progress::inherit(&state, &leases.unwrap_or_default()).unwrap();
             next.restore(&self.desk.log, topic_id, partition, progress);
         }
@@ -306,7 +312,7 @@ impl Model {
                 self.desk.adopt();
             }
             Step::Pull(messages_max) => self.pull(messages_max),
-            Step::Respond(which, verdict) => self.respond(which, verdict),
+            Step::Respond(which, action) => self.respond(which, action),
             Step::Wait(seconds) => self.wait(seconds),
             Step::StoreDeadLetters => self.store_dead_letters(),
             Step::Seek(start) => {
@@ -330,11 +336,11 @@ impl Model {
 
     fn check_counters(&self) {
         let Desk { subscription, log, now_ns, .. } = &self.desk;
-        let compared = |counts: Counts| (counts.given, counts.acked, counts.nacked, counts.expired);
+        let compared = |counts: Counts| (counts.delivered, counts.acked, counts.nacked, counts.expired);
         assert_eq!(compared(subscription.counts()), compared(self.counts));
         assert_eq!(subscription.totals().dead, self.dead_letters);
         assert!(self.lost() <= self.count(|it| it.is_expired(*now_ns)));
-        let in_flight: u64 = subscription.standings(log, 0, usize::MAX).map(|row| row.in_flight).sum();
+        let in_flight: u64 = subscription.partition_stats(log, 0, usize::MAX).map(|row| row.in_flight).sum();
         assert_eq!(in_flight, self.count(Message::is_leased));
         assert_eq!(subscription.leased_until_ns() > *now_ns, in_flight > 0);
     }
@@ -345,7 +351,7 @@ impl Model {
         self.apply(Step::StoreDeadLetters);
         for _ in 0..=self.messages.len() {
             self.apply(Step::Pull(1_000));
-            self.apply(Step::Respond(0, Verdict::Ack));
+            self.apply(Step::Respond(0, AckAction::Ack));
         }
         let now_ns = self.desk.now_ns;
         assert_eq!(self.count(|it| it.is_open(now_ns)), 0);

@@ -231,9 +231,9 @@ async def test_pull_keeps_waiting_at_the_next_coordinator(pair: Pair) -> None:
     waiting = asyncio.create_task(
         pair.http.post("/v1/subscriptions/work:pull", json={"wait_s": 20}, timeout=30)
     )
-    await until(lambda: pair.b.delivery.get("work").consumers_count)
+    await until(lambda: pair.b.delivery.table.get("work").consumers_count)
     pair.a.engine.set_slots(SlotTable.single(A, 5))
-    pair.b.delivery.give_up(range(SLOTS_COUNT))
+    pair.b.delivery.loader.give_up(range(SLOTS_COUNT))
     await pair.http.post(MESSAGES, content=b"here")
     assert [message["payload"] for message in (await waiting).json()["messages"]] == ["here"]
 
@@ -245,7 +245,7 @@ async def test_forwarding_node_resumes_the_streams_of_a_stopping_leader(
     await subscribe(pair)
     async with pair.http.stream("GET", path, headers={"Accept": "text/event-stream"}) as stream:
         pieces = stream.aiter_text()
-        pair.b.delivery.drain()
+        pair.b.delivery.table.drain()
         pair.b.listener.drain()
         pair.a.engine.set_slots(SlotTable.single(A, 5))
         await pair.http.post(MESSAGES, content=b"here")

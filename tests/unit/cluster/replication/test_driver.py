@@ -433,7 +433,7 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
         in_slots=False,
         run=AsyncMock(),
         lead=lambda slots: calls.append(len(slots)),
-        doubt=lambda: calls.append("suspend retention"),
+        suspend_retention=lambda: calls.append("suspend retention"),
     )
     replication = replication_of(
         node,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.delivery.push.answer import verdict_of
+from sprawl.delivery.push.response import classify_response
 from sprawl.limits import PUSH_RETRY_AFTER_S_MAX
 
 # Sun, 06 Nov 1994 08:49:37 GMT
@@ -10,18 +10,20 @@ THEN_S = 784_111_777
 
 
 def test_only_2xx_is_an_ack() -> None:
-    acked = [status for status in range(200, 600) if verdict_of(status, "", 0).verb == "ack"]
+    acked = [status for status in range(200, 600) if classify_response(status, "", 0).verb == "ack"]
     assert acked == list(range(200, 300))
 
 
 def test_what_was_not_tried_costs_no_attempt() -> None:
-    deferred = [status for status in range(200, 600) if verdict_of(status, "", 0).verb == "defer"]
+    deferred = [
+        status for status in range(200, 600) if classify_response(status, "", 0).verb == "defer"
+    ]
     assert deferred == [410, 429, 503]
-    assert [s for s in range(200, 600) if verdict_of(s, "", 0).is_unwanted] == [410]
+    assert [s for s in range(200, 600) if classify_response(s, "", 0).is_unwanted] == [410]
 
 
 def test_a_redirect_says_why_it_failed() -> None:
-    assert verdict_of(307, "", 0).cause == "answered 307, and redirects are not followed"
+    assert classify_response(307, "", 0).cause == "answered 307, and redirects are not followed"
 
 
 @pytest.mark.parametrize(
@@ -40,4 +42,4 @@ def test_a_redirect_says_why_it_failed() -> None:
 )
 def test_retry_after_is_seconds_or_a_date_and_bounded(header: str, seconds: float | None) -> None:
     for status in (429, 500, 503):
-        assert verdict_of(status, header, THEN_S - 7).retry_after_s == seconds
+        assert classify_response(status, header, THEN_S - 7).retry_after_s == seconds

@@ -4,11 +4,11 @@ import asyncio
 from random import Random
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.push.answer import Verdict
 from sprawl.delivery.push.origin import Origin
+from sprawl.delivery.push.response import PushResult
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_PAUSE_S_MAX
 
-FAILED = Verdict("nack", "answered 500")
+FAILED = PushResult("nack", "answered 500")
 
 
 class _Time:
@@ -23,7 +23,7 @@ def _failed(time: _Time) -> Origin:
     for _ in range(PUSH_FAILURES_MAX):
         with origin.trying() as may_try:
             assert may_try
-        origin.judge(FAILED)
+        origin.record(FAILED)
     return origin
 
 
@@ -61,7 +61,7 @@ def test_who_waits_longest_is_next_and_who_failed_is_last() -> None:
         tried.append(turns.index(turn))
         origin.leave(turn)
         with origin.trying():
-            origin.judge(FAILED)
+            origin.record(FAILED)
         origin.wait_s(turn)
     assert tried == [0, 1, 2, 0, 1, 2, 0]
 
@@ -82,5 +82,5 @@ def test_a_success_wakes_all() -> None:
     turns = [asyncio.Event() for _ in range(3)]
     for turn in turns:
         origin.wait_s(turn)
-    origin.judge(Verdict("ack"))
+    origin.record(PushResult("ack"))
     assert all(turn.is_set() and origin.wait_s(turn) == 0 for turn in turns)

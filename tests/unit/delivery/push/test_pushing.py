@@ -13,9 +13,9 @@ import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.config import PushConfig
-from sprawl.delivery.push import circuit, endpoint, reach, target
-from sprawl.delivery.push.pushing import Pushing
-from sprawl.delivery.push.reach import Reach, Resolve, resolve
+from sprawl.delivery.push import circuit, connector, endpoint, target
+from sprawl.delivery.push.connector import Connector, Resolve, resolve
+from sprawl.delivery.push.manager import PushManager
 from sprawl.errors import Conflict, InvalidRequest
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_LANES_MAX
 from sprawl.node.tasks import Tasks
@@ -32,9 +32,9 @@ class PushDesk(Desk):
         super().__init__()
         self.failures: list[Exception] = []
         self.tasks = Tasks(self.failures.append)
-        self.pushing = Pushing(
+        self.pushing = PushManager(
             self.all,
-            Reach(allowed, resolve=resolve),
+            Connector(allowed, resolve=resolve),
             spawn=self.tasks.start,
             now_ns=time.time_ns,
             rng=Random(1),
@@ -69,11 +69,11 @@ class PushDesk(Desk):
 
     @property
     def backlog(self) -> int:
-        return self.all.get("work").native.backlog(0, 100)
+        return self.all.table.get("work").native.backlog(0, 100)
 
     @property
     def dead(self) -> int:
-        return len(self.all.get("work").native.dead(100))
+        return len(self.all.table.get("work").native.dead(100))
 
     @property
     def failures_count(self) -> int:
@@ -103,7 +103,7 @@ def _times(monkeypatch: pytest.MonkeyPatch) -> None:
     """Short pauses, and connections that live on however slow the machine is."""
     monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MIN", 0.01)
     monkeypatch.setattr(endpoint, "PUSH_IDLE_S", 10 * WAIT_S)
-    monkeypatch.setattr(reach, "PUSH_CONNECTION_S", 10 * WAIT_S)
+    monkeypatch.setattr(connector, "PUSH_CONNECTION_S", 10 * WAIT_S)
 
 
 async def test_2xx_settles_a_message_and_its_connection_is_used_again() -> None:
@@ -156,7 +156,7 @@ async def test_after_its_attempts_a_message_is_dead(reply: bytes) -> None:
             desk.publish("jobs", {"payload": "1"})
             await desk.until(lambda: desk.dead)
             assert receiver.texts == ["1", "1"]
-            (reason,) = desk.all.get("work").reasons.values()
+            (reason,) = desk.all.table.get("work").reasons.values()
             assert reason and reason == desk.standing("cause")
 
 
@@ -166,7 +166,7 @@ async def test_who_does_not_answer_in_time_has_failed() -> None:
             await desk.push(receiver.url(), max_attempts=1, lease_s=0.2)
             desk.publish("jobs", {"payload": "1"})
             await desk.until(lambda: desk.dead)
-            assert desk.standing("cause") == "no answer within 0.2 s"
+            assert desk.standing("cause") == "no response within 0.2 s"
 
 
 async def test_an_answer_counts_though_its_body_is_cut_or_endless() -> None:
@@ -273,7 +273,7 @@ async def test_an_endpoint_that_is_gone_pauses_its_subscription() -> None:
         async with _desk() as desk:
             await desk.push(receiver.url(), max_attempts=1)
             desk.publish("jobs", {"payload": "1"})
-            await desk.until(lambda: desk.all.get("work").is_paused)
+            await desk.until(lambda: desk.all.table.get("work").is_paused)
             receiver.respond = lambda _: OK
             desk.all.pause("work", is_paused=False)
             await desk.until(lambda: not desk.backlog)
@@ -355,7 +355,7 @@ async def test_what_is_on_its_way_ends_before_a_drain_does() -> None:
             await desk.push(receiver.url(), order="none")
             desk.publish("jobs", {"payload": "1"}, {"payload": "2"})
             await desk.until(lambda: len(receiver.requests) == 2)
-            desk.all.drain()
+            desk.all.table.drain()
             drained = asyncio.ensure_future(desk.pushing.drain())
             desk.publish("jobs", {"payload": "3"})
             receiver.release(OK)

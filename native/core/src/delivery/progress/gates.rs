@@ -43,7 +43,7 @@ impl Progress {
         let must_wait = open.key != 0 && !open.is_in_order;
         if must_wait {
             self.ready.remove(&offset);
-            self.turn(offset, Status::Fenced);
+            self.set_status(offset, Status::Fenced);
         }
         must_wait
     }
@@ -94,7 +94,7 @@ impl Progress {
     pub(crate) fn release_suspect(&mut self, offset: u64) -> bool {
         let is_suspect = self.open.get(&offset).is_some_and(|open| open.status == Status::Suspect);
         if is_suspect {
-            self.turn(offset, Status::Ready);
+            self.set_status(offset, Status::Ready);
         }
         is_suspect
     }

@@ -122,7 +122,7 @@ impl Subscription {
             for at in self.sources_of(log, topic) {
                 let progress = &mut self.sources[at as usize].progress;
                 if progress.fenced_count() > 0 && progress.unfence(is_in_order) {
-                    self.news.push(at);
+                    self.ready.push(at);
                     has_released = true;
                 }
                 if progress.fenced_count() > 0 {

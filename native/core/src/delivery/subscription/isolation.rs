@@ -78,7 +78,7 @@ impl Subscription {
             let Some(&at) = self.by_place.get(&place) else { continue };
             if self.sources[at as usize].progress.release_suspect(offset) {
                 self.isolation.current = Some(Trial { place, offset, oldest_timeout: u64::MAX });
-                self.news.push_first(at);
+                self.ready.push_first(at);
                 return true;
             }
         }

@@ -1,9 +1,7 @@
-"""All subscriptions of a node that are pushed, by name.
+"""Start and stop webhook delivery as push subscriptions are created, changed and deleted.
 
-In: subscriptions as they come, change and go. Out: their messages at their endpoints. Invariants: one ``Endpoint`` a
-subscription, and the next one begins when nothing of the one before is on its way; one ``Origin`` for all that are pushed there, as long as
-there is one; where one pushes to was checked before the
-subscription was made.
+Each subscription has one ``Endpoint``. Its replacement starts only after all in-flight requests
+have finished. URLs are validated before a subscription is created.
 """
 
 import asyncio
@@ -13,9 +11,9 @@ from random import Random
 from typing import Final
 
 from sprawl.delivery.config import PushConfig
+from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.endpoint import Endpoint, Spawn
 from sprawl.delivery.push.origin import Origin
-from sprawl.delivery.push.reach import Reach
 from sprawl.delivery.push.target import read_target
 from sprawl.delivery.subscriptions import Subscriptions
 from sprawl.errors import RateLimited
@@ -24,20 +22,20 @@ from sprawl.limits import PUSH_SUBSCRIPTIONS_MAX
 _COUNTERS: Final = {"ack": "push_delivered", "nack": "push_failed", "defer": "push_deferred"}
 
 
-class Pushing:
-    """What pushes; it begins with ``start``."""
+class PushManager:
+    """Runs all push subscriptions on this node, beginning with ``start``."""
 
     def __init__(
         self,
         subscriptions: Subscriptions,
-        reach: Reach,
+        connector: Connector,
         *,
         spawn: Spawn,
         now_ns: Callable[[], int],
         rng: Random,
     ) -> None:
         self._subscriptions = subscriptions
-        self._reach = reach
+        self._connector = connector
         self._spawn = spawn
         self._now_ns = now_ns
         self._rng = rng
@@ -45,30 +43,30 @@ class Pushing:
         self._endpoints: dict[str, Endpoint] = {}
         self._origins: dict[str, Origin] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._verdicts: Counter[str] = Counter()
+        self._results: Counter[str] = Counter()
 
     def start(self) -> None:
-        """Goes on with what an earlier life of the node has left."""
+        """Start pushing for the subscriptions loaded at startup."""
         for live in self._subscriptions:
             self.follow(live.name)
 
     async def drain(self) -> None:
-        """Takes nothing more, once the subscriptions drain; returns when nothing is on its way."""
+        """Wait for in-flight requests to finish. The subscriptions must already be draining."""
         for endpoint in self._endpoints.values():
             endpoint.wake()
         while self._tasks:
             await asyncio.wait(self._tasks)
 
     async def check(self, name: str, push: PushConfig) -> None:
-        """Raises InvalidRequest unless one may push there, RateLimited at the bound; nothing was changed."""
+        """Validate a push configuration. Raises InvalidRequest, or RateLimited at the limit."""
         if name not in self._endpoints and len(self._endpoints) >= PUSH_SUBSCRIPTIONS_MAX:
             raise RateLimited(
                 f"{PUSH_SUBSCRIPTIONS_MAX} subscriptions are pushed; delete one first"
             )
-        await self._reach.check(push)
+        await self._connector.check(push)
 
     def follow(self, name: str) -> None:
-        """A subscription was made, changed or deleted."""
+        """Start, restart or stop pushing after a subscription was created, changed or deleted."""
         known = self._endpoints.get(name)
         if known is not None:
             known.wake()
@@ -79,7 +77,7 @@ class Pushing:
             task.add_done_callback(self._tasks.discard)
 
     def standing(self, name: str) -> dict[str, object] | None:
-        """How the endpoint of a subscription is; None for one that is not pushed."""
+        """Return a subscription's circuit breaker status, or None if it is not pushed."""
         endpoint = self._endpoints.get(name)
         if endpoint is None:
             return None
@@ -92,11 +90,11 @@ class Pushing:
         }
 
     def counters(self) -> dict[str, int]:
-        """Verdicts so far."""
-        return {name: self._verdicts[verb] for verb, name in _COUNTERS.items()}
+        """Return the counts of delivered, failed and deferred pushes."""
+        return {name: self._results[verb] for verb, name in _COUNTERS.items()}
 
     def gauges(self) -> dict[str, int]:
-        """Endpoints now."""
+        """Return the current numbers of endpoints and open circuits."""
         circuits = [origin.circuit for origin in self._origins.values()]
         return {
             "push_endpoints": len(self._endpoints),
@@ -110,31 +108,35 @@ class Pushing:
                 try:
                     await endpoint.run()
                 finally:
-                    self._let_go(endpoint.origin)
+                    self._release_origin(endpoint.origin)
                 endpoint = self._endpoint(name)
         finally:
             del self._endpoints[name]
 
     def _endpoint(self, name: str) -> Endpoint | None:
-        """That of a subscription as it is now."""
-        all_ = self._subscriptions
-        push = None if all_.is_draining or name not in all_ else all_.get(name).config.push
+        """Create an endpoint for the current configuration, or None if nothing should be pushed."""
+        subscriptions = self._subscriptions
+        push = (
+            None
+            if subscriptions.table.is_draining or name not in subscriptions
+            else subscriptions.table.get(name).config.push
+        )
         if push is None:
             return None
         return Endpoint(
-            all_.get(name),
-            all_,
-            self._reach,
+            subscriptions.table.get(name),
+            subscriptions,
+            self._connector,
             self._origin(push),
             spawn=self._spawn,
             spare=self._spare,
-            count=lambda verb: self._verdicts.update((verb,)),
+            count=lambda verb: self._results.update((verb,)),
             now_ns=self._now_ns,
             rng=self._rng,
         )
 
     def _origin(self, push: PushConfig) -> Origin:
-        """Where it pushes to, shared with all others that do; to be let go."""
+        """Acquire a reference to the shared state of the URL's origin."""
         name = read_target(push.url).origin
         origin = self._origins.get(name)
         if origin is None:
@@ -142,8 +144,8 @@ class Pushing:
         origin.users_count += 1
         return origin
 
-    def _let_go(self, origin: Origin) -> None:
-        """The last one to leave has it forgotten, and with it that it failed."""
+    def _release_origin(self, origin: Origin) -> None:
+        """Release a reference. The last release discards the origin and its failure history."""
         origin.users_count -= 1
         if not origin.users_count:
             del self._origins[origin.name]

@@ -1,7 +1,6 @@
-"""How a subscription stands: sums over its partitions, and those that are behind.
+"""Backlog and lag statistics of a subscription, summed over its partitions.
 
-In: a compiled subscription. Out: ``Standings``. Invariants: one turn of the loop looks at a bounded part of the partitions, so
-each is shown as it was when it was looked at; what is not known exactly is named in ``estimated``.
+Collection yields to the event loop between batches, so the result is not an atomic snapshot.
 """
 
 import asyncio
@@ -9,20 +8,20 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
-from sprawl._native import Standing, Subscription
+from sprawl._native import PartitionStats, Subscription
 from sprawl.limits import STANDINGS_AT_ONCE, STANDINGS_LISTED_MAX
 from sprawl.predictor.loss import Loss
 
 
 class Served(Protocol):
-    """A subscription as this node has it; ``sprawl.delivery.live.Live``."""
+    """The attributes of ``LiveSubscription`` that statistics are computed from."""
 
     native: Subscription
     loss: Loss | None
 
 
-class Shown(NamedTuple):
-    """One partition; the members are those of ``Standing``."""
+class PartitionSummary(NamedTuple):
+    """The serializable subset of one partition's ``PartitionStats``."""
 
     topic: str
     topic_id: int
@@ -37,7 +36,7 @@ class Shown(NamedTuple):
     oldest_ns: int | None
 
 
-_shown: Final = attrgetter(*Shown._fields)
+_shown: Final = attrgetter(*PartitionSummary._fields)
 _SUMS: Final = (
     "backlog",
     "backlog_bytes",
@@ -54,10 +53,11 @@ _SUMS: Final = (
 
 
 @dataclass(slots=True, kw_only=True)
-class Standings:
-    """Sums over all partitions; times are ns since the epoch, None when nothing is left or no time bounds it.
+class SubscriptionStats:
+    """Totals over all partitions. Times are in Unix nanoseconds, or None if not applicable.
 
-    ``partitions``: all of them, or so many of those with a backlog. Unless it ``is_whole``, the leaders of some did not answer.
+    ``partitions`` lists all partitions or, if there are too many, some that have a backlog.
+    ``is_whole`` is False if a partition leader did not respond.
     """
 
     partitions_count: int
@@ -76,11 +76,11 @@ class Standings:
     lost: int = 0
     dropped: int = 0
     blocked: int = 0
-    partitions: list[Shown] = field(default_factory=list)
+    partitions: list[PartitionSummary] = field(default_factory=list)
 
     @property
     def estimated(self) -> list[str]:
-        """Which figures are estimates."""
+        """The names of the response fields that are estimates."""
         if not self.is_whole:
             return [*_SUMS, "oldest_unacked", "backlog_s", "time_to_loss_s"]
         if not self.backlog:
@@ -89,8 +89,8 @@ class Standings:
         known = [] if self.is_counted else ["backlog"]
         return [*known, "backlog_bytes", *([] if self.is_dated else times)]
 
-    def add(self, one: Standing) -> None:
-        """Takes a partition in."""
+    def add(self, one: PartitionStats) -> None:
+        """Add one partition to the totals."""
         self.backlog += one.backlog
         self.backlog_bytes += one.bytes
         self.in_flight += one.in_flight
@@ -100,10 +100,10 @@ class Standings:
         self._take_times(one)
         is_shown = one.backlog or self.partitions_count <= STANDINGS_LISTED_MAX
         if is_shown and len(self.partitions) < STANDINGS_LISTED_MAX:
-            self.partitions.append(Shown(*_shown(one)))
+            self.partitions.append(PartitionSummary(*_shown(one)))
 
-    def join(self, other: "Standings") -> None:
-        """Takes the partitions of another node in."""
+    def join(self, other: "SubscriptionStats") -> None:
+        """Merge in the statistics of another shard."""
         for name in _SUMS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self._take_times(other)
@@ -113,21 +113,21 @@ class Standings:
             :STANDINGS_LISTED_MAX
         ]
 
-    def _take_times(self, one: "Standing | Standings") -> None:
+    def _take_times(self, one: "PartitionStats | SubscriptionStats") -> None:
         self.oldest_ns = _earlier(self.oldest_ns, one.oldest_ns)
         self.until_ns = _earlier(self.until_ns, one.until_ns)
         self.is_dated &= one.is_dated
         self.is_counted &= one.is_counted
 
 
-async def standings_of(live: Served) -> Standings:
-    """Goes through the partitions that this node serves; others have their turns between."""
+async def collect_stats(live: Served) -> SubscriptionStats:
+    """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
-    standings = Standings(partitions_count=native.partitions_count)
+    standings = SubscriptionStats(partitions_count=native.partitions_count)
     for first in range(0, standings.partitions_count, STANDINGS_AT_ONCE):
         if first:
             await asyncio.sleep(0)
-        for one in native.standings(first, STANDINGS_AT_ONCE):
+        for one in native.partition_stats(first, STANDINGS_AT_ONCE):
             standings.add(one)
     if live.loss is not None and standings.backlog:
         standings.until_ns = _earlier(standings.until_ns, live.loss.at_ns)

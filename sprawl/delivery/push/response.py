@@ -1,7 +1,4 @@
-"""What the answer of an endpoint means for its message.
-
-In: a status, the header ``Retry-After``. Out: a ``Verdict``. Source: standardwebhooks.com (deliverability), RFC 9110.
-"""
+"""Map a webhook's HTTP response to an ack action, following Standard Webhooks and RFC 9110."""
 
 from email.utils import parsedate_to_datetime
 from typing import Final, Literal
@@ -14,10 +11,11 @@ _GONE: Final = 410
 _NOT_NOW: Final = frozenset({429, 503})
 
 
-class Verdict(Struct, frozen=True):
-    """``ack``: it is done; ``nack``: it failed; ``defer``: it was not tried, so the attempt does not count.
+class PushResult(Struct, frozen=True):
+    """The result of a push: ``ack``, ``nack``, or ``defer`` if the attempt does not count.
 
-    ``retry_after_s``: for so long the endpoint wants nothing. ``is_unwanted``: it never wants anything again.
+    ``retry_after_s`` is the pause that the endpoint requested. ``is_unwanted`` means that it wants
+    no further messages.
     """
 
     verb: Literal["ack", "nack", "defer"]
@@ -26,21 +24,21 @@ class Verdict(Struct, frozen=True):
     is_unwanted: bool = False
 
 
-def verdict_of(status: int, retry_after: str, now_s: float) -> Verdict:
-    """The verdict of a final status; ``now_s`` since the Unix epoch."""
+def classify_response(status: int, retry_after: str, now_s: float) -> PushResult:
+    """Classify a final HTTP status and its ``Retry-After`` header. ``now_s`` is Unix time."""
     if 200 <= status < 300:
-        return Verdict("ack")
+        return PushResult("ack")
     if status == _GONE:
-        return Verdict("defer", "answered 410: it wants no more messages", is_unwanted=True)
+        return PushResult("defer", "answered 410: it wants no more messages", is_unwanted=True)
     cause = f"answered {status}"
     if 300 <= status < 400:
         cause += ", and redirects are not followed"
     verb: Final = "defer" if status in _NOT_NOW else "nack"
-    return Verdict(verb, cause, _seconds(retry_after.strip(), now_s))
+    return PushResult(verb, cause, _seconds(retry_after.strip(), now_s))
 
 
 def _seconds(retry_after: str, now_s: float) -> float | None:
-    """Seconds of a ``Retry-After``, bounded; None for none that can be read."""
+    """Parse ``Retry-After`` into a capped delay. Returns None if it is missing or invalid."""
     if retry_after.isascii() and retry_after.isdigit():
         return min(float(retry_after[:10]), PUSH_RETRY_AFTER_S_MAX)
     try:

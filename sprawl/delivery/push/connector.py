@@ -1,7 +1,7 @@
-"""The way to an endpoint: its name looked up once, its addresses checked, a connection to one of them.
+"""Resolve, validate and connect to webhook endpoints.
 
-In: the configuration of a push. Out: connections, requests' secrets. Invariants: between check and connection no name is looked
-up again, so that it cannot lead elsewhere; no connection outlives what it stands on for more than ``PUSH_CONNECTION_S``.
+A name is resolved once per connection and the checked addresses are used, which prevents DNS
+rebinding. A connection is reused for at most ``PUSH_CONNECTION_S``.
 """
 
 import asyncio
@@ -12,28 +12,28 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from sprawl.delivery.config import PushConfig
-from sprawl.delivery.push.connection import Answer, Connection, connect
+from sprawl.delivery.push.connection import Connection, Response, connect
 from sprawl.delivery.push.request import check_headers
 from sprawl.delivery.push.secret import read_secrets
-from sprawl.delivery.push.target import Guard, Target, read_target, refused
+from sprawl.delivery.push.target import Guard, Target, read_target, url_error
 from sprawl.errors import ConnectionFailed, Timeout
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
 
-# What a server may say when it ends an idle connection.
+# A server may send this status when it closes an idle connection.
 _REQUEST_TIMEOUT: Final = 408
 
 Resolve = Callable[[str, int], Awaitable[Sequence[str]]]
-"""The addresses of a host; raises OSError."""
+"""Resolves a host and port to IP addresses. Raises OSError."""
 
 
 async def resolve(host: str, port: int) -> Sequence[str]:
-    """Asks the system."""
+    """Resolve a host with the system resolver."""
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return [str(address[0]) for *_, address in found]
 
 
-class Reach:
-    """What this node may push to, and with which secrets."""
+class Connector:
+    """Opens connections to permitted webhook targets and loads their signing secrets."""
 
     def __init__(
         self, allowed: Sequence[str] = (), secrets_dir: str = "", *, resolve: Resolve = resolve
@@ -44,20 +44,20 @@ class Reach:
         self._tls: ssl.SSLContext | None = None
 
     async def check(self, push: PushConfig) -> None:
-        """Raises InvalidRequest unless one may push there now."""
+        """Raise InvalidRequest unless the headers, secret and URL are all usable."""
         check_headers(push.headers)
         self.secrets(push)
         await self._addresses(read_target(push.url))
 
     def secrets(self, push: PushConfig) -> tuple[bytes, ...]:
-        """What its requests are signed with, none if it names none. Raises InvalidRequest."""
+        """Load the configured signing secrets, if any. Raises InvalidRequest."""
         return read_secrets(self._secrets_dir, push.secret_ref) if push.secret_ref else ()
 
     async def connect(self, target: Target) -> Connection:
-        """Raises InvalidRequest, ConnectionFailed: nothing was sent."""
+        """Check a target and connect to it. Raises InvalidRequest or ConnectionFailed."""
         addresses = await self._addresses(target)
         if target.is_tls and self._tls is None:
-            # Reads hundreds of certificates: not on the loop.
+            # Loading hundreds of certificates would block the event loop.
             try:
                 self._tls = await asyncio.get_running_loop().run_in_executor(None, _trust)
             except OSError as error:
@@ -67,33 +67,36 @@ class Reach:
         return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S)
 
     async def _addresses(self, target: Target) -> Sequence[str]:
-        """Those of a target, all of them checked."""
+        """Resolve a target and verify that all of its addresses are permitted."""
         try:
             async with asyncio.timeout(PUSH_CONNECT_TIMEOUT_S):
                 addresses = await self._resolve(target.host, target.port)
         except OSError as error:
-            why = error.strerror or f"no answer within {PUSH_CONNECT_TIMEOUT_S:g} s"
-            raise refused(f"{target.host[:80]} has no address: {why}") from error
+            why = error.strerror or f"no response within {PUSH_CONNECT_TIMEOUT_S:g} s"
+            raise url_error(f"{target.host[:80]} has no address: {why}") from error
         self._guard.check(target, addresses)
         return addresses
 
 
-class Line:
-    """A connection to one endpoint that is there when it is needed."""
+class ReusableConnection:
+    """A connection to one endpoint that is opened on demand and reused."""
 
-    def __init__(self, reach: Reach, target: Target) -> None:
-        self._reach = reach
+    def __init__(self, connector: Connector, target: Target) -> None:
+        self._connector = connector
         self._target = target
         self._connection: Connection | None = None
 
     def close(self) -> None:
-        """Ends the connection, if there is one."""
+        """Close the connection if it is open."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
-    async def post(self, request: bytes, timeout_s: float) -> Answer:
-        """The answer to a request. Raises SprawlError; its ``outcome`` says whether the endpoint may have had it."""
+    async def post(self, request: bytes, timeout_s: float) -> Response:
+        """Send a request, reconnecting if a reused connection has closed.
+
+        Raises SprawlError, whose ``outcome`` says whether the endpoint may have received it.
+        """
         is_sent = False
         try:
             async with asyncio.timeout(timeout_s):
@@ -101,29 +104,29 @@ class Line:
                     connection = self._kept()
                     is_new = connection is None
                     if connection is None:
-                        connection = self._connection = await self._reach.connect(self._target)
+                        connection = self._connection = await self._connector.connect(self._target)
                     is_sent = True
                     try:
-                        answer = await connection.post(request)
+                        response = await connection.post(request)
                     except ConnectionFailed:
                         if is_new:
                             raise
                     else:
-                        if is_new or answer.status != _REQUEST_TIMEOUT:
-                            return answer
-                    # It was idle, and has just ended at the other side.
+                        if is_new or response.status != _REQUEST_TIMEOUT:
+                            return response
+                    # The server has just closed the idle connection.
                     self.close()
         except TimeoutError as error:
             self.close()
             if is_sent:
-                raise Timeout(f"no answer within {timeout_s:g} s") from error
+                raise Timeout(f"no response within {timeout_s:g} s") from error
             raise ConnectionFailed(f"no connection within {timeout_s:g} s") from error
         except BaseException:
             self.close()
             raise
 
     def _kept(self) -> Connection | None:
-        """The connection, if it can be used once more."""
+        """Return the connection if it is reusable; otherwise close it and return None."""
         now_s = asyncio.get_running_loop().time()
         kept = self._connection
         if kept is not None and kept.is_usable and now_s - kept.opened_s < PUSH_CONNECTION_S:
@@ -133,7 +136,7 @@ class Line:
 
 
 def _trust() -> ssl.SSLContext:
-    # Brings a dozen modules that a node needs for nothing else.
+    # Imported lazily, because it loads a dozen modules that nothing else needs.
     import certifi
 
     return ssl.create_default_context(cafile=os.environ.get("SSL_CERT_FILE") or certifi.where())

@@ -1,17 +1,15 @@
-//! A line in which each number stands once.
-//!
-//! In: numbers of partitions. Out: whose turn it is. Invariant: who stands in it already keeps its place.
+//! A FIFO queue of partition indexes without duplicates. Pushing a queued index does not move it.
 
 use std::collections::VecDeque;
 
 #[derive(Default)]
-pub(super) struct Line {
+pub(super) struct ReadyQueue {
     order: VecDeque<u32>,
-    /// A bit for each number that stands in it.
+    /// Bitset of the queued indexes.
     is_in: Vec<u64>,
 }
 
-impl Line {
+impl ReadyQueue {
     pub fn len(&self) -> usize {
         self.order.len()
     }
@@ -22,7 +20,7 @@ impl Line {
         }
     }
 
-    /// It is next, unless it stands in the line already.
+    /// Adds an index at the front, unless it is already queued.
     pub fn push_first(&mut self, number: u32) {
         if self.enter(number) {
             self.order.push_front(number);

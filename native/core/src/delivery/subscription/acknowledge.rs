@@ -1,0 +1,169 @@
+//! Ends delivery attempts: acks, nacks, lease timeouts and dead letters.
+
+use super::source::Unwritten;
+use super::types::{AckAction, AckError, Dead, MS_NS};
+use super::Subscription;
+use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
+use crate::delivery::progress::{Stale, Totals, SEEKS_MAX};
+use std::cmp::Reverse;
+
+impl Subscription {
+    /// Applies an ack, nack or other action to the delivery identified by `ack_id`.
+    ///
+    /// # Errors
+    /// The reason why the action had no effect.
+    pub fn acknowledge(
+        &mut self,
+        keys: &AckKeys,
+        ack_id: &[u8],
+        action: AckAction,
+        now_ns: i64,
+    ) -> Result<(), AckError> {
+        let id = keys.open(ack_id).map_err(|refused| match refused {
+            InvalidAckId::Forged => AckError::Forged,
+            InvalidAckId::Stale => AckError::Stale,
+        })?;
+        let seeks = id.subscription.wrapping_sub(self.id);
+        if seeks > u64::from(SEEKS_MAX) {
+            return Err(AckError::Foreign);
+        }
+        let unknown = if self.scope.is_some() { AckError::Elsewhere } else { AckError::Stale };
+        let &at = self.by_place.get(&(id.topic_id, id.partition)).ok_or(unknown)?;
+        let progress = &mut self.sources[at as usize].progress;
+        if seeks != progress.seeks() {
+            return Err(AckError::Stale);
+        }
+        let was_full = progress.is_full(&self.policy);
+        // Process overdue leases first, so that a late action is rejected.
+        if progress.due_ns() <= now_ns {
+            self.has_freed |= self.expire(now_ns);
+        }
+        self.has_freed |= self.has_suspects() || !self.fences.is_empty();
+        let progress = &mut self.sources[at as usize].progress;
+        let AckId { offset, attempt, .. } = id;
+        let done = match action {
+            AckAction::Ack => {
+                let until_ns = (id.until_ms as i64).saturating_mul(MS_NS);
+                progress.ack(offset, attempt, until_ns, now_ns)
+            }
+            AckAction::Nack(delay_ns) => progress.nack(&self.policy, offset, attempt, delay_ns, now_ns),
+            AckAction::Defer(delay_ns) => progress.defer(&self.policy, offset, attempt, delay_ns, now_ns),
+            AckAction::Extend(lease_ns) => progress.extend(offset, attempt, now_ns.saturating_add(lease_ns)),
+            AckAction::Term => progress.terminate(offset, attempt),
+        };
+        self.has_freed |= was_full || progress.first_ready(0).is_some() || progress.rescan_from().is_some();
+        let unwritten = match (done, action) {
+            (Err(Stale), _) => Unwritten::Nothing,
+            (Ok(()), AckAction::Extend(_)) => Unwritten::Delivered,
+            (Ok(()), _) => Unwritten::Settled,
+        };
+        match action {
+            _ if done.is_err() => {}
+            AckAction::Ack => self.counts.acked += 1,
+            AckAction::Nack(_) => self.counts.nacked += 1,
+            AckAction::Defer(_) | AckAction::Extend(_) | AckAction::Term => {}
+        }
+        self.changed(at, unwritten);
+        done.map_err(|Stale| AckError::Stale)
+    }
+
+    /// Acknowledges every record leased to a consumer.
+    pub fn ack_all(&mut self, consumer: u32) {
+        for place in self.in_flight.take_places(consumer) {
+            let Some(&at) = self.by_place.get(&place) else { continue };
+            let count = self.sources[at as usize].progress.ack_all(consumer) as u64;
+            if count > 0 {
+                self.counts.acked += count;
+                self.changed(at, Unwritten::Settled);
+            }
+        }
+    }
+
+    /// Returns `true` if acknowledgements since the last call may have made records deliverable.
+    pub fn take_freed(&mut self) -> bool {
+        std::mem::take(&mut self.has_freed)
+    }
+
+    /// Expires overdue leases and retry delays. Returns `true` if records became deliverable.
+    pub fn expire(&mut self, now_ns: i64) -> bool {
+        let mut is_ready = false;
+        let mut timeouts = Vec::new();
+        self.stalled.clear();
+        while let Some(&Reverse((due_ns, at))) = self.due.peek().filter(|due| due.0 .0 <= now_ns) {
+            self.due.pop();
+            let source = &mut self.sources[at as usize];
+            if source.due_ns != due_ns {
+                // This entry was superseded by an earlier deadline.
+                continue;
+            }
+            source.due_ns = i64::MAX;
+            let is_full = source.progress.is_full(&self.policy);
+            let over = source.progress.expire(&self.policy, now_ns);
+            if is_full {
+                self.stalled.extend(source.progress.released());
+            }
+            self.counts.expired += over as u64;
+            timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));
+            is_ready |= source.progress.first_ready(0).is_some();
+            self.changed(at, if over > 0 { Unwritten::Delivered } else { Unwritten::Nothing });
+        }
+        if !timeouts.is_empty() {
+            self.collect_suspects(timeouts);
+            is_ready |= self.has_suspects();
+        }
+        is_ready
+    }
+
+    /// Returns when [`Subscription::expire`] should next run; [`i64::MAX`] if never.
+    #[must_use]
+    pub fn due_ns(&self) -> i64 {
+        self.due.peek().map_or(i64::MAX, |due| due.0 .0)
+    }
+
+    /// Returns when the last lease ends; 0 if there is none. This visits every partition.
+    #[must_use]
+    pub fn leased_until_ns(&self) -> i64 {
+        self.sources.iter().map(|source| source.progress.leased_until_ns()).max().unwrap_or(0)
+    }
+
+    /// Takes the consumer id of each lease that the last expiry check ended in a full partition.
+    pub fn take_stalled(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.stalled)
+    }
+
+    /// Returns up to `count_max` records that are waiting to be dead-lettered.
+    pub fn dead(&mut self, count_max: usize) -> Vec<Dead> {
+        let mut found = Vec::new();
+        for _ in 0..self.dead.len() {
+            let known = found.len();
+            if known == count_max {
+                break;
+            }
+            let Some(at) = self.dead.pop() else { break };
+            let source = &self.sources[at as usize];
+            let dead = source.progress.dead().take(count_max - known);
+            found.extend(dead.map(|(offset, attempts, cause)| Dead {
+                topic_id: source.topic_id,
+                partition: source.number,
+                offset,
+                attempts,
+                cause,
+            }));
+            if found.len() > known {
+                // Requeue at the back until all its dead records are settled.
+                self.dead.push(at);
+            }
+        }
+        found
+    }
+
+    /// Settles a dead record that has been dead-lettered or is unreadable. Does nothing if a seek
+    /// has made the record deliverable again.
+    pub fn settle_dead(&mut self, topic_id: u64, partition: u16, offset: u64) {
+        let Some(&at) = self.by_place.get(&(topic_id, partition)) else { return };
+        if self.sources[at as usize].progress.settle_dead(offset) {
+            self.tally(at, Totals { dead: 1, ..Totals::default() });
+            self.changed(at, Unwritten::Settled);
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Adds and removes partitions as topics and slot leadership change.
+
+use super::source::Source;
+use super::types::tombstones;
+use super::{has_pattern, Subscription};
+use crate::delivery::ack_id::AckKeys;
+use crate::delivery::progress::Progress;
+use crate::delivery::scope::{PartitionRef, Place};
+use crate::disk::{has_slot, SlotBits};
+use crate::log::topics::name_hash;
+use crate::log::Log;
+use crate::trie::pattern_matches;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Partitions of purged topics are not pruned until there are twice this many partitions.
+const SOURCES_MIN: usize = 64;
+
+impl Subscription {
+    /// Turns a new subscription into a shard, which serves nothing until [`Subscription::serve`].
+    #[must_use]
+    pub fn sharded(self) -> Self {
+        debug_assert!(self.sources.is_empty(), "must be called before topics are added");
+        Self { scope: Some(Box::default()), ..self }
+    }
+
+    /// Restricts this shard to the partitions in `slots` and drops the leases of all others.
+    ///
+    /// A newly served partition resumes from its last entry in `states`, or from its first record.
+    pub fn serve(&mut self, log: &Log, slots: Arc<SlotBits>, states: Vec<(Place, Progress)>) {
+        let Self { sources, scope, in_flight, counts, .. } = self;
+        let scope = scope.as_mut().expect("the subscription is sharded");
+        let before = sources.len();
+        sources.retain_mut(|source| {
+            let stays = has_slot(&slots, source.slot);
+            if !stays {
+                source.progress.settle_below(u64::MAX);
+                counts.released += in_flight.release(&mut source.progress);
+                let Source { part, topic, slot, .. } = *source;
+                scope.add_remote((source.topic_id, source.number), PartitionRef { part, topic, slot });
+            }
+            stays
+        });
+        let known = sources.len();
+        sources.extend(scope.serve(slots).into_iter().map(|(place, known)| Source::new(place, known)));
+        if known < before || known < sources.len() {
+            self.cold.clear_want();
+            self.reindex();
+        }
+        for (place, progress) in states {
+            match self.by_place.get(&place) {
+                Some(&at) if at as usize >= known => self.restore_at(log, at, progress),
+                None if log.known_part(place.0, place.1).is_none() => {
+                    drop(self.pending_progress.insert(place, progress));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns `true` if this node serves the partition.
+    #[must_use]
+    pub fn serves(&self, place: Place) -> bool {
+        self.by_place.contains_key(&place)
+    }
+
+    /// Returns the slots of the partitions that this node serves.
+    #[must_use]
+    pub fn slots(&self) -> BTreeSet<u16> {
+        self.sources.iter().map(|source| source.slot).collect()
+    }
+
+    /// Returns the slots of the partitions that other nodes serve.
+    pub fn remote_slots(&self) -> impl Iterator<Item = u16> + '_ {
+        self.scope.iter().flat_map(|scope| scope.slots().iter().copied())
+    }
+
+    /// Returns the slot of an ack id's partition, or `None` unless it is a known remote partition.
+    #[must_use]
+    pub fn remote_slot(&self, keys: &AckKeys, ack_id: &[u8]) -> Option<u16> {
+        let id = keys.open(ack_id).ok()?;
+        Some(self.scope.as_ref()?.get((id.topic_id, id.partition))?.slot)
+    }
+
+    /// Returns `true` if the subscription includes the partition, on any node.
+    #[must_use]
+    pub fn reads(&self, log: &Log, topic: &str, number: u16) -> bool {
+        let is_remote = |place| self.scope.as_ref().is_some_and(|scope| scope.get(place).is_some());
+        place_of(log, topic, number).is_some_and(|place| self.serves(place) || is_remote(place))
+    }
+
+    pub(super) fn find(&self, log: &Log, topic: &str, number: u16) -> Option<u32> {
+        self.by_place.get(&place_of(log, topic, number)?).copied()
+    }
+
+    /// Returns the log handles of all local and remote partitions, to watch for new records.
+    pub fn handles(&self) -> impl Iterator<Item = u32> + '_ {
+        let remote = self.scope.iter().flat_map(|scope| scope.handles());
+        self.sources.iter().map(|source| source.part).chain(remote)
+    }
+
+    /// Adds all matching topics from their first record, including deleted ones that can be
+    /// restored.
+    pub fn adopt_all(&mut self, log: &Log) {
+        if has_pattern(&self.patterns) {
+            let count = u32::try_from(log.topics().len()).expect("topics_max is below 2^32");
+            for topic in 0..count {
+                self.add_topic(log, topic);
+            }
+            return;
+        }
+        // Startup does this for every subscription, so look names up instead of scanning all
+        // topics.
+        let find = |name: &String| log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
+        let named: Vec<u32> = self.patterns.iter().filter_map(find).collect();
+        for &topic in named.iter().chain(log.hidden()).chain(log.topics().restored()) {
+            self.add_topic(log, topic);
+        }
+    }
+
+    /// Adds a matching topic's new partitions from their first record. Returns the handles to
+    /// watch.
+    pub fn adopt(&mut self, log: &mut Log, topic: u32) -> Vec<u32> {
+        let known = self.add_topic(log, topic);
+        if self.holding.is_some() {
+            for source in &self.sources[known..] {
+                log.hold(source.topic_id, source.number, None, Some(source.held));
+            }
+        }
+        let entry = log.topics().get(topic);
+        let is_remote = |part: &&u32| {
+            self.scope.as_ref().is_some_and(|scope| scope.get((entry.id, log.part(**part).number)).is_some())
+        };
+        let remote = entry.parts.as_slice().iter().filter(is_remote).copied();
+        self.sources[known..].iter().map(|source| source.part).chain(remote).collect()
+    }
+
+    /// Adds a topic's partitions if it matches. Returns the index of the first new source.
+    fn add_topic(&mut self, log: &Log, topic: u32) -> usize {
+        let entry = log.topics().get(topic);
+        // A topic that an undelete renamed keeps its subscriptions, so that they can finish their backlog.
+        let names = [&*entry.name, crate::ids::original_name(&entry.name)];
+        let is_own = names.contains(&self.dead_letter.as_bytes());
+        let matches = |pattern: &String| {
+            let pattern = pattern.as_bytes();
+            names.contains(&pattern) || !is_own && names.iter().any(|name| pattern_matches(pattern, name))
+        };
+        if !self.patterns.iter().any(matches) {
+            return self.sources.len();
+        }
+        if self.all_count() >= 2 * self.known.max(SOURCES_MIN) {
+            self.prune_purged(log);
+        }
+        let known = self.sources.len();
+        for &part in entry.parts.as_slice() {
+            let (place, slot) = ((entry.id, log.part(part).number), log.part(part).slot);
+            if self.by_place.contains_key(&place) {
+                continue;
+            }
+            let pending_progress = self.pending_progress.remove(&place);
+            if let Some(scope) = self.scope.as_mut().filter(|scope| !scope.serves(slot)) {
+                scope.add_remote(place, PartitionRef { part, topic, slot });
+                continue;
+            }
+            let at = u32::try_from(self.sources.len()).expect("fewer than 2^32 partitions");
+            self.by_place.insert(place, at);
+            self.ready.push(at);
+            self.sources.push(Source::new(place, PartitionRef { part, topic, slot }));
+            if let Some(progress) = pending_progress {
+                self.sources[at as usize].held = progress.kept_from();
+                self.restore_at(log, at, progress);
+            }
+        }
+        known
+    }
+
+    /// Returns the number of local and remote partitions.
+    pub(super) fn all_count(&self) -> usize {
+        self.sources.len() + self.scope.as_ref().map_or(0, |scope| scope.len())
+    }
+
+    /// Removes the partitions of purged topics. Runs whenever the partition count has doubled,
+    /// which bounds memory under topic churn.
+    fn prune_purged(&mut self, log: &Log) {
+        let Self { sources, forgotten, in_flight, counts, .. } = self;
+        sources.retain_mut(|source| {
+            let is_known = log.topics().find_id(source.topic_id).is_some();
+            if !is_known {
+                source.progress.settle_below(u64::MAX);
+                counts.released += in_flight.release(&mut source.progress);
+                if source.is_written {
+                    forgotten.extend(
+                        tombstones((source.topic_id, source.number)).map(|state| (source.slot, state)),
+                    );
+                }
+            }
+            is_known
+        });
+        if let Some(scope) = &mut self.scope {
+            scope.retain(|(topic_id, _), _| log.topics().find_id(topic_id).is_some());
+        }
+        self.known = self.all_count();
+        self.reindex();
+    }
+
+    /// Rebuilds the index and the queues after partitions were added or removed.
+    fn reindex(&mut self) {
+        let places = (0..).zip(&self.sources);
+        self.by_place = places.map(|(at, source)| ((source.topic_id, source.number), at)).collect();
+        self.rebuild_queues();
+    }
+}
+
+/// Resolves a topic name and partition number; `None` if the topic is missing or deleted.
+fn place_of(log: &Log, topic: &str, number: u16) -> Option<Place> {
+    let known = log.topics().find(topic.as_bytes(), name_hash(topic.as_bytes()))?;
+    Some(log.topics().get(known)).filter(|entry| entry.deleted_ns == 0).map(|entry| (entry.id, number))
+}

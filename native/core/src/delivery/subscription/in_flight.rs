@@ -1,0 +1,64 @@
+//! Counts the messages and bytes leased to each consumer, for flow control.
+
+use crate::delivery::progress::Progress;
+use crate::delivery::scope::Place;
+use std::collections::{BTreeSet, HashMap};
+
+/// The records leased to one consumer.
+#[derive(Default)]
+struct Leased {
+    records: u64,
+    /// Encoded size of the records.
+    bytes: u64,
+    /// Partitions that have delivered to the consumer since it last had nothing in flight.
+    places: BTreeSet<(u64, u16)>,
+}
+
+#[derive(Default)]
+pub(super) struct InFlight {
+    by_consumer: HashMap<u32, Leased>,
+}
+
+impl InFlight {
+    /// Adds records that were just delivered from a partition.
+    pub fn add(&mut self, consumer: u32, place: Place, records: u64, bytes: u64) {
+        let leased = self.by_consumer.entry(consumer).or_default();
+        leased.records += records;
+        leased.bytes += bytes;
+        leased.places.insert(place);
+    }
+
+    /// Returns a consumer's message count and bytes.
+    pub fn get(&self, consumer: u32) -> (u64, u64) {
+        self.by_consumer.get(&consumer).map_or((0, 0), |leased| (leased.records, leased.bytes))
+    }
+
+    /// Returns the id, message count and bytes of each consumer.
+    pub fn iter(&self) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
+        self.by_consumer.iter().map(|(consumer, leased)| (*consumer, leased.records, leased.bytes))
+    }
+
+    /// Takes the partitions in which a consumer may have leases.
+    pub fn take_places(&mut self, consumer: u32) -> BTreeSet<Place> {
+        self.by_consumer
+            .get_mut(&consumer)
+            .map(|leased| std::mem::take(&mut leased.places))
+            .unwrap_or_default()
+    }
+
+    /// Subtracts the leases that `progress` has released, and returns their number.
+    pub fn release(&mut self, progress: &mut Progress) -> u64 {
+        let mut count = 0;
+        for (consumer, size) in progress.take_released() {
+            count += 1;
+            if let Some(leased) = self.by_consumer.get_mut(&consumer) {
+                leased.records -= 1;
+                leased.bytes -= u64::from(size);
+                if leased.records == 0 {
+                    self.by_consumer.remove(&consumer);
+                }
+            }
+        }
+        count
+    }
+}

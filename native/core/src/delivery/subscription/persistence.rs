@@ -1,0 +1,179 @@
+//! Saves and restores progress, and keeps the retention hold in step with it.
+
+use super::retention::RetentionHold;
+use super::source::Unwritten;
+use super::types::{tombstones, RecordKind, Unsaved};
+use super::Subscription;
+use crate::delivery::progress::Progress;
+use crate::delivery::scope::Place;
+use crate::envelope::HOME_SLOT;
+use crate::log::Log;
+
+impl Subscription {
+    /// Restores a partition's persisted progress. Progress for an unknown partition is kept until
+    /// it appears. Progress for a known but unsubscribed partition is ignored.
+    pub fn restore(&mut self, log: &Log, topic_id: u64, partition: u16, progress: Progress) {
+        debug_assert!(self.holding.is_none(), "progress must be restored before holding retention");
+        if let Some(&at) = self.by_place.get(&(topic_id, partition)) {
+            self.restore_at(log, at, progress);
+        } else if log.known_part(topic_id, partition).is_none() {
+            self.pending_progress.insert((topic_id, partition), progress);
+        }
+    }
+
+    pub(super) fn restore_at(&mut self, log: &Log, at: u32, progress: Progress) {
+        let part = log.part(self.sources[at as usize].part);
+        // Progress can be past the log end: one restart may skip offsets that the next restart or
+        // another node does not. Only the leader clamps it, because a follower may be lagging.
+        let is_known = log.check_leads(part.slot).is_ok();
+        let progress = if is_known { progress.up_to(part.end) } else { progress };
+        self.before += progress.totals;
+        let source = &mut self.sources[at as usize];
+        source.has_leases = progress.inherited_counts().1 > 0;
+        (source.progress, source.is_written) = (progress, true);
+        self.changed(at, Unwritten::Nothing);
+    }
+
+    /// Returns `true` if restored progress is waiting for partitions unknown to this node.
+    #[must_use]
+    pub fn has_pending_progress(&self) -> bool {
+        !self.pending_progress.is_empty()
+    }
+
+    /// Discards progress for unknown partitions, once their topics are known to be purged.
+    pub fn drop_pending_progress(&mut self) {
+        let pending_progress = std::mem::take(&mut self.pending_progress);
+        // For a shard, only the caller knows which slots store these records.
+        if self.scope.is_none() {
+            self.forgotten
+                .extend(pending_progress.into_keys().flat_map(tombstones).map(|state| (HOME_SLOT, state)));
+        }
+    }
+
+    /// Takes the records to persist: tombstones, and the progress of partitions with
+    /// acknowledgements.
+    ///
+    /// `all` adds partitions that only delivered. `with_leases` adds lease expiry records.
+    pub fn take_states(&mut self, all: bool, with_leases: bool) -> Vec<Unsaved> {
+        self.take_states_by_slot(all, with_leases).into_iter().map(|(_, state)| state).collect()
+    }
+
+    /// Like [`Subscription::take_states`], but pairs each record with its partition's slot.
+    pub fn take_states_by_slot(&mut self, all: bool, with_leases: bool) -> Vec<(u16, Unsaved)> {
+        let mut states = std::mem::take(&mut self.forgotten);
+        while let Some(at) = self.settled.pop().or_else(|| if all { self.delivered.pop() } else { None }) {
+            let source = &mut self.sources[at as usize];
+            // A partition in both queues may already have been written.
+            if source.unwritten != Unwritten::Nothing {
+                (source.unwritten, source.is_written) = (Unwritten::Nothing, true);
+                let (state, leases) = if with_leases {
+                    source.progress.encode_with_leases(&self.policy)
+                } else {
+                    (source.progress.encode(&self.policy), None)
+                };
+                if let Some(holding) = &mut self.holding {
+                    holding.note_written(source);
+                }
+                if self.is_followed {
+                    source.held = source.progress.kept_from();
+                }
+                states
+                    .push((source.slot, (RecordKind::Progress, source.topic_id, source.number, Some(state))));
+                if std::mem::replace(&mut source.has_leases, leases.is_some()) || leases.is_some() {
+                    states.push((source.slot, (RecordKind::Leases, source.topic_id, source.number, leases)));
+                }
+            }
+        }
+        states
+    }
+
+    /// Marks all progress for rewriting, for replicas that ignored the earlier records.
+    pub fn mark_all_dirty(&mut self) {
+        for (at, source) in (0..).zip(&mut self.sources) {
+            source.unwritten = Unwritten::Settled;
+            self.settled.push(at);
+        }
+    }
+
+    /// Encodes the progress of every partition, for a subscription that replaces this one.
+    #[must_use]
+    pub fn states(&self) -> Vec<(u64, u16, Vec<u8>)> {
+        let sources = self.sources.iter().map(|source| (source.topic_id, source.number, &source.progress));
+        let pending_progress =
+            self.pending_progress.iter().map(|(&(topic_id, number), progress)| (topic_id, number, progress));
+        let encoded = |(topic_id, number, progress): (u64, u16, &Progress)| {
+            (topic_id, number, progress.encode(&self.policy))
+        };
+        sources.chain(pending_progress).map(encoded).collect()
+    }
+
+    /// Returns the slot, encoded progress and encoded leases of each partition served here.
+    pub fn snapshot(&self) -> impl Iterator<Item = (u16, Place, Vec<u8>, Option<Vec<u8>>)> + '_ {
+        self.sources.iter().map(|source| {
+            let (state, leases) = source.progress.encode_with_leases(&self.policy);
+            (source.slot, (source.topic_id, source.number), state, leases)
+        })
+    }
+
+    /// Returns tombstones for all persisted records, to write when the subscription is deleted.
+    pub fn written(&self) -> impl Iterator<Item = Unsaved> + '_ {
+        let written = self.sources.iter().filter(|source| source.is_written);
+        let places = written
+            .map(|source| (source.topic_id, source.number))
+            .chain(self.pending_progress.keys().copied());
+        places.flat_map(tombstones).chain(self.forgotten.iter().map(|(_, state)| state.clone()))
+    }
+
+    /// Stops retention from deleting unsettled records. The hold covers whole partitions until
+    /// [`Subscription::advance_hold`] raises it.
+    pub fn hold(&mut self, log: &mut Log) {
+        if self.scope.is_some() {
+            // Progress is spread over many slots. Each replica derives the hold from committed
+            // records.
+            self.is_followed = true;
+            return;
+        }
+        let holding = RetentionHold::acquire(log, &mut self.sources);
+        let before = self.holding.replace(holding);
+        debug_assert!(before.is_none(), "retention is already held");
+    }
+
+    /// Removes the subscription's retention hold, if any.
+    pub fn release_hold(&mut self, log: &mut Log) {
+        if self.holding.take().is_some() {
+            for source in &self.sources {
+                log.hold(source.topic_id, source.number, Some(source.held), None);
+            }
+            log.count_holder(false);
+        }
+    }
+
+    /// Returns `true` if the subscription holds retention directly.
+    #[must_use]
+    pub fn is_holding(&self) -> bool {
+        self.holding.is_some()
+    }
+
+    /// Raises the retention hold to the durable progress, for a bounded number of partitions.
+    ///
+    /// `slot` stores the progress records. Returns `true` if it must be called again.
+    pub fn advance_hold(&mut self, log: &mut Log, slot: u16) -> bool {
+        let Some(holding) = &mut self.holding else { return false };
+        holding.advance(log, slot, &mut self.sources, &self.by_place)
+    }
+
+    /// Applies a partition's committed progress on a replica and moves the retention hold to it.
+    pub fn follow(&mut self, log: &mut Log, topic_id: u64, partition: u16, progress: Progress) {
+        debug_assert!(self.holding.is_some(), "only retention holds follow progress");
+        let Some(&at) = self.by_place.get(&(topic_id, partition)) else {
+            if log.known_part(topic_id, partition).is_none() {
+                self.pending_progress.insert((topic_id, partition), progress);
+            }
+            return;
+        };
+        let source = &mut self.sources[at as usize];
+        let floor = progress.kept_from();
+        log.hold(topic_id, partition, Some(source.held), Some(floor));
+        (source.progress, source.held) = (progress, floor);
+    }
+}

@@ -1,0 +1,217 @@
+//! Serves pulls by visiting the partitions with deliverable records in round-robin order.
+
+use super::scan::{widen, Scan};
+use super::source::Unwritten;
+use super::types::{PullRequest, Pulled};
+use super::{has_pattern, Subscription};
+use crate::delivery::ack_id::AckKeys;
+use crate::delivery::progress::Totals;
+use crate::edge::encoded::Encoded;
+use crate::edge::page::{Page, Want};
+use crate::edge::time::Clock;
+use crate::limits::PULL_PARTITIONS_MAX;
+use crate::log::Log;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Maximum log changes to examine individually before marking all remote slots as updated.
+const UPDATES_MAX: usize = 1_024;
+
+impl Subscription {
+    /// Leases records and encodes them into `out` up to the request's limits. Within a partition,
+    /// redeliveries come before new records.
+    #[allow(clippy::too_many_arguments)] // the log and the encoder state are borrowed separately
+    pub fn pull(
+        &mut self,
+        log: &mut Log,
+        clock: &mut Clock,
+        encoded: &mut Encoded,
+        keys: &AckKeys,
+        request: &PullRequest,
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Pulled {
+        let mut delivered = Pulled::default();
+        let start = out.len();
+        self.take_updates(log);
+        self.expire(now_ns);
+        self.cold.cancel_deleted(log, &mut self.sources, &mut self.ready);
+        let mut scanned_bytes = 0;
+        self.release_suspect(log);
+        if !self.fences.is_empty() && self.fences.is_check_due(now_ns) {
+            self.release_fenced(log, now_ns);
+        }
+        let mut visits = 0;
+        while self.ready.len() > 0 || self.release_withheld(log, now_ns) {
+            if visits == PULL_PARTITIONS_MAX {
+                delivered.more = true;
+                break;
+            }
+            visits += 1;
+            let Some(at) = self.ready.pop() else { break };
+            let source = &mut self.sources[at as usize];
+            if log.is_deleted(source.topic, source.topic_id) {
+                // Undeleting the topic queues the partition again.
+                self.cancel_trial_in(at);
+                continue;
+            }
+            let (floor, low) = (source.progress.floor(), log.part(source.part).low);
+            if floor < low {
+                let jumped = log.jumped_offsets(source.part, source.progress.next(), low);
+                let passed = source.progress.settle_below(low);
+                if passed > 0 {
+                    let lost = passed.saturating_sub(jumped);
+                    widen(&mut self.gaps, (source.topic_id, source.number, "retention"), floor, low);
+                    self.tally(at, Totals { lost, ..Totals::default() });
+                    self.schedule(at, Unwritten::Delivered);
+                }
+            }
+            let source = &mut self.sources[at as usize];
+            let has_new = source.progress.next() < log.part(source.part).visible;
+            let is_behind = source.progress.rescan_from().is_some();
+            let has_fenced = source.progress.fenced_count() > 0;
+            if !has_new && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
+                continue;
+            }
+            let place = (source.topic_id, source.number);
+            let mut scan = Scan {
+                subscription: self.id,
+                policy: &self.policy,
+                filter: &self.filter,
+                page: self.cold.page(),
+                show_topic: self.patterns.len() > 1 || has_pattern(&self.patterns),
+                fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
+                sequence: self.counts.delivered,
+                source,
+                log,
+                clock,
+                encoded,
+                keys,
+                request,
+                now_ns,
+                until_ns: now_ns.saturating_add(request.lease_ns),
+                start,
+                scanned_bytes,
+                lost: 0,
+                dropped: 0,
+                gaps: &mut self.gaps,
+                unwritten: Unwritten::Nothing,
+                want: None,
+                delivered,
+                out,
+            };
+            let before = scan.out.len();
+            let is_done = scan.run();
+            let added = scan.delivered.messages - delivered.messages;
+            if added > 0 {
+                self.in_flight.add(request.consumer, place, added, (scan.out.len() - before) as u64);
+            }
+            let (want, unwritten) = (scan.want, scan.unwritten);
+            let totals = Totals { dead: 0, lost: scan.lost, dropped: scan.dropped };
+            (delivered, scanned_bytes) = (scan.delivered, scan.scanned_bytes);
+            self.tally(at, totals);
+            let source = &self.sources[at as usize];
+            let has_more = source.progress.next() < log.part(source.part).visible;
+            self.counts.blocked += u64::from(has_more && !source.progress.has_room(&self.policy));
+            self.counts.delivered += added;
+            self.sources[at as usize].in_flight += added;
+            self.schedule(at, unwritten);
+            if let Some(want) = want {
+                self.cold.enqueue(at, &mut self.sources[at as usize], want);
+            }
+            if !is_done {
+                // The next pull begins with the next partition, so that a busy one does not starve the others.
+                self.ready.push(at);
+                delivered.more = true;
+                break;
+            }
+        }
+        self.cold.choose_next(&self.sources, &self.by_place, delivered.messages > 0);
+        delivered
+    }
+
+    /// Makes records ready that were waiting for other partitions. Returns `true` if there were any.
+    fn release_withheld(&mut self, log: &mut Log, now_ns: i64) -> bool {
+        self.release_suspect(log) || !self.fences.is_empty() && self.release_fenced(log, now_ns)
+    }
+
+    /// Queues the partitions that gained visible records since the last call.
+    fn take_updates(&mut self, log: &mut Log) {
+        let unsealed: Vec<u32> = log.unsealed().collect();
+        for part in unsealed {
+            if self.at(log, part).is_some() {
+                log.settle(part);
+            }
+        }
+        match log.shown().since(self.seen) {
+            // A needless request to another node costs more than examining many changes.
+            Some(parts)
+                if parts.len()
+                    < self.all_count().max(self.remote_slots().next().map_or(0, |_| UPDATES_MAX)) =>
+            {
+                for part in parts {
+                    if let Some(at) = self.at(log, part) {
+                        self.ready.push(at);
+                    } else if let Some(scope) = &mut self.scope {
+                        let part = log.part(part);
+                        scope.mark_updated((log.topics().get(part.topic).id, part.number));
+                    }
+                }
+            }
+            _ if self.seen == log.shown().end() => {}
+            _ => {
+                (0..self.sources.len() as u32).for_each(|at| self.ready.push(at));
+                self.scope.iter_mut().for_each(|scope| scope.mark_all_updated());
+            }
+        }
+        self.seen = log.shown().end();
+    }
+
+    /// Returns the remote slots that gained records or became remote since the last call.
+    pub fn take_remote_updates(&mut self, log: &mut Log) -> BTreeSet<u16> {
+        self.take_updates(log);
+        self.scope.as_mut().map(|scope| scope.take_updates()).unwrap_or_default()
+    }
+
+    /// Returns the disk read that the last pull needs in order to continue.
+    #[must_use]
+    pub fn want(&self) -> Option<Want> {
+        self.cold.want()
+    }
+
+    /// Supplies the page that was read for [`Subscription::want`].
+    pub fn feed(&mut self, log: &Log, page: Arc<Page>) {
+        self.cold.clear_want();
+        let Some(&at) = self.by_place.get(&page.place()) else { return };
+        let source = &mut self.sources[at as usize];
+        let (next, since_ns) = (source.progress.next(), source.progress.since_ns);
+        // A page requested before the seek cannot resolve the seek's timestamp.
+        let is_since = since_ns != 0 && page.since_ns() == since_ns;
+        if is_since && page.covers(source.topic_id, source.number, next) {
+            let in_memory = page.first_record() >= log.part(source.part).memory_low();
+            let first = log.first_since(source.part, since_ns);
+            source.progress.pass(if in_memory { first } else { page.first_record() });
+            source.progress.since_ns = 0;
+        }
+        self.cold.complete(at, source, page);
+        self.ready.push_first(at);
+    }
+
+    /// Returns `true` if a page is cached.
+    #[must_use]
+    pub fn has_page(&self) -> bool {
+        self.cold.page().is_some()
+    }
+
+    /// Drops the cached page. The next pull requests it again if needed.
+    pub fn release_page(&mut self) {
+        self.cold.release_page();
+    }
+
+    /// Takes the unreported gaps as (topic id, partition, start, exclusive end, reason). The reason
+    /// is `dropped` or one of those of a reader's gap.
+    pub fn take_gaps(&mut self) -> Vec<(u64, u16, u64, u64, &'static str)> {
+        let gaps = std::mem::take(&mut self.gaps).into_iter();
+        gaps.map(|((topic_id, partition, why), (from, to))| (topic_id, partition, from, to, why)).collect()
+    }
+}

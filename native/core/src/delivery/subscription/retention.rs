@@ -1,0 +1,69 @@
+//! Keeps retention from deleting records that a subscription has not durably settled.
+
+use super::source::Source;
+use crate::delivery::scope::Place;
+use crate::limits::PULL_PARTITIONS_MAX;
+use crate::log::replica::Written;
+use crate::log::Log;
+use std::collections::{BTreeMap, HashMap};
+
+/// Retention floors that are not yet applied to the log, by topic id and partition.
+///
+/// A crash reverts to the last durable progress, so a hold advances only once progress is durable.
+#[derive(Default)]
+pub(super) struct RetentionHold {
+    /// Floors whose progress records have been appended.
+    written: BTreeMap<(u64, u16), u64>,
+    /// Floors that can be applied once the log is durable up to `end`.
+    unsynced: BTreeMap<(u64, u16), u64>,
+    end: Written,
+}
+
+impl RetentionHold {
+    /// Holds every source from offset 0.
+    pub fn acquire(log: &mut Log, sources: &mut [Source]) -> Self {
+        log.count_holder(true);
+        let mut holding = Self::default();
+        for source in sources {
+            source.held = 0;
+            log.hold(source.topic_id, source.number, None, Some(0));
+            holding.note_written(source);
+        }
+        holding
+    }
+
+    /// Records the floor of a source whose progress is being appended.
+    pub fn note_written(&mut self, source: &Source) {
+        self.written.insert((source.topic_id, source.number), source.progress.kept_from());
+    }
+
+    /// Applies a bounded number of durable floors. Returns `true` if more may remain.
+    pub fn advance(
+        &mut self,
+        log: &mut Log,
+        slot: u16,
+        sources: &mut [Source],
+        by_place: &HashMap<Place, u32>,
+    ) -> bool {
+        for _ in 0..PULL_PARTITIONS_MAX {
+            if self.unsynced.is_empty() {
+                if self.written.is_empty() {
+                    return false;
+                }
+                std::mem::swap(&mut self.written, &mut self.unsynced);
+                self.end = log.written(slot);
+            }
+            if !log.is_lasting(self.end) {
+                return true;
+            }
+            let (place, floor) = self.unsynced.pop_first().expect("checked to be non-empty");
+            let Some(&at) = by_place.get(&place) else { continue };
+            let source = &mut sources[at as usize];
+            // A seek may have moved the partition back in the meantime.
+            let floor = floor.min(source.progress.kept_from());
+            log.hold(source.topic_id, source.number, Some(source.held), Some(floor));
+            source.held = floor;
+        }
+        true
+    }
+}

@@ -1,0 +1,454 @@
+//! Reads one partition during a pull, leases its deliverable records and encodes them.
+
+use super::source::{Source, Unwritten};
+use super::types::{PullRequest, Pulled, MS_NS};
+use crate::batch::{self, RecordRef};
+use crate::delivery::ack_id::{AckId, AckKeys};
+use crate::delivery::progress::{Offer, Policy};
+use crate::edge::encode::{self, Form, Origin};
+use crate::edge::encoded::Encoded;
+use crate::edge::page::{Page, Want};
+use crate::edge::reader::Filter;
+use crate::edge::time::Clock;
+use crate::envelope::ENVELOPE_LEN;
+use crate::limits::READ_LOOK_BYTES_MAX;
+use crate::log::lifetimes::{expiry_ns, given_ttl_s};
+use crate::log::{Batch, Log, LOST_TAIL_OFFSETS};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Half-open offset ranges that can no longer be delivered, by topic id, partition and reason.
+pub(super) type Gaps = BTreeMap<(u64, u16, &'static str), (u64, u64)>;
+
+pub(super) fn widen(gaps: &mut Gaps, place: (u64, u16, &'static str), from: u64, to: u64) {
+    gaps.entry(place).or_insert((from, to)).1 = to;
+}
+
+/// Where a record can be read.
+enum Tier {
+    Memory,
+    /// In this page, which was read from disk.
+    Page(Arc<Page>),
+    /// On disk and not yet read.
+    Disk,
+}
+
+/// Why a scan of new records ended.
+enum ScanEnd {
+    Exhausted,
+    /// The response or scan size limit was reached.
+    Full,
+    /// The partition's in-flight limit was reached.
+    NoRoom,
+}
+
+/// One pull's pass over one partition. Each step returns `false` if it stopped at a pull limit.
+pub(super) struct Scan<'a> {
+    pub subscription: u64,
+    pub policy: &'a Policy,
+    pub filter: &'a Filter,
+    pub page: Option<&'a Arc<Page>>,
+    pub show_topic: bool,
+    /// Append time from which keyed records wait for other partitions.
+    pub fence_from_ns: i64,
+    /// Deliveries that the subscription has made so far.
+    pub sequence: u64,
+    pub source: &'a mut Source,
+    pub log: &'a Log,
+    pub clock: &'a mut Clock,
+    pub encoded: &'a mut Encoded,
+    pub keys: &'a AckKeys,
+    pub request: &'a PullRequest,
+    pub now_ns: i64,
+    pub until_ns: i64,
+    pub start: usize,
+    /// Batch bytes scanned by the pull so far.
+    pub scanned_bytes: usize,
+    pub lost: u64,
+    pub dropped: u64,
+    pub gaps: &'a mut Gaps,
+    pub unwritten: Unwritten,
+    pub want: Option<Want>,
+    pub delivered: Pulled,
+    pub out: &'a mut Vec<u8>,
+}
+
+impl Scan<'_> {
+    pub fn run(&mut self) -> bool {
+        if !self.policy.drops_oldest {
+            let is_through = self.deliver_ready();
+            if !is_through || self.source.progress.rescan_from().is_none() {
+                return is_through && self.new_records();
+            }
+            let is_through = self.rescan();
+            return self.deliver_ready() && self.new_records() && is_through;
+        }
+        // Scan everything, including records on disk, before delivering: only the newest survive.
+        self.skip_dropped();
+        self.new_records() && (self.want.is_some() || self.deliver_ready())
+    }
+
+    /// Without a filter, drops the records that `drop_oldest` would discard without reading them.
+    fn skip_dropped(&mut self) {
+        let (progress, part) = (&mut self.source.progress, self.log.part(self.source.part));
+        // Assume that all empty offsets are among the newest, so that no extra record is dropped.
+        let empty = part.end - part.low - self.log.readable(self.source.part);
+        let low = part.visible.saturating_sub(empty.saturating_add(self.policy.in_flight_max as u64));
+        // Restored progress must be replayed first to find the records blocked by key order.
+        let is_new = progress.is_new_from(progress.next());
+        let is_sure = self.filter.is_empty() && progress.since_ns == 0 && is_new;
+        if progress.next() < low && is_sure && !progress.has_dead() {
+            let from = progress.floor();
+            let count = progress.settle_below(low);
+            self.drop(from, low, count);
+        }
+    }
+
+    fn drop(&mut self, from: u64, to: u64, count: u64) {
+        self.dropped += count;
+        self.report_gap("dropped", from, to);
+    }
+
+    fn report_gap(&mut self, why: &'static str, from: u64, to: u64) {
+        widen(self.gaps, (self.source.topic_id, self.source.number, why), from, to);
+        self.unwritten = self.unwritten.max(Unwritten::Delivered);
+    }
+
+    /// Skips offsets without records, counting and reporting those that were lost.
+    fn pass(&mut self, to: u64, is_damaged: bool) {
+        let next = self.source.progress.next();
+        if next >= to {
+            return;
+        }
+        let hole = if is_damaged { Some((to, "damaged")) } else { self.log.hole(self.source.part, next, to) };
+        if let Some((end, why)) = hole {
+            let lost = self.source.progress.pass_lost(end);
+            if lost > 0 {
+                // After a crash or a restore, offsets jump ahead. The width of that gap says nothing about the
+                // number of records lost. The subscription may already be some way into it.
+                let is_jump = why == "lost_tail" || (!is_damaged && end - next > LOST_TAIL_OFFSETS / 2);
+                self.lost += if is_jump { 0 } else { lost };
+                self.report_gap(why, next, end);
+            }
+        }
+        self.source.progress.pass(to);
+    }
+
+    fn is_full(&self) -> bool {
+        let is_full = self.delivered.messages >= self.request.messages_max;
+        is_full || self.out.len() - self.start >= self.request.bytes_max
+    }
+
+    fn is_over_budget(&self) -> bool {
+        self.scanned_bytes >= READ_LOOK_BYTES_MAX + (self.out.len() - self.start)
+    }
+
+    /// Locates the record at `offset`. Sets `want` if it must first be read from disk.
+    fn tier(&mut self, offset: u64) -> Tier {
+        let (source, part) = (&*self.source, self.log.part(self.source.part));
+        let is_cold = self.log.has_disk() && (offset < part.memory_low() || source.progress.since_ns != 0);
+        if !is_cold {
+            return Tier::Memory;
+        }
+        let has = |page: &&Arc<Page>| page.covers(source.topic_id, source.number, offset);
+        if let Some(page) = self.page.filter(has).filter(|_| source.progress.since_ns == 0) {
+            return Tier::Page(Arc::clone(page));
+        }
+        // Keep the first request, so that redeliveries do not wait behind new records.
+        self.want.get_or_insert(Want {
+            topic_id: source.topic_id,
+            partition: source.number,
+            offset,
+            since_ns: source.progress.since_ns,
+            end: part.memory_low(),
+            records: 0,
+        });
+        Tier::Disk
+    }
+
+    /// Delivers redeliveries and records that were unblocked by key order.
+    fn deliver_ready(&mut self) -> bool {
+        let mut from = 0;
+        while let Some(offset) = self.source.progress.first_ready(from) {
+            if self.is_full() || self.is_over_budget() {
+                return false;
+            }
+            let (log, tier) = (self.log, self.tier(offset));
+            let batch = match &tier {
+                Tier::Disk => return true,
+                Tier::Page(page) if page.gap_at(offset).is_some() => {
+                    self.report_gap("damaged", offset, offset + 1);
+                    None
+                }
+                Tier::Page(page) => page.batches(offset).next(),
+                Tier::Memory => log.batches(self.source.part, offset).next(),
+            };
+            match batch.filter(|batch| batch.base <= offset) {
+                Some(batch) => self.deliver_ready_in(&batch, offset),
+                None => self.lose(offset),
+            }
+            from = offset + 1;
+        }
+        true
+    }
+
+    /// Rescans the log for unblocked records that were evicted from the held set.
+    fn rescan(&mut self) -> bool {
+        while let Some(from) = self.source.progress.rescan_from() {
+            let (log, handle) = (self.log, self.source.part);
+            let end = self.source.progress.next();
+            let to = match self.tier(from) {
+                Tier::Disk => return true,
+                Tier::Memory => self.rescan_batches(log.batches(handle, from), end).then_some(end),
+                Tier::Page(page) => self.rescan_batches(page.batches(from), end).then(|| {
+                    let after = self.source.progress.rescan_from().unwrap_or(end);
+                    let gap = page.gap_at(after).map(|(_, to)| to);
+                    gap.or_else(|| page.gap_after(after)).unwrap_or(page.end())
+                }),
+            };
+            // A rescan may use only half of the pull's scan budget.
+            let Some(to) = to else { return false };
+            self.lost += self.source.progress.advance_rescan(to);
+            self.unwritten = self.unwritten.max(Unwritten::Delivered);
+        }
+        true
+    }
+
+    /// Rescans the batches below `end`. Returns `false` if the scan budget ran out.
+    fn rescan_batches<'b>(&mut self, batches: impl Iterator<Item = Batch<'b>>, end: u64) -> bool {
+        for batch in batches.take_while(|batch| batch.base < end) {
+            let Some(from) = self.source.progress.rescan_from() else { break };
+            if self.scanned_bytes >= READ_LOOK_BYTES_MAX / 2 {
+                return false;
+            }
+            self.scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
+            self.source.progress.begin_batch(batch.envelope.append_ns);
+            let default_ttl_s = self.default_ttl_s(&batch);
+            let mut scratch = Vec::new();
+            let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
+            for record in records {
+                let record = record.expect("stored batches were verified");
+                let offset = u64::try_from(record.offset).unwrap_or_default();
+                if let Some(key) = record.key.filter(|_| offset >= from && offset < end) {
+                    if !self.is_expired(&batch, default_ttl_s, &record) && self.filter.takes(&record) {
+                        self.source.progress.offer_rescanned(self.policy, offset, xxh3_64(key).max(1));
+                    }
+                }
+            }
+            self.lost += self.source.progress.advance_rescan(batch.end().min(end));
+        }
+        true
+    }
+
+    /// Delivers the ready records of a batch, starting at the ready offset `wanted`.
+    fn deliver_ready_in(&mut self, batch: &Batch<'_>, wanted: u64) {
+        let mut wanted = Some(wanted);
+        let default_ttl_s = self.default_ttl_s(batch);
+        let mut scratch = Vec::new();
+        self.scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
+        let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
+        for record in records {
+            let record = record.expect("stored batches were verified");
+            let offset = u64::try_from(record.offset).unwrap_or_default();
+            while let Some(missing) = wanted.filter(|wanted| *wanted < offset) {
+                self.lose(missing);
+                wanted = self.source.progress.first_ready(missing + 1);
+            }
+            if wanted != Some(offset) {
+                continue;
+            }
+            if self.is_full() {
+                return;
+            }
+            if self.is_expired(batch, default_ttl_s, &record) {
+                self.lose(offset);
+            } else {
+                self.deliver(batch, &record, offset);
+            }
+            wanted = self.source.progress.first_ready(offset + 1).filter(|next| *next < batch.end());
+            if wanted.is_none() {
+                return;
+            }
+        }
+        if let Some(missing) = wanted.filter(|wanted| *wanted < batch.end()) {
+            self.lose(missing);
+        }
+    }
+
+    /// Settles an open record that is no longer readable and counts it as lost.
+    fn lose(&mut self, offset: u64) {
+        self.source.progress.settle(offset);
+        self.unwritten = Unwritten::Settled;
+        self.lost += 1;
+    }
+
+    /// Scans new records and delivers those that are not blocked.
+    fn new_records(&mut self) -> bool {
+        loop {
+            let next = self.source.progress.next();
+            let part = self.log.part(self.source.part);
+            if next >= part.visible || !self.source.progress.has_room(self.policy) {
+                return true;
+            }
+            let (log, handle) = (self.log, self.source.part);
+            match self.tier(next) {
+                Tier::Disk => return true,
+                Tier::Memory => match self.batches(log.batches(handle, next)) {
+                    // Any remaining offsets before the end have expired.
+                    ScanEnd::Exhausted => self.source.progress.pass(part.visible),
+                    ScanEnd::Full => return false,
+                    ScanEnd::NoRoom => return true,
+                },
+                Tier::Page(page) => match self.batches(page.batches(next)) {
+                    ScanEnd::Exhausted => {
+                        // A corrupt range starts here, or the page ends.
+                        let after = self.source.progress.next();
+                        match page.gap_at(after) {
+                            Some((_, to)) => self.pass(to, true),
+                            None => self.pass(page.gap_after(after).unwrap_or(page.end()), false),
+                        }
+                    }
+                    ScanEnd::Full => return false,
+                    ScanEnd::NoRoom => return true,
+                },
+            }
+        }
+    }
+
+    fn batches<'b>(&mut self, batches: impl Iterator<Item = Batch<'b>>) -> ScanEnd {
+        for batch in batches {
+            if !self.batch(&batch) {
+                return ScanEnd::Full;
+            }
+            if !self.source.progress.has_room(self.policy) {
+                return ScanEnd::NoRoom;
+            }
+        }
+        ScanEnd::Exhausted
+    }
+
+    /// Scans the new records of one batch.
+    fn batch(&mut self, batch: &Batch<'_>) -> bool {
+        if self.is_full() || self.is_over_budget() {
+            return false;
+        }
+        self.scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
+        self.pass(batch.base, false);
+        self.source.progress.begin_batch(batch.envelope.append_ns);
+        let mut scratch = Vec::new();
+        let from = self.source.progress.next();
+        let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
+        let default_ttl_s = self.default_ttl_s(batch);
+        for record in records {
+            let record = record.expect("stored batches were verified");
+            let offset = u64::try_from(record.offset).unwrap_or_default();
+            if offset < from {
+                continue;
+            }
+            if !self.source.progress.has_room(self.policy) {
+                return true;
+            }
+            if self.is_full() {
+                return false;
+            }
+            let key = record.key.map_or(0, |key| xxh3_64(key).max(1));
+            let is_expired = self.is_expired(batch, default_ttl_s, &record);
+            if is_expired && !self.source.progress.outlives_ttl(offset) || !self.filter.takes(&record) {
+                self.source.progress.skip(offset, key);
+                continue;
+            }
+            let offer = self.source.progress.offer(self.policy, offset, key, self.now_ns);
+            if offer == Offer::Ready && !self.policy.drops_oldest {
+                self.deliver(batch, &record, offset);
+            } else if is_expired {
+                self.source.progress.set_expiry(offset, self.now_ns);
+            } else if offer == Offer::Blocked {
+                self.note_expiry(batch, &record, offset);
+            }
+            while let Some(oldest) = self.source.progress.drop_oldest(self.policy) {
+                self.drop(oldest, oldest + 1, 1);
+            }
+        }
+        self.source.progress.pass(batch.end());
+        true
+    }
+
+    /// Returns the default TTL of a batch's records; `None` if no record in it has expired.
+    fn default_ttl_s(&self, batch: &Batch<'_>) -> Option<u64> {
+        let envelope = &batch.envelope;
+        let of_topic = || self.log.topic_ttl_s(self.source.topic, envelope.append_ns);
+        let is_any_over = (1..=self.now_ns).contains(&envelope.expiry_ns);
+        is_any_over.then(|| given_ttl_s(envelope, batch.bytes, of_topic))
+    }
+
+    fn is_expired(&self, batch: &Batch<'_>, default_ttl_s: Option<u64>, record: &RecordRef<'_>) -> bool {
+        let expiry_ns = |default_ttl_s| expiry_ns(record.ttl_s, default_ttl_s, batch.envelope.append_ns);
+        (1..=self.now_ns).contains(&default_ttl_s.map_or(0, expiry_ns))
+    }
+
+    /// Passes the end of a record's TTL, if it has one, to the partition's progress.
+    fn note_expiry(&mut self, batch: &Batch<'_>, record: &RecordRef<'_>, offset: u64) {
+        let envelope = &batch.envelope;
+        if envelope.expiry_ns != 0 {
+            let topic_ttl_s = self.log.topic_ttl_s(self.source.topic, envelope.append_ns);
+            let end_ns = expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
+            self.source.progress.set_expiry(offset, if end_ns > self.now_ns { end_ns } else { i64::MAX });
+        }
+    }
+
+    /// Delivers a ready record, unless it has to wait for other partitions.
+    fn deliver(&mut self, batch: &Batch<'_>, record: &RecordRef<'_>, offset: u64) {
+        let may_have_moved = self.policy.by_key && batch.envelope.append_ns >= self.fence_from_ns;
+        if may_have_moved && self.source.progress.fence(offset) {
+            return;
+        }
+        self.note_expiry(batch, record, offset);
+        let source = &mut *self.source;
+        let before = self.out.len();
+        let attempts = source.progress.deliver(offset, self.until_ns, self.request.consumer);
+        self.unwritten = self.unwritten.max(Unwritten::Delivered);
+        let until_ms = self.until_ns.div_euclid(MS_NS);
+        let id = AckId {
+            subscription: self.subscription.wrapping_add(source.progress.seeks()),
+            topic_id: source.topic_id,
+            partition: source.number,
+            offset,
+            attempt: attempts.delivered,
+            epoch: batch.envelope.epoch,
+            until_ms: until_ms as u64,
+        };
+        let topic = self.show_topic.then(|| self.log.topics().get(source.topic).name_str());
+        let partition = u32::from(source.number);
+        let origin = Origin { topic_id: source.topic_id, topic, partition, json_values: false };
+        let (clock, encoded, keys) = (&mut *self.clock, &mut *self.encoded, self.keys);
+        let of = (source.topic_id, source.number, self.show_topic);
+        let mut write = |out: &mut Vec<u8>| {
+            let attempt = attempts.count();
+            encoded.write(of, offset, out, |out| encode::write_members(out, clock, &origin, record));
+            encode::write_lease(out, clock, attempt, until_ms, |out| keys.seal(&id, out));
+        };
+        match self.request.form {
+            Form::Json => {
+                if self.out.last() == Some(&b'}') {
+                    self.out.push(b',');
+                }
+                write(self.out);
+            }
+            Form::Ndjson => {
+                write(self.out);
+                self.out.push(b'\n');
+            }
+            Form::Sse => {
+                self.out.extend_from_slice(b"event: message\ndata: ");
+                write(self.out);
+                self.out.extend_from_slice(b"\n\n");
+            }
+            Form::WsJson => encode::write_frame(self.out, 1, write),
+            Form::Binary | Form::WsBinary => unreachable!("a subscription has no binary form"),
+        }
+        self.sequence += 1;
+        source.progress.record_delivery(offset, self.out.len() - before, self.sequence);
+        self.delivered.messages += 1;
+    }
+}

@@ -1,0 +1,126 @@
+//! Repositions a subscription by offset, time or cursor.
+
+use super::source::{Source, Unwritten};
+use super::types::Position;
+use super::{has_pattern, Subscription};
+use crate::cursor;
+use crate::edge::divergence;
+use crate::ids::topic_id_text;
+use crate::log::{Log, Start};
+use crate::problem::{Code, Problem};
+
+impl Subscription {
+    /// Moves all partitions to `start`, discarding open records and invalidating their ack ids.
+    ///
+    /// # Errors
+    /// `offset_out_of_range` if the offset is past the end of a partition. Nothing is changed.
+    pub fn seek(&mut self, log: &mut Log, start: Start) -> Result<(), Problem> {
+        for source in &self.sources {
+            if let Start::Offset(offset) = start {
+                if !log.is_deleted(source.topic, source.topic_id) {
+                    source.check_end(log, offset)?;
+                }
+            }
+        }
+        for source in &mut self.sources {
+            let next = log.resolve(source.part, start);
+            // Deleted topics were not validated above and may end before the offset.
+            let is_deleted = log.is_deleted(source.topic, source.topic_id);
+            let next = if is_deleted { next.min(log.resolve(source.part, Start::Latest)) } else { next };
+            let since_ns = if let Start::Time(ns) = start { log.time_on_disk(source.part, ns) } else { 0 };
+            let next = if since_ns == 0 { next } else { log.part(source.part).low };
+            source.progress.seek(next, since_ns);
+            source.unwritten = Unwritten::Settled;
+            if self.holding.is_some() {
+                source.lower_hold(log);
+            }
+        }
+        self.rebuild_queues();
+        Ok(())
+    }
+
+    /// Moves the partitions listed in a read cursor to its positions. Others are unaffected.
+    ///
+    /// # Errors
+    /// `invalid_cursor` for an unsubscribed topic, `cursor_diverged` or `offset_out_of_range`.
+    /// Nothing is changed.
+    pub fn resume(&mut self, log: &mut Log, entries: &[cursor::Entry]) -> Result<(), Problem> {
+        divergence::check_in_memory(log, entries)?;
+        let mut places = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let is_there =
+                log.topics().find_id(entry.topic_id).is_some_and(|at| !log.is_deleted(at, entry.topic_id));
+            match self.by_place.get(&(entry.topic_id, entry.partition)) {
+                Some(&at) if is_there => places.push((at, entry.next)),
+                // A wildcard cursor may list topics that have since been deleted.
+                _ if !is_there && has_pattern(&self.patterns) => {}
+                _ => {
+                    let (id, number) = (topic_id_text(entry.topic_id), entry.partition);
+                    let id = String::from_utf8_lossy(&id);
+                    let detail = format!("the cursor refers to topic id {id}, partition {number}, which the subscription does not have");
+                    return Err(Problem::new(Code::InvalidCursor, detail));
+                }
+            }
+        }
+        self.apply_offsets(log, &places)
+    }
+
+    /// Moves each listed (topic, partition) to an offset. Others are unaffected.
+    ///
+    /// # Errors
+    /// `invalid_member` for an unsubscribed partition, or `offset_out_of_range`. Nothing is
+    /// changed.
+    pub fn seek_in(&mut self, log: &mut Log, offsets: &[(String, u16, u64)]) -> Result<(), Problem> {
+        let place = |(topic, number, offset): &(String, u16, u64)| {
+            self.find(log, topic, *number).map(|at| (at, *offset)).ok_or_else(|| {
+                let detail = format!("the subscription does not have partition {number} of topic {topic}");
+                Problem::new(Code::InvalidMember, detail)
+            })
+        };
+        let places = offsets.iter().map(place).collect::<Result<Vec<_>, _>>()?;
+        self.apply_offsets(log, &places)
+    }
+
+    fn apply_offsets(&mut self, log: &mut Log, places: &[(u32, u64)]) -> Result<(), Problem> {
+        for &(at, offset) in places {
+            self.sources[at as usize].check_end(log, offset)?;
+        }
+        for &(at, offset) in places {
+            let source = &mut self.sources[at as usize];
+            source.progress.seek(offset, 0);
+            source.unwritten = Unwritten::Settled;
+            if self.holding.is_some() {
+                source.lower_hold(log);
+            }
+        }
+        self.rebuild_queues();
+        Ok(())
+    }
+
+    /// Returns the slot and position of each partition with an unpersisted seek.
+    pub fn seek_positions(&self) -> impl Iterator<Item = (u16, Position)> + '_ {
+        let moved = self.sources.iter().filter(|source| source.unwritten == Unwritten::Settled);
+        moved.map(|source| {
+            let Source { topic_id, number, slot, progress, .. } = source;
+            (*slot, ((*topic_id, *number), progress.next(), progress.since_ns))
+        })
+    }
+
+    /// Applies another node's [`Subscription::seek_positions`] to the partitions served here.
+    pub fn seek_to(&mut self, positions: &[Position]) {
+        for &(place, next, since_ns) in positions {
+            if let Some(&at) = self.by_place.get(&place) {
+                let source = &mut self.sources[at as usize];
+                source.progress.seek(next, since_ns);
+                source.unwritten = Unwritten::Settled;
+            }
+        }
+        self.rebuild_queues();
+    }
+
+    /// Returns the first unsettled offset of a partition, or `None` if it is not served here.
+    #[must_use]
+    pub fn cursor(&self, log: &Log, topic: &str, number: u16) -> Option<u64> {
+        self.find(log, topic, number).map(|at| self.sources[at as usize].floor(log))
+    }
+}

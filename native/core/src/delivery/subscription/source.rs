@@ -1,0 +1,140 @@
+//! The state and statistics of one locally served partition.
+
+use super::types::PartitionStats;
+use crate::delivery::progress::Progress;
+use crate::delivery::scope::{PartitionRef, Place};
+use crate::log::{seconds, Log, Start};
+use crate::problem::{Code, Problem};
+
+/// The most urgent kind of change since a source's progress was last persisted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Unwritten {
+    Nothing,
+    /// Records were delivered. Losing this change only affects attempt counts.
+    Delivered,
+    /// An acknowledgement was accepted. It must be persisted before the response is sent.
+    Settled,
+}
+
+/// The subscription's state for one partition that this node serves.
+pub(super) struct Source {
+    pub part: u32,
+    pub topic: u32,
+    pub topic_id: u64,
+    pub number: u16,
+    pub slot: u16,
+    pub progress: Progress,
+    /// Number of records leased to consumers.
+    pub in_flight: u64,
+    /// Next time to check for expired leases and retry delays.
+    pub due_ns: i64,
+    /// Whether the partition is waiting for a read from disk or cloud storage.
+    pub is_cold: bool,
+    pub unwritten: Unwritten,
+    /// Whether the log contains a progress record for the partition.
+    pub is_written: bool,
+    /// Whether the log may contain a lease record for the partition.
+    pub has_leases: bool,
+    /// Offset of the current retention hold, if the subscription holds retention.
+    pub held: u64,
+}
+
+impl Source {
+    /// Creates a source positioned at offset 0.
+    pub fn new((topic_id, number): Place, PartitionRef { part, topic, slot }: PartitionRef) -> Self {
+        Self {
+            part,
+            topic,
+            topic_id,
+            number,
+            slot,
+            progress: Progress::new(0),
+            in_flight: 0,
+            due_ns: i64::MAX,
+            is_cold: false,
+            unwritten: Unwritten::Nothing,
+            is_written: false,
+            has_leases: false,
+            held: 0,
+        }
+    }
+
+    /// Lowers the retention hold after a backward seek has made records unsettled again.
+    pub fn lower_hold(&mut self, log: &mut Log) {
+        let floor = self.progress.kept_from();
+        if floor < self.held {
+            log.hold(self.topic_id, self.number, Some(self.held), Some(floor));
+            self.held = floor;
+        }
+    }
+
+    /// Rejects an offset past the end of the partition. A follower's end may lag the leader's.
+    pub fn check_end(&self, log: &mut Log, offset: u64) -> Result<(), Problem> {
+        let (end, number) = (log.resolve(self.part, Start::Latest), self.number);
+        if offset <= end {
+            return Ok(());
+        }
+        let name = log.topics().get(self.topic).name_str();
+        let detail = format!("offset {offset} of partition {number} of {name} is above its end {end}");
+        Err(Problem::new(Code::OffsetOutOfRange, detail))
+    }
+
+    /// Returns the first offset that is unsettled and still readable.
+    pub fn floor(&self, log: &Log) -> u64 {
+        self.progress.floor().max(log.part(self.part).low)
+    }
+
+    /// Estimates the number of unsettled records, capped at the number of readable records. Deleted
+    /// open records and empty offsets are counted until a pull discovers them.
+    pub fn backlog(&self, log: &Log) -> u64 {
+        let part = log.part(self.part);
+        let gone = part.low.saturating_sub(self.progress.next());
+        self.progress.left_count(part.visible).saturating_sub(gone).min(log.readable(self.part))
+    }
+
+    /// Computes backlog and lag. `is_held` means that a retention hold overrides the topic's age limit.
+    pub fn stats(&self, log: &Log, is_held: bool) -> PartitionStats {
+        let (part, progress) = (log.part(self.part), &self.progress);
+        let (floor, end) = (self.floor(log), part.visible);
+        // Offsets skipped after a crash do not count as records.
+        let (backlog, readable) = (self.backlog(log), log.readable(self.part));
+        let bytes = u128::from(part.bytes) * u128::from(backlog) / u128::from(readable.max(1));
+        let dead = progress.dead_count();
+        let (inherited, ahead) = progress.inherited_counts();
+        let mut stats = PartitionStats {
+            topic: self.topic,
+            partition: self.number,
+            floor,
+            end,
+            behind: end.saturating_sub(floor).min(readable),
+            backlog,
+            is_counted: progress.is_counted(),
+            in_flight: self.in_flight + (inherited + ahead) as u64,
+            waiting: (progress.unsettled_count() - dead - inherited - progress.fenced_count()) as u64
+                - self.in_flight,
+            held: progress.held_count() + progress.fenced_count() as u64,
+            dead: dead as u64,
+            bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
+            oldest_ns: 0,
+            is_dated: true,
+            until_ns: 0,
+        };
+        if floor >= end {
+            return stats;
+        }
+        let mut expiry_ns = 0;
+        if floor >= part.memory_low() {
+            let oldest = log.batches(self.part, floor).next().map(|batch| batch.envelope);
+            (stats.oldest_ns, expiry_ns) = oldest.map_or((0, 0), |found| (found.append_ns, found.expiry_ns));
+        } else {
+            let held = if floor < part.cold_end() { part.in_cloud() } else { part.moved };
+            (stats.oldest_ns, stats.is_dated) = (held.oldest_ns, floor == part.low);
+        }
+        let ttl_s = log.topic_ttl_s(self.topic, stats.oldest_ns);
+        let age_s = log.topics().get(self.topic).config.as_deref().map_or(0, |config| config.retention_age_s);
+        let ends = [ttl_s, if is_held { 0 } else { age_s }].into_iter().filter(|bound_s| *bound_s > 0);
+        let ends = ends.map(|bound_s| stats.oldest_ns.saturating_add(seconds(bound_s)));
+        stats.until_ns = ends.chain(Some(expiry_ns).filter(|ns| *ns > 0)).min().unwrap_or(0);
+        stats
+    }
+}

@@ -1,0 +1,82 @@
+"""Progress of shards that are not currently running, kept so that they can resume.
+
+For each partition, the record with the highest revision wins. On a tie, the record in the
+partition's slot wins over the start position in the owner's slot.
+"""
+
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from sprawl.delivery.records import Partition, progress_keys, progress_of
+
+Rank = tuple[int, bool]
+"""A record's revision, and whether it is stored outside the owner's slot."""
+
+
+class SavedProgress(NamedTuple):
+    """One subscription's progress and leases in one partition, as stored in ``slot``."""
+
+    number: int
+    slot: int
+    partition: Partition
+    revision: int
+    progress: bytes
+    leases: bytes = b""
+
+    def rank(self, name_slot: int) -> Rank:
+        """Return the record's precedence, given the owner's slot. The higher rank wins."""
+        return self.revision, self.slot != name_slot
+
+
+def progress_in_slot(slot: int, records: Mapping[bytes, bytes]) -> Iterator[SavedProgress]:
+    """Yield the progress entries among a slot's records."""
+    for key, value in records.items():
+        if (found := progress_of(key, value)) is not None:
+            number, partition, revision, progress = found
+            leases = records.get(progress_keys(number, partition)[-1], b"")
+            yield SavedProgress(number, slot, partition, revision, progress, leases)
+
+
+def effective_progress(found: Iterable[SavedProgress], name_slot: int) -> list[SavedProgress]:
+    """Return the highest-ranked record of each partition. On a tie, the later one wins."""
+    ranked = sorted(found, key=lambda saved: saved.rank(name_slot))
+    return list({saved.partition: saved for saved in ranked}.values())
+
+
+class InactiveShards:
+    """Saved shard progress, by subscription id."""
+
+    def __init__(self) -> None:
+        self._kept: Final[dict[int, dict[tuple[int, Partition], SavedProgress]]] = {}
+
+    def __contains__(self, number: int) -> bool:
+        return number in self._kept
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(tuple(self._kept))
+
+    def put(self, found: Iterable[SavedProgress]) -> None:
+        """Store records, unless one with a higher revision exists for the slot and partition."""
+        for saved in found:
+            of, place = self._kept.setdefault(saved.number, {}), (saved.slot, saved.partition)
+            if place not in of or of[place].revision <= saved.revision:
+                of[place] = saved
+
+    def of(self, number: int) -> Iterable[SavedProgress]:
+        """Return a subscription's records."""
+        return self._kept.get(number, {}).values()
+
+    def take(
+        self, number: int, is_meant: Callable[[SavedProgress], bool] = lambda _: True
+    ) -> list[SavedProgress]:
+        """Remove and return a subscription's records that match the predicate."""
+        of = self._kept.get(number, {})
+        taken = [of.pop(place) for place, saved in tuple(of.items()) if is_meant(saved)]
+        if not of:
+            self._kept.pop(number, None)
+        return taken
+
+    def give_up(self, slots: Container[int]) -> None:
+        """Drop the records of slots that moved to another node."""
+        for number in self:
+            self.take(number, lambda saved: saved.slot in slots)

@@ -1,0 +1,430 @@
+"""Run subscription shards for the partitions that this node leads, and handle owners' requests.
+
+Invariants:
+
+- A shard serves a partition only under a committed revision, with all committed progress loaded.
+- A request has no effect unless the shard serves every slot that it names.
+- Acks and seeks are committed before the response is sent.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import count, islice
+from typing import Any, Final, Protocol
+
+from sprawl._native import SlotSet
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.coordination import follow_directive, report_withheld
+from sprawl.delivery.inactive_shards import SavedProgress, effective_progress
+from sprawl.delivery.live import NEVER_NS, LiveSubscription, PullOptions, not_leader_error
+from sprawl.delivery.records import Records, progress_keys, progress_prefixes
+from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.remote_shards import RemoteShards
+from sprawl.delivery.shard_rpc import (
+    Acknowledge,
+    Address,
+    Directive,
+    FlushDeadLetters,
+    GetStats,
+    NextChunk,
+    Pull,
+    Request,
+    Response,
+    Seek,
+    Sent,
+    decode_request,
+    decode_response,
+    encode,
+)
+from sprawl.delivery.stats import collect_stats
+from sprawl.delivery.subscriptions import Subscriptions
+from sprawl.errors import SprawlError, Timeout
+from sprawl.limits import (
+    LEADER_WORD_S,
+    PART_ANSWER_BYTES_MAX,
+    PART_DEAD_S,
+    PART_READ_S,
+    PART_TAKE_TIMEOUT_S,
+    PART_TIMEOUT_S,
+)
+from sprawl.model import Slots, slot_bits
+
+# Number of subscriptions whose start positions are read in one batch.
+_AT_ONCE: Final = 64
+_DEAD_NS: Final = int(PART_DEAD_S * SECOND_NS)
+
+Read = Callable[[Iterable[int], Sequence[bytes]], Awaitable[list[SavedProgress]]]
+"""Reads the committed progress records with the given key prefixes from the given slots."""
+
+
+class Leaders(Protocol):
+    """RPC access to slot leaders. Implemented by ``cluster.subscription_rpc.SubscriptionRpc``."""
+
+    @property
+    def node_id(self) -> str:
+        """This node's id."""
+
+    def led(self) -> Mapping[str | None, Slots]:
+        """Return each leader's slots from the latest slot table. None holds leaderless slots."""
+
+    def call(self, node_id: str, body: bytes, timeout_s: float) -> Awaitable[bytes]:
+        """Send an encoded shard request to a node and return its response. Raises SprawlError."""
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Run a coroutine as a background task."""
+
+
+class LocalShards:
+    """Loads this node's shards, executes requests on them, and routes requests to other nodes.
+
+    ``apply_commits`` applies newly committed records. ``load_soon`` schedules a call to ``load``.
+    """
+
+    def __init__(
+        self,
+        delivery: Subscriptions,
+        records: Records,
+        leaders: Leaders,
+        *,
+        read: Read,
+        learn: Callable[[], None],
+        load_soon: Callable[[], None],
+    ) -> None:
+        self.node_id: Final = leaders.node_id
+        self.spawn: Final = leaders.spawn
+        self._delivery: Final = delivery
+        self._records: Final = records
+        self._leaders: Final = leaders
+        assert delivery.edge is not None, "the edge is there before the cluster"
+        self._edge: Final = delivery.edge
+        self._read: Final = read
+        self._learn: Final = learn
+        self._load_soon: Final = load_soon
+        self._now_ns: Final = delivery.now_ns
+        # Subscriptions to load, and deleted subscriptions with their owner slots.
+        self._due: Final[dict[int, None]] = {}
+        self._deleted: Final[dict[int, int]] = {}
+        self._loaded = asyncio.Event()
+        # Remaining chunks of oversized responses, by token.
+        self._chunks: Final[dict[int, memoryview]] = {}
+        self._numbers: Final = count(1)
+        # Slot leadership at the last tick.
+        self._led: Mapping[str | None, Slots] = {}
+
+    def new_shard_client(self, live: LiveSubscription) -> RemoteShards:
+        """Create the shard client for a subscription that this node owns."""
+        return RemoteShards(live, self, self._now_ns)
+
+    # Loading and unloading shards
+
+    def config_changed(
+        self, number: int, before: SubscriptionInfo | None, listed: SubscriptionInfo | None
+    ) -> None:
+        """React to a committed configuration change. ``listed`` is None after a deletion."""
+        delivery = self._delivery
+        live = delivery.table.find(number)
+        is_old = live is not None and (listed is None or listed.revision != live.revision)
+        if live is not None and is_old and not delivery.table.is_owner(live):
+            delivery.loader.stop_shard(live)
+        if listed is None and before is not None and before.revision:
+            self._deleted[number] = before.slot
+            self._load_soon()
+        elif listed is not None and (live is not None or number in delivery.loader.inactive):
+            self._want(number)
+
+    def slots_added(self) -> None:
+        """Queue all shards for reloading after this node gained slots."""
+        self.slots_removed()
+        self._due.update(
+            dict.fromkeys(live.number for live in self._delivery.table.loaded if live.revision)
+        )
+
+    def slots_removed(self) -> None:
+        """Queue inactive shards for reloading after this node lost slots.
+
+        If this node had an uncommitted change as owner, its shard resumes the committed revision.
+        """
+        self._due.update(dict.fromkeys(self._delivery.loader.inactive))
+
+    def _want(self, number: int) -> None:
+        self._due[number] = None
+        self._load_soon()
+
+    async def load(self) -> None:
+        """Load the queued shards and clean up deleted subscriptions. Raises LogDamaged."""
+        while self._due:
+            numbers = list(islice(self._due, _AT_ONCE))
+            for number in numbers:
+                del self._due[number]
+            await self._load(numbers)
+            self._loaded.set()
+            self._loaded = asyncio.Event()
+        while self._deleted:
+            await self._forget(*self._deleted.popitem())
+
+    async def _load(self, numbers: Sequence[int]) -> None:
+        wanted = {number: one for number in numbers if (one := self._to_serve(number)) is not None}
+        served = self._delivery.table.served
+        read = {number for number in wanted if self._needs_starts(number, served)}
+        prefixes = [prefix for number in read for prefix in progress_prefixes(number)]
+        starts: dict[int, list[SavedProgress]] = {}
+        for saved in await self._read({wanted[number].slot for number in read}, prefixes):
+            starts.setdefault(saved.number, []).append(saved)
+        # The records just read may belong to a revision that has not been applied yet.
+        self._learn()
+        served = self._delivery.table.served
+        scope = SlotSet(slot_bits(served))
+        for number, listed in wanted.items():
+            now = self._to_serve(number)
+            if now is None:
+                continue
+            if now.revision != listed.revision or (
+                number not in read and self._needs_starts(number, served)
+            ):
+                self._due[number] = None
+                continue
+            own = [saved for saved in starts.get(number, ()) if saved.slot == listed.slot]
+            self._serve(number, now, own, served, scope)
+
+    def _to_serve(self, number: int) -> SubscriptionInfo | None:
+        """Return the committed configuration to run a shard with, or None if none should run."""
+        delivery = self._delivery
+        listed, live = delivery.registry.get(number), delivery.table.find(number)
+        if (
+            listed is None
+            or not listed.revision
+            or not (self._records.in_slots and delivery.table.slots)
+        ):
+            return None
+        if live is None:
+            # If this node is the owner, it has just deleted the subscription.
+            return None if listed.slot in delivery.table.slots else listed
+        return listed if live.revision == listed.revision else None
+
+    def _needs_starts(self, number: int, served: Slots) -> bool:
+        live = self._delivery.table.find(number)
+        if live is None or not live.scope or number in self._delivery.loader.inactive:
+            return True
+        return bool(int.from_bytes(live.native.remote_slots, "little") & served)
+
+    def _serve(
+        self,
+        number: int,
+        listed: SubscriptionInfo,
+        starts: Iterable[SavedProgress],
+        served: Slots,
+        scope: SlotSet,
+    ) -> None:
+        inactive = self._delivery.loader.inactive
+        live = self._delivery.table.find(number) or self._delivery.loader.create_shard(
+            number, listed
+        )
+        states = [
+            (saved.partition, saved.progress, saved.leases if _inherits(live, saved) else None)
+            for saved in effective_progress((*starts, *inactive.of(number)), listed.slot)
+        ]
+        self._delivery.loader.serve(live, served, scope, states)
+        inactive.take(number, lambda saved: live.native.serves(saved.partition))
+
+    async def _forget(self, number: int, name_slot: int) -> None:
+        """Write tombstones for a deleted subscription's progress in this node's slots."""
+        found = self._delivery.loader.inactive.take(number)
+        if name_slot in self._delivery.table.slots:
+            found += await self._read([name_slot], progress_prefixes(number))
+        self._write_tombstones(found)
+
+    def sweep(self, is_known: Callable[[int], bool]) -> None:
+        """Delete progress of unknown subscriptions and topics. The node must be fully caught up."""
+        delivery = self._delivery
+        for number in delivery.loader.inactive:
+            is_gone = delivery.registry.get(number) is None and delivery.table.find(number) is None
+            inactive = delivery.loader.inactive
+            self._write_tombstones(
+                inactive.take(number)
+                if is_gone
+                else inactive.take(number, lambda saved: not is_known(saved.partition[0]))
+            )
+
+    def _write_tombstones(self, found: Iterable[SavedProgress]) -> None:
+        by_slot: dict[int, dict[bytes, None]] = {}
+        for saved in found:
+            keys = progress_keys(saved.number, saved.partition)
+            by_slot.setdefault(saved.slot, {}).update(dict.fromkeys(keys))
+        for slot in sorted(by_slot.keys() & self._delivery.table.slots):
+            # If the log is full, the slot's next leader cleans up instead.
+            with suppress(SprawlError):
+                self._records.write_all(slot, list(by_slot[slot].items()))
+
+    # Owner side
+
+    def tick(self) -> None:
+        """Notify owned subscriptions of leader changes since the last call."""
+        before, led = self._led, self._leaders.led()
+        if led is before:
+            return
+        self._led, moved = led, 0
+        for node_id, slots in led.items():
+            moved |= 0 if node_id is None else slots & ~before.get(node_id, 0)
+        for live in tuple(self._delivery) if moved else ():
+            if live.shards is not None:
+                live.shards.invalidate(moved)
+
+    def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
+        """Group ``slots`` by leader. The key None holds leaderless slots."""
+        return {node_id: led & slots for node_id, led in self._leaders.led().items() if led & slots}
+
+    def new_consumer(self) -> int:
+        """Allocate an unused consumer id."""
+        return self._delivery.new_consumer()
+
+    async def request(self, node_id: str | None, address: Address, request: Request) -> Response:
+        """Send a request to a shard.
+
+        Raises SprawlError; outcome ``none`` means it had no effect.
+        """
+        if node_id is None:
+            raise not_leader_error()
+        if node_id == self.node_id:
+            return await self._execute(address, request, is_own=True)
+        timeout_s = PART_TAKE_TIMEOUT_S if isinstance(request, Pull | GetStats) else PART_TIMEOUT_S
+        return decode_response(
+            await self._leaders.call(node_id, encode((address, request)), timeout_s)
+        )
+
+    # Shard side
+
+    async def handle(self, body: bytes) -> bytes:
+        """Execute an owner's encoded request and encode the response.
+
+        Raises LinkBroken if it is malformed.
+        """
+        address, request = decode_request(body)
+        if isinstance(request, NextChunk):
+            if (rest := self._chunks.pop(request.number, None)) is None:
+                raise not_leader_error()
+            return encode(self._chunk(Response(), rest))
+        response = await self._execute(address, request, is_own=False)
+        return encode(self._chunk(response, memoryview(response.data)))
+
+    def _chunk(self, response: Response, data: memoryview) -> Response:
+        """Put as much of ``data`` in the response as fits, and briefly keep the remainder."""
+        response.data = bytes(data[:PART_ANSWER_BYTES_MAX])
+        if len(data) > PART_ANSWER_BYTES_MAX:
+            response.rest = next(self._numbers)
+            self._chunks[response.rest] = data[PART_ANSWER_BYTES_MAX:]
+            loop = asyncio.get_running_loop()
+            loop.call_later(PART_TIMEOUT_S, self._chunks.pop, response.rest, None)
+        return response
+
+    async def _execute(self, address: Address, request: Request, *, is_own: bool) -> Response:
+        live, response = await self._await_shard(address), Response()
+        delivery, native = self._delivery, live.native
+        match request:
+            case Pull():
+                directive = address.directive or Directive()
+                follow_directive(native, directive)
+                await self._take(live, request, response)
+                response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
+            case Acknowledge(verb, ack_ids, seconds, reason):
+                response.outcome, written = delivery.acks.apply_local(
+                    live, verb, ack_ids, seconds, reason
+                )
+                response.has_more = native.take_freed()
+                await self._await_commit(written)
+            case Sent(consumer):
+                delivery.acks.settle_sent(live, consumer)
+                response.has_more = True
+            case Seek(positions):
+                native.seek_to(positions)
+                response.has_more = True
+                await self._await_commit(delivery.writer.write_soon(live))
+            case FlushDeadLetters():
+                await self._edge.bury(live)
+            case GetStats():
+                response.standings = await collect_stats(live)
+                response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
+            case _:
+                live.expire()
+                response.has_more = True
+        self._describe(live, response, wants_in_flight=address.wants_in_flight and not is_own)
+        return response
+
+    async def _take(self, live: LiveSubscription, take: Pull, response: Response) -> None:
+        live.expire()
+        if take.consumer in live.stalled:
+            # The owner disconnects the consumer when it gets this response.
+            response.has_more = True
+            return
+        options = PullOptions(
+            consumer=take.consumer,
+            form=take.form,
+            messages_max=take.messages_max,
+            bytes_max=take.bytes_max,
+            lease_ns=take.lease_ns,
+        )
+        try:
+            # Respond early during a slow disk read, so that the owner can try other shards.
+            async with asyncio.timeout(PART_READ_S):
+                batch = await live.pull(options, 0, is_shard=True)
+        except TimeoutError:
+            batch = None
+        response.has_more = not live.is_exhausted
+        if batch is not None:
+            response.data, response.messages, response.gaps = batch
+            if live.config.ack == "none":
+                await self._await_commit(self._delivery.writer.write_soon(live))
+
+    async def _await_commit(self, written: "asyncio.Future[None] | None") -> None:
+        """Wait until changes so far are committed. Raises Timeout if the outcome is unknown."""
+        try:
+            if written is not None:
+                await asyncio.shield(written)
+            await self._edge.settled()
+        except SprawlError as error:
+            raise Timeout(error.detail, code="leader_lost") from error
+
+    def _describe(
+        self, live: LiveSubscription, response: Response, *, wants_in_flight: bool
+    ) -> None:
+        """Fill in the status fields that every response carries."""
+        due_ns = live.native.due_ns
+        if live.native.dead(1):
+            # Storing the dead letters will unblock later messages with the same keys.
+            due_ns = min(due_ns, self._now_ns() + _DEAD_NS)
+        response.due_in_ns = None if due_ns == NEVER_NS else max(0, due_ns - self._now_ns())
+        response.shares = sorted(live.native.in_flight_by_consumer()) if wants_in_flight else []
+        response.stalled = sorted(live.stalled)
+        live.stalled.clear()
+
+    async def _await_shard(self, address: Address) -> LiveSubscription:
+        """Wait briefly for the addressed shard to serve its slots. Raises Unavailable otherwise."""
+        slots = int.from_bytes(address.slots, "little")
+        deadline_s = asyncio.get_running_loop().time() + LEADER_WORD_S
+        while True:
+            live = self._delivery.table.find(address.number)
+            if (
+                live
+                and live.revision == address.revision > 0
+                and live.scope
+                and not slots & ~live.scope
+            ):
+                return live
+            # Commits caused by a local fsync trigger no notification.
+            self._learn()
+            listed = self._to_serve(address.number)
+            is_due = listed is not None and listed.revision == address.revision
+            if is_due and not slots & ~self._delivery.table.served:
+                self._want(address.number)
+            left_s = deadline_s - asyncio.get_running_loop().time()
+            # Fail fast if another node leads the slots; the owner will retry.
+            if left_s <= 0 or slots & ~self._leaders.led().get(self.node_id, 0):
+                raise not_leader_error()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(left_s, LEADER_WORD_S / 50)):
+                    await self._loaded.wait()
+
+
+def _inherits(live: LiveSubscription, saved: SavedProgress) -> bool:
+    """Return True if a record's leases remain valid. They do not survive reconfiguration."""
+    return live.config.consumers_settle and max(1, saved.revision) == live.revision

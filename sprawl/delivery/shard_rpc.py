@@ -1,0 +1,172 @@
+"""The MessagePack requests that a subscription's owner sends to its shards, and the response.
+
+Every request names the revision and slots it is meant for. Numbers are range-checked while
+decoding. A malformed message closes the link.
+"""
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta, Struct
+
+from sprawl.delivery.stats import SubscriptionStats
+from sprawl.errors import LinkBroken
+from sprawl.limits import (
+    LEASE_S_MAX,
+    PART_POSITIONS_MAX,
+    PULL_MESSAGES_MAX,
+    REASON_LENGTH_MAX,
+    SLOTS_COUNT,
+)
+
+Verb = Literal["ack", "nack", "defer", "extend", "term"]
+"""Ack actions. ``defer`` is a nack that does not count as a delivery attempt."""
+
+Form = Literal["json", "ndjson", "sse", "ws-json"]
+"""Output formats: JSON array elements, JSON lines, server-sent events or WebSocket frames."""
+
+_U64 = Annotated[int, Meta(ge=0)]
+_U32 = Annotated[int, Meta(ge=0, lt=2**32)]
+_I63 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+
+Position = tuple[tuple[_U64, Annotated[int, Meta(ge=0, lt=2**16)]], _I63, _I63]
+"""A seek target: (topic id, partition), next offset, and an unresolved append time or 0."""
+
+
+KeyReport = tuple[_U64, list[Annotated[int, Meta(ge=0, lt=2**16)]], _I63, list[tuple[_I63, _U64]]]
+"""Topic id, partitions, the time up to which it is complete, and (append time, hash) of unsettled keys."""
+
+
+class Directive(Struct, frozen=True, array_like=True):
+    """What a partition leader needs to know about the other leaders; see ``coordination.py``."""
+
+    allows_suspects: bool = True
+    wanted_topics: list[_U64] = []
+    reports: list[KeyReport] = []
+
+
+class Withheld(Struct, frozen=True, array_like=True):
+    """What a partition leader is withholding, and the key reports that it was asked for."""
+
+    has_suspects: bool = False
+    fenced_topics: list[_U64] = []
+    reports: list[KeyReport] = []
+
+
+class Address(Struct, frozen=True, array_like=True):
+    """Identifies a shard by subscription id, revision and slot bitset.
+
+    ``wants_in_flight`` requests per-consumer in-flight counts in the response.
+    """
+
+    number: _U64
+    revision: _U32
+    slots: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
+    wants_in_flight: bool = False
+    directive: Directive | None = None
+
+
+class _Request(Struct, array_like=True, forbid_unknown_fields=True):
+    pass
+
+
+class Pull(_Request, tag=1):
+    """Lease the messages that are available now."""
+
+    consumer: _U32
+    form: Form
+    messages_max: Annotated[int, Meta(ge=1, le=PULL_MESSAGES_MAX)]
+    bytes_max: _U32
+    lease_ns: _I63
+
+
+class Acknowledge(_Request, tag=2):
+    """Apply an ack, nack or other action to leased messages."""
+
+    verb: Verb
+    ack_ids: Annotated[list[str], Meta(max_length=PULL_MESSAGES_MAX)]
+    seconds: Annotated[float, Meta(ge=0, le=2 * LEASE_S_MAX)] | None
+    reason: Annotated[str, Meta(max_length=REASON_LENGTH_MAX)]
+
+    def __post_init__(self) -> None:
+        is_timed = self.seconds is not None
+        if self.verb != "nack" and is_timed != (self.verb in {"defer", "extend"}):
+            raise ValueError(f"invalid ack action {self.verb} with duration {self.seconds}")
+
+
+class Sent(_Request, tag=3):
+    """Acknowledge all of a consumer's messages, which have been sent (``ack: auto``)."""
+
+    consumer: _U32
+
+
+class Poll(_Request, tag=4):
+    """Expire overdue leases and return only the shard's status."""
+
+
+class GetStats(_Request, tag=5):
+    """Return the shard's backlog statistics."""
+
+
+class FlushDeadLetters(_Request, tag=6):
+    """Store all of the shard's pending dead letters."""
+
+
+class Seek(_Request, tag=7):
+    """Move partitions to new positions."""
+
+    positions: Annotated[list[Position], Meta(max_length=PART_POSITIONS_MAX)]
+
+
+class NextChunk(_Request, tag=8):
+    """Fetch the next chunk of a response that was too large for one message."""
+
+    number: _U64
+
+
+Request = Pull | Acknowledge | Sent | Poll | GetStats | FlushDeadLetters | Seek | NextChunk
+
+
+class Response(Struct, array_like=True):
+    """A shard's status, followed by the result of the request.
+
+    - ``due_in_ns``: time until the next lease or retry deadline; None if there is none.
+    - ``shares``: (consumer, messages, bytes) in flight.
+    - ``rest``: token for the next chunk of ``data``; 0 if it is complete.
+    - ``leased_for_ns``: time until the last lease ends, in response to ``GetStats``.
+    """
+
+    due_in_ns: int | None = None
+    has_more: bool = False
+    shares: list[tuple[int, int, int]] = []
+    stalled: list[int] = []
+    data: bytes = b""
+    messages: int = 0
+    gaps: tuple[dict[str, object], ...] = ()
+    rest: int = 0
+    outcome: list[str] = []
+    standings: SubscriptionStats | None = None
+    withheld: Withheld | None = None
+    leased_for_ns: int = 0
+
+
+encode: Final = msgspec.msgpack.Encoder().encode
+_requests: Final = msgspec.msgpack.Decoder(tuple[Address, Request])
+_responses: Final = msgspec.msgpack.Decoder(Response)
+_MALFORMED: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+
+
+def decode_request(body: bytes) -> tuple[Address, Request]:
+    """Decode a request and its shard address. Raises LinkBroken if it is malformed."""
+    try:
+        return _requests.decode(body)
+    except _MALFORMED as error:
+        raise LinkBroken(f"malformed subscription shard request: {error}") from error
+
+
+def decode_response(body: bytes) -> Response:
+    """Decode a shard's response. Raises LinkBroken if it is malformed."""
+    try:
+        return _responses.decode(body)
+    except _MALFORMED as error:
+        raise LinkBroken(f"malformed subscription shard response: {error}") from error
